@@ -43,7 +43,7 @@ type batcher[Q, A any] struct {
 	// The pipelined flag is set if the node executes a stream's batches concurrently.
 	pipelined bool
 	mu        sync.Mutex
-	cur       *pipeline[Q, A] // guarded by mu
+	cur       *pipeline[Q, A] // protected by mu
 }
 
 // batchLoad counts a client's batched calls across all nodes. A client has one batchLoad for
@@ -73,6 +73,15 @@ type batchedCall[Q, A any] struct {
 	err      error
 }
 
+// pipelinePhase is the phase of a pipeline. It only increases.
+type pipelinePhase uint8
+
+const (
+	pipelineAccepting pipelinePhase = iota
+	pipelineRetired                 // accepts no calls, but completes those that it has
+	pipelineClosed                  // has failed its remaining calls
+)
+
 // pipeline is one stream of a batcher, with its queued and in-flight calls. It has one sending and
 // one receiving goroutine.
 type pipeline[Q, A any] struct {
@@ -81,13 +90,12 @@ type pipeline[Q, A any] struct {
 	str  batchStream[Q, A]
 	wake chan struct{} // signals the sender that something changed
 
-	mu      sync.Mutex           // guards the fields below
+	mu      sync.Mutex           // protects the fields below
 	queue   []*batchedCall[Q, A] // not yet sent
 	open    []*batchedCall[Q, A] // sent and awaiting a response, in order
 	batches int                  // messages in flight
 	served  bool                 // set by the first response, which shows that the node accepted the stream
-	retired bool                 // set once the stream accepts no more calls
-	ended   bool
+	phase   pipelinePhase
 	// expected is the length that the queue will have if every caller that received one of the latest
 	// responses calls again.
 	expected int
@@ -107,9 +115,10 @@ func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 	case <-k.done:
 		return k.header, k.response, k.err
 	case <-ctx.Done():
+		withdrawn := s.withdraw(k) // the call may complete concurrently
 		// Do not use context.Cause. The cause may be another call's error, which would be mistaken
 		// for the response to this call.
-		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // the call may complete concurrently
+		return nil, none, &streamError{err: ctx.Err(), sent: !withdrawn}
 	}
 }
 
@@ -127,8 +136,10 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 	defer n.mu.Unlock()
 
 	s := n.cur
-	if s != nil && s.reg == reg && s.add(k) {
-		return s, nil
+	if s != nil && s.reg == reg {
+		if added := s.add(k); added {
+			return s, nil
+		}
 	}
 	if s != nil {
 		s.retire()
@@ -136,7 +147,7 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 
 	s = &pipeline[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
 	s.add(k) // queue the call before starting the stream, which may fail immediately
-	if !n.p.goFunc(s.run) {
+	if started := n.p.goFunc(s.run); !started {
 		s.withdraw(k)
 		return nil, &streamError{err: context.Cause(n.p.ctx)}
 	}
@@ -149,7 +160,7 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 func (s *pipeline[Q, A]) add(k *batchedCall[Q, A]) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.retired {
+	if s.phase != pipelineAccepting {
 		return false
 	}
 	s.queue = append(s.queue, k)
@@ -162,7 +173,7 @@ func (s *pipeline[Q, A]) add(k *batchedCall[Q, A]) bool {
 func (s *pipeline[Q, A]) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retired = true
+	s.phase = max(s.phase, pipelineRetired)
 	notify(s.wake)
 }
 
@@ -189,8 +200,10 @@ func (s *pipeline[Q, A]) run() {
 		return
 	}
 	s.str = str
+
 	s.n.p.wg.Go(s.send)
-	s.end(s.receive())
+	err = s.receive()
+	s.end(err)
 }
 
 // send sends queued calls to the node. It returns when the stream fails, or when the stream is
@@ -217,16 +230,51 @@ func (s *pipeline[Q, A]) send() {
 // Otherwise, the first of them would be sent alone. It never waits for a caller that is not
 // runnable.
 func (s *pipeline[Q, A]) gather() {
-	for last := 0; ; runtime.Gosched() {
+	previous := 0
+	for {
 		s.mu.Lock()
-		n := len(s.queue)
-		done := n == last || n >= s.expected || s.batches == s.n.window()
+		queued := len(s.queue)
+		allReturned := queued >= s.expected
+		windowFull := s.batches == s.n.window()
 		s.mu.Unlock()
-		if done {
+
+		if queued == previous || allReturned || windowFull {
 			return
 		}
-		last = n
+		previous = queued
+		runtime.Gosched()
 	}
+}
+
+// hasBatchReady reports whether the queued calls should be sent now. The caller must hold mu.
+func (s *pipeline[Q, A]) hasBatchReady() bool {
+	if len(s.queue) == 0 || s.batches == s.n.window() {
+		return false
+	}
+	if s.n.pipelined {
+		return true
+	}
+	// The node is still busy with the calls in flight, so a small batch can wait and grow.
+	return len(s.queue) >= min(len(s.open), efficientBatch/2)
+}
+
+// measureBatch returns the number and total size of the queued calls that form the next batch. The
+// caller must hold mu.
+func (s *pipeline[Q, A]) measureBatch() (count, size int) {
+	limit := min(len(s.queue), maxBatchCalls)
+	share := (len(s.queue) + len(s.open) + 1) / maxBatches
+	if share >= efficientBatch {
+		limit = min(limit, share)
+	}
+
+	for _, queued := range s.queue[:limit] {
+		if count > 0 && size+queued.size > maxBatchBytes {
+			break
+		}
+		size += queued.size
+		count++
+	}
+	return count, size
 }
 
 // take moves the next batch of calls from the queue to the in-flight list, and returns their
@@ -235,24 +283,15 @@ func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.ended || s.retired && len(s.queue)+len(s.open) == 0 {
+	drained := s.phase == pipelineRetired && len(s.queue) == 0 && len(s.open) == 0
+	if drained || s.phase == pipelineClosed {
 		return nil, 0, true
 	}
-	if len(s.queue) == 0 || s.batches == s.n.window() ||
-		!s.n.pipelined && len(s.queue) < min(len(s.open), efficientBatch/2) {
+	if !s.hasBatchReady() {
 		return nil, 0, false
 	}
 
-	n, limit := 0, maxBatchCalls
-	if share := (len(s.queue) + len(s.open) + 1) / maxBatches; share >= efficientBatch {
-		limit = min(limit, share)
-	}
-
-	for n < min(len(s.queue), limit) && (n == 0 || size+s.queue[n].size <= maxBatchBytes) {
-		size += s.queue[n].size
-		n++
-	}
-
+	n, size := s.measureBatch()
 	batch = make([]Q, n)
 	for i, k := range s.queue[:n] {
 		batch[i] = k.msg
@@ -282,11 +321,13 @@ func (s *pipeline[Q, A]) receive() error {
 		h, responses, err := s.str.receive()
 		if errors.Is(err, io.EOF) {
 			return errStreamClosed
-		} else if err != nil {
+		}
+		if err != nil {
 			return errorOf(err)
 		}
+
 		s.n.p.learnLeader(h.GetLeader())
-		if !s.deliver(h, responses) {
+		if matched := s.deliver(h, responses); !matched {
 			return errResponseOrder
 		}
 	}
@@ -325,14 +366,14 @@ func (s *pipeline[Q, A]) end(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.retired = true
-	s.ended = true
-	final := !s.served && classify(context.Background(), err) == stepDone // the node rejected the stream itself
+	s.phase = pipelineClosed
+	// A node that rejects the stream itself has executed none of its calls.
+	streamRejected := !s.served && classify(context.Background(), err) == verdictFinal
 	s.n.load.sent.Add(-int64(len(s.open)))
 	s.n.load.queued.Add(-int64(len(s.queue)))
 	for i, k := range slices.Concat(s.open, s.queue) {
 		k.err = err
-		if !final {
+		if !streamRejected {
 			k.err = &streamError{err: err, sent: i < len(s.open)}
 		}
 		close(k.done)
@@ -359,19 +400,27 @@ func (e *streamError) Error() string {
 
 func (e *streamError) Unwrap() error { return e.err }
 
-// step returns the retry action for the failed request. It adjusts s, the action for the stream's
-// error, based on whether the request was sent.
-func (e *streamError) step(s step) step {
-	switch {
-	case !e.sent && s == stepAmbiguous:
-		return stepRetry
-	case !e.sent && s == stepBroken:
-		return stepElsewhere
-	case e.sent && s == stepElsewhere:
-		return stepBroken
-	case e.sent && (s == stepRetry || s == stepLost || s == stepDone):
-		// The stream's error may be about a different call, so this call may have been executed.
-		return stepAmbiguous
+// verdictForCall derives the verdict for one call from the verdict for its stream's error.
+func (e *streamError) verdictForCall(stream verdict) verdict {
+	if !e.sent {
+		// Whatever happened to the stream, this call was not executed.
+		switch stream {
+		case verdictAmbiguous:
+			return verdictRetry
+		case verdictAmbiguousElsewhere:
+			return verdictRetryElsewhere
+		default:
+			return stream
+		}
 	}
-	return s
+
+	// The stream's error may be about a different call, so this call may have been executed.
+	switch stream {
+	case verdictRetryElsewhere:
+		return verdictAmbiguousElsewhere
+	case verdictRetry, verdictExpired, verdictFinal:
+		return verdictAmbiguous
+	default:
+		return stream
+	}
 }

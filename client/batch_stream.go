@@ -36,14 +36,26 @@ type sequencedCommand struct {
 
 // Field numbers of the messages that are assembled from encoded parts.
 const (
-	fieldClientID, fieldAck, fieldCommands, fieldUnordered = 1, 2, 3, 4 // pb.CommandsRequest
-	fieldSequence, fieldCommand                            = 1, 2       // pb.SequencedCommand
-	fieldReads                                             = 1          // pb.ReadsRequest
+	// pb.CommandsRequest
+	fieldClientID  = 1
+	fieldAck       = 2
+	fieldCommands  = 3
+	fieldUnordered = 4
+
+	// pb.SequencedCommand
+	fieldSequence = 1
+	fieldCommand  = 2
+
+	// pb.ReadsRequest
+	fieldReads = 1
 )
 
 // commandFields and readFields map each member of the oneof in pb.Command and pb.Read to its field
 // number.
-var commandFields, readFields = fieldsByType(&pb.Command{}), fieldsByType(&pb.Read{})
+var (
+	commandFields = fieldsByType(&pb.Command{})
+	readFields    = fieldsByType(&pb.Read{})
+)
 
 func fieldsByType(m proto.Message) map[protoreflect.MessageDescriptor]protowire.Number {
 	out := map[protoreflect.MessageDescriptor]protowire.Number{}
@@ -69,7 +81,8 @@ func encodeMember(fields map[protoreflect.MessageDescriptor]protowire.Number, re
 	}
 
 	b := make([]byte, 0, protowire.SizeTag(number)+protowire.SizeBytes(size))
-	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(appendLength(b, number, size), req)
+	b = appendLength(b, number, size)
+	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, req)
 	if err != nil {
 		return nil
 	}
@@ -112,12 +125,18 @@ type commandStream struct {
 
 func (s commandStream) send(list []sequencedCommand, size int) error {
 	b := make([]byte, 0, size+(len(list)+2)*framingBytes)
-	b = appendVarint(appendVarint(b, fieldClientID, uint64(s.reg.id)), fieldAck, s.reg.watermark())
+	b = appendVarint(b, fieldClientID, uint64(s.reg.id))
+	b = appendVarint(b, fieldAck, s.reg.watermark())
 	b = appendVarint(b, fieldUnordered, 1) // concurrent calls have no order
+
 	var scratch [framingBytes]byte
 	for _, c := range list {
-		head := appendLength(appendVarint(scratch[:0], fieldSequence, c.sequence), fieldCommand, len(c.command))
-		b = append(append(appendLength(b, fieldCommands, len(head)+len(c.command)), head...), c.command...)
+		head := appendVarint(scratch[:0], fieldSequence, c.sequence)
+		head = appendLength(head, fieldCommand, len(c.command))
+
+		b = appendLength(b, fieldCommands, len(head)+len(c.command))
+		b = append(b, head...)
+		b = append(b, c.command...)
 	}
 	return s.SendMsg(b)
 }
@@ -132,7 +151,8 @@ type readStream struct{ pb.Cluster_ReadsClient }
 func (s readStream) send(list []encodedRead, size int) error {
 	b := make([]byte, 0, size+len(list)*framingBytes)
 	for _, read := range list {
-		b = append(appendLength(b, fieldReads, len(read)), read...)
+		b = appendLength(b, fieldReads, len(read))
+		b = append(b, read...)
 	}
 	return s.SendMsg(b)
 }
@@ -166,7 +186,13 @@ func (p *pool) addBatchers(l *link) {
 // batchedRead converts req to a message for the read stream. It returns nil if req cannot be
 // batched, which also depends on the request's type, size and consistency level.
 func (c *Client) batchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
-	if r, ok := req.(wire.Read); !ok || !linearizable(r) && !stale(r) || !c.batchable(ctx, opts) {
+	read, ok := req.(wire.Read)
+	if !ok {
+		return nil
+	}
+
+	levelIsBatched := linearizable(read) || stale(read)
+	if !levelIsBatched || !c.batchable(ctx, opts) {
 		return nil
 	}
 	return encodeMember(readFields, req)
@@ -185,7 +211,7 @@ func (c *Client) batchable(ctx context.Context, opts []grpc.CallOption) bool {
 }
 
 // batchedReadAttempt returns the attempt function for a batched read.
-func batchedReadAttempt(m encodedRead, req, reply proto.Message) func(context.Context, *link) error {
+func batchedReadAttempt(m encodedRead, req, reply proto.Message) attemptFunc {
 	return func(ctx context.Context, l *link) error {
 		reads := l.reads
 		if r, ok := req.(wire.Read); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader

@@ -3,8 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -12,228 +10,344 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
+const (
+	// maxUnclassified is the number of errors without a specific code after which a call fails.
+	maxUnclassified = 3
+	// electionPause is the maximum backoff during the first few seconds of consecutive failures. During
+	// that time, the likely cause is a leader election.
+	electionPause = 200 * time.Millisecond
+)
+
+// callPhase is what a call knows about the effect of its attempts so far. It decides which error the
+// caller gets if no final response arrives.
+//
+//	phaseNoEffect ---- an attempt that may have been executed ----> phaseInDoubt
+//
+// There is no way back: only a final response resolves the doubt, and that completes the call.
+type callPhase uint8
+
+const (
+	// phaseNoEffect means that nothing has changed. Giving up is an ordinary failure, and a write may
+	// still switch to another sequence number. A call of kindRepeatable never leaves this phase.
+	phaseNoEffect callPhase = iota
+	// phaseInDoubt means that an attempt may have been executed, or may still be. Giving up is
+	// catalog.ErrOutcomeUnknown, and a write must keep its sequence number.
+	phaseInDoubt
+)
+
+// attemptFunc sends a call's request over one link, and waits for the response.
+type attemptFunc func(context.Context, *link) error
+
 // call is the state of one logical call across all its attempts. The same retry rules apply to
-// unary, batched and streaming calls.
+// unary, batched and streaming calls. Only one goroutine at a time may use it.
 type call struct {
-	c    *Client
-	kind callKind
-	tr   trace
-	// classify maps the error of an attempt to a retry action.
-	classify func(context.Context, *link, error) step
-	// ticket holds the sequence number of a write, which call.run normally allocates. If fixed is
-	// true, the caller supplies its own sequence number instead.
+	client *Client
+	kind   callKind
+	// classify maps the error of an attempt to a verdict. Watches have their own rules.
+	classify func(context.Context, *link, error) verdict
+
+	phase callPhase
+	// ticket is the sequence number that the client allocated for a write. It is zero for other calls.
 	ticket ticket
-	fixed  bool
-	// readOnly is true if the call does not modify the cluster's state. Such a call need not wait
-	// for cluster discovery to finish.
-	readOnly bool
-	// If reportsUnknown is true, the call fails with an unknown outcome when its response is lost,
-	// even though the call is idempotent.
-	reportsUnknown bool
-	// batched is true for a command on the command stream. Its rejections arrive as results, so an error
-	// reveals nothing about earlier attempts.
-	batched bool
-	// sent is set if an earlier attempt of a write may have been executed, or may still be
-	// executed.
-	sent       bool
-	unexpected int // number of unclassified errors
+	// target describes the node for the next attempt.
+	target linkChoice
+	trace  trace
 
-	leader   bool            // if true, the call prefers the leader
-	avoid    map[string]bool // addresses that failed in this round
-	failures int             // consecutive failed attempts
-	since    time.Time       // time of the first consecutive failure
+	failures     int       // consecutive failed attempts
+	failingSince time.Time // time of the first of them
+	unclassified int       // how many of them had no specific error code
 }
 
-func (c *Client) newCall(method string, kind callKind, leader bool) *call {
+func (c *Client) newCall(method string, kind callKind, target linkChoice) *call {
 	return &call{
-		c: c, kind: kind, tr: newTrace(method), leader: leader, readOnly: kind == kindIdempotent && !leader,
-		classify: func(ctx context.Context, _ *link, err error) step { return classify(ctx, err) },
+		client:   c,
+		kind:     kind,
+		classify: func(ctx context.Context, _ *link, err error) verdict { return classify(ctx, err) },
+		target:   target,
+		trace:    newTrace(method),
 	}
 }
 
-// maxUnexpected is the number of unclassified errors after which a call fails.
-const maxUnexpected = 3
-
-// unclassified reports whether the server returned an error without a specific code.
-func unclassified(err error) bool { return errors.Is(err, catalog.ErrUnknownServerError) }
-
-// mayBeRefusal reports whether an attempt may have failed in the transport, in access control, in admission
-// or in decoding, before deduplication. Such an error reveals nothing about earlier attempts.
-func mayBeRefusal(err error) bool {
-	var rpc *api.RPCError
-	return errors.As(err, &rpc) || slices.ContainsFunc([]error{
-		catalog.ErrAuthorization, catalog.ErrAuthenticate, catalog.ErrTooLarge, catalog.ErrUnknownCommand,
-		catalog.ErrInvalidArgument,
-	}, func(code error) bool { return errors.Is(err, code) })
-}
-
-// run makes attempts until it gets a final response or ctx is done. Reads are retried on other
-// nodes. Writes are retried with the same sequence number. Other calls are retried only if the
-// response guarantees that nothing changed. If the client's registration has expired, a write is
-// retried with a new sequence number, but only if all earlier attempts are known not to have been
-// executed.
-func (a *call) run(ctx context.Context, attempt func(context.Context, *link) error) error {
+// run makes attempts until it gets a final response, another attempt would be unsafe, or ctx is done.
+//
+// Three values steer it. The verdict says what one attempt revealed, the call's kind says whether the
+// request may be repeated, and the call's phase says whether an earlier attempt may have been executed.
+func (c *call) run(ctx context.Context, attempt attemptFunc) error {
 	for {
-		if err := a.takeSequence(ctx); err != nil {
+		l, err := c.prepareAttempt(ctx)
+		if err != nil {
 			return err
 		}
 
-		l, err := a.c.pool.acquire(ctx, a.leader, a.readOnly, a.avoid)
-		if err != nil || ctx.Err() != nil {
-			return a.end(ctx, err)
+		attemptErr := c.try(ctx, l, attempt)
+		v := c.classify(ctx, l, attemptErr)
+		if v == verdictFinal {
+			return c.finish(ctx, attemptErr)
 		}
-		if a.ticket.lost() {
-			if a.sent {
-				return a.tr.unknown(a.ticket, nil)
+		c.recordFailure(ctx, attemptErr)
+
+		if v.isRegistrationLost() {
+			if err := c.handleLostRegistration(v, attemptErr); err != nil {
+				return err
 			}
-			a.ticket = ticket{}
-			continue
+			continue // the node is healthy, so there is no reason to wait
+		}
+		if v.isAmbiguous() {
+			if err := c.handleAmbiguousAttempt(attemptErr); err != nil {
+				return err
+			}
 		}
 
-		a.tr.attempt(l.addr)
-		err = a.c.try(ctx, l, attempt)
-		s := a.classify(ctx, l, err)
-		if s == stepDone {
-			if err != nil && a.sent && (a.batched || mayBeRefusal(err)) {
-				a.tr.record(err)
-				return a.end(ctx, nil)
-			}
-			a.ticket.complete()
-			return err
-		}
-
-		interrupted := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
-		if !interrupted || a.tr.Last == nil { // if ctx interrupted this attempt, keep the previous error
-			a.tr.record(err)
-		}
-		if stop, err := a.handleFailure(s, err); stop {
-			return err
-		}
-		if s == stepLost || s == stepRestored || awaitsAck(err) && a.ticket.awaitTurn(ctx, a.c.pool.ctx.Done()) {
-			continue
-		}
-		if a.kind == kindIdempotent {
-			a.leader = false // the leader is preferred only for the first attempt
-			if unclassified(err) {
-				s = stepElsewhere
-			}
-		}
-		if !a.backOff(ctx, l, s) || a.c.pool.ctx.Err() != nil {
-			return a.end(ctx, nil)
+		if mayRetry := c.awaitRetry(ctx, l, v, attemptErr); !mayRetry {
+			return c.giveUp(ctx)
 		}
 	}
 }
 
-// expired reports whether ctx is done or past its deadline. An attempt can time out just before the
-// context's timer fires.
-func expired(ctx context.Context) bool {
-	d, limited := ctx.Deadline()
-	return ctx.Err() != nil || limited && !time.Now().Before(d)
+// prepareAttempt returns the link for the next attempt, and gives a write its sequence number. An
+// error is the call's result.
+func (c *call) prepareAttempt(ctx context.Context) (*link, error) {
+	for {
+		if err := c.takeSequence(ctx); err != nil {
+			return nil, err
+		}
+
+		l, err := c.client.pool.acquire(ctx, c.target)
+		if err != nil {
+			c.trace.recordNoNode(err)
+			return nil, c.giveUp(ctx)
+		}
+		if ctx.Err() != nil {
+			return nil, c.giveUp(ctx)
+		}
+
+		// Check the registration last. The client may have switched clusters while this call waited for
+		// a link, and a sequence number must never reach another cluster.
+		if !c.ticket.lost() {
+			return l, nil
+		}
+		if err := c.discardTicket(); err != nil {
+			return nil, err
+		}
+	}
 }
 
-// resetFailures resets the failure counts after a stream has made progress.
-func (a *call) resetFailures() {
-	a.failures = 0
-	a.unexpected = 0
-	clear(a.avoid)
-}
-
-// takeSequence allocates a sequence number if the call is a write that needs one.
-func (a *call) takeSequence(ctx context.Context) (err error) {
-	if a.kind != kindWrite || a.fixed || a.ticket.reg != nil {
+// takeSequence allocates a sequence number if the call needs one and has none.
+func (c *call) takeSequence(ctx context.Context) error {
+	if !c.kind.needsTicket() || c.ticket.reg != nil {
 		return nil
 	}
 
-	a.ticket, err = a.c.session.begin(ctx)
-	if err == nil {
-		return nil
+	t, err := c.client.session.begin(ctx)
+	if err != nil {
+		return c.sequenceError(ctx, err)
 	}
+	c.ticket = t
+	return nil
+}
 
-	var rejection *catalog.Error
-	var failed *CallError
-	switch {
-	case errors.As(err, &failed), errors.As(err, &rejection) && !errors.Is(err, catalog.ErrBusy):
+// sequenceError returns the result of a write that got no sequence number, and was therefore not sent.
+func (c *call) sequenceError(ctx context.Context, err error) error {
+	_, registrationFailed := errors.AsType[*CallError](err)
+	_, hasCode := errors.AsType[*catalog.Error](err)
+	registrationRejected := hasCode && !errors.Is(err, catalog.ErrBusy)
+	if registrationFailed || registrationRejected {
 		return err
-	case a.c.pool.ctx.Err() != nil:
-		return a.tr.fail(a.c.closed())
+	}
+	if c.client.isClosed() {
+		return c.trace.fail(c.client.closed())
 	}
 
-	a.tr.record(err)
-	return a.tr.fail(a.c.cause(ctx))
+	c.trace.record(err)
+	return c.trace.fail(c.client.cause(ctx))
 }
 
-// handleFailure updates the call after a response that is not final. It reports whether the call
-// must stop and, if so, the error to return.
-func (a *call) handleFailure(s step, err error) (stop bool, final error) {
-	if s == stepLost || s == stepRestored {
-		if a.kind != kindWrite {
-			return true, err
-		}
-
-		a.sent = a.sent || s == stepRestored
-		a.c.session.drop(a.ticket.reg)
-		switch {
-		case a.sent:
-			return true, a.tr.unknown(a.ticket, nil)
-		case a.ticket.reg == nil:
-			return true, err
-		}
-
-		a.ticket = ticket{} // the write was never executed under the old registration
-		return false, nil
+// discardTicket lets a write whose registration is lost start again with a new sequence number. The
+// cluster cannot deduplicate across registrations, so a write that is in doubt fails instead.
+func (c *call) discardTicket() error {
+	if c.phase == phaseInDoubt {
+		return c.trace.unknown(c.ticket, nil)
 	}
-	if s != stepAmbiguous && s != stepBroken {
-		return false, nil
-	}
-	if unclassified(err) {
-		a.unexpected++
-	}
-
-	switch {
-	case a.kind == kindIdempotent && !a.reportsUnknown:
-		return a.unexpected == maxUnexpected, err
-	case a.kind == kindOnce, a.unexpected == maxUnexpected:
-		return true, a.tr.unknown(a.ticket, nil)
-	}
-
-	a.sent = true
-	return false, nil
-}
-
-// end returns the error for a call that timed out or found no usable node. The noNode argument, if
-// not nil, explains why no node was usable.
-func (a *call) end(ctx context.Context, noNode error) error {
-	switch {
-	case noNode == nil:
-	case a.tr.Last == nil || a.tr.Attempts == 0:
-		a.tr.Last = noNode
-	default:
-		a.tr.Last = fmt.Errorf("%w; %w", a.tr.Last, noNode)
-	}
-
-	cause := a.c.cause(ctx)
-	if a.sent {
-		return a.tr.unknown(a.ticket, cause)
-	}
-
-	a.ticket.complete()
-	return a.tr.fail(cause)
+	c.ticket = ticket{}
+	return nil
 }
 
 // try makes one attempt on one link.
-func (c *Client) try(ctx context.Context, l *link, attempt func(context.Context, *link) error) error {
+func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
+	c.trace.attempt(l.addr)
+	c.client.metrics.attempts.Inc()
 	l.calls.Add(1)
 	defer l.calls.Add(-1)
-	c.metrics.attempts.Inc()
+
 	err := attempt(ctx, l)
-	if err != nil && expired(ctx) {
+	if err != nil && isExpired(ctx) {
 		l.abandoned.Store(true)
 	}
-	c.learnLeaderFrom(err)
+	c.client.learnLeaderFrom(err)
 	return err
 }
+
+// finish returns the call's result after a final response, whose error is err.
+func (c *call) finish(ctx context.Context, err error) error {
+	if c.phase == phaseInDoubt && !c.resolvesDoubt(err) {
+		c.trace.record(err)
+		return c.giveUp(ctx)
+	}
+
+	c.ticket.complete()
+	return err
+}
+
+// resolvesDoubt reports whether a final response also speaks for the earlier attempts. That is so only
+// if the request reached deduplication, which returns the result of the first execution.
+func (c *call) resolvesDoubt(err error) bool {
+	if err == nil {
+		return true
+	}
+	if c.kind == kindBatchedWrite {
+		return false // on the command stream, rejections by the state machine are results, not errors
+	}
+
+	// The transport, access control, admission and decoding all precede deduplication.
+	if _, fromTransport := errors.AsType[*api.RPCError](err); fromTransport {
+		return false
+	}
+	return !isAnyOf(err, catalog.ErrAuthorization, catalog.ErrAuthenticate, catalog.ErrTooLarge,
+		catalog.ErrUnknownCommand, catalog.ErrInvalidArgument)
+}
+
+// recordFailure adds the error of an attempt to the trace.
+func (c *call) recordFailure(ctx context.Context, err error) {
+	interrupted := isExpired(ctx) && isAnyOf(err, context.Canceled, context.DeadlineExceeded)
+	if interrupted && c.trace.Last != nil {
+		return // the previous error explains why the call took so long
+	}
+	c.trace.record(err)
+}
+
+// handleLostRegistration handles a response that the cluster does not know the request's client ID. It
+// returns nil if the call may continue under a new registration, and otherwise the call's result.
+func (c *call) handleLostRegistration(v verdict, err error) error {
+	if !c.kind.isWrite() {
+		return err
+	}
+
+	if v == verdictRestored {
+		c.phase = phaseInDoubt
+	}
+	if c.kind == kindCallerSequencedWrite && c.phase == phaseNoEffect {
+		return err // the registration belongs to the caller
+	}
+
+	c.client.session.drop(c.ticket.reg)
+	return c.discardTicket()
+}
+
+// handleAmbiguousAttempt handles an attempt that may have been executed. It returns nil if the request
+// may be repeated, and otherwise the call's result.
+func (c *call) handleAmbiguousAttempt(err error) error {
+	// An error without a code is probably a bug in the server, which further attempts would only repeat.
+	if isUnclassified(err) {
+		c.unclassified++
+	}
+	exhausted := c.unclassified == maxUnclassified
+
+	if c.kind == kindRepeatable {
+		if exhausted {
+			return err
+		}
+		return nil
+	}
+
+	c.phase = phaseInDoubt
+	if c.kind == kindOnce || exhausted {
+		return c.trace.unknown(c.ticket, nil)
+	}
+	return nil
+}
+
+// awaitRetry chooses the target of the next attempt, and waits until that attempt is due. It returns
+// false if ctx is done or the client is closed.
+func (c *call) awaitRetry(ctx context.Context, failed *link, v verdict, err error) bool {
+	if awaitsAck(err) {
+		if isNext := c.ticket.awaitTurn(ctx, c.client.pool.ctx.Done()); isNext {
+			return true
+		}
+	}
+
+	if c.kind.isIdempotent() {
+		c.target.preferLeader = false // any node can serve the call
+		if isUnclassified(err) {
+			v = verdictRetryElsewhere
+		}
+	}
+	c.client.metrics.retried(v)
+
+	if c.failures == 0 {
+		c.failingSince = time.Now()
+	}
+	c.failures++
+
+	backoffLevel := c.failures
+	if v.needsOtherNode() {
+		c.target.avoidAddress(failed.addr)
+		backoffLevel-- // the first retry on another node is not delayed
+	}
+
+	if err := c.backOff(ctx, backoffLevel); err != nil {
+		return false
+	}
+	return !c.client.isClosed()
+}
+
+// backOff sleeps for a time that doubles with each level, or not at all at level 0. It returns an
+// error if ctx is done.
+func (c *call) backOff(ctx context.Context, level int) error {
+	if level == 0 {
+		return ctx.Err()
+	}
+
+	// With uncapped exponential backoff, a call could keep sleeping long after an outage has ended.
+	// This cap limits the extra delay to 1/15 of the outage's duration.
+	outage := time.Since(c.failingSince)
+	limit := min(max(outage/15, electionPause), maxBackoff)
+	return platform.Sleep(ctx, backoff(level, limit))
+}
+
+// giveUp returns the result of a call that stops without a conclusive response.
+func (c *call) giveUp(ctx context.Context) error {
+	cause := c.client.cause(ctx)
+	if c.phase == phaseInDoubt {
+		// The ticket stays open until Client.resolveOutcome has learned the outcome.
+		return c.trace.unknown(c.ticket, cause)
+	}
+
+	c.ticket.complete()
+	return c.trace.fail(cause)
+}
+
+// resetFailures resets the failure counts after a stream has made progress.
+func (c *call) resetFailures() {
+	c.failures = 0
+	c.unclassified = 0
+	clear(c.target.avoid)
+}
+
+// isExpired reports whether ctx is done or past its deadline. An attempt can time out just before the
+// context's timer fires.
+func isExpired(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return true
+	}
+	deadline, ok := ctx.Deadline()
+	return ok && !time.Now().Before(deadline)
+}
+
+// isUnclassified reports whether the server returned an error without a specific code.
+func isUnclassified(err error) bool { return errors.Is(err, catalog.ErrUnknownServerError) }
 
 // learnLeaderFrom records the leader hint in err, if any.
 func (c *Client) learnLeaderFrom(err error) {
@@ -243,7 +357,7 @@ func (c *Client) learnLeaderFrom(err error) {
 }
 
 // unary returns the attempt function for a unary call.
-func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) func(context.Context, *link) error {
+func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) attemptFunc {
 	return func(ctx context.Context, l *link) error {
 		if err := l.conn.Invoke(ctx, method, req, reply, opts...); err != nil {
 			return errorOf(err)
@@ -254,37 +368,3 @@ func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) fu
 		return nil
 	}
 }
-
-// backOff waits before the next attempt, and returns false if ctx is done. If the retry action s
-// requires a different node, backOff adds l to the set of nodes to avoid. The first retry on a
-// different node is not delayed.
-func (a *call) backOff(ctx context.Context, l *link, s step) bool {
-	a.c.metrics.retried(s)
-	if a.failures == 0 {
-		a.since = time.Now()
-	}
-
-	a.failures++
-	pauses := a.failures
-	if s == stepElsewhere || s == stepBroken {
-		if a.avoid == nil {
-			a.avoid = map[string]bool{}
-		}
-		if a.avoid[l.addr] { // every node has failed once
-			clear(a.avoid)
-		}
-		a.avoid[l.addr] = true
-		pauses--
-	}
-	if pauses == 0 {
-		return ctx.Err() == nil
-	}
-
-	// With uncapped exponential backoff, a call could keep sleeping long after an outage has ended.
-	// This cap limits the extra delay to 1/15 of the outage's duration.
-	return pause(ctx, backoff(pauses, min(max(time.Since(a.since)/15, electionPause), maxBackoff)))
-}
-
-// electionPause is the maximum backoff during the first few seconds of consecutive failures. During
-// that time, the likely cause is a leader election.
-const electionPause = 200 * time.Millisecond

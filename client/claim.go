@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // ErrLockLost means that a lock or an election's leadership was lost before its holder released it.
@@ -100,7 +101,9 @@ func (c *Claim) monitor(held Meta) {
 	// If the client is closed, the session cancels the claim.
 	c.s.c.spawn(func(context.Context) { c.watchKey(held) })
 	c.s.c.spawn(func(context.Context) {
-		for pause(c.ctx, c.check()) { //nolint:revive // check does the work
+		for c.ctx.Err() == nil {
+			left := c.check()
+			_ = platform.Sleep(c.ctx, left)
 		}
 	})
 }
@@ -111,7 +114,7 @@ func (c *Claim) watchKey(held Meta) {
 	for c.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(c.ctx, c.s.ttl)
 		if err := awaitChange(ctx, c.s.c, c.key, held); err != nil {
-			pause(ctx, maxBackoff)
+			_ = platform.Sleep(ctx, maxBackoff)
 		}
 
 		cancel()
@@ -119,13 +122,16 @@ func (c *Claim) watchKey(held Meta) {
 			return
 		}
 
-		switch row, at, err := c.s.c.KeyValue(c.ctx, c.key); {
-		case errors.Is(err, catalog.ErrKeyNotExist), err == nil && row.Revision != c.token:
+		row, at, err := c.s.c.KeyValue(c.ctx, c.key)
+		deleted := errors.Is(err, catalog.ErrKeyNotExist)
+		overwritten := err == nil && row.Revision != c.token
+		switch {
+		case deleted, overwritten:
 			c.cancel(c.keyLost())
 		case err == nil:
 			held = at
 		default:
-			pause(c.ctx, maxBackoff)
+			_ = platform.Sleep(c.ctx, maxBackoff)
 		}
 	}
 }
@@ -177,12 +183,12 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	})
 	c.token = res.Revision
 	queued <- err
-	var call *CallError
-	switch {
-	case err == nil:
-	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
-		return
-	default: // wait for the outcome of the put first, so that the put cannot take effect after the delete
+	if err != nil {
+		call, inDoubt := asUnknownOutcome(err)
+		if !inDoubt {
+			return
+		}
+		// Wait for the outcome first, so that the put cannot take effect after the delete.
 		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
 			return
 		}
@@ -197,14 +203,21 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	c.err = c.deleteKey(ctx)
 }
 
+// asUnknownOutcome returns the details of a write's error if the write may have been executed.
+func asUnknownOutcome(err error) (*CallError, bool) {
+	if !errors.Is(err, catalog.ErrOutcomeUnknown) {
+		return nil, false
+	}
+	return errors.AsType[*CallError](err)
+}
+
 // deleteKey deletes the claim's key. It returns ErrLockLost if someone else has deleted or
 // overwritten the key.
 func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 	txn := catalog.Txn{Compares: []catalog.Compare{c.Guard()}, Ops: []catalog.Op{{Key: c.key, Delete: true}}}
 	for ctx.Err() == nil {
 		_, err := c.s.c.Do(ctx, txn)
-		var call *CallError
-		if errors.Is(err, catalog.ErrOutcomeUnknown) && errors.As(err, &call) {
+		if call, inDoubt := asUnknownOutcome(err); inDoubt {
 			if res, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeKnown {
 				err = res.Err()
 			}
@@ -217,7 +230,7 @@ func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 			lost = c.keyLost()
 			txn.Compares = nil
 		default: // retry rejections too, because a revoked permission may be granted again
-			pause(ctx, maxBackoff)
+			_ = platform.Sleep(ctx, maxBackoff)
 		}
 	}
 	return lockLost(c.s.Err())

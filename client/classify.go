@@ -15,33 +15,45 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// step is a retry action: it specifies what a call does after an attempt.
-type step uint8
+// verdict is what one attempt reveals: whether the request was executed, and whether another node may
+// do better.
+type verdict uint8
 
 const (
-	// stepDone means that the response is final.
-	stepDone step = iota
-	// stepRetry means that nothing changed. Retry after a backoff.
-	stepRetry
-	// stepElsewhere means that nothing changed. Retry on another node immediately.
-	stepElsewhere
-	// stepAmbiguous means that the write may have been executed. Retry with the same sequence
-	// number after a backoff.
-	stepAmbiguous
-	// stepBroken is like stepAmbiguous, but retries on another node immediately.
-	stepBroken
-	// stepLost means that the client's registration has expired, and this attempt was not executed.
-	stepLost
-	// stepRestored means that the client's registration no longer exists, and this attempt may have
+	// verdictFinal means success, or an error that another attempt would not change.
+	verdictFinal verdict = iota
+	// verdictRetry means that the attempt was not executed. The same node may accept it later.
+	verdictRetry
+	// verdictRetryElsewhere means that the attempt was not executed. Another node may accept it now.
+	verdictRetryElsewhere
+	// verdictAmbiguous means that the attempt may have been executed.
+	verdictAmbiguous
+	// verdictAmbiguousElsewhere is like verdictAmbiguous, but the node or its connection has failed.
+	verdictAmbiguousElsewhere
+	// verdictExpired means that the client's registration has expired, and the attempt was not executed.
+	verdictExpired
+	// verdictRestored means that the client's registration no longer exists, and the request may have
 	// been executed before a restore.
-	stepRestored
+	verdictRestored
 )
 
-// classify maps the error from one attempt to a retry action. It uses the attempt's context to
+func (v verdict) isAmbiguous() bool {
+	return v == verdictAmbiguous || v == verdictAmbiguousElsewhere
+}
+
+func (v verdict) needsOtherNode() bool {
+	return v == verdictRetryElsewhere || v == verdictAmbiguousElsewhere
+}
+
+func (v verdict) isRegistrationLost() bool {
+	return v == verdictExpired || v == verdictRestored
+}
+
+// classify maps the error from one attempt to a verdict. It uses the attempt's context to
 // distinguish a cancellation by the caller from a broken connection.
-func classify(own context.Context, err error) step {
+func classify(own context.Context, err error) verdict {
 	if stream, ok := errors.AsType[*streamError](err); ok {
-		return stream.step(classify(own, stream.err))
+		return stream.verdictForCall(classify(own, stream.err))
 	}
 	if rpc, ok := errors.AsType[*api.RPCError](err); ok {
 		return classifyRPC(own, rpc.Status)
@@ -50,82 +62,98 @@ func classify(own context.Context, err error) step {
 	code := api.CodeOf(err)
 	switch code {
 	case catalog.Done:
-		return stepDone
+		return verdictFinal
 	case catalog.ErrClientExpired:
-		return stepLost
+		return verdictExpired
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
-		return stepRestored
+		return verdictRestored
 	// These errors are final. The cluster stores them as the write's result, so a retry with the
 	// same sequence number would return the same error.
 	case catalog.ErrTableImporting, catalog.ErrGracePeriod, catalog.ErrSessionExpired:
-		return stepDone
+		return verdictFinal
 	case catalog.ErrUnknownServerError: // an error without a specific code
-		return stepAmbiguous
+		return verdictAmbiguous
 	}
 
 	switch api.LookupError(code).Retry {
 	case api.RetryBackoff:
-		return stepRetry
+		return verdictRetry
 	case api.RetryElsewhere:
-		return stepElsewhere
+		return verdictRetryElsewhere
 	case api.RetrySameSequence:
-		return stepAmbiguous
+		return verdictAmbiguous
 	default:
-		return stepDone
+		return verdictFinal
 	}
 }
 
-func classifyRPC(own context.Context, c codes.Code) step {
+func classifyRPC(own context.Context, c codes.Code) verdict {
 	switch c {
 	case codes.OK:
-		return stepDone
+		return verdictFinal
 	case codes.Unimplemented, codes.InvalidArgument, codes.ResourceExhausted, codes.Unauthenticated,
 		codes.PermissionDenied:
-		return stepDone // rejected before any handler ran
+		return verdictFinal // rejected before any handler ran
 	case codes.Canceled, codes.DeadlineExceeded:
 		if own.Err() != nil {
-			return stepAmbiguous
+			return verdictAmbiguous
 		}
-		return stepBroken
+		return verdictAmbiguousElsewhere
 	case codes.Unavailable:
-		return stepBroken
+		return verdictAmbiguousElsewhere
 	default:
-		return stepAmbiguous
+		return verdictAmbiguous
 	}
 }
 
-// callKind determines when a call may be retried.
+// callKind determines whether a call may be repeated after an attempt that may have been executed.
+// Every call may be repeated after an attempt that was not.
 type callKind uint8
 
 const (
-	// kindOnce marks a call that may be retried only if it is known not to have been executed.
+	// kindOnce must not be repeated.
 	kindOnce callKind = iota
-	// kindIdempotent marks a call that may always be retried.
-	kindIdempotent
-	// kindWrite marks a call that may be retried with the same sequence number.
+	// kindRepeatable may be repeated, and simply fails if no response arrives. It is a read, or it creates
+	// or extends a lease, which expires on its own.
+	kindRepeatable
+	// kindIdempotentChange may be repeated, but has an unknown outcome if no response arrives.
+	kindIdempotentChange
+	// kindWrite may be repeated with the same sequence number, which the client allocates.
 	kindWrite
+	// kindBatchedWrite is a kindWrite on the command stream.
+	kindBatchedWrite
+	// kindCallerSequencedWrite is a write that contains the caller's own client ID and sequence number.
+	kindCallerSequencedWrite
 )
 
-func kindOf(req any) callKind {
-	switch req.(type) {
+func (k callKind) isIdempotent() bool { return k == kindRepeatable || k == kindIdempotentChange }
+func (k callKind) needsTicket() bool  { return k == kindWrite || k == kindBatchedWrite }
+func (k callKind) isWrite() bool      { return k.needsTicket() || k == kindCallerSequencedWrite }
+
+// kindOf returns the kind of a call that sends req in its own RPC.
+func (c *Client) kindOf(req any) callKind {
+	switch req := req.(type) {
 	case wire.Request:
+		if req.GetClient().GetClientId() != 0 {
+			return kindCallerSequencedWrite
+		}
+		if !c.cfg.sessions {
+			return kindOnce
+		}
 		return kindWrite
-	case wire.Read, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest,
-		*pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
-		return kindIdempotent
+	case wire.Read:
+		if wire.Mutates(req) { // a route request that creates its partition
+			return kindIdempotentChange
+		}
+		return kindRepeatable
+	case *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
+		return kindRepeatable
+	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.KeepAliveRequest:
+		return kindRepeatable
+	case *pb.UnregisterClientRequest:
+		return kindIdempotentChange
 	}
 	return kindOnce
-}
-
-// expiresUnused reports whether a request only creates or extends a lease. If such a request gets
-// no response, the caller can treat it as failed, because any lease that it did create or extend
-// will expire on its own.
-func expiresUnused(req any) bool {
-	switch req.(type) {
-	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.KeepAliveRequest:
-		return true
-	}
-	return false
 }
 
 // prefersLeader reports whether req should be sent to the leader first. It is only called for

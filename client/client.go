@@ -31,18 +31,18 @@ var _ grpc.ClientConnInterface = (*Client)(nil)
 // "dns:///host:port" for a name that resolves to several nodes. New does not connect; the client
 // connects on its first call. The error lists every invalid endpoint and option.
 func New(endpoints []string, opts ...Option) (*Client, error) {
-	eps, err := parseEndpoints(endpoints)
-	cfg, oerr := newConfig(opts)
-	if err = errors.Join(err, oerr); err != nil {
+	eps, endpointErr := parseEndpoints(endpoints)
+	cfg, optionErr := newConfig(opts)
+	if err := errors.Join(endpointErr, optionErr); err != nil {
 		return nil, fmt.Errorf("client options: %w", err)
 	}
 
-	c := &Client{cfg: cfg}
-	c.metrics, err = newMetrics(cfg.registry)
+	m, err := newMetrics(cfg.registry)
 	if err != nil {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}
 
+	c := &Client{cfg: cfg, metrics: m}
 	c.pool = newPool(&c.cfg, eps, c.metrics)
 	c.pool.onNewCluster = func() { c.session.drop(c.session.active()) }
 	c.session = &registrar{c: c}
@@ -76,6 +76,8 @@ func (c *Client) CloseWithCause(cause error) error {
 	return nil
 }
 
+func (c *Client) isClosed() bool { return c.pool.ctx.Err() != nil }
+
 // closed returns the reason why the client was closed: ErrClosed or a *catalog.RestoredError.
 func (c *Client) closed() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
 
@@ -96,9 +98,8 @@ func (c *Client) unregister(reason error) {
 	}
 	ctx, cancel := context.WithTimeout(c.pool.ctx, unregisterBudget)
 	defer cancel()
-	if _, err := pb.NewClusterClient(c).UnregisterClient(ctx, &pb.UnregisterClientRequest{
-		ClientId: uint64(id),
-	}); err != nil {
+	req := &pb.UnregisterClientRequest{ClientId: uint64(id)}
+	if _, err := pb.NewClusterClient(c).UnregisterClient(ctx, req); err != nil {
 		c.cfg.logger.Debug("failed to unregister the client, the registration will expire", "client", id, "error", err)
 	}
 }
@@ -122,9 +123,9 @@ func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, conte
 func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(error)) (catalog.ClientID, error) {
 	var res pb.RegisterClientResponse
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
-	a := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindIdempotent, true)
-	a.tr.onRetry = onRetry
-	if err := a.run(ctx, c.unary(a.tr.Method, req, &res, nil)); err != nil {
+	a := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindRepeatable, linkChoice{preferLeader: true})
+	a.trace.onRetry = onRetry
+	if err := a.run(ctx, c.unary(a.trace.Method, req, &res, nil)); err != nil {
 		return 0, err
 	}
 	if res.GetClientId() == 0 {
@@ -135,13 +136,3 @@ func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(e
 
 // hasHeader is implemented by responses that have a response header.
 type hasHeader interface{ GetHeader() *pb.ResponseHeader }
-
-// pause sleeps for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -1,8 +1,6 @@
 package client
 
 import (
-	"errors"
-	"slices"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
@@ -16,7 +14,7 @@ type coalescer[K, A any] struct {
 	turn    chan struct{} // locked during a call; unlike a mutex, a channel lets synctest see waiters as idle
 
 	mu   sync.Mutex
-	next *sharedCall[K, A] // the next call, which still accepts keys (guarded by mu)
+	next *sharedCall[K, A] // the next call, which still accepts keys (protected by mu)
 }
 
 func newCoalescer[K, A any](maxKeys int, call func(keys []K) (A, error)) *coalescer[K, A] {
@@ -39,46 +37,57 @@ type callResult[A any] struct {
 // do returns the result for key. The result always comes from a call that started after this method
 // was invoked.
 func (g *coalescer[K, A]) do(key K) (A, error) {
-	g.mu.Lock()
-	s := g.next
-	first := s == nil
-	if first {
-		s = &sharedCall[K, A]{done: make(chan struct{})}
-		g.next = s
+	shared, index := g.join(key)
+	if index == 0 { // the first caller makes the call for all of them
+		g.run(shared)
 	}
 
-	at := len(s.keys)
-	s.keys = append(s.keys, key)
-	if len(s.keys) == g.maxKeys {
+	<-shared.done
+	result := shared.results[index]
+	return result.value, result.err
+}
+
+// join adds a key to the next call, and returns that call and the key's index in it.
+func (g *coalescer[K, A]) join(key K) (*sharedCall[K, A], int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if g.next == nil {
+		g.next = &sharedCall[K, A]{done: make(chan struct{})}
+	}
+	shared := g.next
+	shared.keys = append(shared.keys, key)
+	if len(shared.keys) == g.maxKeys {
+		g.next = nil
+	}
+	return shared, len(shared.keys) - 1
+}
+
+// run waits for the previous call, and then executes this one with the keys that have joined by then.
+func (g *coalescer[K, A]) run(shared *sharedCall[K, A]) {
+	g.turn <- struct{}{}
+
+	g.mu.Lock()
+	if g.next == shared {
 		g.next = nil
 	}
 	g.mu.Unlock()
-	if first {
-		g.turn <- struct{}{}
-		g.mu.Lock()
-		if g.next == s {
-			g.next = nil
-		}
-		g.mu.Unlock()
-		s.results = make([]callResult[A], len(s.keys))
-		g.execute(s.keys, s.results)
-		<-g.turn
-		close(s.done)
-	}
 
-	<-s.done
-	return s.results[at].value, s.results[at].err
+	shared.results = make([]callResult[A], len(shared.keys))
+	g.execute(shared.keys, shared.results)
+
+	<-g.turn
+	close(shared.done)
 }
 
 // execute makes the call. If the call is rejected because of an invalid key or too many keys,
 // execute bisects the keys and retries, so that one invalid key does not fail the others.
 func (g *coalescer[K, A]) execute(keys []K, out []callResult[A]) {
 	a, err := g.call(keys)
-	divide := slices.ContainsFunc([]error{
-		catalog.ErrTooLarge, catalog.ErrInvalidArgument, catalog.ErrPartitionSpecInvalid, catalog.ErrPartitionMaxNum,
-	},
-		func(code error) bool { return errors.Is(err, code) })
-	if half := len(keys) / 2; divide && half > 0 {
+	keysRejected := isAnyOf(err, catalog.ErrTooLarge, catalog.ErrInvalidArgument, catalog.ErrPartitionSpecInvalid,
+		catalog.ErrPartitionMaxNum)
+	if keysRejected && len(keys) > 1 {
+		half := len(keys) / 2
 		g.execute(keys[:half], out[:half])
 		g.execute(keys[half:], out[half:])
 		return

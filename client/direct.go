@@ -28,11 +28,17 @@ func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.
 	if l.direct == nil {
 		return nil, nil
 	}
-	open, cancel := context.WithCancel(ctx)
+	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(c.pool.ctx, cancel)()
-	out := l.direct.Command(open, wire.Ref{Client: t.reg.id, Sequence: t.seq, Ack: t.reg.watermark()}, req)
-	if e := out.GetError(); e != nil && open.Err() != nil && errors.Is(api.ErrorFromProto(e), catalog.ErrOutcomeUnknown) {
+	stop := context.AfterFunc(c.pool.ctx, cancel)
+	defer stop()
+
+	ref := wire.Ref{Client: t.reg.id, Sequence: t.seq, Ack: t.reg.watermark()}
+	out := l.direct.Command(callCtx, ref, req)
+
+	// Report an interruption as the command stream would.
+	interrupted := out.GetError() != nil && callCtx.Err() != nil
+	if interrupted && errors.Is(api.ErrorFromProto(out.GetError()), catalog.ErrOutcomeUnknown) {
 		return nil, &streamError{err: cmp.Or[error](ctx.Err(), errStreamClosed), sent: true}
 	}
 	return out, nil
@@ -42,7 +48,7 @@ func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.
 // reports whether the call is done.
 func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts []grpc.CallOption) (bool, error) {
 	l := c.pool.direct.Load()
-	if l == nil || c.pool.ctx.Err() != nil || ctx.Err() != nil || !c.batchable(ctx, opts) {
+	if l == nil || c.isClosed() || ctx.Err() != nil || !c.batchable(ctx, opts) {
 		return false, nil //nolint:nilerr // the retry loop reports why a context is done
 	}
 
@@ -59,5 +65,11 @@ func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts 
 
 	c.metrics.attempts.Inc()
 	err := fill(reply, h, out)
-	return err == nil || classify(ctx, err) == stepDone && encodeMember(readFields, req) != nil, err
+	if err == nil {
+		return true, nil
+	}
+
+	// The connection handles retries, and explains what is wrong with a key that cannot be sent.
+	done := classify(ctx, err) == verdictFinal && encodeMember(readFields, req) != nil
+	return done, err
 }

@@ -34,7 +34,7 @@ type candidate struct {
 	cluster string
 	at      time.Time
 	alone   bool  // true if the node is the only member of its cluster
-	err     error // why the connection is not used; guarded by pool.mu
+	err     error // why the connection is not used; protected by pool.mu
 }
 
 // discover starts connecting to all endpoints. It returns how long the caller should wait before
@@ -43,15 +43,17 @@ func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 	p.resolve(now)
 	next := stagger
 	for _, q := range p.mu.peers {
-		if c := q.candidate; readOnly && c != nil && c.err == nil && !p.mu.resolving {
-			next = min(next, readGrace-now.Sub(c.at))
-			if next <= 0 {
+		switch {
+		case readOnly && q.isCandidate() && !p.mu.resolving:
+			graceLeft := readGrace - now.Sub(q.candidate.at)
+			if graceLeft <= 0 {
 				p.finishDiscovery(q.since)
 				return 0
 			}
-		} else if wait := q.notBefore.Sub(now); wait > 0 {
-			next = min(next, wait)
-		} else if !q.connecting {
+			next = min(next, graceLeft)
+		case now.Before(q.notBefore):
+			next = min(next, q.notBefore.Sub(now))
+		case !q.connecting:
 			p.connect(q)
 		}
 	}
@@ -71,11 +73,14 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 	defer p.mu.Unlock()
 
 	q.candidate = c
-	for expired := false; p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil; {
-		if expired || p.queriedAll(q.since) {
+	expired := false
+	for p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil {
+		if expired || p.hasQueriedAll(q.since) {
 			p.finishDiscovery(q.since)
 			break
 		}
+		p.connectPending(q.since)
+
 		changed := p.mu.changed
 		p.mu.Unlock()
 		select {
@@ -91,19 +96,21 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 // pending reports whether an endpoint has neither responded nor failed since the given time.
 func (q *peer) pending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
 
-// queriedAll reports whether every endpoint has either responded or failed since the given time. It
-// also reconnects to endpoints whose last failure is older than that. The caller must hold mu.
-func (p *pool) queriedAll(since time.Time) bool {
-	all := !p.mu.resolving
+// hasQueriedAll reports whether every endpoint has either responded or failed since the given time. The
+// caller must hold mu.
+func (p *pool) hasQueriedAll(since time.Time) bool {
+	anyPending := slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.pending(since) })
+	return !anyPending && !p.mu.resolving
+}
+
+// connectPending connects to the endpoints that have neither responded nor failed since the given time.
+// The caller must hold mu.
+func (p *pool) connectPending(since time.Time) {
 	for _, q := range p.mu.peers {
-		if q.pending(since) {
-			all = false
-			if !q.connecting {
-				p.connect(q)
-			}
+		if q.pending(since) && !q.connecting {
+			p.connect(q)
 		}
 	}
-	return all
 }
 
 // finishDiscovery selects a cluster, or rejects all candidates if the choice is ambiguous. The
@@ -169,7 +176,7 @@ func (p *pool) retryUnreached() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, q := range p.mu.peers {
-		if p.mu.provisional && q.err != nil && !q.connecting && !q.connected() && !time.Now().Before(q.notBefore) {
+		if p.mu.provisional && q.err != nil && q.mayConnect(time.Now()) {
 			p.connect(q)
 		}
 	}
@@ -183,7 +190,10 @@ func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 	if p.cfg.follow && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).connected) {
 		return // checkReplaced handles the case where the cluster was lost and recovered
 	}
-	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
+
+	hasLeader := st.GetHeader().GetLeader().GetNodeId() != ""
+	foundLargerCluster := p.mu.provisional && len(st.GetMembers()) > 1 && hasLeader
+	if q.blocksWrites || foundLargerCluster {
 		p.stop(&catalog.RestoredError{
 			Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
 			Message: fmt.Sprintf(

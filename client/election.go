@@ -47,6 +47,7 @@ func (e Election) Leader(ctx context.Context) (Leader, error) {
 	return l, err
 }
 
+// leader returns the leader, the key prefix to watch for its successor, and the state that was read.
 func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, err error) {
 	key, err = queuePrefix("election", e.name)
 	if err != nil {
@@ -70,24 +71,33 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 		ctx, cancel := context.WithTimeout(ctx, noTimeout)
 		defer cancel()
 
-		for last, first := (Leader{}), true; ; first = false {
-			now, key, at, err := e.leader(ctx)
-			if err == nil && (first || now.Token != last.Token || now.Session != last.Session) && !yield(now, nil) {
-				return
-			}
-
-			last = now
-			if err == nil {
-				err = awaitChange(ctx, e.c, key, at)
-			}
-
-			switch {
-			case ctx.Err() != nil:
-				return
-			case err != nil:
-				yield(Leader{}, err)
-				return
-			}
+		err := e.followLeader(ctx, func(l Leader) bool { return yield(l, nil) })
+		if err != nil && ctx.Err() == nil {
+			yield(Leader{}, err)
 		}
 	}
+}
+
+// followLeader calls deliver for each leader of Observe, until deliver returns false or ctx is done.
+func (e Election) followLeader(ctx context.Context, deliver func(Leader) bool) error {
+	var previous *Leader
+	for ctx.Err() == nil {
+		current, key, at, err := e.leader(ctx)
+		if err != nil {
+			return err
+		}
+
+		changed := previous == nil || current.Token != previous.Token || current.Session != previous.Session
+		if changed {
+			if more := deliver(current); !more {
+				return nil
+			}
+		}
+		previous = &current
+
+		if err := awaitChange(ctx, e.c, key, at); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }

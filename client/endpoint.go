@@ -81,9 +81,8 @@ const (
 // resolve re-resolves the DNS endpoints in the background, at most once per second. It is called
 // when no connection is usable. The caller must hold mu.
 func (p *pool) resolve(now time.Time) {
-	if p.mu.resolving || now.Before(p.mu.resolveAfter) || !slices.ContainsFunc(p.endpoints, func(e endpoint) bool {
-		return e.dns
-	}) {
+	hasNames := slices.ContainsFunc(p.endpoints, func(e endpoint) bool { return e.dns })
+	if !hasNames || p.mu.resolving || now.Before(p.mu.resolveAfter) {
 		return
 	}
 
@@ -91,7 +90,8 @@ func (p *pool) resolve(now time.Time) {
 		addrs, err := p.lookup()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.mu.resolving, p.mu.resolveAfter = false, time.Now().Add(resolveEvery)
+		p.mu.resolving = false
+		p.mu.resolveAfter = time.Now().Add(resolveEvery)
 		if err != nil {
 			p.cfg.logger.Debug("failed to resolve endpoint", slog.Any("error", err))
 		}

@@ -83,14 +83,16 @@ func (e *CallError) Unwrap() []error {
 	out := []error{e.Code}
 	// If another call canceled the context, Cause may be that other call's ErrOutcomeUnknown. Wrap
 	// such a cause only if this call's outcome is also unknown.
-	if e.Cause != nil && (e.Code == catalog.ErrOutcomeUnknown || !errors.Is(e.Cause, catalog.ErrOutcomeUnknown)) {
+	causeMisleads := e.Code != catalog.ErrOutcomeUnknown && errors.Is(e.Cause, catalog.ErrOutcomeUnknown)
+	if e.Cause != nil && !causeMisleads {
 		out = append(out, e.Cause)
 	}
 
 	// Do not wrap Last if its code would mislead the caller. An unknown outcome must not also match
 	// another code. Conversely, a call that changed nothing must not match ErrOutcomeUnknown, which
 	// Last can carry if a different call on the same stream had an unknown outcome.
-	if e.Last != nil && e.Code != catalog.ErrOutcomeUnknown && !errors.Is(e.Last, catalog.ErrOutcomeUnknown) {
+	lastMisleads := e.Code == catalog.ErrOutcomeUnknown || errors.Is(e.Last, catalog.ErrOutcomeUnknown)
+	if e.Last != nil && !lastMisleads {
 		out = append(out, e.Last)
 	}
 	return out
@@ -128,6 +130,15 @@ func (t *trace) record(err error) {
 	if t.onRetry != nil {
 		t.onRetry(fmt.Errorf("%s: %w", t.at, err))
 	}
+}
+
+// recordNoNode records why no node was available for another attempt.
+func (t *trace) recordNoNode(err error) {
+	if t.Last == nil || t.Attempts == 0 {
+		t.Last = err
+		return
+	}
+	t.Last = fmt.Errorf("%w; %w", t.Last, err)
 }
 
 func (t *trace) attempt(addr string) {
@@ -172,8 +183,16 @@ func (t *trace) bestError() error {
 
 // unknown returns the final error of a write that may have been executed.
 func (t *trace) unknown(tk ticket, cause error) error {
-	t.Code, t.Cause, t.Client, t.Sequence = catalog.ErrOutcomeUnknown, cause, tk.client(), tk.seq
+	t.Code = catalog.ErrOutcomeUnknown
+	t.Cause = cause
+	t.Client = tk.client()
+	t.Sequence = tk.seq
 	return &t.CallError
+}
+
+// isAnyOf reports whether err matches one of the targets.
+func isAnyOf(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
 // errorList formats several errors on one line, and groups addresses that have the same error.
@@ -184,8 +203,7 @@ func (p errorList) Error() string {
 	addrs := map[string][]string{}
 	for _, err := range p {
 		text := err.Error()
-		failed := (*identifyError)(nil)
-		if errors.As(err, &failed) {
+		if failed, ok := errors.AsType[*identifyError](err); ok {
 			text = failed.err.Error()
 			addrs[text] = append(addrs[text], failed.addr)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // successorPoll is how often the client asks another node who the leader is, while the known leader
@@ -18,7 +19,11 @@ const successorPoll = 100 * time.Millisecond
 // leader, probe fails as soon as another node reports a new leader. This usually happens well
 // before probeTimeout.
 func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
-	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
+	if l.raw.silence() < probeEvery {
+		return nil, nil
+	}
+	abandoned := l.abandoned.Swap(false)
+	if !abandoned && l.calls.Load() == 0 {
 		return nil, nil
 	}
 
@@ -51,15 +56,25 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 // returns that leader. It returns nil when ctx is done.
 func (p *pool) awaitSuccessor(ctx context.Context, l *link) *pb.LeaderHint {
 	// Wait first, so that a healthy former leader has time to respond to the probe.
-	for wait := 2 * successorPoll; pause(ctx, wait); wait = successorPoll {
-		other, err := p.acquire(ctx, false, true, map[string]bool{l.addr: true})
+	wait := 2 * successorPoll
+	for {
+		if err := platform.Sleep(ctx, wait); err != nil {
+			return nil
+		}
+		wait = successorPoll
+
+		other, err := p.acquire(ctx, linkChoice{readOnly: true, avoid: map[string]bool{l.addr: true}})
 		if err != nil || other == l {
 			continue
 		}
 		st, err := other.status(ctx)
-		if leader := st.GetHeader().GetLeader(); err == nil && leader.GetNodeId() != "" && leader.GetNodeId() != l.id.node {
+		if err != nil {
+			continue
+		}
+
+		leader := st.GetHeader().GetLeader()
+		if leader.GetNodeId() != "" && leader.GetNodeId() != l.id.node {
 			return leader
 		}
 	}
-	return nil
 }

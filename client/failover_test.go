@@ -3,6 +3,7 @@ package client_test
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The network silently drops the leader's packets to the other nodes. In one variant, it also drops
@@ -49,11 +51,10 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 					}
 				})
 
-				for elected, start := false, time.Now(); !elected && time.Since(start) < time.Minute; time.Sleep(time.Millisecond) {
-					for _, id := range c.IDs() {
-						elected = elected || id != old && c.node(id).Leads()
-					}
-				}
+				isSuccessor := func(id string) bool { return id != old && c.node(id).Leads() }
+				testkit.Poller{Interval: time.Millisecond}.Await(t, "a new leader", func() bool {
+					return slices.ContainsFunc(c.IDs(), isSuccessor)
+				})
 
 				serving := time.Now()
 				calls.Wait()

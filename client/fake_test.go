@@ -18,6 +18,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/memnet"
 )
@@ -159,7 +160,7 @@ func (f *fake) start(id, addr string) *fakeNode {
 func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	var d time.Duration
 	f.locked(func() { d = f.overload })
-	if d > 0 && !pause(ctx, d) {
+	if d > 0 && platform.Sleep(ctx, d) != nil {
 		return nil, ctx.Err()
 	}
 	return next(ctx, req)
@@ -356,7 +357,9 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 func (n *fakeNode) List(r *pb.ListRequest, s grpc.ServerStreamingServer[pb.ListResponse]) error {
 	f := n.f
 	f.mu.Lock()
-	st, h, before := f.state, f.header(), f.before
+	st := f.state
+	h := f.header()
+	before := f.before
 	f.mu.Unlock()
 
 	var rows []*pb.KeyValue
@@ -460,7 +463,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(err)}
 				out.Outcomes = append(out.Outcomes, o)
 				switch classify(context.Background(), err) {
-				case stepRetry, stepElsewhere, stepAmbiguous:
+				case verdictRetry, verdictRetryElsewhere, verdictAmbiguous:
 					return out, err
 				}
 				continue

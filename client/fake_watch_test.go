@@ -93,7 +93,8 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 		w.left = f.cutAfter()
 	}
 
-	st, inc := f.state, f.state.Incarnation()
+	st := f.state
+	inc := st.Incarnation()
 	oldest := catalog.Revision(0)
 	if n.id == "n1" {
 		oldest = f.oldest
@@ -193,7 +194,8 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 		}
 
 		for _, e := range events {
-			if e.Revision <= from || r.UntilRevision != nil && uint64(e.Revision) > r.GetUntilRevision() {
+			pastEnd := r.UntilRevision != nil && uint64(e.Revision) > r.GetUntilRevision()
+			if e.Revision <= from || pastEnd {
 				continue
 			}
 

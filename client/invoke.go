@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -29,9 +30,9 @@ import (
 //
 // Invoke does not modify args, and the caller must not modify it until Invoke returns.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	req, ok := args.(proto.Message)
-	out, ok2 := reply.(proto.Message)
-	if !ok || !ok2 {
+	req, argsValid := args.(proto.Message)
+	out, replyValid := reply.(proto.Message)
+	if !argsValid || !replyValid {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "args and reply must be protobuf messages"}
 	}
 
@@ -62,10 +63,11 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 		return err
 	}
 
-	kind := kindOf(req)
-	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
-	a.readOnly = !wire.Mutates(req)
-	a.reportsUnknown = !a.readOnly && !expiresUnused(req)
+	kind := c.kindOf(req)
+	a := c.newCall(method, kind, linkChoice{
+		preferLeader: !kind.isIdempotent() || prefersLeader(req),
+		readOnly:     !wire.Mutates(req),
+	})
 	if m := c.batchedRead(ctx, req, opts); m != nil {
 		return a.run(ctx, batchedReadAttempt(m, req, reply))
 	}
@@ -83,17 +85,13 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 func (c *Client) write(
 	ctx context.Context, a *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
 ) error {
-	ref := req.GetClient()
-	a.fixed = ref.GetClientId() != 0
-	if !a.fixed && !c.cfg.sessions {
-		a.kind = kindOnce
-	}
-
 	err := a.run(ctx, func(ctx context.Context, l *link) error {
-		if !a.fixed {
+		ref := req.GetClient()
+		if a.kind != kindCallerSequencedWrite {
 			ref = a.ticket.ref()
 		}
-		return c.unary(a.tr.Method, withRef(req, ref), reply, opts)(ctx, l)
+		attempt := c.unary(a.trace.Method, withRef(req, ref), reply, opts)
+		return attempt(ctx, l)
 	})
 
 	c.resolveOutcome(a, err)
@@ -114,29 +112,43 @@ func (c *Client) resolveOutcome(a *call, err error) {
 	}
 
 	o := c.results.open(t)
-	if !t.lost() && c.spawn(func(ctx context.Context) {
-		for {
-			again := c.newCall(pb.Cluster_CancelWrite_FullMethodName, kindWrite, true)
-			again.ticket = t
-			again.sent = true
-			req := &pb.CancelWriteRequest{}
-			res, err := c.runBatched(ctx, again, req, encodeMember(commandFields, req))
-			switch {
-			case errors.Is(err, catalog.ErrCanceled):
-				o.end(OutcomeNever, catalog.Result{})
-				return
-			case !errors.Is(err, catalog.ErrOutcomeUnknown):
-				o.end(OutcomeKnown, res)
-				return
-			case t.lost() || ctx.Err() != nil || !pause(ctx, maxBackoff):
-				o.end(OutcomeLost, catalog.Result{})
-				return
-			}
-		}
-	}) {
+	if t.lost() {
+		o.end(OutcomeLost, catalog.Result{})
 		return
 	}
-	o.end(OutcomeLost, catalog.Result{})
+
+	started := c.spawn(func(ctx context.Context) {
+		state, result := c.cancelWrite(ctx, t)
+		o.end(state, result)
+	})
+	if !started {
+		o.end(OutcomeLost, catalog.Result{})
+	}
+}
+
+// cancelWrite sends a cancellation with the sequence number of a write that is in doubt, until the
+// outcome is known or can no longer be determined.
+func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
+	for {
+		cancellation := c.newBatchedWrite(pb.Cluster_CancelWrite_FullMethodName)
+		cancellation.ticket = t
+		cancellation.phase = phaseInDoubt
+
+		req := &pb.CancelWriteRequest{}
+		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
+		switch {
+		case errors.Is(err, catalog.ErrCanceled):
+			return OutcomeNever, catalog.Result{}
+		case !errors.Is(err, catalog.ErrOutcomeUnknown):
+			return OutcomeKnown, res
+		case t.lost():
+			return OutcomeLost, catalog.Result{}
+		}
+
+		if err := platform.Sleep(ctx, maxBackoff); err != nil {
+			return OutcomeLost, catalog.Result{}
+		}
+	}
 }
 
 // Do executes a command and returns its result. It retries automatically, and the cluster
@@ -170,29 +182,36 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	a := c.newCall(cmd.Kind().String(), kindWrite, true)
+	a := c.newBatchedWrite(cmd.Kind().String())
 	res, err := c.runBatched(ctx, a, req, encoded)
 	c.resolveOutcome(a, err)
 	return res, err
 }
 
-// runBatched performs a write on the command stream. The encoded argument comes from encodeMember.
+func (c *Client) newBatchedWrite(method string) *call {
+	return c.newCall(method, kindBatchedWrite, linkChoice{preferLeader: true})
+}
+
+// runBatched performs a call from newBatchedWrite. The encoded argument comes from encodeMember.
 func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, encoded []byte) (catalog.Result, error) {
-	a.batched = true
 	var out *pb.CommandOutcome
 	err := a.run(ctx, func(ctx context.Context, l *link) (err error) {
-		k := sequencedCommand{a.ticket.seq, encoded}
 		out, err = c.commandDirect(ctx, l, a.ticket, req)
-		if out == nil && err == nil {
-			_, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded))
+		if err != nil {
+			return err
+		}
+		if out == nil {
+			cmd := sequencedCommand{sequence: a.ticket.seq, command: encoded}
+			_, out, err = l.commands.do(ctx, a.ticket.reg, cmd, len(encoded))
+			if err != nil {
+				return err
+			}
 		}
 
-		switch {
-		case err != nil:
-			return err
-		case out.GetSequence() != k.sequence:
+		if out.GetSequence() != a.ticket.seq {
 			return errResponseOrder
-		case out.GetError() != nil:
+		}
+		if out.GetError() != nil {
 			return api.ErrorFromProto(out.GetError())
 		}
 		return nil

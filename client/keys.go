@@ -59,7 +59,12 @@ func (b *Batch) Keys() KeyEvent {
 // revision, use Watch and Batch.Keys.
 func (c *Client) WatchKeys(ctx context.Context, prefix string) iter.Seq2[KeyEvent, error] {
 	return func(yield func(KeyEvent, error) bool) {
-		err := c.followKeys(ctx, prefix, func(e KeyEvent, changed bool) bool { return !changed || yield(e, nil) })
+		err := c.followKeys(ctx, prefix, func(e KeyEvent, changed bool) bool {
+			if !changed {
+				return true
+			}
+			return yield(e, nil)
+		})
 		if err != nil && ctx.Err() == nil {
 			yield(KeyEvent{}, err)
 		}
@@ -102,7 +107,8 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 			delete(known, key)
 		}
 
-		if !deliver(e, first || len(e.Put)+len(e.Deleted) > 0) {
+		changed := first || len(e.Put) > 0 || len(e.Deleted) > 0
+		if more := deliver(e, changed); !more {
 			return nil
 		}
 	}
@@ -124,7 +130,7 @@ type Cache struct {
 	stop   context.CancelCauseFunc
 	done   chan struct{} // closed when the watch has exited
 
-	mu       sync.RWMutex // guards the fields below
+	mu       sync.RWMutex // protects the fields below
 	rows     map[string]*catalog.KeyValue
 	revision catalog.Revision
 	changes  uint64 // number of events applied
@@ -141,14 +147,16 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 		prefix: prefix, stop: stop, done: make(chan struct{}), rows: map[string]*catalog.KeyValue{},
 		updated: make(chan struct{}),
 	}
-	if !c.spawn(func(context.Context) {
+	started := c.spawn(func(context.Context) {
 		defer close(k.done)
-		stop(c.followKeys(life, prefix, k.apply))
+		err := c.followKeys(life, prefix, k.apply)
+		stop(err)
 		k.update(func() {
 			k.rows = nil
 			k.err = context.Cause(life)
 		})
-	}) {
+	})
+	if !started {
 		return nil, c.closed()
 	}
 
@@ -260,7 +268,11 @@ func (k *Cache) Changes(ctx context.Context) iter.Seq2[catalog.Revision, error] 
 				rev = k.revision
 				return changed
 			})
-			if ctx.Err() != nil || !yield(rev, err) || err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			more := yield(rev, err)
+			if !more || err != nil {
 				return
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -50,29 +51,9 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 			}
 		}
 
-		list, err := l.TableBuckets()
+		groups, err := groupByLeader(l, left)
 		if err != nil {
 			return err
-		}
-
-		groups := map[catalog.ServerID]*leaderGroup{}
-		for _, b := range list {
-			if left != nil && !left[b] {
-				continue
-			}
-
-			p, _ := l.PartitionByID(b.Partition)
-			leader, ok := p.Leader(b.Bucket)
-			if !ok {
-				leader.Server = catalog.NoServer
-			}
-
-			g := groups[leader.Server]
-			if g == nil {
-				g = &leaderGroup{leader: leader}
-				groups[leader.Server] = g
-			}
-			g.buckets = append(g.buckets, routing.Request{Bucket: b, Count: p.Count})
 		}
 
 		var cause error
@@ -80,7 +61,7 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 		if err != nil || len(left) == 0 {
 			return err
 		}
-		if !pause(ctx, backoff(attempt, maxRetryPause)) {
+		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
 			return fmt.Errorf("%d buckets of table %s: %w: %w", len(left), table, c.cause(ctx), cause)
 		}
 	}
@@ -92,6 +73,35 @@ type leaderGroup struct {
 	leader  routing.Leader
 	buckets []routing.Request
 	errs    []error
+}
+
+// groupByLeader groups the wanted buckets of a layout, or all of them if wanted is nil.
+func groupByLeader(l *routing.Layout, wanted map[routing.TableBucket]bool) (map[catalog.ServerID]*leaderGroup, error) {
+	buckets, err := l.TableBuckets()
+	if err != nil {
+		return nil, err
+	}
+
+	groups := map[catalog.ServerID]*leaderGroup{}
+	for _, b := range buckets {
+		if wanted != nil && !wanted[b] {
+			continue
+		}
+
+		p, _ := l.PartitionByID(b.Partition)
+		leader, ok := p.Leader(b.Bucket)
+		if !ok {
+			leader.Server = catalog.NoServer
+		}
+
+		g := groups[leader.Server]
+		if g == nil {
+			g = &leaderGroup{leader: leader}
+			groups[leader.Server] = g
+		}
+		g.buckets = append(g.buckets, routing.Request{Bucket: b, Count: p.Count})
+	}
+	return groups, nil
 }
 
 // queryGroups calls the query function for all servers concurrently. If any call fails permanently,
@@ -119,14 +129,15 @@ func queryGroups(
 				e = g.errs[i]
 			}
 
-			switch {
-			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // the partition was dropped after the layout was read
-			case react(api.CodeOf(e)).Retry:
-				left[b.Bucket] = true
-				cause = e
-			default:
+			droppedMeanwhile := errors.Is(e, catalog.ErrPartitionNotExists)
+			if e == nil || droppedMeanwhile {
+				continue
+			}
+			if !react(api.CodeOf(e)).Retry {
 				return nil, nil, fmt.Errorf("%s: %w", b.Bucket, e)
 			}
+			left[b.Bucket] = true
+			cause = e
 		}
 	}
 	return left, cause, nil

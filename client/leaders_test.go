@@ -116,7 +116,8 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 				"shop.orders", func(_ context.Context, _ routing.Leader, buckets []routing.Request) []error {
 					return slices.Repeat([]error{code}, len(buckets))
 				})
-			if !errors.Is(err, want) || want != nil && !errors.Is(err, code) {
+			lacksCode := want != nil && !errors.Is(err, code)
+			if !errors.Is(err, want) || lacksCode {
 				t.Errorf("%s: got %v, want %v", code, err, want)
 			}
 		}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,10 +62,9 @@ type link struct {
 	direct directNode
 	// token is sent with every call, unless it is empty.
 	token string
-	// The calls field counts the calls in flight. The abandoned flag is set if a call timed out or
-	// was canceled since the last probe. A link is probed only if it has in-flight or abandoned
-	// calls.
-	calls     atomic.Int64
+	// calls counts the calls in flight. A link is probed only if it has in-flight or abandoned calls.
+	calls atomic.Int64
+	// abandoned is set if a call timed out or was canceled since the last probe.
 	abandoned atomic.Bool
 	// A recent probe or identification took statusTook, and finished at statusAt. Once the link is in
 	// the pool, only its monitor uses these fields.
@@ -87,10 +85,9 @@ type trackedConn struct {
 	once     sync.Once
 	closed   chan struct{}
 	plain    bool // true if the connection does not use TLS
-	// The other field holds an error if the peer's first bytes are not an HTTP/2 SETTINGS frame,
-	// which means that the peer is not a gRPC server. The started flag is set once data has
-	// arrived. It needs no lock, because only one goroutine calls Read.
-	other   atomic.Pointer[error]
+	// other is set if the peer's first bytes show that it is not a gRPC server.
+	other atomic.Pointer[error]
+	// started is set once data has arrived. It needs no lock, because only one goroutine calls Read.
 	started bool
 }
 
@@ -100,19 +97,29 @@ func trackConn(c net.Conn, plain bool) *trackedConn {
 
 func (c *trackedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if n > 0 {
-		if !c.started {
-			c.started = true
-			switch {
-			case c.plain && certs.IsAlert(p[:n]):
-				c.other.Store(&ErrTLSRequired)
-			case bytes.HasPrefix(p[:n], []byte("HTTP/1")), c.plain && n >= frameType && p[frameType-1] != settingsFrame:
-				c.other.Store(&errNotGRPC)
-			}
-		}
-		c.lastRead.Store(int64(time.Since(c.start)))
+	if n == 0 {
+		return n, err
 	}
+
+	if !c.started {
+		c.started = true
+		c.checkProtocol(p[:n])
+	}
+	c.lastRead.Store(int64(time.Since(c.start)))
 	return n, err
+}
+
+// checkProtocol inspects the peer's first bytes. A gRPC server starts with an HTTP/2 SETTINGS frame.
+func (c *trackedConn) checkProtocol(first []byte) {
+	if c.plain && certs.IsAlert(first) {
+		c.other.Store(&ErrTLSRequired)
+		return
+	}
+
+	isOtherFrame := c.plain && len(first) > frameTypeOffset && first[frameTypeOffset] != settingsFrame
+	if isOtherFrame || bytes.HasPrefix(first, []byte("HTTP/1")) {
+		c.other.Store(&errNotGRPC)
+	}
 }
 
 func (c *trackedConn) Close() error {
@@ -122,8 +129,8 @@ func (c *trackedConn) Close() error {
 
 // An HTTP/2 frame starts with a 3-byte length and a 1-byte type.
 const (
-	frameType     = 4
-	settingsFrame = 4
+	frameTypeOffset = 3
+	settingsFrame   = 4
 )
 
 // silence returns the time since bytes last arrived.
@@ -165,20 +172,55 @@ func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }
 func openLink(
 	ctx context.Context, addr, name string, timeout time.Duration, cfg *config,
 ) (*link, *pb.StatusResponse, error) {
-	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	c, err := cfg.dial(dctx, addr)
-	cancel()
+	conn, err := dialNode(ctx, addr, cfg)
 	if err != nil {
-		var op *net.OpError
-		if errors.As(err, &op) && op.Op == "dial" {
-			return nil, nil, &dialError{err} // the error already includes the address
-		}
-		return nil, nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
+		return nil, nil, err
 	}
 
-	l := &link{addr: addr, raw: trackConn(c, cfg.tls == nil)}
-	l.direct, _ = c.(directNode)
 	secured := newLinkCredentials(cfg.tls)
+	l, err := newLink(conn, addr, name, secured, cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	st, err := l.identify(ctx)
+	if err != nil {
+		err = l.explainFailure(err, secured)
+		l.close()
+		return nil, nil, &identifyError{addr: addr, err: err}
+	}
+
+	// Wait until gRPC reports the connection as ready, because the pool drops links that are not
+	// ready. gRPC may report this only after the first call has already completed.
+	for l.conn.GetState() == connectivity.Connecting && ctx.Err() == nil {
+		l.conn.WaitForStateChange(ctx, connectivity.Connecting)
+	}
+	return l, st, nil
+}
+
+// dialNode opens a transport connection. The error is a *dialError.
+func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+
+	conn, err := cfg.dial(ctx, addr)
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return nil, &dialError{err} // the error already includes the address
+	}
+	if err != nil {
+		return nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
+	}
+	return conn, nil
+}
+
+// newLink sets up gRPC on a transport connection, which it then owns.
+func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *config) (*link, error) {
+	l := &link{addr: addr, raw: trackConn(conn, cfg.tls == nil)}
+	l.direct, _ = conn.(directNode)
+
 	var used atomic.Bool
 	options := append([]grpc.DialOption{
 		grpc.WithTransportCredentials(secured), grpc.WithAuthority(name),
@@ -197,43 +239,49 @@ func openLink(
 		options = append(options, grpc.WithPerRPCCredentials(bearer(l.token)))
 	}
 
+	var err error
 	l.conn, err = grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		_ = l.raw.Close()
-		return nil, nil, fmt.Errorf("connect %s: %w", addr, err)
+		return nil, fmt.Errorf("connect %s: %w", addr, err)
+	}
+	return l, nil
+}
+
+// identify queries the node's status, and records its identity.
+func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
+	st, err := l.timedStatus(ctx)
+	if err != nil {
+		return nil, err
 	}
 
-	hctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	st, err := l.timedStatus(hctx)
-	if err == nil && (st.GetCluster().GetClusterId() == "" || st.GetNodeId() == "") {
-		err = fmt.Errorf("node %q has not joined a cluster yet", st.GetNodeId())
+	l.id = identity{cluster: st.GetCluster().GetClusterId(), node: st.GetNodeId()}
+	if l.id.cluster == "" || l.id.node == "" {
+		return nil, fmt.Errorf("node %q has not joined a cluster yet", l.id.node)
 	}
-	if st, ok := status.FromError(err); ok && err != nil {
+	return st, nil
+}
+
+// explainFailure returns the most specific reason for an error of identify. The lower layers know more
+// than gRPC reports.
+func (l *link) explainFailure(err error, secured *linkCredentials) error {
+	if protocolErr := l.raw.other.Load(); protocolErr != nil {
+		return *protocolErr
+	}
+	if handshakeErr := secured.failed.Load(); handshakeErr != nil {
+		return *handshakeErr
+	}
+
+	if st, ok := status.FromError(err); ok {
 		err = errors.New(st.Message())
 		if st.Code() == codes.Unauthenticated {
 			err = &unauthenticatedError{err}
 		}
 	}
-
-	if why := cmp.Or(l.raw.other.Load(), secured.failed.Load()); err != nil && why != nil {
-		err = *why
-	} else if err != nil && cfg.tls != nil {
-		err = cfg.tls.Explain(err)
+	if secured.tls != nil {
+		return secured.tls.Explain(err)
 	}
-	if err != nil {
-		l.close()
-		return nil, nil, &identifyError{addr, err}
-	}
-
-	// Wait until gRPC reports the connection as ready, because the pool drops links that are not
-	// ready. gRPC may report this only after the first call has already completed.
-	for l.conn.GetState() == connectivity.Connecting && l.conn.WaitForStateChange(hctx, connectivity.Connecting) {
-	}
-
-	l.id = identity{st.GetCluster().GetClusterId(), st.GetNodeId()}
-	return l, st, nil
+	return err
 }
 
 func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
@@ -245,12 +293,18 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 func (l *link) timedStatus(ctx context.Context) (*pb.StatusResponse, error) {
 	start := time.Now()
 	st, err := l.status(ctx)
+	if err != nil {
+		return nil, err
+	}
+
 	// An overloaded node responds quickly at times, which must not end the slow period.
-	if took := time.Since(start); err == nil && (took > l.statusTook/2 || time.Since(l.statusAt) >= slowPeriod) {
+	took := time.Since(start)
+	slowPeriodOver := time.Since(l.statusAt) >= slowPeriod
+	if took > l.statusTook/2 || slowPeriodOver {
 		l.statusTook = took
 		l.statusAt = time.Now()
 	}
-	return st, err
+	return st, nil
 }
 
 // request opens a server-streaming call and sends its request.
@@ -258,12 +312,13 @@ func (l *link) request(
 	ctx context.Context, method string, req any, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	s, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method, opts...)
-	if err == nil {
-		err = s.SendMsg(req)
+	if err != nil {
+		return nil, errorOf(err)
 	}
-	if err == nil {
-		err = s.CloseSend()
+	if err := s.SendMsg(req); err != nil {
+		return s, errorOf(err)
 	}
+	err = s.CloseSend()
 	return s, errorOf(err)
 }
 

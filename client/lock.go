@@ -99,7 +99,8 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte, wa
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(s.life, func() { cancel(s.Err()) })()
+	stop := context.AfterFunc(s.life, func() { cancel(s.Err()) })
+	defer stop()
 
 	var c *Claim
 	if wait {
@@ -117,44 +118,55 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte, wa
 }
 
 // enqueue makes a single attempt to join the queue and reach its front. The claim's key contains
-// the session ID, so the claim's guard is valid only in the current incarnation of the cluster.
-func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait bool) (_ *Claim, err error) {
+// the session ID, so Claim.IfHeld is valid only in the current incarnation of the cluster.
+func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait bool) (*Claim, error) {
 	c := &Claim{
 		s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
 		gone: make(chan struct{}),
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.held)
 	queued := make(chan error, 1)
-	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
+	started := s.c.spawn(func(context.Context) { c.holdKey(value, queued) })
+	if !started {
 		return nil, s.c.closed()
 	}
 
-	select {
-	case err = <-queued:
-	case <-ctx.Done():
-		err = context.Cause(ctx)
-	}
-
-	var held Meta
-	if err == nil {
-		held, err = c.await(ctx, queue, wait)
-	}
-	if err == nil {
-		err = s.refresh(ctx)
-	}
-	if err == nil {
-		c.monitor(held)
-		return c, nil
-	}
-
-	c.abandon()
-	if errors.Is(err, ErrLocked) { // wait for the key's deletion, so that it cannot fail the next TryLock
-		select {
-		case <-c.gone:
-		case <-ctx.Done():
+	held, err := c.acquire(ctx, queued, queue, wait)
+	if err != nil {
+		c.abandon()
+		if errors.Is(err, ErrLocked) { // wait for the key's deletion, so that it cannot fail the next TryLock
+			select {
+			case <-c.gone:
+			case <-ctx.Done():
+			}
 		}
+		return nil, err
 	}
-	return nil, err
+
+	c.monitor(held)
+	return c, nil
+}
+
+// acquire waits until holdKey has queued the claim, the claim is first, and its session has time left.
+// It returns the state in which the claim was first.
+func (c *Claim) acquire(ctx context.Context, queued <-chan error, queue string, wait bool) (Meta, error) {
+	select {
+	case err := <-queued:
+		if err != nil {
+			return Meta{}, err
+		}
+	case <-ctx.Done():
+		return Meta{}, context.Cause(ctx)
+	}
+
+	held, err := c.await(ctx, queue, wait)
+	if err != nil {
+		return Meta{}, err
+	}
+	if err := c.s.refresh(ctx); err != nil {
+		return Meta{}, err
+	}
+	return held, nil
 }
 
 // await waits until the queue has no older claim. Each claim only watches its immediate
@@ -173,10 +185,14 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 			if first == nil || r.CreateRevision < first.CreateRevision {
 				first = r
 			}
-			if r.CreateRevision < c.token && (before == nil || r.CreateRevision > before.CreateRevision) {
+			isAhead := r.CreateRevision < c.token
+			isCloser := before == nil || r.CreateRevision > before.CreateRevision
+			if isAhead && isCloser {
 				before = r
 			}
-			present = present || r.Key == c.key && r.Revision == c.token
+			if r.Key == c.key && r.Revision == c.token {
+				present = true
+			}
 		}
 
 		switch {

@@ -333,7 +333,7 @@ func TestLock_GivesUp(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.Txn{
 			Compares: []catalog.Compare{second.Guard()},
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
-			t.Errorf("write guarded by a broken lock: error = %v, want VERSION_CONFLICT", err)
+			t.Errorf("write protected by a broken lock: error = %v, want VERSION_CONFLICT", err)
 		}
 	})
 }

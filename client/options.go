@@ -30,6 +30,10 @@ const (
 	maxNameBytes = 256
 	minTimeout   = time.Millisecond
 	maxTimeout   = 24 * time.Hour
+
+	// Limits for the TTL of a registration or a session.
+	minTTL = time.Duration(catalog.MinClientTTL) * time.Millisecond
+	maxTTL = time.Duration(catalog.ClientTTL) * time.Millisecond
 )
 
 // Option configures a Client. New reports all invalid options together.
@@ -94,10 +98,8 @@ func WithConnectTimeout(d time.Duration) Option {
 // Expiration only affects a write that was in flight for the whole TTL. Such a write fails with
 // catalog.ErrOutcomeUnknown.
 func WithRecordTTL(d time.Duration) Option {
-	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
-	return option(d >= low && d <= high, fmt.Sprintf("record TTL is %s, want %s to %s", d, low, high), func(c *config) {
-		c.recordTTL = d
-	})
+	problem := fmt.Sprintf("record TTL is %s, want %s to %s", d, minTTL, maxTTL)
+	return option(d >= minTTL && d <= maxTTL, problem, func(c *config) { c.recordTTL = d })
 }
 
 // WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes
@@ -152,11 +154,12 @@ func WithToken(text string) Option {
 func WithTokenFile(path string) Option {
 	return func(c *config) error {
 		abs, err := platform.Abs(path) // the program may change its working directory
-		if err == nil {
-			c.token = &token{file: abs}
-			err = c.token.load()
-		}
 		if err != nil {
+			return fmt.Errorf("token file %s: %w", path, err)
+		}
+
+		c.token = &token{file: abs}
+		if err := c.token.load(); err != nil {
 			return fmt.Errorf("token file %s: %w", path, err)
 		}
 		return nil

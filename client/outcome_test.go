@@ -170,7 +170,7 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 func TestWrite_ClosedBeforeSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newFake(t, 1).client()
-		a := c.newCall("x", kindWrite, true)
+		a := c.newCall("x", kindWrite, linkChoice{preferLeader: true})
 		err := a.run(t.Context(), func(ctx context.Context, l *link) error {
 			c.pool.end(ErrClosed)
 			_, _, err := l.commands.do(ctx, a.ticket.reg, sequencedCommand{sequence: a.ticket.seq}, 1)

@@ -22,10 +22,32 @@ const (
 	maxBackoff = 2 * time.Second
 )
 
-// acquire returns a link to a node, connecting if necessary. It uses an address in the avoid set
-// only if no other node is available. If the leader argument is true, it prefers the current Raft
-// leader.
-func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
+// linkChoice describes the node that a call wants.
+type linkChoice struct {
+	// preferLeader selects the Raft leader if it is reachable.
+	preferLeader bool
+	// readOnly is set if the call does not modify the cluster's state. Such a call need not wait for
+	// cluster discovery to finish.
+	readOnly bool
+	// avoid contains the addresses that have failed in this round. They are used only if no other node
+	// is available.
+	avoid map[string]bool
+}
+
+// avoidAddress records a failure at addr. A second failure there means that every node has had its
+// turn, and starts a new round.
+func (c *linkChoice) avoidAddress(addr string) {
+	if c.avoid == nil {
+		c.avoid = map[string]bool{}
+	}
+	if c.avoid[addr] {
+		clear(c.avoid)
+	}
+	c.avoid[addr] = true
+}
+
+// acquire returns a link to a node, connecting if necessary.
+func (p *pool) acquire(ctx context.Context, choice linkChoice) (*link, error) {
 	start := time.Now()
 	limit := p.cfg.connect
 	for now := start; ; now = time.Now() {
@@ -36,18 +58,20 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		}
 
 		waited := now.Sub(start)
-		l, wait := p.choose(now, waited, leader, readOnly, avoid)
-		changed := p.mu.changed
-		failFast := p.cfg.connect > 0 && p.mu.cluster == ""
-		resolving := failFast && (p.mu.resolving && len(p.mu.resolved) == 0 || p.names.Resolving())
-		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
-			return q.candidate != nil && q.candidate.err == nil
-		})
-		p.mu.Unlock()
+		l, wait := p.choose(now, waited, choice)
 		if l != nil {
+			p.mu.Unlock()
 			return l, nil
 		}
-		if failFast && !resolving && waited >= limit {
+
+		// The connect timeout applies only until the first node responds.
+		limited := p.cfg.connect > 0 && p.mu.cluster == ""
+		resolving := limited && p.isAwaitingAddresses()
+		responded := slices.ContainsFunc(p.mu.peers, (*peer).isCandidate)
+		changed := p.mu.changed
+		p.mu.Unlock()
+
+		if limited && !resolving && !responded && waited >= limit {
 			return nil, p.noNode()
 		}
 
@@ -62,6 +86,13 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 			limit += time.Since(now)
 		}
 	}
+}
+
+// isAwaitingAddresses reports whether a name lookup keeps the pool from connecting. The caller must
+// hold mu.
+func (p *pool) isAwaitingAddresses() bool {
+	firstLookup := p.mu.resolving && len(p.mu.resolved) == 0
+	return firstLookup || p.names.Resolving()
 }
 
 // ErrNoNode means that a call was not sent because the client is not connected to any node. The
@@ -81,7 +112,10 @@ func (e *NoNodeError) Error() string {
 
 // Is matches ErrNoNode. It also matches ErrTLSRequired if a node rejected a plaintext connection.
 func (e *NoNodeError) Is(target error) bool {
-	return target == ErrNoNode || target == ErrTLSRequired && errors.Is(e.known, ErrTLSRequired)
+	if target == ErrTLSRequired {
+		return errors.Is(e.known, ErrTLSRequired)
+	}
+	return target == ErrNoNode
 }
 
 // DialFailed reports whether at least one address did not accept a connection.
@@ -118,8 +152,10 @@ func (p *pool) noNode() error {
 func (p *pool) noNodeLocked() error {
 	var errs errorList
 	for _, q := range p.mu.peers {
+		if q.link != nil {
+			continue
+		}
 		switch {
-		case q.link != nil:
 		case q.err != nil:
 			errs = append(errs, q.err)
 		case q.candidate != nil:
@@ -148,37 +184,47 @@ func (p *pool) ready(wanted func(*link) bool) *link {
 
 // choose either returns a link, or starts connecting and returns how long to wait before trying
 // again. The caller must hold mu.
-func (p *pool) choose(
-	now time.Time, waited time.Duration, leader, readOnly bool, avoid map[string]bool,
-) (*link, time.Duration) {
+func (p *pool) choose(now time.Time, waited time.Duration, choice linkChoice) (*link, time.Duration) {
 	if p.mu.cluster == "" {
-		return nil, p.discover(now, readOnly)
+		wait := p.discover(now, choice.readOnly)
+		return nil, wait
 	}
-	if !readOnly && slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.blocksWrites }) {
+	if !choice.readOnly && slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.blocksWrites }) {
 		return nil, stagger
 	}
-	if leader {
-		if l, wait := p.leaderLink(now, avoid); l != nil || wait > 0 {
+	if choice.preferLeader {
+		l, wait := p.leaderLink(now, choice.avoid)
+		if l != nil || wait > 0 {
 			return l, wait
 		}
 	}
 
-	if l := p.ready(func(l *link) bool { return !avoid[l.addr] }); l != nil {
+	if l := p.ready(func(l *link) bool { return !choice.avoid[l.addr] }); l != nil {
 		p.mu.current = l
 		return l, 0
 	}
+	return p.connectAnother(now, waited, choice.avoid)
+}
 
+// connectAnother continues choose if there is no link to a node that the call has not tried yet. The
+// caller must hold mu.
+func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[string]bool) (*link, time.Duration) {
 	p.resolve(now)
-	next, connecting := stagger, 0
-	var untried []*peer
-	var tried *peer
+
+	var (
+		nextCheck  = stagger
+		connecting int
+		untried    []*peer
+		tried      *peer
+	)
 	for _, q := range p.mu.peers {
-		switch wait := q.notBefore.Sub(now); {
+		switch {
 		case q.connecting:
 			connecting++
 		case q.connected():
-		case wait > 0:
-			next = min(next, wait)
+			continue
+		case now.Before(q.notBefore):
+			nextCheck = min(nextCheck, q.notBefore.Sub(now))
 		case avoid[q.addr]:
 			tried = q
 		default:
@@ -186,22 +232,24 @@ func (p *pool) choose(
 		}
 	}
 
-	switch {
-	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
-		p.connect(untried[rand.IntN(len(untried))])
+	// Give the attempts in flight time to succeed. Limit that time, because attempts to reach
+	// unresponsive hosts can overlap indefinitely.
+	if waited < stagger*time.Duration(connecting) {
 		return nil, stagger
-	// Limit the wait, because connection attempts to unresponsive hosts can overlap indefinitely.
-	case waited < stagger*time.Duration(connecting):
+	}
+	if len(untried) > 0 {
+		p.connect(untried[rand.IntN(len(untried))])
 		return nil, stagger
 	}
 
-	if l := p.ready(func(*link) bool { return true }); l != nil { // as a last resort, use a node that failed before
+	// As a last resort, use a node that failed before.
+	if l := p.ready(func(*link) bool { return true }); l != nil {
 		return l, 0
 	}
 	if tried != nil {
 		p.connect(tried)
 	}
-	return nil, next
+	return nil, nextCheck
 }
 
 // leaderLink returns the link to the leader. If there is none, it starts connecting and returns how
@@ -220,7 +268,7 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 		if q.addr != h.addr || avoid[q.addr] {
 			continue
 		}
-		if !q.connected() && !q.connecting && !now.Before(q.notBefore) {
+		if q.mayConnect(now) {
 			p.connect(q)
 		}
 		if q.connecting {
@@ -237,17 +285,17 @@ func (p *pool) untried(done map[string]bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	for _, q := range p.mu.peers {
-		switch {
-		case q.connected():
-			if !done[q.link.id.node] {
-				return true
-			}
-		case q.failures == 0 || (q.connecting || !now.Before(q.notBefore)) && q.failures < 3:
+	const maxFailures = 3
+	return slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
+		if q.connected() {
+			return !done[q.link.id.node]
+		}
+		if q.failures == 0 {
 			return true
 		}
-	}
-	return false
+		backingOff := !q.connecting && now.Before(q.notBefore)
+		return !backingOff && q.failures < maxFailures
+	})
 }
 
 // backoff returns an exponential backoff with jitter for the given number of consecutive failures,

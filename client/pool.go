@@ -64,11 +64,11 @@ type pool struct {
 		cluster string // empty during discovery
 		// provisional is set as long as the client knows of only one node in the selected cluster.
 		provisional bool
-		// The resolved map gives the DNS endpoint for each resolved address, for use in certificate
-		// verification. The members slice holds the addresses in the cluster's member list, and
-		// membersAt identifies the state that the list was read from.
-		resolved     map[string]string
-		members      []string
+		// resolved maps each resolved address to its DNS endpoint, for use in certificate verification.
+		resolved map[string]string
+		// members contains the addresses in the cluster's member list.
+		members []string
+		// membersAt identifies the state that the member list was read from.
 		membersAt    position
 		leader       hint
 		current      *link
@@ -79,6 +79,21 @@ type pool struct {
 }
 
 func (q *peer) connected() bool { return q.link != nil && q.link.ready() }
+
+// mayConnect reports whether the peer lacks a connection, and a new attempt is due.
+func (q *peer) mayConnect(now time.Time) bool {
+	return !q.connected() && !q.connecting && !now.Before(q.notBefore)
+}
+
+// isCandidate reports whether the peer has responded during discovery, and has not been ruled out.
+func (q *peer) isCandidate() bool { return q.candidate != nil && q.candidate.err == nil }
+
+// recordFailure delays the next connection attempt.
+func (q *peer) recordFailure(err error) {
+	q.failures++
+	q.err = err
+	q.notBefore = time.Now().Add(backoff(q.failures, maxBackoff))
+}
 
 // position identifies a version of the catalog state. A newer state has a greater position.
 type position struct {
@@ -102,8 +117,11 @@ func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
 		cfg.dial = p.names.Dial
 	}
 
-	p.commands.calls, p.commands.batches = m.batched.WithLabelValues("command"), m.batches.WithLabelValues("command")
-	p.reads.calls, p.reads.batches = m.batched.WithLabelValues("read"), m.batches.WithLabelValues("read")
+	p.commands.calls = m.batched.WithLabelValues("command")
+	p.commands.batches = m.batches.WithLabelValues("command")
+	p.reads.calls = m.batched.WithLabelValues("read")
+	p.reads.batches = m.batches.WithLabelValues("read")
+
 	p.ctx, p.stop = context.WithCancelCause(context.Background())
 	p.mu.changed = make(chan struct{})
 	p.mu.Lock()
@@ -159,7 +177,8 @@ func (p *pool) rebuild() {
 		}
 	}
 
-	addrs = append(append(addrs, slices.Sorted(maps.Keys(p.mu.resolved))...), p.mu.members...)
+	addrs = append(addrs, slices.Sorted(maps.Keys(p.mu.resolved))...)
+	addrs = append(addrs, p.mu.members...)
 	if p.mu.leader.addr != "" {
 		addrs = append(addrs, p.mu.leader.addr)
 	}
@@ -179,7 +198,8 @@ func (p *pool) rebuild() {
 	}
 
 	for _, q := range p.mu.peers { // keep connections whose address is no longer listed
-		if (q.link != nil || q.connecting) && !slices.Contains(peers, q) {
+		inUse := q.link != nil || q.connecting
+		if inUse && !slices.Contains(peers, q) {
 			peers = append(peers, q)
 		}
 	}
@@ -193,13 +213,15 @@ func (p *pool) connect(q *peer) {
 	timeout := min(max(helloTimeout, 2*q.took), maxStatusTimeout)
 	q.connecting = p.goLocked(func() {
 		l, st, err := openLink(p.ctx, q.addr, name, timeout, p.cfg)
-		if err == nil {
-			err = p.awaitCluster(q, st)
+		if err != nil {
+			p.connected(q, nil, nil, err)
+			p.checkReplaced()
+			return
 		}
-		if !p.connected(q, l, st, err) {
-			if l != nil {
-				l.close()
-			}
+
+		err = p.awaitCluster(q, st)
+		if kept := p.connected(q, l, st, err); !kept {
+			l.close()
 			p.checkReplaced()
 		}
 	})
@@ -254,9 +276,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		err = context.Cause(p.ctx)
 	}
 	if err != nil {
-		q.failures++
-		q.err = err
-		q.notBefore = time.Now().Add(backoff(q.failures, maxBackoff))
+		q.recordFailure(err)
 		if q.failures == 1 {
 			p.cfg.logger.Info("failed to connect", slog.String("addr", q.addr), slog.Any("error", err))
 		}
@@ -266,18 +286,24 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 
 	q.failures = 0
 	q.err = nil
-	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
-	if q.link == l {
-		p.addBatchers(l)
-		if l.direct != nil {
-			p.direct.Store(l)
-		}
-		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))
-		p.goLocked(func() { p.monitor(l) })
+	q.link = p.ready(func(o *link) bool { return o.id == l.id }) // two addresses of one node share a link
+	if q.link == nil {
+		q.link = l
+		p.startLink(l)
 	}
 
 	p.observeStatus(st)
 	return q.link == l
+}
+
+// startLink prepares a new link for calls, and starts its monitor. The caller must hold mu.
+func (p *pool) startLink(l *link) {
+	p.addBatchers(l)
+	if l.direct != nil {
+		p.direct.Store(l)
+	}
+	p.cfg.logger.Debug("connected", slog.String("addr", l.addr), slog.String("node", l.id.node))
+	p.goLocked(func() { p.monitor(l) })
 }
 
 // replacedGrace is how long in-flight calls may keep using the old token after the token has
@@ -292,7 +318,8 @@ func (p *pool) monitor(l *link) {
 	defer t.Stop()
 
 	var grace <-chan time.Time
-	for pooled := true; ; {
+	pooled := true
+	for {
 		select {
 		case <-p.ctx.Done():
 			return
@@ -308,7 +335,8 @@ func (p *pool) monitor(l *link) {
 
 		p.retryUnreached()
 		replaced := p.cfg.token != nil && p.cfg.token.read() != l.token
-		if pooled && (replaced || !l.ready()) {
+		usable := !replaced && l.ready()
+		if pooled && !usable {
 			pooled = false
 			p.forget(l, nil)
 		}
@@ -344,8 +372,7 @@ func (p *pool) forget(l *link, cause error) {
 		}
 		q.link = nil
 		if cause != nil {
-			q.failures++
-			q.err, q.notBefore = cause, time.Now().Add(backoff(q.failures, maxBackoff))
+			q.recordFailure(cause)
 		}
 	}
 
@@ -368,7 +395,9 @@ func (p *pool) observeStatus(st *pb.StatusResponse) {
 	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
 	if at.compare(p.mu.membersAt) >= 0 {
 		p.mu.membersAt = at
-		p.mu.provisional = p.mu.provisional && len(st.GetMembers()) == 1
+		if len(st.GetMembers()) != 1 {
+			p.mu.provisional = false
+		}
 		p.mu.members = p.mu.members[:0]
 		for _, m := range st.GetMembers() {
 			if a := m.GetMember().GetApiAddress(); a != "" {

@@ -96,9 +96,8 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 
 // Databases returns a consistent list of all databases, ordered by name.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
-	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{
-		Consistency: consistency(opts),
-	},
+	req := &pb.ListDatabasesRequest{Consistency: consistency(opts)}
+	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, req,
 		(*pb.ListDatabasesResponse).GetDatabases, infallible(wire.DatabaseFromProto))
 }
 
@@ -116,9 +115,8 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 // Tables returns a consistent list of the tables in a database, ordered by path. If database is
 // empty, it returns the tables of all databases.
 func (c *Client) Tables(ctx context.Context, database string, opts ...ReadOption) ([]*catalog.Table, Meta, error) {
-	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, &pb.ListTablesRequest{
-		Consistency: consistency(opts), Database: database,
-	},
+	req := &pb.ListTablesRequest{Consistency: consistency(opts), Database: database}
+	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, req,
 		(*pb.ListTablesResponse).GetTables, wire.TableFromProto)
 }
 
@@ -199,9 +197,8 @@ func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOptio
 // Servers returns a consistent list of all tablet servers, ordered by ID. Live is false for a
 // server whose lease has expired.
 func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Server, Meta, error) {
-	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, &pb.ListServersRequest{
-		Consistency: consistency(opts),
-	},
+	req := &pb.ListServersRequest{Consistency: consistency(opts)}
+	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, req,
 		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
 
@@ -297,7 +294,8 @@ func list[M any, P message[M]](
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	err = c.newCall(method, kindIdempotent, false).run(ctx, func(ctx context.Context, l *link) (err error) {
+	listing := c.newCall(method, kindRepeatable, linkChoice{readOnly: true})
+	err = listing.run(ctx, func(ctx context.Context, l *link) (err error) {
 		pages, meta, err = listOnce[M, P](ctx, c, l, method, req)
 		return err
 	})
@@ -322,14 +320,17 @@ func listOnce[M any, P message[M]](
 
 	for {
 		m := P(new(M))
-		if err := s.RecvMsg(m); errors.Is(err, io.EOF) {
+		err := s.RecvMsg(m)
+		if errors.Is(err, io.EOF) {
 			return pages, meta, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, Meta{}, errorOf(err)
 		}
 
 		c.pool.learnLeader(m.GetHeader().GetLeader())
-		if got := metaOf(m.GetHeader()); len(pages) == 0 {
+		got := metaOf(m.GetHeader())
+		if len(pages) == 0 {
 			meta = got
 		} else if got.Incarnation != meta.Incarnation || got.Revision != meta.Revision {
 			return nil, Meta{}, errMixedList
@@ -356,7 +357,8 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 			return nil, err
 		}
 		return routing.NewCompleteLayout(meta.Incarnation, meta.Revision, l.Table, nil, l.Servers)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 

@@ -21,7 +21,7 @@ type registration struct {
 
 	gone chan struct{} // closed when the registration is lost
 
-	mu        sync.Mutex // guards the fields below
+	mu        sync.Mutex // protects the fields below
 	sequences sequence.Window
 	moved     chan struct{} // see whenMoved; nil if nothing is waiting
 }
@@ -120,7 +120,8 @@ func (r *registration) take() (t ticket, wait <-chan struct{}) {
 func (r *registration) complete(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.sequences.Complete(seq) && r.moved != nil {
+	advanced := r.sequences.Complete(seq)
+	if advanced && r.moved != nil {
 		close(r.moved)
 		r.moved = nil
 	}
@@ -169,7 +170,7 @@ type registrar struct {
 type pendingRegistration struct {
 	done chan struct{}
 	err  error
-	// lastErr is the most recent error that caused a retry. Guarded by registrar.mu.
+	// lastErr is the most recent error that caused a retry. Protected by registrar.mu.
 	lastErr error
 }
 
@@ -209,38 +210,49 @@ var errWindow = &catalog.Error{
 func (s *registrar) registration(ctx context.Context) (*registration, error) {
 	var last error // last error from an earlier registration attempt that timed out
 	for {
-		s.mu.Lock()
-		if err := s.closed; err != nil {
-			s.mu.Unlock()
-			return nil, err
+		current, pending, err := s.currentOrPending(last)
+		if pending == nil {
+			return current, err
 		}
-		if r := s.current; r != nil {
-			s.mu.Unlock()
-			return r, nil
-		}
-
-		p := s.pending
-		if p == nil {
-			p = &pendingRegistration{done: make(chan struct{}), lastErr: last}
-			if !s.c.spawn(func(ctx context.Context) { s.run(ctx, p) }) {
-				s.mu.Unlock()
-				return nil, ErrClosed // the caller looks up the actual cause
-			}
-			s.pending = p
-		}
-		s.mu.Unlock()
 
 		select {
-		case <-p.done:
-			if errors.Is(p.err, context.DeadlineExceeded) && ctx.Err() == nil {
-				last = p.lastErr
-			} else if p.err != nil {
-				return nil, p.err
-			}
+		case <-pending.done:
 		case <-ctx.Done():
-			return nil, s.unregistered(p)
+			return nil, s.unregistered(pending)
+		}
+
+		if errors.Is(pending.err, context.DeadlineExceeded) && ctx.Err() == nil {
+			last = pending.lastErr // the shared attempt timed out, but this caller still has time
+			continue
+		}
+		if pending.err != nil {
+			return nil, pending.err
 		}
 	}
+}
+
+// currentOrPending returns the current registration or, if there is none, the pending one, which it
+// starts if necessary. A new one inherits lastErr.
+func (s *registrar) currentOrPending(lastErr error) (*registration, *pendingRegistration, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	switch {
+	case s.closed != nil:
+		return nil, nil, s.closed
+	case s.current != nil:
+		return s.current, nil, nil
+	case s.pending != nil:
+		return nil, s.pending, nil
+	}
+
+	p := &pendingRegistration{done: make(chan struct{}), lastErr: lastErr}
+	started := s.c.spawn(func(ctx context.Context) { s.run(ctx, p) })
+	if !started {
+		return nil, nil, ErrClosed // the caller looks up the actual cause
+	}
+	s.pending = p
+	return nil, p, nil
 }
 
 // errRegistration is reported for a write that timed out waiting for the client to register.
@@ -323,7 +335,7 @@ func (s *registrar) drop(r *registration) {
 	if s.current == r {
 		s.current = nil
 	}
-	if r.end() {
+	if newlyLost := r.end(); newlyLost {
 		open, _ := r.open()
 		s.c.cfg.logger.Info("client registration was lost", slog.Uint64("client", uint64(r.id)), slog.Uint64("open", open))
 	}

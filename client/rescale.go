@@ -93,10 +93,10 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 	if propagate {
 		// Do not propagate a bucket count that the cluster would reject.
 		limit, err := c.bucketLimit(ctx, t)
-		if err == nil {
-			err = t.CheckRescale(r.Buckets, limit)
-		}
 		if err != nil {
+			return catalog.Result{}, err
+		}
+		if err := t.CheckRescale(r.Buckets, limit); err != nil {
 			return catalog.Result{}, err
 		}
 		if err := r.Propagate(ctx, t); err != nil {

@@ -95,7 +95,8 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 				}
 			})
 			wantCode(t, "rescale", err, catalog.ErrTableNotExist)
-			if len(propagated) != 1 || again && (f.table().Epoch != 0 || f.table().Buckets != 2) {
+			newTableRescaled := again && (f.table().Epoch != 0 || f.table().Buckets != 2)
+			if len(propagated) != 1 || newTableRescaled {
 				t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
 			}
 		})

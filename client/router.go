@@ -149,7 +149,7 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	}
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
-	return r.find.get(ctx, lookupKey{}, false)
+	return r.find.get(ctx, lookupKey{}, anyLookup)
 }
 
 // EnsurePartition creates a partition if it does not exist, and returns a layout that contains it.
@@ -160,14 +160,17 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, name string) (*routing.Layout, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
-	l, err := r.find.get(ctx, lookupKey{name, true, catalog.Some(table)}, true)
-	if err == nil && l.Table().ID != table {
+	l, err := r.find.get(ctx, lookupKey{name: name, create: true, table: catalog.Some(table)}, laterLookup)
+	if err != nil {
+		return nil, err
+	}
+	if l.Table().ID != table {
 		return nil, &catalog.Error{
 			Code:    catalog.ErrTableNotExist,
 			Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.path, table, l.Table().ID),
 		}
 	}
-	return l, err
+	return l, nil
 }
 
 // Route returns the route for a row. If the partition is cached, Route performs no I/O and does not
@@ -231,25 +234,25 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 
 	var s routing.Scratch
 	for range r.o.Attempts {
-		out, err := l.RouteAny(row, &s, r.layout.assign.Bucket)
-		if err == nil || !lookupHelps(err) {
-			return out, err
+		route, routeErr := l.RouteAny(row, &s, r.layout.assign.Bucket)
+		if !lookupHelps(routeErr) {
+			return route, routeErr
 		}
 
-		name, nerr := partitionOf(l, row)
-		if nerr != nil {
-			return routing.Route{}, nerr
+		name, err := partitionOf(l, row)
+		if err != nil {
+			return routing.Route{}, err
 		}
 
 		table := l.Table()
-		l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)},
-			false)
-		if nerr != nil {
-			return routing.Route{}, nerr
+		key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table.ID)}
+		l, err = r.find.get(ctx, key, anyLookup)
+		if err != nil {
+			return routing.Route{}, err
 		}
 
 		// The partition was just refreshed, so this result is final.
-		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
+		if errors.Is(routeErr, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
 			return l.RouteAny(row, &s, r.layout.assign.Bucket)
 		}
 	}
@@ -309,7 +312,8 @@ func (r *Router) RouteAll(
 		for _, name := range chunk {
 			wg.Go(func() {
 				var s routing.Scratch
-				l, err := r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table)}, false)
+				key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table)}
+				l, err := r.find.get(ctx, key, anyLookup)
 				for _, i := range unknown[name] {
 					switch {
 					case err != nil:
@@ -394,7 +398,7 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 		return routing.HistoricalRoute{}, &routing.UnknownPartitionError{Table: r.path, Name: name}
 	}
 	if _, known := l.Partition(catalog.HistoricalPartition); !known {
-		l, err = r.find.get(ctx, lookupKey{name: catalog.HistoricalPartition}, false)
+		l, err = r.find.get(ctx, lookupKey{name: catalog.HistoricalPartition}, anyLookup)
 		if err != nil {
 			return routing.HistoricalRoute{}, err
 		}

@@ -38,7 +38,8 @@ type assigner struct {
 // newAssigners returns an assigners whose random choices are determined by seed.
 func newAssigners(roundRobin bool, seed uint64) *assigners {
 	a := &assigners{roundRobin: roundRobin}
-	a.mu.random, a.mu.byID = rand.New(rand.NewPCG(seed, seed)), map[catalog.PartitionID]*assigner{}
+	a.mu.random = rand.New(rand.NewPCG(seed, seed))
+	a.mu.byID = map[catalog.PartitionID]*assigner{}
 	return a
 }
 
@@ -78,7 +79,8 @@ func (a *assigners) NewBatch(p *routing.LayoutPartition, full int32) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if s := a.of(p); !a.roundRobin && s.current == full {
+	s := a.of(p)
+	if !a.roundRobin && s.current == full {
 		s.current = s.pick(a.mu.random)
 	}
 }

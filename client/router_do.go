@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -129,7 +130,11 @@ func (r *Router) deliver(
 	ctx context.Context, row []routing.Value, send func(context.Context, routing.Route) error, o RouteOption,
 ) (unknown bool, err error) {
 	route, err := r.Route(ctx, row, o)
-	for attempt := 1; err == nil; attempt++ {
+	if err != nil {
+		return false, err
+	}
+
+	for attempt := 1; ; attempt++ {
 		if ctx.Err() != nil {
 			return unknown, context.Cause(ctx)
 		}
@@ -143,14 +148,20 @@ func (r *Router) deliver(
 		}
 
 		maybeExecuted, cause := classifySendError(failure)
-		unknown = unknown || maybeExecuted
-		if maybeExecuted && (!o.idempotent || ctx.Err() != nil) {
-			r.layout.forgetLeader(route) // otherwise every later call would go to the same failed server
-			return unknown, failure
+		if maybeExecuted {
+			unknown = true
+			mayRepeat := o.idempotent && ctx.Err() == nil
+			if !mayRepeat {
+				r.layout.forgetLeader(route) // otherwise every later call would go to the same failed server
+				return unknown, failure
+			}
 		}
+
 		route, err = r.nextRoute(ctx, row, route, attempt, cause, o)
+		if err != nil {
+			return unknown, err
+		}
 	}
-	return unknown, err
 }
 
 // nextRoute returns the route to use for the next attempt after an attempt has failed.
@@ -177,7 +188,7 @@ func (r *Router) nextRoute(
 		}
 		// The server reported that the table or partition was dropped, but a restore has brought it
 		// back.
-		if !pause(ctx, backoff(attempt, maxRetryPause)) {
+		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
 			return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), err)
 		}
 	}
@@ -228,7 +239,7 @@ func (r *Router) sendOnce(
 	timer := time.AfterFunc(leaderCheckInterval, func() {
 		defer watching.Done()
 		for r.mayLead(ctx, route, leader) {
-			if !pause(ctx, leaderCheckInterval) {
+			if platform.Sleep(ctx, leaderCheckInterval) != nil {
 				return
 			}
 		}
@@ -247,7 +258,7 @@ func (r *Router) sendOnce(
 // the cluster reports that the bucket was dropped, has no leader, or has a different leader or
 // leader address.
 func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
-	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, true)
+	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, laterLookup)
 	if err != nil {
 		return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
 	}

@@ -181,7 +181,9 @@ func TestRouterDo_Stops(t *testing.T) {
 				return tc.failure
 			}, client.Idempotent())
 			checkErr(t, err, tc.want)
-			if errors.Is(err, catalog.ErrOutcomeUnknown) != errors.Is(tc.failure, io.EOF) || tc.calls != 0 && calls != tc.calls {
+			wantUnknown := errors.Is(tc.failure, io.EOF)
+			wrongCallCount := tc.calls != 0 && calls != tc.calls
+			if errors.Is(err, catalog.ErrOutcomeUnknown) != wantUnknown || wrongCallCount {
 				t.Errorf("send failed with %v: Do returned %v after %d calls, want %d calls", tc.failure, err, calls, tc.calls)
 			}
 		})

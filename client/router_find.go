@@ -32,7 +32,7 @@ type lookup struct {
 	done   chan struct{}
 	layout *routing.Layout
 	err    error
-	next   *lookup // the lookup to start when this one finishes; guarded by finder.mu
+	next   *lookup // the lookup to start when this one finishes; protected by finder.mu
 }
 
 // finder looks up and creates partitions for a router. There is at most one lookup in flight per
@@ -66,9 +66,18 @@ func (f *finder) close() {
 	f.jobs.Wait()
 }
 
-// get looks up the partition or table for key, and returns the resulting layout. If fresh is true,
-// the layout is guaranteed to have been read after this call started.
-func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.Layout, error) {
+// freshness says which lookups a caller may share.
+type freshness uint8
+
+const (
+	// anyLookup accepts a lookup that is already in flight.
+	anyLookup freshness = iota
+	// laterLookup accepts only a lookup that starts after the call.
+	laterLookup
+)
+
+// get looks up the partition or table for key, and returns the resulting layout.
+func (f *finder) get(ctx context.Context, key lookupKey, fresh freshness) (*routing.Layout, error) {
 	for {
 		q, err := f.startOrJoin(key, fresh)
 		if err != nil {
@@ -99,16 +108,16 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 	}
 }
 
-// startOrJoin starts a lookup, or joins the in-flight lookup for the same key. If fresh is true, it
+// startOrJoin starts a lookup, or joins the in-flight lookup for the same key. For laterLookup, it
 // instead joins the lookup that is queued behind the in-flight lookup. The in-flight lookup could
 // return a state that is older than what the caller has already seen.
-func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
+func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
 	current := f.pending[key]
 	q := current
-	if fresh && q != nil {
+	if fresh == laterLookup && q != nil {
 		q = q.next
 	}
 
@@ -130,7 +139,11 @@ func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 	} else {
 		f.pending[key] = q
 		f.jobs.Add(1)
-		if !f.r.c.spawn(func(context.Context) { defer f.jobs.Done(); f.run(q) }) {
+		started := f.r.c.spawn(func(context.Context) {
+			defer f.jobs.Done()
+			f.run(q)
+		})
+		if !started {
 			f.jobs.Done()
 			return nil, f.closed(key)
 		}
@@ -181,12 +194,15 @@ const (
 func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 	for range f.r.o.Attempts {
 		a, err := f.reads.do(key.name)
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, err
-		case !a.current:
+		}
+		if !a.current {
 			continue
-		case key.name == "", key.table.Set && key.table.V != a.layout.Table().ID:
+		}
+
+		tableReplaced := key.table.Set && key.table.V != a.layout.Table().ID
+		if key.name == "" || tableReplaced {
 			return a.layout, nil
 		}
 
@@ -224,11 +240,10 @@ func (f *finder) recordError(err error) {
 	f.failed.Store(failed)
 }
 
-// found is the result of finder.read. The layout field is the cached layout, updated with the
-// response. The current field is false if the response was stale.
+// found is the result of finder.read.
 type found struct {
-	layout  *routing.Layout
-	current bool
+	layout  *routing.Layout // the cached layout, updated with the response
+	current bool            // false if the response was stale
 }
 
 // read fetches the table record and the named partitions from the cluster. An empty name requests
@@ -253,10 +268,14 @@ func (f *finder) read(names []string) (found, error) {
 	if err != nil {
 		return found{}, err
 	}
-	if known != nil && slices.ContainsFunc(names, func(name string) bool {
+
+	// A partition that is recorded as dropped can exist if a tablet server that missed a restore has
+	// reported the drop.
+	wronglyDropped := func(name string) bool {
 		p, exists := fetched.Partition(name)
 		return exists && known.Dropped(name, p.ID)
-	}) { // the drop was reported by a tablet server that missed a restore
+	}
+	if known != nil && slices.ContainsFunc(names, wronglyDropped) {
 		f.r.layout.forget(fetched.Incarnation(), fetched.Table().ID)
 	}
 
@@ -303,7 +322,7 @@ type routerLayout struct {
 	assign  *assigners                        // per-partition state, evicted along with the cached partition
 	limit   int                               // maximum number of cached partitions
 
-	mu          sync.Mutex          // guards the fields below, and serializes updates to r.current
+	mu          sync.Mutex          // protects the fields below, and serializes updates to r.current
 	incarnation catalog.Incarnation // the newest incarnation seen
 	floor       catalog.TableID     // all tables with an ID less than this value have been dropped
 }
@@ -332,10 +351,13 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 		added := 0
 		for _, name := range names {
 			_, exists := fetched.Partition(name)
-			switch p, before := known.Partition(name); {
-			case exists && !before:
+			p, cached := known.Partition(name)
+			if exists && !cached {
 				added++
-			case !exists && before && known.Table().ID == fetched.Table().ID && p.Revision < fetched.Revision():
+			}
+
+			responseIsNewer := cached && known.Table().ID == fetched.Table().ID && p.Revision < fetched.Revision()
+			if !exists && responseIsNewer {
 				known = known.WithoutDropped(name, p.ID)
 				r.assign.Forget(p.ID)
 			}

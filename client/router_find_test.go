@@ -50,7 +50,8 @@ func TestRouter_StaleResponse(t *testing.T) {
 			})
 
 			out, err := r.Route(t.Context(), rowOf(3, "p1"))
-			if again && (err != nil || out.Count != 5 || reads != 2) {
+			routedToNewTable := err == nil && out.Count == 5 && reads == 2
+			if again && !routedToNewTable {
 				t.Errorf("route = %+v after %d reads (error %v), want 5 buckets after 2 reads", out, reads, err)
 			}
 			if !again && (!errors.Is(err, catalog.ErrUnavailable) || reads != 5) {
@@ -199,7 +200,7 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, name := range names {
 			wg.Go(func() {
-				if _, err := r.find.get(t.Context(), lookupKey{name: name}, true); (err == nil) != utf8.ValidString(name) {
+				if _, err := r.find.get(t.Context(), lookupKey{name: name}, laterLookup); (err == nil) != utf8.ValidString(name) {
 					t.Errorf("%q: %v", name, err)
 				}
 			})

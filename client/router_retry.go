@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -36,7 +37,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	if cause == nil {
 		return sent, nil
 	}
-	if code := catalog.Done; !errors.As(cause, &code) {
+	if _, hasCode := errors.AsType[catalog.Code](cause); !hasCode {
 		return routing.Route{}, fmt.Errorf(
 			"not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w", cause)
 	}
@@ -63,34 +64,62 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	next, moved := sent, false
+	next := sent
 	if what.Refresh {
-		// Skip the refresh if the partition is already known to be dropped, so that all in-flight
-		// requests to a dropped partition need only one refresh.
-		if l := r.layout.of(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
-			return routing.Route{}, &catalog.Error{
-				Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",
-			}
-		}
-
-		l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, true)
-		if err == nil {
-			err = afterRefresh(sent, l, attempt, r.o.Attempts)
-		}
-		if errors.Is(err, catalog.ErrPartitionNotExists) {
-			r.layout.dropPartition(sent)
-		}
+		var err error
+		next, err = r.refreshRoute(ctx, sent, attempt)
 		if err != nil {
-			return routing.Route{}, err // the refresh has updated the cached layout
+			return routing.Route{}, err
 		}
-
-		next.In, _ = l.PartitionByID(sent.Partition)
-		was, _ := sent.Leader()
-		now, led := next.Leader()
-		moved = led && (now.Server != was.Server || now.LeaderEpoch != was.LeaderEpoch)
+		if hasNewLeader(sent, next) {
+			return next, nil // no backoff is needed
+		}
 	}
-	if !moved && !pause(ctx, backoff(attempt, maxRetryPause)) {
+
+	if err := platform.Sleep(ctx, backoff(attempt, maxRetryPause)); err != nil {
 		return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), cause)
 	}
 	return next, nil
+}
+
+// refreshRoute returns the same route with the current leader, or an error if the route is no longer
+// valid.
+func (r *Router) refreshRoute(ctx context.Context, sent routing.Route, attempt int) (routing.Route, error) {
+	// Skip the refresh if the partition is already known to be dropped, so that all in-flight
+	// requests to a dropped partition need only one refresh.
+	if l := r.layout.of(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
+		return routing.Route{}, &catalog.Error{
+			Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",
+		}
+	}
+
+	l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, laterLookup)
+	if err != nil {
+		r.recordIfDropped(sent, err)
+		return routing.Route{}, err
+	}
+	if err := afterRefresh(sent, l, attempt, r.o.Attempts); err != nil {
+		r.recordIfDropped(sent, err)
+		return routing.Route{}, err
+	}
+
+	next := sent
+	next.In, _ = l.PartitionByID(sent.Partition)
+	return next, nil
+}
+
+// recordIfDropped remembers that a route's partition was dropped, if the error of a refresh says so.
+func (r *Router) recordIfDropped(sent routing.Route, err error) {
+	if errors.Is(err, catalog.ErrPartitionNotExists) {
+		r.layout.dropPartition(sent)
+	}
+}
+
+func hasNewLeader(sent, next routing.Route) bool {
+	current, ok := next.Leader()
+	if !ok {
+		return false
+	}
+	previous, _ := sent.Leader()
+	return current.Server != previous.Server || current.LeaderEpoch != previous.LeaderEpoch
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Session is a lease that owns locks, election claims and keys. The client renews the session every
@@ -34,10 +35,9 @@ type Session struct {
 // the session expires after its TTL. Like any write, OpenSession fails if the cluster is unavailable
 // until the call's deadline, so a long-running program should retry it.
 func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, error) {
-	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
-	if ttl < low || ttl > high {
+	if ttl < minTTL || ttl > maxTTL {
 		return nil, &catalog.Error{
-			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, low, high),
+			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, minTTL, maxTTL),
 		}
 	}
 
@@ -54,7 +54,11 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 	s.sent.Store(&sent)
 	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)
 	s.held, s.cancelHeld = context.WithCancelCause(context.Background())
-	if !c.spawn(func(context.Context) { s.end(s.keepAlive()) }) {
+	started := c.spawn(func(context.Context) {
+		err := s.keepAlive()
+		s.end(err)
+	})
+	if !started {
 		return nil, c.closed()
 	}
 	return s, nil
@@ -69,16 +73,22 @@ func (s *Session) end(cause error) {
 // returns the reason. It keeps trying while the cluster has no leader, because sessions do not expire
 // during that time.
 func (s *Session) keepAlive() error {
-	for sent := *s.sent.Load(); pause(s.life, s.ttl/3-time.Since(sent)); {
+	interval := s.ttl / 3
+	sent := *s.sent.Load()
+	for {
+		if err := platform.Sleep(s.life, interval-time.Since(sent)); err != nil {
+			return err
+		}
+
 		sent = time.Now()
-		ctx, cancel := context.WithTimeout(s.life, max(time.Until(s.SafeUntil()), s.ttl/3))
+		timeout := max(time.Until(s.SafeUntil()), interval)
+		ctx, cancel := context.WithTimeout(s.life, timeout)
 		err := s.renew(ctx)
 		cancel()
 		if err != nil && !transient(err) {
 			return err
 		}
 	}
-	return s.Err()
 }
 
 // transient reports whether a renewal may succeed later, for example after an election.
@@ -94,19 +104,34 @@ func transient(err error) bool {
 func (s *Session) renew(ctx context.Context) error {
 	sent := time.Now()
 	_, err := pb.NewClusterClient(s.c).RenewClient(ctx, &pb.RenewClientRequest{ClientId: uint64(s.id)})
-	for err == nil {
-		if last := s.sent.Load(); last.After(sent) || s.sent.CompareAndSwap(last, &sent) {
-			break
+	if err != nil {
+		return err
+	}
+
+	// Renewals may be concurrent, and the latest one counts.
+	for {
+		last := s.sent.Load()
+		if last.After(sent) {
+			return nil
+		}
+		if s.sent.CompareAndSwap(last, &sent) {
+			return nil
 		}
 	}
-	return err
 }
 
 // refresh renews the session if the last renewal is overdue. Otherwise, a claim that is acquired
 // right after an outage would be lost immediately.
 func (s *Session) refresh(ctx context.Context) error {
 	for time.Until(s.SafeUntil()) < 2*s.margin() {
-		if err := s.renew(ctx); err != nil && (!transient(err) || !pause(ctx, electionPause)) {
+		err := s.renew(ctx)
+		if err == nil {
+			continue
+		}
+		if !transient(err) {
+			return err
+		}
+		if platform.Sleep(ctx, electionPause) != nil {
 			return err
 		}
 	}
@@ -136,8 +161,9 @@ func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
 // the client's timeout. If Close returns an error, the session expires after its TTL instead.
 func (s *Session) Close() error {
 	s.end(ErrClosed)
-	ctx, cancel := context.WithTimeout(context.Background(),
-		min(s.c.cfg.timeout, max(unregisterBudget, time.Until(s.SafeUntil()))))
+
+	remaining := max(unregisterBudget, time.Until(s.SafeUntil()))
+	ctx, cancel := context.WithTimeout(context.Background(), min(s.c.cfg.timeout, remaining))
 	defer cancel()
 	_, err := pb.NewClusterClient(s.c).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(s.id)})
 	return err

@@ -54,7 +54,9 @@ func (c *Client) State() State {
 	for _, q := range p.mu.peers {
 		n := NodeState{Addr: q.addr}
 		if q.link != nil {
-			n.Node, n.Connected, n.Calls = q.link.id.node, q.link.ready(), q.link.calls.Load()
+			n.Node = q.link.id.node
+			n.Connected = q.link.ready()
+			n.Calls = q.link.calls.Load()
 		} else if q.err != nil {
 			n.Problem = q.err.Error()
 		}
@@ -71,8 +73,10 @@ func (c *Client) State() State {
 		s.Open, s.Watermark = reg.open()
 	}
 
-	s.Queued, s.Sent = p.commands.queued.Load(), p.commands.sent.Load()
-	s.ReadsQueued, s.ReadsSent = p.reads.queued.Load(), p.reads.sent.Load()
+	s.Queued = p.commands.queued.Load()
+	s.Sent = p.commands.sent.Load()
+	s.ReadsQueued = p.reads.queued.Load()
+	s.ReadsSent = p.reads.sent.Load()
 	s.Pending = len(c.results.undecided())
 	return s
 }
@@ -151,9 +155,13 @@ func share[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
 	return err
 }
 
-var stepNames = [...]string{
-	stepRetry: "busy", stepElsewhere: "elsewhere", stepAmbiguous: "unclear", stepBroken: "broken", stepLost: "session",
-	stepRestored: "restored",
+var retryReasons = [...]string{
+	verdictRetry:              "busy",
+	verdictRetryElsewhere:     "elsewhere",
+	verdictAmbiguous:          "unclear",
+	verdictAmbiguousElsewhere: "broken",
+	verdictExpired:            "session",
+	verdictRestored:           "restored",
 }
 
-func (m *metrics) retried(s step) { m.retries.WithLabelValues(stepNames[s]).Inc() }
+func (m *metrics) retried(s verdict) { m.retries.WithLabelValues(retryReasons[s]).Inc() }

@@ -32,7 +32,7 @@ func (c *Client) NewStream(
 	}
 
 	// The caller's messages are not buffered, so only opening the stream can be retried.
-	err := s.start(kindIdempotent, func(_ context.Context, l *link) (err error) {
+	err := s.start(kindRepeatable, func(_ context.Context, l *link) (err error) {
 		s.cur, err = l.conn.NewStream(s.ctx, desc, method, opts...)
 		return errorOf(err)
 	})
@@ -60,7 +60,7 @@ type stream struct {
 var _ grpc.ClientStream = (*stream)(nil)
 
 // start opens the stream. It retries until the call times out.
-func (s *stream) start(kind callKind, attempt func(context.Context, *link) error) error {
+func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	limit := s.c.cfg.timeout
 	if d, ok := s.ctx.Deadline(); ok {
 		limit = time.Until(d)
@@ -69,8 +69,12 @@ func (s *stream) start(kind callKind, attempt func(context.Context, *link) error
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
 
+	opener := s.c.newCall(s.method, kind, linkChoice{
+		preferLeader: s.desc.ClientStreams,
+		readOnly:     kind.isIdempotent() && !s.desc.ClientStreams,
+	})
 	var on *link
-	err := s.c.newCall(s.method, kind, s.desc.ClientStreams).run(s.ctx, func(ctx context.Context, l *link) error {
+	err := opener.run(s.ctx, func(ctx context.Context, l *link) error {
 		on = l
 		return attempt(ctx, l)
 	})
@@ -89,7 +93,7 @@ func (s *stream) finish() { s.cancel(nil) }
 // first opens a server-streaming call and receives its first message.
 func (s *stream) first(m any) error {
 	ended := false
-	err := s.start(kindOf(s.req), func(_ context.Context, l *link) (err error) {
+	err := s.start(s.c.kindOf(s.req), func(_ context.Context, l *link) (err error) {
 		s.cur, err = l.request(s.ctx, s.method, s.req, s.opts...)
 		if err != nil {
 			return err
@@ -107,16 +111,28 @@ func (s *stream) first(m any) error {
 	return err
 }
 
+// receiveNext receives a message from the open stream.
+func (s *stream) receiveNext(m any) error {
+	err := s.cur.RecvMsg(m)
+	if errors.Is(err, io.EOF) {
+		return err
+	}
+
+	err = errorOf(err)
+	_, fromTransport := errors.AsType[*api.RPCError](err)
+	if fromTransport && s.wrote.Load() {
+		return &CallError{Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err()}
+	}
+	return err
+}
+
 // RecvMsg receives the next message. It returns io.EOF at the end of the stream.
 func (s *stream) RecvMsg(m any) error {
 	var err error
 	if s.cur == nil {
 		err = s.first(m)
-	} else if err = s.cur.RecvMsg(m); !errors.Is(err, io.EOF) {
-		err = errorOf(err)
-		if rpc := (*api.RPCError)(nil); s.wrote.Load() && errors.As(err, &rpc) {
-			err = &CallError{Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err()}
-		}
+	} else {
+		err = s.receiveNext(m)
 	}
 
 	s.c.learnLeaderFrom(err)

@@ -91,7 +91,10 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	}
 
 	f := &watchCursor{
-		c: c, o: o, call: c.newCall(pb.Watch_Watch_FullMethodName, kindIdempotent, false), inc: o.Incarnation,
+		c:     c,
+		o:     o,
+		call:  c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
+		inc:   o.Incarnation,
 		begun: make(chan struct{}),
 	}
 	f.call.classify = f.classify
@@ -108,7 +111,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer)}
-	if !c.spawn(func(life context.Context) {
+	started := c.spawn(func(life context.Context) {
 		stop := context.AfterFunc(life, func() { cancel(c.closed()) })
 		defer stop()
 		defer cancel(nil)
@@ -117,9 +120,10 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		if w.err == nil {
 			w.err = io.EOF
 		}
-	}) {
+	})
+	if !started {
 		cancel(c.closed())
-		return nil, f.call.tr.fail(c.closed())
+		return nil, f.call.trace.fail(c.closed())
 	}
 	if !o.From.Set && !o.Snapshot {
 		select {
@@ -148,7 +152,7 @@ func (w *Watcher) Next(ctx context.Context) (Batch, error) {
 // Close stops the watch and waits for its goroutines to exit. Unread batches are discarded.
 func (w *Watcher) Close() error {
 	w.cancel(ErrClosed)
-	for range w.out { //nolint:revive // drain the channel until it is closed
+	for range w.out { // drain the channel until it is closed
 	}
 	return nil
 }
@@ -196,51 +200,51 @@ func (f *watchCursor) reached() bool {
 	return f.o.Until.Set && f.resume && f.last >= f.o.Until.V
 }
 
-// classify returns the watch's retry action after a stream ended with err.
-func (f *watchCursor) classify(ctx context.Context, l *link, err error) step {
+// classify returns the watch's verdict after a stream ended with err.
+func (f *watchCursor) classify(ctx context.Context, l *link, err error) verdict {
 	switch {
 	case errors.Is(err, catalog.ErrCompacted):
 		return f.afterCompacted(l)
 	case errors.Is(err, catalog.ErrRestored):
 		return f.afterRestored(err)
 	case errors.Is(err, catalog.ErrRequestTimeOut):
-		return stepElsewhere // the node may be unable to reach the leader
+		return verdictRetryElsewhere // the node may be unable to reach the leader
 	}
-	if s := classify(ctx, err); s != stepAmbiguous {
+	if s := classify(ctx, err); s != verdictAmbiguous {
 		return s
 	}
-	return stepElsewhere // a watch retries indefinitely
+	return verdictRetryElsewhere // a watch retries indefinitely
 }
 
 // afterCompacted handles a node that has compacted the next revision. It tries every other node
 // before it gives up on resuming, because nodes keep histories of different lengths.
-func (f *watchCursor) afterCompacted(l *link) step {
+func (f *watchCursor) afterCompacted(l *link) verdict {
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}
 	}
 	f.compacted[l.id.node] = true
 	if !f.c.pool.untried(f.compacted) {
 		if !f.o.Snapshot {
-			return stepDone
+			return verdictFinal
 		}
 		f.needSnapshot = true
 	}
-	return stepElsewhere
+	return verdictRetryElsewhere
 }
 
 // afterRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot
 // is set.
-func (f *watchCursor) afterRestored(err error) step {
+func (f *watchCursor) afterRestored(err error) verdict {
 	var r *catalog.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
-		return stepElsewhere // the responding node has not learned of the restore yet
+		return verdictRetryElsewhere // the responding node has not learned of the restore yet
 	}
 	if !f.o.Snapshot {
-		return stepDone
+		return verdictFinal
 	}
 	f.inc = catalog.Incarnation{}
 	f.last = 0
 	f.resume = false
 	f.compacted = nil
-	return stepRetry
+	return verdictRetry
 }

@@ -34,13 +34,14 @@ const (
 // sharedWatches holds the stream that the watches on one link share.
 type sharedWatches struct {
 	mu  sync.Mutex
-	cur *watchMux // guarded by mu
+	cur *watchMux // protected by mu
 }
 
 // openWatch starts a watch on a link. The caller must call serve on the result.
 func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (*muxedWatch, error) {
 	// Metadata and traces apply to a whole stream, so a watch that has either needs its own stream.
-	if _, more := metadata.FromOutgoingContext(ctx); more || c.traced(ctx) || proto.Size(req) > maxSharedWatchBytes {
+	_, hasMetadata := metadata.FromOutgoingContext(ctx)
+	if hasMetadata || c.traced(ctx) || proto.Size(req) > maxSharedWatchBytes {
 		return c.startWatchMux(ctx, l, req)
 	}
 
@@ -54,17 +55,22 @@ func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (
 	}
 
 	w, err := c.startWatchMux(c.pool.ctx, l, req)
-	if err == nil {
-		l.watches.cur = w.m
+	if err != nil {
+		return nil, err
 	}
-	return w, err
+	l.watches.cur = w.m
+	return w, nil
 }
 
 // startWatchMux opens a stream that lives as long as ctx, and returns the stream's first watch.
 func (c *Client) startWatchMux(ctx context.Context, l *link, req *pb.WatchRequest) (*muxedWatch, error) {
 	m := newWatchMux()
 	w := m.add(req) // add the watch before opening the stream, which may fail immediately
-	if !c.pool.goFunc(func() { m.end(m.run(ctx, l)) }) {
+	started := c.pool.goFunc(func() {
+		err := m.run(ctx, l)
+		m.end(err)
+	})
+	if !started {
 		return nil, c.closed()
 	}
 	return w, nil
@@ -76,7 +82,7 @@ func (c *Client) startWatchMux(ctx context.Context, l *link, req *pb.WatchReques
 type watchMux struct {
 	wake chan struct{} // signals the sender that there are controls
 
-	mu       sync.Mutex                  // guards the fields below, and the inbox of each watch
+	mu       sync.Mutex                  // protects the fields below, and the inbox of each watch
 	watches  map[uint64]*muxedWatch      // nil once the stream has failed
 	controls map[uint64]*pb.WatchControl // not yet sent
 	lastID   uint64
@@ -131,7 +137,8 @@ func (m *watchMux) run(ctx context.Context, l *link) error {
 		r, err := s.Recv()
 		if errors.Is(err, io.EOF) {
 			return errStreamClosed
-		} else if err != nil {
+		}
+		if err != nil {
 			return errorOf(err)
 		}
 		m.dispatch(r.GetOutputs())
@@ -162,16 +169,18 @@ func (m *watchMux) dispatch(outputs []*pb.WatchOutput) {
 	defer m.mu.Unlock()
 
 	for _, o := range outputs {
-		switch w := m.watches[o.GetId()]; {
-		case w == nil: // the watch was canceled
+		w := m.watches[o.GetId()]
+		if w == nil {
+			continue // the watch was canceled
+		}
+
+		switch {
 		case o.GetError() != nil:
 			w.end(api.ErrorFromProto(o.GetError()))
 		case o.GetClosed():
 			w.end(io.EOF)
-		case !w.deliverDirectly(o):
-			w.inbox = append(w.inbox, o)
-			w.idle = nil
-			notify(w.ready)
+		default:
+			w.receive(o)
 		}
 	}
 }
@@ -200,7 +209,7 @@ type muxedWatch struct {
 	id    uint64
 	ready chan struct{} // signals serve that inbox or err has changed
 
-	// These fields are guarded by m.mu.
+	// These fields are protected by m.mu.
 	inbox []*pb.WatchOutput
 	err   error // why the watch was closed; reported after the inbox is drained
 	// The idle field is set while serve waits for an empty inbox to fill. During that time, the
@@ -222,18 +231,22 @@ func (w *muxedWatch) serve(ctx context.Context, sink watchSink) error {
 
 	for ctx.Err() == nil {
 		o, err := w.take(sink)
-		if o != nil {
-			r := &pb.WatchResponse{}
-			if err = proto.Unmarshal(o.GetResponse(), r); err == nil {
-				err = sink.deliver(r)
-			}
-		} else if err == nil {
+		if err != nil {
+			return err
+		}
+		if o == nil {
 			select {
 			case <-w.ready:
 			case <-ctx.Done():
 			}
+			continue
 		}
-		if err != nil {
+
+		r := &pb.WatchResponse{}
+		if err := proto.Unmarshal(o.GetResponse(), r); err != nil {
+			return err
+		}
+		if err := sink.deliver(r); err != nil {
 			return err
 		}
 	}
@@ -247,7 +260,8 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 
 	if len(w.inbox) > 0 {
 		o := w.inbox[0]
-		w.inbox[0], w.inbox = nil, w.inbox[1:]
+		w.inbox[0] = nil
+		w.inbox = w.inbox[1:]
 		w.consume(o)
 		return o, nil
 	}
@@ -261,6 +275,16 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 	return nil, w.err
 }
 
+// receive delivers an output, or queues it for the watch's goroutine. The caller must hold m.mu.
+func (w *muxedWatch) receive(o *pb.WatchOutput) {
+	if delivered := w.deliverDirectly(o); delivered {
+		return
+	}
+	w.inbox = append(w.inbox, o)
+	w.idle = nil
+	notify(w.ready)
+}
+
 // deliverDirectly delivers an output without waking the watch's goroutine, if it can do so without
 // delaying other watches. It reports whether it did. The caller must hold m.mu.
 func (w *muxedWatch) deliverDirectly(o *pb.WatchOutput) bool {
@@ -268,7 +292,10 @@ func (w *muxedWatch) deliverDirectly(o *pb.WatchOutput) bool {
 		return false
 	}
 	r := &pb.WatchResponse{}
-	if proto.Unmarshal(o.GetResponse(), r) != nil || 1+len(r.GetMore()) > w.idle.room() {
+	if err := proto.Unmarshal(o.GetResponse(), r); err != nil {
+		return false // serve reports the error
+	}
+	if 1+len(r.GetMore()) > w.idle.room() {
 		return false
 	}
 	w.consume(o)

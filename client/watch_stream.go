@@ -20,19 +20,21 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	w, err := f.c.openWatch(ctx, l, f.request(f.o.Snapshot && (!f.resume || f.needSnapshot)))
+	canResume := f.resume && !f.needSnapshot
+	wantSnapshot := f.o.Snapshot && !canResume
+	w, err := f.c.openWatch(ctx, l, f.request(wantSnapshot))
 	if err != nil {
 		return err
 	}
 
-	switch err := w.serve(ctx, &assembly{f: f, ctx: ctx, out: out}); {
-	case errors.Is(err, io.EOF) && f.reached():
-		return nil
-	case errors.Is(err, io.EOF):
-		return errStreamClosed
-	default:
+	err = w.serve(ctx, &assembly{f: f, ctx: ctx, out: out})
+	if !errors.Is(err, io.EOF) {
 		return err
 	}
+	if !f.reached() {
+		return errStreamClosed
+	}
+	return nil
 }
 
 // advance moves the cursor past a delivered batch.
@@ -69,11 +71,15 @@ func (a *assembly) room() int {
 
 // deliver implements watchSink.
 func (a *assembly) deliver(m *pb.WatchResponse) error {
-	err := a.deliverOne(m)
-	for more := m.GetMore(); err == nil && len(more) > 0; more = more[1:] {
-		err = a.deliverOne(more[0])
+	if err := a.deliverOne(m); err != nil {
+		return err
 	}
-	return err
+	for _, nested := range m.GetMore() {
+		if err := a.deliverOne(nested); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // deliverOne processes one message. If the message completes a batch, it sends the batch to the
@@ -140,12 +146,14 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 }
 
 func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
-	if a.batch != nil || (a.snap != nil && a.snap.GetRevision() != p.GetRevision()) {
+	withinOtherSnapshot := a.snap != nil && a.snap.GetRevision() != p.GetRevision()
+	if a.batch != nil || withinOtherSnapshot {
 		return nil, errWatchOrder
 	}
 
 	f := a.f
-	if f.resume && (!f.o.Snapshot || catalog.Revision(p.GetRevision()) < f.last) {
+	mayReplacePosition := f.o.Snapshot && catalog.Revision(p.GetRevision()) >= f.last
+	if f.resume && !mayReplacePosition {
 		return nil, errWatchOrder
 	}
 	if a.snap == nil {
@@ -171,7 +179,8 @@ func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
 }
 
 func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
-	if a.snap != nil || (!a.f.resume && a.f.o.Snapshot) {
+	awaitsFirstSnapshot := a.f.o.Snapshot && !a.f.resume
+	if a.snap != nil || awaitsFirstSnapshot {
 		return nil, errWatchOrder
 	}
 	if a.batch == nil {

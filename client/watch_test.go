@@ -194,7 +194,8 @@ func TestWatch_Restored(t *testing.T) {
 			if !snapshot && (!errors.As(err, &restored) || restored.Incarnation.Number != 9) {
 				t.Errorf("Next() = %+v, %v; want a RestoredError with incarnation 9", b, err)
 			}
-			if snapshot && (err != nil || !b.Snapshot || b.Incarnation.Number != 9 || len(b.Rows) != 0) {
+			gotEmptySnapshot := err == nil && b.Snapshot && b.Incarnation.Number == 9 && len(b.Rows) == 0
+			if snapshot && !gotEmptySnapshot {
 				t.Errorf("Next() = %+v, %v; want an empty snapshot of incarnation 9", b, err)
 			}
 		})
@@ -315,7 +316,9 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 		}
 
 		at := position{b.Incarnation, b.Revision}
-		if d := at.compare(last); d < 0 || d == 0 && !b.Snapshot {
+		order := at.compare(last)
+		repeated := order == 0 && !b.Snapshot
+		if order < 0 || repeated {
 			t.Errorf("received position %+v after position %+v", at, last)
 		}
 

@@ -86,9 +86,10 @@ func (c *Client) DropTable(ctx context.Context, table string) error {
 // catalog.ErrInvalidReplicationFactor.
 func (c *Client) CreatePartition(ctx context.Context, table, name string) error {
 	id, specs, err := c.partitionSpecs(ctx, table, name)
-	if err == nil {
-		_, err = c.Do(ctx, catalog.CreatePartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfNotExists: true})
+	if err != nil {
+		return err
 	}
+	_, err = c.Do(ctx, catalog.CreatePartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfNotExists: true})
 	return err
 }
 
@@ -97,9 +98,10 @@ func (c *Client) CreatePartition(ctx context.Context, table, name string) error 
 // catalog.ErrPartitionSpecInvalid.
 func (c *Client) DropPartition(ctx context.Context, table, name string) error {
 	id, specs, err := c.partitionSpecs(ctx, table, name)
-	if err == nil {
-		_, err = c.Do(ctx, catalog.DropPartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfExists: true})
+	if err != nil {
+		return err
 	}
+	_, err = c.Do(ctx, catalog.DropPartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfExists: true})
 	return err
 }
 
