@@ -37,13 +37,13 @@ const (
 // retry. If the stream fails, all calls on it fail with the stream's error, and the next call opens
 // a new stream.
 type batcher[Q, A any] struct {
-	p    *pool
+	pool *pool
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
 	load *batchLoad
-	// The pipelined flag is set if the node executes a stream's batches concurrently.
+	// pipelined is set if the node executes a stream's batches concurrently.
 	pipelined bool
 	mu        sync.Mutex
-	cur       *pipeline[Q, A] // protected by mu
+	current   *pipeline[Q, A] // protected by mu
 }
 
 // batchLoad counts a client's batched calls across all nodes. A client has one batchLoad for
@@ -85,17 +85,17 @@ const (
 // pipeline is one stream of a batcher, with its queued and in-flight calls. It has one sending and
 // one receiving goroutine.
 type pipeline[Q, A any] struct {
-	n    *batcher[Q, A]
-	reg  *registration // shared by all commands on the stream, or nil on a read stream
-	str  batchStream[Q, A]
-	wake chan struct{} // signals the sender that something changed
+	batcher *batcher[Q, A]
+	reg     *registration // shared by all commands on the stream, or nil on a read stream
+	stream  batchStream[Q, A]
+	wake    chan struct{} // signals the sender that something changed
 
-	mu      sync.Mutex           // protects the fields below
-	queue   []*batchedCall[Q, A] // not yet sent
-	open    []*batchedCall[Q, A] // sent and awaiting a response, in order
-	batches int                  // messages in flight
-	served  bool                 // set by the first response, which shows that the node accepted the stream
-	phase   pipelinePhase
+	mu       sync.Mutex           // protects the fields below
+	queue    []*batchedCall[Q, A] // not yet sent
+	inFlight []*batchedCall[Q, A] // sent and awaiting a response, in order
+	batches  int                  // messages in flight
+	served   bool                 // set by the first response, which shows that the node accepted the stream
+	phase    pipelinePhase
 	// expected is the length that the queue will have if every caller that received one of the latest
 	// responses calls again.
 	expected int
@@ -103,19 +103,19 @@ type pipeline[Q, A any] struct {
 
 // do sends one request and waits for its response. For a command, reg is the client's registration;
 // for a read, it is nil. If the stream fails, the error is a *streamError.
-func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size int) (*pb.ResponseHeader, A, error) {
+func (b *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size int) (*pb.ResponseHeader, A, error) {
 	var none A
-	k := &batchedCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
-	s, err := n.push(k, reg)
+	pending := &batchedCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
+	s, err := b.push(pending, reg)
 	if err != nil {
 		return nil, none, err
 	}
 
 	select {
-	case <-k.done:
-		return k.header, k.response, k.err
+	case <-pending.done:
+		return pending.header, pending.response, pending.err
 	case <-ctx.Done():
-		withdrawn := s.withdraw(k) // the call may complete concurrently
+		withdrawn := s.withdraw(pending) // the call may complete concurrently
 		// Do not use context.Cause. The cause may be another call's error, which would be mistaken
 		// for the response to this call.
 		return nil, none, &streamError{err: ctx.Err(), sent: !withdrawn}
@@ -123,21 +123,21 @@ func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 }
 
 // window returns the maximum number of batches in flight.
-func (n *batcher[Q, A]) window() int {
-	if n.pipelined {
+func (b *batcher[Q, A]) window() int {
+	if b.pipelined {
 		return maxPipelined
 	}
 	return maxBatches
 }
 
 // push queues a call on the current stream, or on a new one.
-func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline[Q, A], error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (b *batcher[Q, A]) push(pending *batchedCall[Q, A], reg *registration) (*pipeline[Q, A], error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 
-	s := n.cur
+	s := b.current
 	if s != nil && s.reg == reg {
-		if added := s.add(k); added {
+		if added := s.add(pending); added {
 			return s, nil
 		}
 	}
@@ -145,83 +145,83 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 		s.retire()
 	}
 
-	s = &pipeline[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
-	s.add(k) // queue the call before starting the stream, which may fail immediately
-	if started := n.p.goFunc(s.run); !started {
-		s.withdraw(k)
-		return nil, &streamError{err: context.Cause(n.p.ctx)}
+	s = &pipeline[Q, A]{batcher: b, reg: reg, wake: make(chan struct{}, 1)}
+	s.add(pending) // queue the call before starting the stream, which may fail immediately
+	if started := b.pool.goFunc(s.run); !started {
+		s.withdraw(pending)
+		return nil, &streamError{err: context.Cause(b.pool.ctx)}
 	}
 
-	n.cur = s
+	b.current = s
 	return s, nil
 }
 
 // add queues a call. It returns false if the stream is retired.
-func (s *pipeline[Q, A]) add(k *batchedCall[Q, A]) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.phase != pipelineAccepting {
+func (p *pipeline[Q, A]) add(pending *batchedCall[Q, A]) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.phase != pipelineAccepting {
 		return false
 	}
-	s.queue = append(s.queue, k)
-	s.n.load.queued.Add(1)
-	notify(s.wake)
+	p.queue = append(p.queue, pending)
+	p.batcher.load.queued.Add(1)
+	notify(p.wake)
 	return true
 }
 
 // retire stops accepting calls, and closes the stream once all its calls have completed.
-func (s *pipeline[Q, A]) retire() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.phase = max(s.phase, pipelineRetired)
-	notify(s.wake)
+func (p *pipeline[Q, A]) retire() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.phase = max(p.phase, pipelineRetired)
+	notify(p.wake)
 }
 
 // withdraw removes an abandoned call from the queue. It returns false if the call was already sent.
-func (s *pipeline[Q, A]) withdraw(k *batchedCall[Q, A]) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	i := slices.Index(s.queue, k)
+func (p *pipeline[Q, A]) withdraw(pending *batchedCall[Q, A]) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i := slices.Index(p.queue, pending)
 	if i < 0 {
 		return false
 	}
-	s.queue = slices.Delete(s.queue, i, i+1)
-	s.n.load.queued.Add(-1)
+	p.queue = slices.Delete(p.queue, i, i+1)
+	p.batcher.load.queued.Add(-1)
 	return true
 }
 
 // run opens the stream and serves it until it closes.
-func (s *pipeline[Q, A]) run() {
-	ctx, cancel := context.WithCancel(s.n.p.ctx)
+func (p *pipeline[Q, A]) run() {
+	ctx, cancel := context.WithCancel(p.batcher.pool.ctx)
 	defer cancel()
-	str, err := s.n.open(ctx, s.reg)
+	str, err := p.batcher.open(ctx, p.reg)
 	if err != nil {
-		s.end(errorOf(err))
+		p.end(errorOf(err))
 		return
 	}
-	s.str = str
+	p.stream = str
 
-	s.n.p.wg.Go(s.send)
-	err = s.receive()
-	s.end(err)
+	p.batcher.pool.wg.Go(p.send)
+	err = p.receive()
+	p.end(err)
 }
 
 // send sends queued calls to the node. It returns when the stream fails, or when the stream is
 // retired and no calls remain.
-func (s *pipeline[Q, A]) send() {
+func (p *pipeline[Q, A]) send() {
 	for {
-		s.gather()
-		batch, size, finished := s.take()
+		p.gather()
+		batch, size, finished := p.take()
 		switch {
 		case finished:
-			_ = s.str.CloseSend()
+			_ = p.stream.CloseSend()
 			return
 		case len(batch) == 0:
-			<-s.wake
+			<-p.wake
 		default:
-			s.n.load.batches.Inc()
-			s.n.load.calls.Add(float64(len(batch)))
-			_ = s.str.send(batch, size) // the receiving goroutine reports the error
+			p.batcher.load.batches.Inc()
+			p.batcher.load.calls.Add(float64(len(batch)))
+			_ = p.stream.send(batch, size) // the receiving goroutine reports the error
 		}
 	}
 }
@@ -229,14 +229,14 @@ func (s *pipeline[Q, A]) send() {
 // gather yields the processor while the callers that were just woken keep queuing new calls.
 // Otherwise, the first of them would be sent alone. It never waits for a caller that is not
 // runnable.
-func (s *pipeline[Q, A]) gather() {
+func (p *pipeline[Q, A]) gather() {
 	previous := 0
 	for {
-		s.mu.Lock()
-		queued := len(s.queue)
-		allReturned := queued >= s.expected
-		windowFull := s.batches == s.n.window()
-		s.mu.Unlock()
+		p.mu.Lock()
+		queued := len(p.queue)
+		allReturned := queued >= p.expected
+		windowFull := p.batches == p.batcher.window()
+		p.mu.Unlock()
 
 		if queued == previous || allReturned || windowFull {
 			return
@@ -247,27 +247,27 @@ func (s *pipeline[Q, A]) gather() {
 }
 
 // hasBatchReady reports whether the queued calls should be sent now. The caller must hold mu.
-func (s *pipeline[Q, A]) hasBatchReady() bool {
-	if len(s.queue) == 0 || s.batches == s.n.window() {
+func (p *pipeline[Q, A]) hasBatchReady() bool {
+	if len(p.queue) == 0 || p.batches == p.batcher.window() {
 		return false
 	}
-	if s.n.pipelined {
+	if p.batcher.pipelined {
 		return true
 	}
 	// The node is still busy with the calls in flight, so a small batch can wait and grow.
-	return len(s.queue) >= min(len(s.open), efficientBatch/2)
+	return len(p.queue) >= min(len(p.inFlight), efficientBatch/2)
 }
 
 // measureBatch returns the number and total size of the queued calls that form the next batch. The
 // caller must hold mu.
-func (s *pipeline[Q, A]) measureBatch() (count, size int) {
-	limit := min(len(s.queue), maxBatchCalls)
-	share := (len(s.queue) + len(s.open) + 1) / maxBatches
+func (p *pipeline[Q, A]) measureBatch() (count, size int) {
+	limit := min(len(p.queue), maxBatchCalls)
+	share := (len(p.queue) + len(p.inFlight) + 1) / maxBatches
 	if share >= efficientBatch {
 		limit = min(limit, share)
 	}
 
-	for _, queued := range s.queue[:limit] {
+	for _, queued := range p.queue[:limit] {
 		if count > 0 && size+queued.size > maxBatchBytes {
 			break
 		}
@@ -279,30 +279,30 @@ func (s *pipeline[Q, A]) measureBatch() (count, size int) {
 
 // take moves the next batch of calls from the queue to the in-flight list, and returns their
 // requests and total size. It returns finished=true if there will be no more batches.
-func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-	drained := s.phase == pipelineRetired && len(s.queue) == 0 && len(s.open) == 0
-	if drained || s.phase == pipelineClosed {
+	drained := p.phase == pipelineRetired && len(p.queue) == 0 && len(p.inFlight) == 0
+	if drained || p.phase == pipelineClosed {
 		return nil, 0, true
 	}
-	if !s.hasBatchReady() {
+	if !p.hasBatchReady() {
 		return nil, 0, false
 	}
 
-	n, size := s.measureBatch()
+	n, size := p.measureBatch()
 	batch = make([]Q, n)
-	for i, k := range s.queue[:n] {
+	for i, k := range p.queue[:n] {
 		batch[i] = k.msg
 	}
 
-	s.queue[n-1].last = true
-	s.batches++
-	s.open = append(s.open, s.queue[:n]...)
-	s.queue = slices.Delete(s.queue, 0, n)
-	s.n.load.queued.Add(-int64(n))
-	s.n.load.sent.Add(int64(n))
+	p.queue[n-1].last = true
+	p.batches++
+	p.inFlight = append(p.inFlight, p.queue[:n]...)
+	p.queue = slices.Delete(p.queue, 0, n)
+	p.batcher.load.queued.Add(-int64(n))
+	p.batcher.load.sent.Add(int64(n))
 	return batch, size, false
 }
 
@@ -316,9 +316,9 @@ var errResponseOrder = &catalog.Error{
 }
 
 // receive delivers responses until the stream closes. It returns the reason why the stream closed.
-func (s *pipeline[Q, A]) receive() error {
+func (p *pipeline[Q, A]) receive() error {
 	for {
-		h, responses, err := s.str.receive()
+		h, responses, err := p.stream.receive()
 		if errors.Is(err, io.EOF) {
 			return errStreamClosed
 		}
@@ -326,8 +326,8 @@ func (s *pipeline[Q, A]) receive() error {
 			return errorOf(err)
 		}
 
-		s.n.p.learnLeader(h.GetLeader())
-		if matched := s.deliver(h, responses); !matched {
+		p.batcher.pool.learnLeader(h.GetLeader())
+		if matched := p.deliver(h, responses); !matched {
 			return errResponseOrder
 		}
 	}
@@ -335,53 +335,53 @@ func (s *pipeline[Q, A]) receive() error {
 
 // deliver assigns responses to the oldest in-flight calls. It returns false if there are too many
 // responses.
-func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-	if len(responses) > len(s.open) {
+	if len(responses) > len(p.inFlight) {
 		return false
 	}
 
-	s.n.load.sent.Add(-int64(len(responses))) // update the count first, because a woken caller may call State
+	p.batcher.load.sent.Add(-int64(len(responses))) // update the count first, because a woken caller may call State
 	for i, a := range responses {
-		k := s.open[i]
+		k := p.inFlight[i]
 		if k.last {
-			s.batches--
+			p.batches--
 		}
 		k.header = h
 		k.response = a
 		close(k.done)
 	}
 
-	s.served = true
-	s.expected = len(s.queue) + len(responses)
-	s.open = slices.Delete(s.open, 0, len(responses))
-	notify(s.wake)
+	p.served = true
+	p.expected = len(p.queue) + len(responses)
+	p.inFlight = slices.Delete(p.inFlight, 0, len(responses))
+	notify(p.wake)
 	return true
 }
 
 // end fails all queued and in-flight calls with err.
-func (s *pipeline[Q, A]) end(err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *pipeline[Q, A]) end(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-	s.phase = pipelineClosed
+	p.phase = pipelineClosed
 	// A node that rejects the stream itself has executed none of its calls.
-	streamRejected := !s.served && classify(context.Background(), err) == verdictFinal
-	s.n.load.sent.Add(-int64(len(s.open)))
-	s.n.load.queued.Add(-int64(len(s.queue)))
-	for i, k := range slices.Concat(s.open, s.queue) {
+	streamRejected := !p.served && classify(context.Background(), err) == verdictFinal
+	p.batcher.load.sent.Add(-int64(len(p.inFlight)))
+	p.batcher.load.queued.Add(-int64(len(p.queue)))
+	for i, k := range slices.Concat(p.inFlight, p.queue) {
 		k.err = err
 		if !streamRejected {
-			k.err = &streamError{err: err, sent: i < len(s.open)}
+			k.err = &streamError{err: err, sent: i < len(p.inFlight)}
 		}
 		close(k.done)
 	}
 
-	s.open = nil
-	s.queue = nil
-	notify(s.wake)
+	p.inFlight = nil
+	p.queue = nil
+	notify(p.wake)
 }
 
 // streamError reports why a batched call got no response.

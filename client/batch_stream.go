@@ -167,7 +167,7 @@ func (p *pool) addBatchers(l *link) {
 	node := pb.NewClusterClient(l.conn)
 	codec := grpc.ForceCodecV2(batchCodec{})
 	l.commands = &commandBatcher{
-		p: p, load: &p.commands, pipelined: true,
+		pool: p, load: &p.commands, pipelined: true,
 		open: func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
 			s, err := node.Commands(ctx, codec)
 			return commandStream{s, reg}, err
@@ -178,36 +178,36 @@ func (p *pool) addBatchers(l *link) {
 		s, err := node.Reads(ctx, codec)
 		return readStream{s}, err
 	}
-	l.reads = &readBatcher{p: p, load: &p.reads, open: reads}
-	l.staleReads = &readBatcher{p: p, load: &p.reads, open: reads}
-	l.maxAgeReads = &readBatcher{p: p, load: &p.reads, open: reads}
+	l.reads = &readBatcher{pool: p, load: &p.reads, open: reads}
+	l.staleReads = &readBatcher{pool: p, load: &p.reads, open: reads}
+	l.maxAgeReads = &readBatcher{pool: p, load: &p.reads, open: reads}
 }
 
-// batchedRead converts req to a message for the read stream. It returns nil if req cannot be
+// encodeBatchedRead converts req to a message for the read stream. It returns nil if req cannot be
 // batched, which also depends on the request's type, size and consistency level.
-func (c *Client) batchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
+func (c *Client) encodeBatchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
 	read, ok := req.(wire.Read)
 	if !ok {
 		return nil
 	}
 
-	levelIsBatched := linearizable(read) || stale(read)
-	if !levelIsBatched || !c.batchable(ctx, opts) {
+	levelIsBatched := isLinearizable(read) || isStale(read)
+	if !levelIsBatched || !c.isBatchable(ctx, opts) {
 		return nil
 	}
 	return encodeMember(readFields, req)
 }
 
-// batchable reports whether a read can do without an RPC of its own, which options, metadata and a sampled
+// isBatchable reports whether a read can do without an RPC of its own, which options, metadata and a sampled
 // trace need.
-func (c *Client) batchable(ctx context.Context, opts []grpc.CallOption) bool {
+func (c *Client) isBatchable(ctx context.Context, opts []grpc.CallOption) bool {
 	for _, o := range opts {
 		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
 			return false
 		}
 	}
 	_, more := metadata.FromOutgoingContext(ctx)
-	return !more && c.cfg.batching && !c.traced(ctx)
+	return !more && c.cfg.batching && !c.isTraced(ctx)
 }
 
 // batchedReadAttempt returns the attempt function for a batched read.
@@ -216,14 +216,14 @@ func batchedReadAttempt(m encodedRead, req, reply proto.Message) attemptFunc {
 		reads := l.reads
 		if r, ok := req.(wire.Read); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
 			reads = l.maxAgeReads
-		} else if stale(req) {
+		} else if isStale(req) {
 			reads = l.staleReads
 		}
 		h, out, err := reads.do(ctx, nil, m, len(m))
 		if err != nil {
 			return err
 		}
-		return fill(reply, h, out)
+		return fillReply(reply, h, out)
 	}
 }
 
@@ -232,9 +232,9 @@ var errWrongResponse = &catalog.Error{
 	Code: catalog.ErrUnavailable, Message: "the response type does not match the read request",
 }
 
-// fill copies the result of a batched read into reply. It sets the fields explicitly, because
+// fillReply copies the result of a batched read into reply. It sets the fields explicitly, because
 // reflection would take 20% of the time that this package spends on each read.
-func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
+func fillReply(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	proto.Reset(reply)
 	switch to := reply.(type) {
 	case *pb.GetResponse:

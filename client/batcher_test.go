@@ -21,7 +21,7 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 		for range 8 {
 			callers.Go(func() {
 				n := &batcher[int, int]{
-					p: p, load: &p.reads,
+					pool: p, load: &p.reads,
 					open: func(context.Context, *registration) (batchStream[int, int], error) {
 						return nil, errors.New("failed to connect")
 					},
@@ -52,8 +52,8 @@ func TestBatcher_BatchSizes(t *testing.T) {
 		{255, 1, 128},
 		{4000, 0, maxBatchCalls},
 	} {
-		s := &pipeline[int, int]{n: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
-		s.open = make([]*batchedCall[int, int], c.inFlight)
+		s := &pipeline[int, int]{batcher: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
+		s.inFlight = make([]*batchedCall[int, int], c.inFlight)
 		for range c.queued {
 			s.add(&batchedCall[int, int]{})
 		}

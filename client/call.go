@@ -126,7 +126,7 @@ func (c *call) prepareAttempt(ctx context.Context) (*link, error) {
 
 		// Check the registration last. The client may have switched clusters while this call waited for
 		// a link, and a sequence number must never reach another cluster.
-		if !c.ticket.lost() {
+		if !c.ticket.isLost() {
 			return l, nil
 		}
 		if err := c.discardTicket(); err != nil {
@@ -141,7 +141,7 @@ func (c *call) takeSequence(ctx context.Context) error {
 		return nil
 	}
 
-	t, err := c.client.session.begin(ctx)
+	t, err := c.client.registrar.takeTicket(ctx)
 	if err != nil {
 		return c.sequenceError(ctx, err)
 	}
@@ -158,18 +158,18 @@ func (c *call) sequenceError(ctx context.Context, err error) error {
 		return err
 	}
 	if c.client.isClosed() {
-		return c.trace.fail(c.client.closed())
+		return c.trace.fail(c.client.closeReason())
 	}
 
 	c.trace.record(err)
-	return c.trace.fail(c.client.cause(ctx))
+	return c.trace.fail(c.client.stopReason(ctx))
 }
 
 // discardTicket lets a write whose registration is lost start again with a new sequence number. The
 // cluster cannot deduplicate across registrations, so a write that is in doubt fails instead.
 func (c *call) discardTicket() error {
 	if c.phase == phaseInDoubt {
-		return c.trace.unknown(c.ticket, nil)
+		return c.trace.failInDoubt(c.ticket, nil)
 	}
 	c.ticket = ticket{}
 	return nil
@@ -177,7 +177,7 @@ func (c *call) discardTicket() error {
 
 // try makes one attempt on one link.
 func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
-	c.trace.attempt(l.addr)
+	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
 	l.calls.Add(1)
 	defer l.calls.Add(-1)
@@ -242,7 +242,7 @@ func (c *call) handleLostRegistration(v verdict, err error) error {
 		return err // the registration belongs to the caller
 	}
 
-	c.client.session.drop(c.ticket.reg)
+	c.client.registrar.drop(c.ticket.reg)
 	return c.discardTicket()
 }
 
@@ -264,7 +264,7 @@ func (c *call) handleAmbiguousAttempt(err error) error {
 
 	c.phase = phaseInDoubt
 	if c.kind == kindOnce || exhausted {
-		return c.trace.unknown(c.ticket, nil)
+		return c.trace.failInDoubt(c.ticket, nil)
 	}
 	return nil
 }
@@ -284,7 +284,7 @@ func (c *call) awaitRetry(ctx context.Context, failed *link, v verdict, err erro
 			v = verdictRetryElsewhere
 		}
 	}
-	c.client.metrics.retried(v)
+	c.client.metrics.countRetry(v)
 
 	if c.failures == 0 {
 		c.failingSince = time.Now()
@@ -319,10 +319,10 @@ func (c *call) backOff(ctx context.Context, level int) error {
 
 // giveUp returns the result of a call that stops without a conclusive response.
 func (c *call) giveUp(ctx context.Context) error {
-	cause := c.client.cause(ctx)
+	cause := c.client.stopReason(ctx)
 	if c.phase == phaseInDoubt {
 		// The ticket stays open until Client.resolveOutcome has learned the outcome.
-		return c.trace.unknown(c.ticket, cause)
+		return c.trace.failInDoubt(c.ticket, cause)
 	}
 
 	c.ticket.complete()

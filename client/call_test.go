@@ -26,7 +26,7 @@ func TestKindOf_OnlyHarmlessCallsAreRepeatable(t *testing.T) {
 		{request: callerSequenced, want: kindCallerSequencedWrite},
 		{request: callerSequenced, unregistered: true, want: kindCallerSequencedWrite},
 	} {
-		c := &Client{cfg: config{sessions: !tt.unregistered}}
+		c := &Client{cfg: config{registers: !tt.unregistered}}
 		if got := c.kindOf(tt.request); got != tt.want {
 			t.Errorf("kindOf(%T{%[1]v}) = %d, want %d (unregistered: %t)", tt.request, got, tt.want, tt.unregistered)
 		}

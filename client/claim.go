@@ -24,15 +24,15 @@ func lockLost(reason error) error { return fmt.Errorf("%w: %w", ErrLockLost, rea
 // that the claim protects under its Context, and fence writes with Token or Guard. A Claim is safe
 // for concurrent use.
 type Claim struct {
-	s      *Session
-	key    string
-	token  catalog.Revision
-	ctx    context.Context // the lifetime of the claim
-	cancel context.CancelCauseFunc
-	once   sync.Once
-	leave  chan struct{} // closed when the claim is released
-	gone   chan struct{} // closed when the key is deleted or the session has expired
-	err    error         // why the claim did not last until its key was deleted; valid once gone is closed
+	session *Session
+	key     string
+	token   catalog.Revision
+	ctx     context.Context // the lifetime of the claim
+	cancel  context.CancelCauseFunc
+	once    sync.Once
+	leave   chan struct{} // closed when the claim is released
+	gone    chan struct{} // closed when the key is deleted or the session has expired
+	err     error         // why the claim did not last until its key was deleted; valid once gone is closed
 }
 
 // Context returns a context that is canceled when the claim is released or lost. After a loss,
@@ -62,13 +62,13 @@ type claimContext struct {
 
 // Done implements context.Context.
 func (c claimContext) Done() <-chan struct{} {
-	c.claim.check()
+	c.claim.cancelIfLapsed()
 	return c.Context.Done()
 }
 
 // Err implements context.Context.
 func (c claimContext) Err() error {
-	c.claim.check()
+	c.claim.cancelIfLapsed()
 	return c.Context.Err()
 }
 
@@ -84,13 +84,18 @@ func (c *Claim) Guard() catalog.Compare {
 	return catalog.Compare{Key: c.key, Revision: catalog.Some(c.token)}
 }
 
-// check returns how long the claim lasts without another renewal, and cancels it if that time is up.
-func (c *Claim) check() time.Duration {
-	left := time.Until(c.s.SafeUntil()) - c.s.margin()
+// cancelIfLapsed returns how long the claim lasts without another renewal, and cancels it if that time is up.
+func (c *Claim) cancelIfLapsed() time.Duration {
+	left := time.Until(c.session.SafeUntil()) - c.session.margin()
 	if left <= 0 && c.ctx.Err() == nil {
 		c.cancel(lockLost(&catalog.Error{
-			Code:    catalog.ErrUnavailable,
-			Message: fmt.Sprintf("session %d was not renewed for %s of its TTL of %s", c.s.id, c.s.ttl-c.s.margin(), c.s.ttl),
+			Code: catalog.ErrUnavailable,
+			Message: fmt.Sprintf(
+				"session %d was not renewed for %s of its TTL of %s",
+				c.session.id,
+				c.session.ttl-c.session.margin(),
+				c.session.ttl,
+			),
 		}))
 	}
 	return left
@@ -99,10 +104,10 @@ func (c *Claim) check() time.Duration {
 // monitor starts the goroutines that detect the loss of a claim that was held in the given state.
 func (c *Claim) monitor(held Meta) {
 	// If the client is closed, the session cancels the claim.
-	c.s.c.spawn(func(context.Context) { c.watchKey(held) })
-	c.s.c.spawn(func(context.Context) {
+	c.session.client.spawn(func(context.Context) { c.watchKey(held) })
+	c.session.client.spawn(func(context.Context) {
 		for c.ctx.Err() == nil {
-			left := c.check()
+			left := c.cancelIfLapsed()
 			_ = platform.Sleep(c.ctx, left)
 		}
 	})
@@ -112,8 +117,8 @@ func (c *Claim) monitor(held Meta) {
 // TTL, because the node that serves the watch may be far behind.
 func (c *Claim) watchKey(held Meta) {
 	for c.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(c.ctx, c.s.ttl)
-		if err := awaitChange(ctx, c.s.c, c.key, held); err != nil {
+		ctx, cancel := context.WithTimeout(c.ctx, c.session.ttl)
+		if err := awaitChange(ctx, c.session.client, c.key, held); err != nil {
 			_ = platform.Sleep(ctx, maxBackoff)
 		}
 
@@ -122,12 +127,12 @@ func (c *Claim) watchKey(held Meta) {
 			return
 		}
 
-		row, at, err := c.s.c.KeyValue(c.ctx, c.key)
+		row, at, err := c.session.client.KeyValue(c.ctx, c.key)
 		deleted := errors.Is(err, catalog.ErrKeyNotExist)
 		overwritten := err == nil && row.Revision != c.token
 		switch {
 		case deleted, overwritten:
-			c.cancel(c.keyLost())
+			c.cancel(c.keyLostError())
 		case err == nil:
 			held = at
 		default:
@@ -136,7 +141,7 @@ func (c *Claim) watchKey(held Meta) {
 	}
 }
 
-func (c *Claim) keyLost() error {
+func (c *Claim) keyLostError() error {
 	return lockLost(&catalog.Error{
 		Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("key %q was deleted or overwritten", c.key),
 	})
@@ -150,7 +155,7 @@ func (c *Claim) abandon() {
 
 // release implements Unlock and Resign.
 func (c *Claim) release(ctx context.Context) error {
-	c.check()
+	c.cancelIfLapsed()
 	c.abandon()
 	if cause := context.Cause(c.ctx); !errors.Is(cause, errReleased) {
 		return cause
@@ -159,7 +164,7 @@ func (c *Claim) release(ctx context.Context) error {
 		ctx = context.WithoutCancel(ctx)
 	}
 
-	ctx, cancel := c.s.c.withDefaultTimeout(ctx)
+	ctx, cancel := c.session.client.withDefaultTimeout(ctx)
 	defer cancel()
 
 	select {
@@ -175,11 +180,11 @@ func (c *Claim) release(ctx context.Context) error {
 // key would block the queue.
 func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	defer close(c.gone)
-	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
+	ctx, cancel := context.WithTimeout(c.session.life, noTimeout)
 	defer cancel()
 
-	res, err := c.s.c.Do(ctx, catalog.PutKV{
-		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id,
+	res, err := c.session.client.Do(ctx, catalog.PutKV{
+		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.session.id,
 	})
 	c.token = res.Revision
 	queued <- err
@@ -189,7 +194,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 			return
 		}
 		// Wait for the outcome first, so that the put cannot take effect after the delete.
-		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
+		if _, state := c.session.client.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
 			return
 		}
 	}
@@ -198,7 +203,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	select {
 	case <-c.leave:
 	case <-ctx.Done():
-	case <-time.After(c.s.margin()): // the holder of a lost claim is still stopping
+	case <-time.After(c.session.margin()): // the holder of a lost claim is still stopping
 	}
 	c.err = c.deleteKey(ctx)
 }
@@ -216,9 +221,9 @@ func asUnknownOutcome(err error) (*CallError, bool) {
 func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 	txn := catalog.Txn{Compares: []catalog.Compare{c.Guard()}, Ops: []catalog.Op{{Key: c.key, Delete: true}}}
 	for ctx.Err() == nil {
-		_, err := c.s.c.Do(ctx, txn)
+		_, err := c.session.client.Do(ctx, txn)
 		if call, inDoubt := asUnknownOutcome(err); inDoubt {
-			if res, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeKnown {
+			if res, state := c.session.client.Outcome(ctx, call.Client, call.Sequence); state == OutcomeKnown {
 				err = res.Err()
 			}
 		}
@@ -227,11 +232,11 @@ func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 		case err == nil:
 			return lost
 		case errors.Is(err, catalog.ErrVersionConflict): // an overwritten key would still block the queue
-			lost = c.keyLost()
+			lost = c.keyLostError()
 			txn.Compares = nil
 		default: // retry rejections too, because a revoked permission may be granted again
 			_ = platform.Sleep(ctx, maxBackoff)
 		}
 	}
-	return lockLost(c.s.Err())
+	return lockLost(c.session.Err())
 }

@@ -37,7 +37,7 @@ func TestClaim_Lost(t *testing.T) {
 	for name, tc := range map[string]struct {
 		lose   func(*holder)
 		reason error
-		// The lead field is the minimum time from the cancellation to the successor's election. It is
+		// lead is the minimum time from the cancellation to the successor's election. It is
 		// negative if the two may overlap.
 		lead time.Duration
 	}{

@@ -137,7 +137,7 @@ func (c *Client) kindOf(req any) callKind {
 		if req.GetClient().GetClientId() != 0 {
 			return kindCallerSequencedWrite
 		}
-		if !c.cfg.sessions {
+		if !c.cfg.registers {
 			return kindOnce
 		}
 		return kindWrite
@@ -166,12 +166,12 @@ func prefersLeader(req any) bool {
 	case *pb.StatusRequest:
 		return false // each node reports its own status
 	case wire.Read:
-		return linearizable(r)
+		return isLinearizable(r)
 	}
 	return false
 }
 
-func linearizable(r wire.Read) bool {
+func isLinearizable(r wire.Read) bool {
 	switch r.GetConsistency().GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED, pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE:
 		return true
@@ -180,7 +180,7 @@ func linearizable(r wire.Read) bool {
 	}
 }
 
-func stale(req any) bool {
+func isStale(req any) bool {
 	r, ok := req.(wire.Read)
 	return ok && r.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
 }

@@ -17,12 +17,12 @@ import (
 // Client is a client for one Stave cluster. It is safe for concurrent use. A process should share
 // one Client, because each Client has its own connections, registration and watermark.
 type Client struct {
-	cfg     config
-	pool    *pool
-	session *registrar
-	metrics *metrics
-	results outcomes
-	once    sync.Once
+	cfg       config
+	pool      *pool
+	registrar *registrar
+	metrics   *metrics
+	results   outcomes
+	closeOnce sync.Once
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
@@ -44,8 +44,8 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 
 	c := &Client{cfg: cfg, metrics: m}
 	c.pool = newPool(&c.cfg, eps, c.metrics)
-	c.pool.onNewCluster = func() { c.session.drop(c.session.active()) }
-	c.session = &registrar{c: c}
+	c.pool.onNewCluster = func() { c.registrar.drop(c.registrar.active()) }
+	c.registrar = &registrar{client: c}
 	return c, nil
 }
 
@@ -64,7 +64,7 @@ func (c *Client) Close() error { return c.CloseWithCause(nil) }
 // CloseWithCause is like Close, but calls fail with an error that wraps both ErrClosed and cause. An
 // embedded node closes its client with the reason why it stopped. Only the first cause is kept.
 func (c *Client) CloseWithCause(cause error) error {
-	c.once.Do(func() {
+	c.closeOnce.Do(func() {
 		reason := ErrClosed
 		if cause != nil {
 			reason = fmt.Errorf("%w: %w", ErrClosed, cause)
@@ -78,12 +78,12 @@ func (c *Client) CloseWithCause(cause error) error {
 
 func (c *Client) isClosed() bool { return c.pool.ctx.Err() != nil }
 
-// closed returns the reason why the client was closed: ErrClosed or a *catalog.RestoredError.
-func (c *Client) closed() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
+// closeReason returns the reason why the client was closed: ErrClosed or a *catalog.RestoredError.
+func (c *Client) closeReason() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
 
-// cause returns the reason why the client was closed or why ctx is done. It returns nil if the
+// stopReason returns the reason why the client was closed or why ctx is done. It returns nil if the
 // client is open and ctx is not done.
-func (c *Client) cause(ctx context.Context) error {
+func (c *Client) stopReason(ctx context.Context) error {
 	return cmp.Or(context.Cause(c.pool.ctx), context.Cause(ctx))
 }
 
@@ -92,7 +92,7 @@ func (c *Client) cause(ctx context.Context) error {
 const unregisterBudget = 500 * time.Millisecond
 
 func (c *Client) unregister(reason error) {
-	id := c.session.close(reason)
+	id := c.registrar.close(reason)
 	if id == 0 {
 		return
 	}
@@ -123,9 +123,9 @@ func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, conte
 func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(error)) (catalog.ClientID, error) {
 	var res pb.RegisterClientResponse
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
-	a := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindRepeatable, linkChoice{preferLeader: true})
-	a.trace.onRetry = onRetry
-	if err := a.run(ctx, c.unary(a.trace.Method, req, &res, nil)); err != nil {
+	registering := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindRepeatable, linkChoice{preferLeader: true})
+	registering.trace.onRetry = onRetry
+	if err := registering.run(ctx, c.unary(registering.trace.Method, req, &res, nil)); err != nil {
 		return 0, err
 	}
 	if res.GetClientId() == 0 {

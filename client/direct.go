@@ -48,7 +48,7 @@ func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.
 // reports whether the call is done.
 func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts []grpc.CallOption) (bool, error) {
 	l := c.pool.direct.Load()
-	if l == nil || c.isClosed() || ctx.Err() != nil || !c.batchable(ctx, opts) {
+	if l == nil || c.isClosed() || ctx.Err() != nil || !c.isBatchable(ctx, opts) {
 		return false, nil //nolint:nilerr // the retry loop reports why a context is done
 	}
 
@@ -64,7 +64,7 @@ func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts 
 	}
 
 	c.metrics.attempts.Inc()
-	err := fill(reply, h, out)
+	err := fillReply(reply, h, out)
 	if err == nil {
 		return true, nil
 	}

@@ -31,10 +31,10 @@ var errSurplus = errors.New("connection is not needed")
 
 // candidate records an endpoint's response during cluster discovery.
 type candidate struct {
-	cluster string
-	at      time.Time
-	alone   bool  // true if the node is the only member of its cluster
-	err     error // why the connection is not used; protected by pool.mu
+	cluster     string
+	respondedAt time.Time
+	alone       bool  // true if the node is the only member of its cluster
+	err         error // why the connection is not used; protected by pool.mu
 }
 
 // discover starts connecting to all endpoints. It returns how long the caller should wait before
@@ -45,9 +45,9 @@ func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 	for _, q := range p.mu.peers {
 		switch {
 		case readOnly && q.isCandidate() && !p.mu.resolving:
-			graceLeft := readGrace - now.Sub(q.candidate.at)
+			graceLeft := readGrace - now.Sub(q.candidate.respondedAt)
 			if graceLeft <= 0 {
-				p.finishDiscovery(q.since)
+				p.finishDiscovery(q.connectingSince)
 				return 0
 			}
 			next = min(next, graceLeft)
@@ -63,7 +63,7 @@ func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 // awaitCluster delays a new connection until a cluster is selected. It returns an error if the
 // connection must be closed.
 func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
-	c := &candidate{cluster: st.GetCluster().GetClusterId(), at: time.Now(), alone: len(st.GetMembers()) == 1}
+	c := &candidate{cluster: st.GetCluster().GetClusterId(), respondedAt: time.Now(), alone: len(st.GetMembers()) == 1}
 	var grace <-chan time.Time
 	if !c.alone {
 		grace = time.After(discoveryGrace)
@@ -75,11 +75,11 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 	q.candidate = c
 	expired := false
 	for p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil {
-		if expired || p.hasQueriedAll(q.since) {
-			p.finishDiscovery(q.since)
+		if expired || p.hasQueriedAll(q.connectingSince) {
+			p.finishDiscovery(q.connectingSince)
 			break
 		}
-		p.connectPending(q.since)
+		p.connectPending(q.connectingSince)
 
 		changed := p.mu.changed
 		p.mu.Unlock()
@@ -93,13 +93,13 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 	return c.err
 }
 
-// pending reports whether an endpoint has neither responded nor failed since the given time.
-func (q *peer) pending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
+// isPending reports whether an endpoint has neither responded nor failed since the given time.
+func (q *peer) isPending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
 
 // hasQueriedAll reports whether every endpoint has either responded or failed since the given time. The
 // caller must hold mu.
 func (p *pool) hasQueriedAll(since time.Time) bool {
-	anyPending := slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.pending(since) })
+	anyPending := slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.isPending(since) })
 	return !anyPending && !p.mu.resolving
 }
 
@@ -107,7 +107,7 @@ func (p *pool) hasQueriedAll(since time.Time) bool {
 // The caller must hold mu.
 func (p *pool) connectPending(since time.Time) {
 	for _, q := range p.mu.peers {
-		if q.pending(since) && !q.connecting {
+		if q.isPending(since) && !q.connecting {
 			p.connect(q)
 		}
 	}
@@ -140,7 +140,7 @@ func (p *pool) finishDiscovery(since time.Time) {
 	keep := list[rand.IntN(len(list))] // spreads clients over the nodes
 	p.mu.provisional = keep.alone
 	for _, q := range p.mu.peers {
-		q.blocksWrites = keep.alone && q.connecting && q.pending(since)
+		q.blocksWrites = keep.alone && q.connecting && q.isPending(since)
 	}
 
 	for _, c := range list {
@@ -187,7 +187,7 @@ func (p *pool) retryUnreached() {
 // discovery, checkProvisional ignores a status that reports no leader. In that case, q may be a
 // leftover node from before the selected cluster was recovered. The caller must hold mu.
 func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
-	if p.cfg.follow && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).connected) {
+	if p.cfg.followRestore && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).isConnected) {
 		return // checkReplaced handles the case where the cluster was lost and recovered
 	}
 

@@ -10,8 +10,8 @@ import (
 // Election elects one leader at a time from a set of sessions. It is implemented as a lock, and the
 // lock's holder publishes a value that other clients can read. Its keys start with "election/NAME/".
 type Election struct {
-	c    *Client
-	name string
+	client *Client
+	name   string
 }
 
 // Election returns a handle for the named election. It does not contact the cluster.
@@ -43,17 +43,17 @@ func (l Leadership) Resign(ctx context.Context) error { return l.release(ctx) }
 
 // Leader returns the current leader.
 func (e Election) Leader(ctx context.Context) (Leader, error) {
-	l, _, _, err := e.leader(ctx)
+	l, _, _, err := e.readLeader(ctx)
 	return l, err
 }
 
-// leader returns the leader, the key prefix to watch for its successor, and the state that was read.
-func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, err error) {
+// readLeader returns the leader, the key prefix to watch for its successor, and the state that was read.
+func (e Election) readLeader(ctx context.Context) (l Leader, key string, at Meta, err error) {
 	key, err = queuePrefix("election", e.name)
 	if err != nil {
 		return l, key, at, err
 	}
-	rows, at, err := readQueue(ctx, e.c, key)
+	rows, at, err := readQueue(ctx, e.client, key)
 	for _, r := range rows {
 		if l.Token == 0 || r.CreateRevision < l.Token {
 			l = Leader{Value: r.Value, Session: r.Session, Token: r.CreateRevision}
@@ -82,7 +82,7 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 func (e Election) followLeader(ctx context.Context, deliver func(Leader) bool) error {
 	var previous *Leader
 	for ctx.Err() == nil {
-		current, key, at, err := e.leader(ctx)
+		current, key, at, err := e.readLeader(ctx)
 		if err != nil {
 			return err
 		}
@@ -95,7 +95,7 @@ func (e Election) followLeader(ctx context.Context, deliver func(Leader) bool) e
 		}
 		previous = &current
 
-		if err := awaitChange(ctx, e.c, key, at); err != nil {
+		if err := awaitChange(ctx, e.client, key, at); err != nil {
 			return err
 		}
 	}

@@ -107,7 +107,7 @@ type AddressError struct {
 // trace records the attempts of a call. Code and Cause are only set when the call fails.
 type trace struct {
 	CallError
-	at string // address of the last attempt
+	lastAddr string // address of the last attempt
 	// onRetry, if not nil, is called with each error that causes a retry.
 	onRetry func(error)
 }
@@ -117,18 +117,18 @@ func newTrace(method string) trace { return trace{CallError: CallError{Method: m
 // record records the error of the latest attempt.
 func (t *trace) record(err error) {
 	t.Last = err
-	if t.at == "" {
+	if t.lastAddr == "" {
 		return // no node was called
 	}
 
-	i := slices.IndexFunc(t.AddressErrors, func(a AddressError) bool { return a.Addr == t.at })
+	i := slices.IndexFunc(t.AddressErrors, func(a AddressError) bool { return a.Addr == t.lastAddr })
 	if i < 0 {
-		t.AddressErrors = append(t.AddressErrors, AddressError{Addr: t.at, Err: err})
+		t.AddressErrors = append(t.AddressErrors, AddressError{Addr: t.lastAddr, Err: err})
 	} else {
 		t.AddressErrors[i].Err = err
 	}
 	if t.onRetry != nil {
-		t.onRetry(fmt.Errorf("%s: %w", t.at, err))
+		t.onRetry(fmt.Errorf("%s: %w", t.lastAddr, err))
 	}
 }
 
@@ -141,9 +141,9 @@ func (t *trace) recordNoNode(err error) {
 	t.Last = fmt.Errorf("%w; %w", t.Last, err)
 }
 
-func (t *trace) attempt(addr string) {
+func (t *trace) startAttempt(addr string) {
 	t.Attempts++
-	t.at = addr
+	t.lastAddr = addr
 	if !slices.Contains(t.Addresses, addr) {
 		t.Addresses = append(t.Addresses, addr)
 	}
@@ -181,8 +181,8 @@ func (t *trace) bestError() error {
 	return t.Last
 }
 
-// unknown returns the final error of a write that may have been executed.
-func (t *trace) unknown(tk ticket, cause error) error {
+// failInDoubt returns the final error of a write that may have been executed.
+func (t *trace) failInDoubt(tk ticket, cause error) error {
 	t.Code = catalog.ErrOutcomeUnknown
 	t.Cause = cause
 	t.Client = tk.client()

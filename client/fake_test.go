@@ -48,7 +48,7 @@ type fake struct {
 	changed     chan struct{}
 	// cutAfter is the number of messages after which a watch stream is closed, or 0 for no limit.
 	cutAfter func() int
-	// The late field is the delay that is added to each layout response.
+	// late is the delay that is added to each layout response.
 	late func() time.Duration
 	// overload delays every unary call, including status requests.
 	overload time.Duration

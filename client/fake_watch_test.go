@@ -130,7 +130,7 @@ type fakeWatching struct {
 	n    *fakeNode
 	s    fakeWatchStream
 	left int
-	// The held field buffers the messages that will be sent together.
+	// held buffers the messages that will be sent together.
 	grouped bool
 	held    *pb.WatchResponse
 }

@@ -12,10 +12,10 @@ import (
 // restore may shorten the grace period.
 const maxGracePause = 5 * time.Second
 
-// afterGrace retries the attempt function until it no longer fails with catalog.ErrGracePeriod. If
+// retryAfterGrace retries the attempt function until it no longer fails with catalog.ErrGracePeriod. If
 // ctx is done between attempts, the returned error wraps both the last rejection and the context's
 // cause.
-func afterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)) (T, error) {
+func retryAfterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)) (T, error) {
 	for {
 		v, err := attempt()
 		left, ok := catalog.GraceRemaining(err)
@@ -25,7 +25,7 @@ func afterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)
 		select {
 		case <-time.After(min(left, maxGracePause)):
 		case <-c.pool.ctx.Done():
-			return v, c.closed()
+			return v, c.closeReason()
 		case <-ctx.Done():
 			return v, fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		}

@@ -53,8 +53,8 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	return err
 }
 
-// traced reports whether a call belongs to a sampled trace. Such a call is not batched.
-func (c *Client) traced(ctx context.Context) bool {
+// isTraced reports whether a call belongs to a sampled trace. Such a call is not batched.
+func (c *Client) isTraced(ctx context.Context) bool {
 	return c.cfg.tracer != nil && oteltrace.SpanContextFromContext(ctx).IsSampled()
 }
 
@@ -64,37 +64,37 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	}
 
 	kind := c.kindOf(req)
-	a := c.newCall(method, kind, linkChoice{
+	invocation := c.newCall(method, kind, linkChoice{
 		preferLeader: !kind.isIdempotent() || prefersLeader(req),
 		readOnly:     !wire.Mutates(req),
 	})
-	if m := c.batchedRead(ctx, req, opts); m != nil {
-		return a.run(ctx, batchedReadAttempt(m, req, reply))
+	if m := c.encodeBatchedRead(ctx, req, opts); m != nil {
+		return invocation.run(ctx, batchedReadAttempt(m, req, reply))
 	}
 	if err := checkSendable(req); err != nil {
 		return err
 	}
 
 	if w, ok := req.(wire.Request); ok {
-		return c.write(ctx, a, w, reply, opts)
+		return c.write(ctx, invocation, w, reply, opts)
 	}
-	return a.run(ctx, c.unary(method, req, reply, opts))
+	return invocation.run(ctx, c.unary(method, req, reply, opts))
 }
 
 // write performs a unary write.
 func (c *Client) write(
-	ctx context.Context, a *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
+	ctx context.Context, write *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
 ) error {
-	err := a.run(ctx, func(ctx context.Context, l *link) error {
+	err := write.run(ctx, func(ctx context.Context, l *link) error {
 		ref := req.GetClient()
-		if a.kind != kindCallerSequencedWrite {
-			ref = a.ticket.ref()
+		if write.kind != kindCallerSequencedWrite {
+			ref = write.ticket.ref()
 		}
-		attempt := c.unary(a.trace.Method, withRef(req, ref), reply, opts)
+		attempt := c.unary(write.trace.Method, withRef(req, ref), reply, opts)
 		return attempt(ctx, l)
 	})
 
-	c.resolveOutcome(a, err)
+	c.resolveOutcome(write, err)
 	return err
 }
 
@@ -105,24 +105,24 @@ func (c *Client) write(
 //
 // Cancellations always use the command stream. It distinguishes the write's result from a refusal of the
 // cancellation, and adds less load than unary calls when a cluster is overloaded.
-func (c *Client) resolveOutcome(a *call, err error) {
-	t := a.ticket
+func (c *Client) resolveOutcome(write *call, err error) {
+	t := write.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return
 	}
 
 	o := c.results.open(t)
-	if t.lost() {
-		o.end(OutcomeLost, catalog.Result{})
+	if t.isLost() {
+		o.resolve(OutcomeLost, catalog.Result{})
 		return
 	}
 
 	started := c.spawn(func(ctx context.Context) {
 		state, result := c.cancelWrite(ctx, t)
-		o.end(state, result)
+		o.resolve(state, result)
 	})
 	if !started {
-		o.end(OutcomeLost, catalog.Result{})
+		o.resolve(OutcomeLost, catalog.Result{})
 	}
 }
 
@@ -141,7 +141,7 @@ func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catal
 			return OutcomeNever, catalog.Result{}
 		case !errors.Is(err, catalog.ErrOutcomeUnknown):
 			return OutcomeKnown, res
-		case t.lost():
+		case t.isLost():
 			return OutcomeLost, catalog.Result{}
 		}
 
@@ -167,7 +167,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	}
 
 	var encoded []byte
-	if c.cfg.batching && c.cfg.sessions && !c.traced(ctx) {
+	if c.cfg.batching && c.cfg.registers && !c.isTraced(ctx) {
 		encoded = encodeMember(commandFields, req)
 	}
 	if encoded == nil {
@@ -182,9 +182,9 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	a := c.newBatchedWrite(cmd.Kind().String())
-	res, err := c.runBatched(ctx, a, req, encoded)
-	c.resolveOutcome(a, err)
+	write := c.newBatchedWrite(cmd.Kind().String())
+	res, err := c.runBatched(ctx, write, req, encoded)
+	c.resolveOutcome(write, err)
 	return res, err
 }
 
@@ -193,22 +193,27 @@ func (c *Client) newBatchedWrite(method string) *call {
 }
 
 // runBatched performs a call from newBatchedWrite. The encoded argument comes from encodeMember.
-func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, encoded []byte) (catalog.Result, error) {
+func (c *Client) runBatched(
+	ctx context.Context,
+	write *call,
+	req wire.Request,
+	encoded []byte,
+) (catalog.Result, error) {
 	var out *pb.CommandOutcome
-	err := a.run(ctx, func(ctx context.Context, l *link) (err error) {
-		out, err = c.commandDirect(ctx, l, a.ticket, req)
+	err := write.run(ctx, func(ctx context.Context, l *link) (err error) {
+		out, err = c.commandDirect(ctx, l, write.ticket, req)
 		if err != nil {
 			return err
 		}
 		if out == nil {
-			cmd := sequencedCommand{sequence: a.ticket.seq, command: encoded}
-			_, out, err = l.commands.do(ctx, a.ticket.reg, cmd, len(encoded))
+			cmd := sequencedCommand{sequence: write.ticket.seq, command: encoded}
+			_, out, err = l.commands.do(ctx, write.ticket.reg, cmd, len(encoded))
 			if err != nil {
 				return err
 			}
 		}
 
-		if out.GetSequence() != a.ticket.seq {
+		if out.GetSequence() != write.ticket.seq {
 			return errResponseOrder
 		}
 		if out.GetError() != nil {

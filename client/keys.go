@@ -157,7 +157,7 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 		})
 	})
 	if !started {
-		return nil, c.closed()
+		return nil, c.closeReason()
 	}
 
 	ctx, cancel := c.withDefaultTimeout(ctx)
@@ -165,7 +165,7 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 
 	if err := k.await(ctx, func() bool { return k.changes > 0 }); err != nil {
 		k.Close() //nolint:errcheck // Close never fails
-		if why := c.pool.unreachable(); why != nil && ctx.Err() != nil {
+		if why := c.pool.checkReachable(); why != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, why)
 		}
 		return nil, fmt.Errorf("load keys with prefix %q: %w", prefix, err)

@@ -62,7 +62,7 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 			return err
 		}
 		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
-			return fmt.Errorf("%d buckets of table %s: %w: %w", len(left), table, c.cause(ctx), cause)
+			return fmt.Errorf("%d buckets of table %s: %w: %w", len(left), table, c.stopReason(ctx), cause)
 		}
 	}
 }

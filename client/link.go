@@ -85,8 +85,8 @@ type trackedConn struct {
 	once     sync.Once
 	closed   chan struct{}
 	plain    bool // true if the connection does not use TLS
-	// other is set if the peer's first bytes show that it is not a gRPC server.
-	other atomic.Pointer[error]
+	// protocolErr is set if the peer's first bytes show that it is not a gRPC server.
+	protocolErr atomic.Pointer[error]
 	// started is set once data has arrived. It needs no lock, because only one goroutine calls Read.
 	started bool
 }
@@ -112,13 +112,13 @@ func (c *trackedConn) Read(p []byte) (int, error) {
 // checkProtocol inspects the peer's first bytes. A gRPC server starts with an HTTP/2 SETTINGS frame.
 func (c *trackedConn) checkProtocol(first []byte) {
 	if c.plain && certs.IsAlert(first) {
-		c.other.Store(&ErrTLSRequired)
+		c.protocolErr.Store(&ErrTLSRequired)
 		return
 	}
 
 	isOtherFrame := c.plain && len(first) > frameTypeOffset && first[frameTypeOffset] != settingsFrame
 	if isOtherFrame || bytes.HasPrefix(first, []byte("HTTP/1")) {
-		c.other.Store(&errNotGRPC)
+		c.protocolErr.Store(&errNotGRPC)
 	}
 }
 
@@ -265,7 +265,7 @@ func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
 // explainFailure returns the most specific reason for an error of identify. The lower layers know more
 // than gRPC reports.
 func (l *link) explainFailure(err error, secured *linkCredentials) error {
-	if protocolErr := l.raw.other.Load(); protocolErr != nil {
+	if protocolErr := l.raw.protocolErr.Load(); protocolErr != nil {
 		return *protocolErr
 	}
 	if handshakeErr := secured.failed.Load(); handshakeErr != nil {
@@ -329,8 +329,8 @@ func (l *link) close() {
 	_ = l.conn.Close()
 }
 
-// ready reports whether a call may be sent.
-func (l *link) ready() bool {
+// isReady reports whether a call may be sent.
+func (l *link) isReady() bool {
 	select {
 	case <-l.raw.closed:
 		return false

@@ -37,7 +37,7 @@ func Purpose(text string) LockOption { return LockOption{purpose: text} }
 // After a restore, Lock waits until earlier holders are guaranteed to have expired before it joins
 // the queue. If ctx is done first, the error also matches catalog.ErrGracePeriod.
 func (s *Session) Lock(ctx context.Context, name string, opts ...LockOption) (Lock, error) {
-	c, err := s.claim(ctx, "lock", name, s.holder(opts), true)
+	c, err := s.claim(ctx, "lock", name, s.describeHolder(opts), true)
 	return Lock{c}, err
 }
 
@@ -47,19 +47,19 @@ var ErrLocked = errors.New("the lock is not free")
 // TryLock is like Lock, but does not wait. It returns ErrLocked if the lock has a holder or a waiter, and
 // catalog.ErrGracePeriod if a holder from before a restore may still be running.
 func (s *Session) TryLock(ctx context.Context, name string, opts ...LockOption) (Lock, error) {
-	ctx, cancel := s.c.withDefaultTimeout(ctx)
+	ctx, cancel := s.client.withDefaultTimeout(ctx)
 	defer cancel()
-	c, err := s.claim(ctx, "lock", name, s.holder(opts), false)
+	c, err := s.claim(ctx, "lock", name, s.describeHolder(opts), false)
 	return Lock{c}, err
 }
 
-// holder returns a description of this process, which is the value of a lock's key.
-func (s *Session) holder(opts []LockOption) []byte {
+// describeHolder returns a description of this process, which is the value of a lock's key.
+func (s *Session) describeHolder(opts []LockOption) []byte {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "an unknown host"
 	}
-	text := fmt.Appendf(nil, "%s on %s, process %d", s.c.cfg.name, host, os.Getpid())
+	text := fmt.Appendf(nil, "%s on %s, process %d", s.client.cfg.name, host, os.Getpid())
 	for _, o := range opts {
 		if o.purpose != "" {
 			text = fmt.Appendf(text, " (%s)", o.purpose)
@@ -104,7 +104,7 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte, wa
 
 	var c *Claim
 	if wait {
-		c, err = afterGrace(ctx, s.c, func() (*Claim, error) { return s.enqueue(ctx, queue, value, true) })
+		c, err = retryAfterGrace(ctx, s.client, func() (*Claim, error) { return s.enqueue(ctx, queue, value, true) })
 	} else {
 		c, err = s.enqueue(ctx, queue, value, false)
 	}
@@ -121,14 +121,14 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte, wa
 // the session ID, so Claim.IfHeld is valid only in the current incarnation of the cluster.
 func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait bool) (*Claim, error) {
 	c := &Claim{
-		s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
+		session: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
 		gone: make(chan struct{}),
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.held)
 	queued := make(chan error, 1)
-	started := s.c.spawn(func(context.Context) { c.holdKey(value, queued) })
+	started := s.client.spawn(func(context.Context) { c.holdKey(value, queued) })
 	if !started {
-		return nil, s.c.closed()
+		return nil, s.client.closeReason()
 	}
 
 	held, err := c.acquire(ctx, queued, queue, wait)
@@ -159,22 +159,22 @@ func (c *Claim) acquire(ctx context.Context, queued <-chan error, queue string, 
 		return Meta{}, context.Cause(ctx)
 	}
 
-	held, err := c.await(ctx, queue, wait)
+	held, err := c.awaitTurn(ctx, queue, wait)
 	if err != nil {
 		return Meta{}, err
 	}
-	if err := c.s.refresh(ctx); err != nil {
+	if err := c.session.refresh(ctx); err != nil {
 		return Meta{}, err
 	}
 	return held, nil
 }
 
-// await waits until the queue has no older claim. Each claim only watches its immediate
+// awaitTurn waits until the queue has no older claim. Each claim only watches its immediate
 // predecessor, so that a release wakes just one waiter. This is the ZooKeeper lock recipe that
 // avoids the herd effect. It returns the state in which the claim was first.
-func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error) {
+func (c *Claim) awaitTurn(ctx context.Context, queue string, wait bool) (Meta, error) {
 	for {
-		rows, meta, err := readQueue(ctx, c.s.c, queue)
+		rows, meta, err := readQueue(ctx, c.session.client, queue)
 		if err != nil {
 			return meta, err
 		}
@@ -197,7 +197,7 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 
 		switch {
 		case !present:
-			if err := c.s.renew(ctx); err != nil { // the session may have expired without the client noticing
+			if err := c.session.renew(ctx); err != nil { // the session may have expired without the client noticing
 				return meta, err
 			}
 			return meta, &catalog.Error{
@@ -209,7 +209,7 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 			return meta, fmt.Errorf("held by %s: %w", first.Value, ErrLocked)
 		}
 
-		if err := awaitChange(ctx, c.s.c, before.Key, meta); err != nil {
+		if err := awaitChange(ctx, c.session.client, before.Key, meta); err != nil {
 			return meta, fmt.Errorf("held by %s: %w", first.Value, err)
 		}
 	}

@@ -54,20 +54,20 @@ func option(valid bool, problem string, set func(*config)) Option {
 type config struct {
 	onMismatch func(error)
 	timeout    time.Duration
-	// connect is the timeout for the first connection. If it is 0, only the call's timeout applies.
-	connect time.Duration
-	name    string
+	// connectTimeout is the timeout for the first connection. If it is 0, only the call's timeout applies.
+	connectTimeout time.Duration
+	name           string
 	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
-	recordTTL time.Duration
-	dial      func(ctx context.Context, addr string) (net.Conn, error)
-	tls       *certs.Credentials // nil if TLS is off
-	token     *token             // nil if the certificate identifies the caller
-	resolve   func(ctx context.Context, host string) ([]string, error)
-	logger    *slog.Logger
-	registry  prometheus.Registerer
-	batching  bool
-	sessions  bool
-	follow    bool
+	recordTTL     time.Duration
+	dial          func(ctx context.Context, addr string) (net.Conn, error)
+	tls           *certs.Credentials // nil if TLS is off
+	token         *token             // nil if the certificate identifies the caller
+	resolve       func(ctx context.Context, host string) ([]string, error)
+	logger        *slog.Logger
+	registry      prometheus.Registerer
+	batching      bool
+	registers     bool
+	followRestore bool
 	// tracer and tracing are nil if tracing is off.
 	tracer  oteltrace.Tracer
 	tracing []grpc.DialOption
@@ -86,7 +86,7 @@ func WithTimeout(d time.Duration) Option {
 // 1 ms and 24 h. By default there is no separate limit.
 func WithConnectTimeout(d time.Duration) Option {
 	problem := fmt.Sprintf("connect timeout is %s, want %s to %s", d, minTimeout, maxTimeout)
-	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.connect = d })
+	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.connectTimeout = d })
 }
 
 // WithRecordTTL sets how long the cluster keeps the registration of an idle client. The TTL must be
@@ -207,7 +207,7 @@ func WithBatching(on bool) Option {
 // writes. The client then never retries a write that may have been executed. If no response
 // arrives, the write fails with catalog.ErrOutcomeUnknown.
 func WithoutRegistration() Option {
-	return option(true, "", func(c *config) { c.sessions = false })
+	return option(true, "", func(c *config) { c.registers = false })
 }
 
 // WithFollowRestore lets the client switch to a different cluster that takes over its endpoints, as
@@ -219,7 +219,7 @@ func WithoutRegistration() Option {
 // *catalog.RestoredError unless WatchOptions.Snapshot is set. The new cluster rejects the sessions,
 // guards and leases of the old cluster.
 func WithFollowRestore() Option {
-	return option(true, "", func(c *config) { c.follow = true })
+	return option(true, "", func(c *config) { c.followRestore = true })
 }
 
 // WithClusterMismatchHandler sets a function to call when the client starts ignoring an endpoint
@@ -233,7 +233,7 @@ func WithClusterMismatchHandler(f func(error)) Option {
 func newConfig(opts []Option) (config, error) {
 	c := config{
 		onMismatch: func(error) {},
-		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, sessions: true,
+		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
 		resolve: net.DefaultResolver.LookupHost,
 	}
 	var errs []error

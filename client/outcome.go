@@ -55,7 +55,7 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 	select {
 	case <-o.decided:
 	case <-ctx.Done():
-		if o.pending() {
+		if o.isPending() {
 			return catalog.Result{}, OutcomePending
 		}
 	}
@@ -70,13 +70,13 @@ type outcome struct {
 	result  catalog.Result
 }
 
-func (o *outcome) end(s OutcomeState, r catalog.Result) {
+func (o *outcome) resolve(s OutcomeState, r catalog.Result) {
 	o.state = s
 	o.result = r
 	close(o.decided)
 }
 
-func (o *outcome) pending() bool {
+func (o *outcome) isPending() bool {
 	select {
 	case <-o.decided:
 		return false
@@ -131,7 +131,7 @@ func (s *outcomes) undecided() (list []*outcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range s.byID {
-		if o.pending() {
+		if o.isPending() {
 			list = append(list, o)
 		}
 	}

@@ -49,7 +49,7 @@ func (c *linkChoice) avoidAddress(addr string) {
 // acquire returns a link to a node, connecting if necessary.
 func (p *pool) acquire(ctx context.Context, choice linkChoice) (*link, error) {
 	start := time.Now()
-	limit := p.cfg.connect
+	limit := p.cfg.connectTimeout
 	for now := start; ; now = time.Now() {
 		p.mu.Lock()
 		if p.ctx.Err() != nil {
@@ -65,21 +65,21 @@ func (p *pool) acquire(ctx context.Context, choice linkChoice) (*link, error) {
 		}
 
 		// The connect timeout applies only until the first node responds.
-		limited := p.cfg.connect > 0 && p.mu.cluster == ""
+		limited := p.cfg.connectTimeout > 0 && p.mu.cluster == ""
 		resolving := limited && p.isAwaitingAddresses()
 		responded := slices.ContainsFunc(p.mu.peers, (*peer).isCandidate)
 		changed := p.mu.changed
 		p.mu.Unlock()
 
 		if limited && !resolving && !responded && waited >= limit {
-			return nil, p.noNode()
+			return nil, p.noNodeError()
 		}
 
 		select {
 		case <-changed:
 		case <-time.After(wait):
 		case <-ctx.Done():
-			return nil, p.noNode()
+			return nil, p.noNodeError()
 		}
 
 		if resolving { // otherwise a slow lookup would leave no time to connect
@@ -132,24 +132,24 @@ func (e *NoNodeError) Unwrap() error {
 	return nil
 }
 
-// unreachable returns the reason why no node is usable, or nil if there is a usable node.
-func (p *pool) unreachable() error {
+// checkReachable returns the reason why no node is usable, or nil if there is a usable node.
+func (p *pool) checkReachable() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ready(func(*link) bool { return true }) != nil {
+	if p.findLink(func(*link) bool { return true }) != nil {
 		return nil
 	}
-	return p.noNodeLocked()
+	return p.noNodeErrorLocked()
 }
 
-func (p *pool) noNode() error {
+func (p *pool) noNodeError() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.noNodeLocked()
+	return p.noNodeErrorLocked()
 }
 
-// noNodeLocked returns an error that describes the state of each address. The caller must hold mu.
-func (p *pool) noNodeLocked() error {
+// noNodeErrorLocked returns an error that describes the state of each address. The caller must hold mu.
+func (p *pool) noNodeErrorLocked() error {
 	var errs errorList
 	for _, q := range p.mu.peers {
 		if q.link != nil {
@@ -168,14 +168,14 @@ func (p *pool) noNodeLocked() error {
 	return &NoNodeError{errs}
 }
 
-// ready returns a usable link that satisfies the given predicate, or nil. It prefers the most
+// findLink returns a usable link that satisfies the given predicate, or nil. It prefers the most
 // recently used link. The caller must hold mu.
-func (p *pool) ready(wanted func(*link) bool) *link {
-	if l := p.mu.current; l != nil && l.ready() && wanted(l) {
+func (p *pool) findLink(wanted func(*link) bool) *link {
+	if l := p.mu.current; l != nil && l.isReady() && wanted(l) {
 		return l
 	}
 	for _, q := range p.mu.peers {
-		if q.connected() && wanted(q.link) {
+		if q.isConnected() && wanted(q.link) {
 			return q.link
 		}
 	}
@@ -199,7 +199,7 @@ func (p *pool) choose(now time.Time, waited time.Duration, choice linkChoice) (*
 		}
 	}
 
-	if l := p.ready(func(l *link) bool { return !choice.avoid[l.addr] }); l != nil {
+	if l := p.findLink(func(l *link) bool { return !choice.avoid[l.addr] }); l != nil {
 		p.mu.current = l
 		return l, 0
 	}
@@ -221,7 +221,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 		switch {
 		case q.connecting:
 			connecting++
-		case q.connected():
+		case q.isConnected():
 			continue
 		case now.Before(q.notBefore):
 			nextCheck = min(nextCheck, q.notBefore.Sub(now))
@@ -243,7 +243,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 	}
 
 	// As a last resort, use a node that failed before.
-	if l := p.ready(func(*link) bool { return true }); l != nil {
+	if l := p.findLink(func(*link) bool { return true }); l != nil {
 		return l, 0
 	}
 	if tried != nil {
@@ -260,7 +260,7 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 	if h == (hint{}) {
 		return nil, 0
 	}
-	if l := p.ready(func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }); l != nil {
+	if l := p.findLink(func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }); l != nil {
 		return l, 0
 	}
 
@@ -272,22 +272,22 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 			p.connect(q)
 		}
 		if q.connecting {
-			return nil, max(0, leaderGrace-now.Sub(q.since))
+			return nil, max(0, leaderGrace-now.Sub(q.connectingSince))
 		}
 	}
 	return nil, 0
 }
 
-// untried reports whether there may be a node left to try. The done argument contains the IDs of
+// hasUntriedNode reports whether there may be a node left to try. The done argument contains the IDs of
 // the nodes that were already tried.
-func (p *pool) untried(done map[string]bool) bool {
+func (p *pool) hasUntriedNode(done map[string]bool) bool {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	const maxFailures = 3
 	return slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
-		if q.connected() {
+		if q.isConnected() {
 			return !done[q.link.id.node]
 		}
 		if q.failures == 0 {

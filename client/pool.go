@@ -21,19 +21,19 @@ import (
 
 // peer is one address and its connection.
 type peer struct {
-	addr       string
-	link       *link // may be shared by two addresses of the same node
-	connecting bool
-	since      time.Time // when the connection attempt started
-	failures   int
-	notBefore  time.Time
-	err        error
-	// took is the duration of the last connection attempt, if the address accepted the connection but the
+	addr            string
+	link            *link // may be shared by two addresses of the same node
+	connecting      bool
+	connectingSince time.Time // when the connection attempt started
+	failures        int
+	notBefore       time.Time
+	err             error
+	// identifyTook is the duration of the last connection attempt, if the address accepted the connection but the
 	// node could not be identified.
-	took time.Duration
-	// The other field is non-nil if the last connection attempt reached a node of a different
+	identifyTook time.Duration
+	// otherCluster is non-nil if the last connection attempt reached a node of a different
 	// cluster.
-	other *otherCluster
+	otherCluster *otherCluster
 	// candidate is set while a new connection waits in awaitCluster.
 	candidate *candidate
 	failedAt  time.Time // time of the last connection attempt that got no response
@@ -78,11 +78,11 @@ type pool struct {
 	}
 }
 
-func (q *peer) connected() bool { return q.link != nil && q.link.ready() }
+func (q *peer) isConnected() bool { return q.link != nil && q.link.isReady() }
 
 // mayConnect reports whether the peer lacks a connection, and a new attempt is due.
 func (q *peer) mayConnect(now time.Time) bool {
-	return !q.connected() && !q.connecting && !now.Before(q.notBefore)
+	return !q.isConnected() && !q.connecting && !now.Before(q.notBefore)
 }
 
 // isCandidate reports whether the peer has responded during discovery, and has not been ruled out.
@@ -209,27 +209,27 @@ func (p *pool) rebuild() {
 // connect opens a link in the background. The caller must hold mu.
 func (p *pool) connect(q *peer) {
 	name := cmp.Or(p.mu.resolved[q.addr], q.addr)
-	q.since = time.Now()
-	timeout := min(max(helloTimeout, 2*q.took), maxStatusTimeout)
+	q.connectingSince = time.Now()
+	timeout := min(max(helloTimeout, 2*q.identifyTook), maxStatusTimeout)
 	q.connecting = p.goLocked(func() {
 		l, st, err := openLink(p.ctx, q.addr, name, timeout, p.cfg)
 		if err != nil {
-			p.connected(q, nil, nil, err)
+			p.finishConnect(q, nil, nil, err)
 			p.checkReplaced()
 			return
 		}
 
 		err = p.awaitCluster(q, st)
-		if kept := p.connected(q, l, st, err); !kept {
+		if kept := p.finishConnect(q, l, st, err); !kept {
 			l.close()
 			p.checkReplaced()
 		}
 	})
 }
 
-// connected adds a new link to the pool, or records the connection error. It reports whether the
+// finishConnect adds a new link to the pool, or records the connection error. It reports whether the
 // link was kept.
-func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) bool {
+func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error) bool {
 	var mismatch error
 	defer func() { // runs after mu is released
 		if mismatch != nil {
@@ -241,15 +241,15 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	reported := q.other != nil
+	reported := q.otherCluster != nil
 	q.connecting = false
-	q.other = nil
+	q.otherCluster = nil
 	q.candidate = nil
-	q.took = 0
+	q.identifyTook = 0
 	defer p.signal()
 
 	if _, ok := errors.AsType[*identifyError](err); ok {
-		q.took = time.Since(q.since)
+		q.identifyTook = time.Since(q.connectingSince)
 	}
 	if l == nil {
 		q.failedAt = time.Now()
@@ -262,7 +262,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	}
 	if err == nil && p.mu.cluster != "" && l.id.cluster != p.mu.cluster {
 		err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", q.addr, l.id.node, l.id.cluster, p.mu.cluster)
-		q.other = &otherCluster{l.id.cluster, api.IncarnationFromProto(st.GetHeader().GetIncarnation())}
+		q.otherCluster = &otherCluster{l.id.cluster, api.IncarnationFromProto(st.GetHeader().GetIncarnation())}
 		if !reported {
 			p.forgetFailures()
 			mismatch = fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s",
@@ -286,7 +286,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 
 	q.failures = 0
 	q.err = nil
-	q.link = p.ready(func(o *link) bool { return o.id == l.id }) // two addresses of one node share a link
+	q.link = p.findLink(func(o *link) bool { return o.id == l.id }) // two addresses of one node share a link
 	if q.link == nil {
 		q.link = l
 		p.startLink(l)
@@ -335,7 +335,7 @@ func (p *pool) monitor(l *link) {
 
 		p.retryUnreached()
 		replaced := p.cfg.token != nil && p.cfg.token.read() != l.token
-		usable := !replaced && l.ready()
+		usable := !replaced && l.isReady()
 		if pooled && !usable {
 			pooled = false
 			p.forget(l, nil)

@@ -257,11 +257,11 @@ func TestPool_ClusterReplacedBehindName(t *testing.T) {
 func TestFill_BrokenPeer(t *testing.T) {
 	row := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Get{Get: &pb.GetResponse{KeyValue: &pb.KeyValue{Key: "k"}}}}
 	var out pb.GetResponse
-	if err := fill(&out, nil, row); err != nil || out.GetKeyValue().GetKey() != "k" {
+	if err := fillReply(&out, nil, row); err != nil || out.GetKeyValue().GetKey() != "k" {
 		t.Errorf("%v, %v", &out, err)
 	}
 	for _, o := range []*pb.ReadOutcome{row, {}} {
-		if err := fill(&pb.TableResponse{}, nil, o); !errors.Is(err, errWrongResponse) {
+		if err := fillReply(&pb.TableResponse{}, nil, o); !errors.Is(err, errWrongResponse) {
 			t.Errorf("%v: %v", o, err)
 		}
 	}

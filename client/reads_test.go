@@ -137,7 +137,7 @@ func TestReads_Kinds(t *testing.T) {
 		fd := reads.Descriptor().Fields().Get(i)
 		req := reads.NewField(fd).Message()
 		m := &pb.Read{}
-		if err := proto.Unmarshal(c.batchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
+		if err := proto.Unmarshal(c.encodeBatchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
 			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
 			t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
 		}
@@ -158,10 +158,15 @@ func TestReads_Kinds(t *testing.T) {
 		}
 
 		reply := from.New().Interface()
-		if err := fill(reply, nil, o.Interface().(*pb.ReadOutcome)); err != nil || !proto.Equal(reply, from.Interface()) {
+		if err := fillReply(
+			reply,
+			nil,
+			o.Interface().(*pb.ReadOutcome),
+		); err != nil ||
+			!proto.Equal(reply, from.Interface()) {
 			t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
 		}
-		if err := fill(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {
+		if err := fillReply(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {
 			t.Errorf("fill() with the wrong response type = %v, want errWrongResponse", err)
 		}
 	}

@@ -59,8 +59,8 @@ func (t ticket) complete() {
 	}
 }
 
-// lost reports whether the registration was lost.
-func (t ticket) lost() bool {
+// isLost reports whether the registration was lost.
+func (t ticket) isLost() bool {
 	if t.reg == nil {
 		return false
 	}
@@ -135,20 +135,20 @@ func (r *registration) whenMoved() <-chan struct{} {
 	return r.moved
 }
 
-// end marks the registration as lost. It returns false if the registration was already lost.
-func (r *registration) end() bool {
+// markLost marks the registration as lost. It returns false if the registration was already lost.
+func (r *registration) markLost() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if (ticket{reg: r}).lost() {
+	if (ticket{reg: r}).isLost() {
 		return false
 	}
 	close(r.gone)
 	return true
 }
 
-// open returns the number of sequence numbers that are allocated above the watermark. It also
+// window returns the number of sequence numbers that are allocated above the watermark. It also
 // returns the watermark.
-func (r *registration) open() (n, ack uint64) {
+func (r *registration) window() (n, ack uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.sequences.Open(), r.sequences.Ack()
@@ -157,13 +157,13 @@ func (r *registration) open() (n, ack uint64) {
 // registrar registers the client before its first write, and again whenever the registration is
 // lost.
 type registrar struct {
-	c *Client
+	client *Client
 
-	mu      sync.Mutex
-	current *registration
-	pending *pendingRegistration
-	count   uint64 // number of registrations
-	closed  error  // why the client was closed
+	mu       sync.Mutex
+	current  *registration
+	pending  *pendingRegistration
+	count    uint64 // number of registrations
+	closeErr error  // why the client was closed
 }
 
 // pendingRegistration is an in-flight registration, shared by all callers that wait for it.
@@ -174,9 +174,9 @@ type pendingRegistration struct {
 	lastErr error
 }
 
-// begin allocates a sequence number for a write. It registers the client if necessary, and blocks
+// takeTicket allocates a sequence number for a write. It registers the client if necessary, and blocks
 // while too many writes are in flight. If it returns an error, the write was not sent.
-func (s *registrar) begin(ctx context.Context) (ticket, error) {
+func (s *registrar) takeTicket(ctx context.Context) (ticket, error) {
 	for {
 		r, err := s.registration(ctx)
 		if err != nil {
@@ -193,8 +193,8 @@ func (s *registrar) begin(ctx context.Context) (ticket, error) {
 		case <-r.gone:
 		case <-ctx.Done():
 			return ticket{}, errWindow
-		case <-s.c.pool.ctx.Done():
-			return ticket{}, s.c.closed()
+		case <-s.client.pool.ctx.Done():
+			return ticket{}, s.client.closeReason()
 		}
 	}
 }
@@ -218,7 +218,7 @@ func (s *registrar) registration(ctx context.Context) (*registration, error) {
 		select {
 		case <-pending.done:
 		case <-ctx.Done():
-			return nil, s.unregistered(pending)
+			return nil, s.timeoutError(pending)
 		}
 
 		if errors.Is(pending.err, context.DeadlineExceeded) && ctx.Err() == nil {
@@ -238,8 +238,8 @@ func (s *registrar) currentOrPending(lastErr error) (*registration, *pendingRegi
 	defer s.mu.Unlock()
 
 	switch {
-	case s.closed != nil:
-		return nil, nil, s.closed
+	case s.closeErr != nil:
+		return nil, nil, s.closeErr
 	case s.current != nil:
 		return s.current, nil, nil
 	case s.pending != nil:
@@ -247,7 +247,7 @@ func (s *registrar) currentOrPending(lastErr error) (*registration, *pendingRegi
 	}
 
 	p := &pendingRegistration{done: make(chan struct{}), lastErr: lastErr}
-	started := s.c.spawn(func(ctx context.Context) { s.run(ctx, p) })
+	started := s.client.spawn(func(ctx context.Context) { s.run(ctx, p) })
 	if !started {
 		return nil, nil, ErrClosed // the caller looks up the actual cause
 	}
@@ -258,14 +258,14 @@ func (s *registrar) currentOrPending(lastErr error) (*registration, *pendingRegi
 // errRegistration is reported for a write that timed out waiting for the client to register.
 var errRegistration = errors.New("the client is not registered yet")
 
-// unregistered returns the error for a caller that stopped waiting for the pending registration p.
+// timeoutError returns the error for a caller that stopped waiting for the pending registration p.
 // The error includes the last registration or connection error, if any.
-func (s *registrar) unregistered(p *pendingRegistration) error {
+func (s *registrar) timeoutError(p *pendingRegistration) error {
 	s.mu.Lock()
 	last := p.lastErr
 	s.mu.Unlock()
 	if last == nil {
-		last = s.c.pool.unreachable()
+		last = s.client.pool.checkReachable()
 	}
 
 	switch {
@@ -287,7 +287,7 @@ func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	ctx, cancel := context.WithTimeout(ctx, registerBudget)
 	defer cancel()
 
-	id, err := s.c.register(ctx, s.c.cfg.recordTTL, func(err error) {
+	id, err := s.client.register(ctx, s.client.cfg.recordTTL, func(err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		p.lastErr = err
@@ -300,7 +300,7 @@ func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	if err == nil {
 		s.current = newRegistration(id)
 		s.count++
-		s.c.cfg.logger.Debug("registered", slog.Uint64("client", uint64(id)))
+		s.client.cfg.logger.Debug("registered", slog.Uint64("client", uint64(id)))
 	}
 	close(p.done)
 }
@@ -316,7 +316,7 @@ func (s *registrar) active() *registration {
 func (s *registrar) close(reason error) catalog.ClientID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.closed = reason
+	s.closeErr = reason
 	if s.current == nil {
 		return 0
 	}
@@ -335,8 +335,12 @@ func (s *registrar) drop(r *registration) {
 	if s.current == r {
 		s.current = nil
 	}
-	if newlyLost := r.end(); newlyLost {
-		open, _ := r.open()
-		s.c.cfg.logger.Info("client registration was lost", slog.Uint64("client", uint64(r.id)), slog.Uint64("open", open))
+	if newlyLost := r.markLost(); newlyLost {
+		open, _ := r.window()
+		s.client.cfg.logger.Info(
+			"client registration was lost",
+			slog.Uint64("client", uint64(r.id)),
+			slog.Uint64("open", open),
+		)
 	}
 }

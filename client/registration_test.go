@@ -30,7 +30,7 @@ func TestRegistration_Watermark(t *testing.T) {
 				t.Fatalf("watermark = %d, want one less than the lowest open sequence number %d (highest %d)",
 					r.watermark(), lowest, highest)
 			}
-			if n, _ := r.open(); n > catalog.ClientWindow {
+			if n, _ := r.window(); n > catalog.ClientWindow {
 				t.Fatalf("%d sequence numbers are open, want at most ClientWindow", n)
 			}
 		}
@@ -79,11 +79,11 @@ func TestRegistration_Watermark(t *testing.T) {
 func TestRegistration_CompleteAfterLoss(t *testing.T) {
 	r := newRegistration(1)
 	k, _ := r.take()
-	if !r.end() || r.end() {
+	if !r.markLost() || r.markLost() {
 		t.Error("registration.end() did not return true exactly once")
 	}
 	k.complete()
-	if !k.lost() {
+	if !k.isLost() {
 		t.Error("the registration is not marked as lost")
 	}
 }
@@ -94,7 +94,7 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		c := f.client()
-		first, err := c.session.begin(t.Context())
+		first, err := c.registrar.takeTicket(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -174,7 +174,7 @@ func TestWindow_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newFake(t, 1).client()
 		for range catalog.ClientWindow {
-			if _, err := c.session.begin(t.Context()); err != nil {
+			if _, err := c.registrar.takeTicket(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}

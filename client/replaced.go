@@ -29,7 +29,7 @@ func (p *pool) checkReplaced() {
 	attrs := []any{
 		slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String()),
 	}
-	if !p.cfg.follow {
+	if !p.cfg.followRestore {
 		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
 		p.end(&catalog.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
 			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id,
@@ -54,7 +54,7 @@ func (p *pool) checkReplaced() {
 		q.failures = 0
 		q.notBefore = time.Time{}
 		q.err = nil
-		q.other = nil
+		q.otherCluster = nil
 	}
 
 	p.rebuild()
@@ -66,7 +66,7 @@ func (p *pool) checkReplaced() {
 // cluster appeared may be reachable again. The caller must hold mu.
 func (p *pool) forgetFailures() {
 	for _, q := range p.mu.peers {
-		if q.other == nil {
+		if q.otherCluster == nil {
 			q.failures = 0
 			q.notBefore = time.Time{}
 		}
@@ -97,14 +97,14 @@ func (p *pool) replacement() *otherCluster {
 		if q.link != nil || q.failures == 0 {
 			return nil
 		}
-		if q.other != nil && given[q.addr] {
-			votes[q.other.id]++
+		if q.otherCluster != nil && given[q.addr] {
+			votes[q.otherCluster.id]++
 		}
 	}
 
 	for _, q := range p.mu.peers {
-		if q.other != nil && 2*votes[q.other.id] > len(given) {
-			return q.other
+		if q.otherCluster != nil && 2*votes[q.otherCluster.id] > len(given) {
+			return q.otherCluster
 		}
 	}
 	return nil

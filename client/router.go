@@ -99,12 +99,12 @@ func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 //
 // A Router is safe for concurrent use.
 type Router struct {
-	c       *Client
+	client  *Client
 	path    string
-	o       RouterOptions
+	options RouterOptions
 	scratch sync.Pool // contains *routing.Scratch values
 	layout  routerLayout
-	find    *finder
+	finder  *finder
 	order   routing.KeyOrder // orders concurrent Do calls for the same key
 }
 
@@ -122,10 +122,10 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 		return nil, fmt.Errorf("router of %s: %w", table, err)
 	}
 
-	r := &Router{c: c, path: table, o: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
+	r := &Router{client: c, path: table, options: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
 	r.layout.assign = newAssigners(o.RoundRobin, rand.Uint64())
 	r.layout.limit = o.Partitions
-	r.find = newFinder(r)
+	r.finder = newFinder(r)
 	if _, err := r.Layout(ctx); err != nil {
 		_ = r.Close()
 		return nil, err
@@ -136,7 +136,7 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 // Close fails blocked calls with ErrClosed and waits for in-flight lookups. Routes that were
 // already returned remain valid. Close is idempotent.
 func (r *Router) Close() error {
-	r.find.close()
+	r.finder.close()
 	r.layout.current.Store(nil) // later calls are rejected
 	return nil
 }
@@ -147,9 +147,9 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	if l := r.layout.current.Load(); l != nil {
 		return l, nil
 	}
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
-	return r.find.get(ctx, lookupKey{}, anyLookup)
+	return r.finder.get(ctx, lookupKey{}, anyLookup)
 }
 
 // EnsurePartition creates a partition if it does not exist, and returns a layout that contains it.
@@ -158,9 +158,9 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 // EnsurePartition creates nothing and returns catalog.ErrTableNotExist. It can also return the
 // errors of Route.
 func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, name string) (*routing.Layout, error) {
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
-	l, err := r.find.get(ctx, lookupKey{name: name, create: true, table: catalog.Some(table)}, laterLookup)
+	l, err := r.finder.get(ctx, lookupKey{name: name, create: true, table: catalog.Some(table)}, laterLookup)
 	if err != nil {
 		return nil, err
 	}
@@ -224,7 +224,7 @@ func lookupHelps(err error) bool {
 
 // resolve looks up a row's partition and routes the row using the resulting layout.
 func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteOption) (routing.Route, error) {
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
 	l, err := r.Layout(ctx)
@@ -233,7 +233,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 	}
 
 	var s routing.Scratch
-	for range r.o.Attempts {
+	for range r.options.Attempts {
 		route, routeErr := l.RouteAny(row, &s, r.layout.assign.Bucket)
 		if !lookupHelps(routeErr) {
 			return route, routeErr
@@ -246,7 +246,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 
 		table := l.Table()
 		key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table.ID)}
-		l, err = r.find.get(ctx, key, anyLookup)
+		l, err = r.finder.get(ctx, key, anyLookup)
 		if err != nil {
 			return routing.Route{}, err
 		}
@@ -259,7 +259,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 
 	return routing.Route{}, &catalog.Error{
 		Code:    catalog.ErrUnavailable,
-		Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.o.Attempts),
+		Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.options.Attempts),
 	}
 }
 
@@ -276,7 +276,7 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 func (r *Router) RouteAll(
 	ctx context.Context, rows [][]routing.Value, opts ...RouteOption,
 ) (routes []routing.Route, errs []error) {
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
 	routes = make([]routing.Route, len(rows))
@@ -307,13 +307,13 @@ func (r *Router) RouteAll(
 	}
 
 	// Use only half of RouterOptions.Pending, to leave room for other callers.
-	for chunk := range slices.Chunk(names, max(r.o.Pending/2, 1)) {
+	for chunk := range slices.Chunk(names, max(r.options.Pending/2, 1)) {
 		var wg sync.WaitGroup
 		for _, name := range chunk {
 			wg.Go(func() {
 				var s routing.Scratch
 				key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table)}
-				l, err := r.find.get(ctx, key, anyLookup)
+				l, err := r.finder.get(ctx, key, anyLookup)
 				for _, i := range unknown[name] {
 					switch {
 					case err != nil:
@@ -382,7 +382,7 @@ func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time)
 //   - catalog.ErrPartitionAlreadyExists if the partition was recreated. Use Route instead.
 //   - routing.ErrPastCount if the dropped partition's count was not recorded.
 func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.HistoricalRoute, error) {
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
 	l, err := r.Layout(ctx)
@@ -398,7 +398,7 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 		return routing.HistoricalRoute{}, &routing.UnknownPartitionError{Table: r.path, Name: name}
 	}
 	if _, known := l.Partition(catalog.HistoricalPartition); !known {
-		l, err = r.find.get(ctx, lookupKey{name: catalog.HistoricalPartition}, anyLookup)
+		l, err = r.finder.get(ctx, lookupKey{name: catalog.HistoricalPartition}, anyLookup)
 		if err != nil {
 			return routing.HistoricalRoute{}, err
 		}
@@ -414,7 +414,7 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 }
 
 func (r *Router) pastCount(ctx context.Context, partition string) (int32, error) {
-	got, _, err := r.c.Layout(ctx, r.path, []string{partition})
+	got, _, err := r.client.Layout(ctx, r.path, []string{partition})
 	switch {
 	case err != nil:
 		return 0, err

@@ -29,7 +29,7 @@ type assigners struct {
 
 // assigner is the state of one partition.
 type assigner struct {
-	of        *routing.LayoutPartition
+	partition *routing.LayoutPartition
 	available []int32 // the buckets that have a leader; may be empty
 	next      uint32  // round-robin counter
 	current   int32   // the sticky bucket, or -1 before the first row
@@ -56,7 +56,7 @@ func (a *assigners) Bucket(p *routing.LayoutPartition) (int32, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	s := a.of(p)
+	s := a.assignerFor(p)
 	if a.roundRobin {
 		s.next = (s.next + 1) & 0x7fffffff
 		if n := uint32(len(s.available)); n > 0 {
@@ -79,7 +79,7 @@ func (a *assigners) NewBatch(p *routing.LayoutPartition, full int32) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s := a.of(p)
+	s := a.assignerFor(p)
 	if !a.roundRobin && s.current == full {
 		s.current = s.pick(a.mu.random)
 	}
@@ -92,17 +92,17 @@ func (a *assigners) Forget(id catalog.PartitionID) {
 	delete(a.mu.byID, id)
 }
 
-// The "of" method returns the assigner for p. It creates a new assigner if p is new or its metadata
+// assignerFor returns the assigner for p. It creates a new assigner if p is new or its metadata
 // was refreshed.
-func (a *assigners) of(p *routing.LayoutPartition) *assigner {
-	if s := a.mu.byID[p.ID]; s != nil && s.of == p {
+func (a *assigners) assignerFor(p *routing.LayoutPartition) *assigner {
+	if s := a.mu.byID[p.ID]; s != nil && s.partition == p {
 		return s
 	}
 	if len(a.mu.byID) >= assignerLimit {
 		clear(a.mu.byID)
 	}
 
-	s := &assigner{of: p, current: -1, next: a.mu.random.Uint32()}
+	s := &assigner{partition: p, current: -1, next: a.mu.random.Uint32()}
 	for b := range p.Count {
 		if _, ok := p.Leader(b); ok {
 			s.available = append(s.available, b)
@@ -117,7 +117,7 @@ func (a *assigners) of(p *routing.LayoutPartition) *assigner {
 func (s *assigner) pick(r *rand.Rand) int32 {
 	n := int32(len(s.available))
 	if n == 0 {
-		n = s.of.Count
+		n = s.partition.Count
 	}
 
 	for {

@@ -138,8 +138,8 @@ func (r *Router) deliver(
 		if ctx.Err() != nil {
 			return unknown, context.Cause(ctx)
 		}
-		if r.find.ctx.Err() != nil {
-			return unknown, r.find.closed(lookupKey{name: route.Name()})
+		if r.finder.ctx.Err() != nil {
+			return unknown, r.finder.closedError(lookupKey{name: route.Name()})
 		}
 
 		failure := r.sendOnce(ctx, route, send)
@@ -170,10 +170,10 @@ func (r *Router) nextRoute(
 ) (routing.Route, error) {
 	next, err := r.Retry(ctx, sent, attempt, cause)
 	code := api.CodeOf(err)
-	if what := react(code); !what.DropPartition && !what.DropTable {
+	if action := react(code); !action.DropPartition && !action.DropTable {
 		return next, err
 	}
-	if attempt >= r.o.Attempts {
+	if attempt >= r.options.Attempts {
 		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts,
 			sent.TableBucket(), attempt, err)
 	}
@@ -189,7 +189,7 @@ func (r *Router) nextRoute(
 		// The server reported that the table or partition was dropped, but a restore has brought it
 		// back.
 		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
-			return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), err)
+			return routing.Route{}, fmt.Errorf("%w: %w", r.client.stopReason(ctx), err)
 		}
 	}
 	return next, nil
@@ -258,7 +258,7 @@ func (r *Router) sendOnce(
 // the cluster reports that the bucket was dropped, has no leader, or has a different leader or
 // leader address.
 func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
-	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, laterLookup)
+	l, err := r.finder.get(ctx, lookupKey{name: route.Name()}, laterLookup)
 	if err != nil {
 		return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
 	}

@@ -19,7 +19,7 @@ import (
 type lookupKey struct {
 	name   string
 	create bool
-	// The table field optionally holds the ID of the table that the partition name was computed
+	// table optionally holds the ID of the table that the partition name was computed
 	// for. If that table has been replaced, the lookup returns the new table's layout and creates
 	// nothing.
 	table catalog.Opt[catalog.TableID]
@@ -38,12 +38,12 @@ type lookup struct {
 // finder looks up and creates partitions for a router. There is at most one lookup in flight per
 // key, and lookups for different partitions are coalesced into shared RPCs.
 type finder struct {
-	r       *Router
+	router  *Router
 	ctx     context.Context // canceled when the router or the client is closed
 	end     context.CancelFunc
 	jobs    sync.WaitGroup
-	reads   *coalescer[string, found]
-	creates *coalescer[missing, struct{}]
+	reads   *coalescer[string, readResult]
+	creates *coalescer[missingPartition, struct{}]
 	failed  atomic.Pointer[CallError] // error of the last RPC, or nil if that RPC got a response
 
 	mu      sync.Mutex
@@ -52,8 +52,8 @@ type finder struct {
 }
 
 func newFinder(r *Router) *finder {
-	f := &finder{r: r, pending: map[lookupKey]*lookup{}}
-	f.ctx, f.end = context.WithCancel(r.c.pool.ctx)
+	f := &finder{router: r, pending: map[lookupKey]*lookup{}}
+	f.ctx, f.end = context.WithCancel(r.client.pool.ctx)
 	f.reads = newCoalescer(maxNamesPerRead, f.read)
 	f.creates = newCoalescer(maxSpecsPerCreate, f.create)
 	return f
@@ -87,18 +87,18 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh freshness) (*rout
 		select {
 		case <-q.done:
 		case <-ctx.Done():
-			t := newTrace(f.what(key))
+			t := newTrace(f.describe(key))
 			if failed := f.failed.Load(); failed != nil {
 				t.Attempts = failed.Attempts
 				t.Addresses = failed.Addresses
 				t.AddressErrors = failed.AddressErrors
 				t.Last = failed.Last
 			} else {
-				t.Last = f.r.c.pool.unreachable()
+				t.Last = f.router.client.pool.checkReachable()
 			}
-			return nil, t.fail(f.r.c.cause(ctx))
+			return nil, t.fail(f.router.client.stopReason(ctx))
 		case <-f.ctx.Done():
-			return nil, f.closed(key)
+			return nil, f.closedError(key)
 		}
 
 		if errors.Is(q.err, context.DeadlineExceeded) && ctx.Err() == nil {
@@ -123,13 +123,13 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 
 	switch {
 	case f.ctx.Err() != nil:
-		return nil, f.closed(key)
+		return nil, f.closedError(key)
 	case q != nil:
 		return q, nil
-	case f.count >= f.r.o.Pending:
+	case f.count >= f.router.options.Pending:
 		return nil, &catalog.Error{
-			Code: catalog.ErrBusy, Limit: uint64(f.r.o.Pending), Size: uint64(f.count),
-			Message: fmt.Sprintf("%d partitions of table %s are being looked up", f.count, f.r.path),
+			Code: catalog.ErrBusy, Limit: uint64(f.router.options.Pending), Size: uint64(f.count),
+			Message: fmt.Sprintf("%d partitions of table %s are being looked up", f.count, f.router.path),
 		}
 	}
 
@@ -139,31 +139,31 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 	} else {
 		f.pending[key] = q
 		f.jobs.Add(1)
-		started := f.r.c.spawn(func(context.Context) {
+		started := f.router.client.spawn(func(context.Context) {
 			defer f.jobs.Done()
 			f.run(q)
 		})
 		if !started {
 			f.jobs.Done()
-			return nil, f.closed(key)
+			return nil, f.closedError(key)
 		}
 	}
 
 	f.count++
-	f.r.c.metrics.lookups.WithLabelValues("miss").Inc()
+	f.router.client.metrics.lookups.WithLabelValues("miss").Inc()
 	return q, nil
 }
 
-func (f *finder) closed(key lookupKey) error {
-	t := newTrace(f.what(key))
-	return t.fail(f.r.c.closed())
+func (f *finder) closedError(key lookupKey) error {
+	t := newTrace(f.describe(key))
+	return t.fail(f.router.client.closeReason())
 }
 
-func (f *finder) what(key lookupKey) string {
+func (f *finder) describe(key lookupKey) string {
 	if key.name == "" {
-		return "layout of " + f.r.path
+		return "layout of " + f.router.path
 	}
-	return "partition '" + key.name + "' of " + f.r.path
+	return "partition '" + key.name + "' of " + f.router.path
 }
 
 // run executes a lookup, and then any lookups that were queued behind it.
@@ -192,7 +192,7 @@ const (
 // find reads the partition or table for a key. If the partition is missing and key.create is set,
 // find creates it and reads back its ID and bucket count.
 func (f *finder) find(key lookupKey) (*routing.Layout, error) {
-	for range f.r.o.Attempts {
+	for range f.router.options.Attempts {
 		a, err := f.reads.do(key.name)
 		if err != nil {
 			return nil, err
@@ -212,25 +212,29 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 		if !key.create || !a.layout.Table().Partitioned() {
 			return nil, &catalog.Error{
 				Code:    catalog.ErrPartitionNotExists,
-				Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.r.path),
+				Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.router.path),
 			}
 		}
 
-		if _, err := f.creates.do(missing{a.layout.Table(), key.name}); err != nil {
+		if _, err := f.creates.do(missingPartition{a.layout.Table(), key.name}); err != nil {
 			return nil, err
 		}
 	}
 
 	return nil, &catalog.Error{
-		Code:    catalog.ErrUnavailable,
-		Message: fmt.Sprintf("%s was dropped or replaced %d times while it was looked up", f.what(key), f.r.o.Attempts),
+		Code: catalog.ErrUnavailable,
+		Message: fmt.Sprintf(
+			"%s was dropped or replaced %d times while it was looked up",
+			f.describe(key),
+			f.router.options.Attempts,
+		),
 	}
 }
 
-// budget returns the context for one RPC. Its timeout is slightly shorter than the client's default
+// newRPCContext returns the context for one RPC. Its timeout is slightly shorter than the client's default
 // timeout, so that waiting callers get the RPC's error instead of a bare timeout.
-func (f *finder) budget() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(f.ctx, f.r.c.cfg.timeout-f.r.c.cfg.timeout/8)
+func (f *finder) newRPCContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(f.ctx, f.router.client.cfg.timeout-f.router.client.cfg.timeout/8)
 }
 
 // recordError saves an RPC's error, so that it can be reported to callers that time out before
@@ -240,33 +244,33 @@ func (f *finder) recordError(err error) {
 	f.failed.Store(failed)
 }
 
-// found is the result of finder.read.
-type found struct {
+// readResult is the result of finder.read.
+type readResult struct {
 	layout  *routing.Layout // the cached layout, updated with the response
 	current bool            // false if the response was stale
 }
 
 // read fetches the table record and the named partitions from the cluster. An empty name requests
 // only the table record, which every response includes.
-func (f *finder) read(names []string) (found, error) {
-	ctx, cancel := f.budget()
+func (f *finder) read(names []string) (readResult, error) {
+	ctx, cancel := f.newRPCContext()
 	defer cancel()
 
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "" })
-	f.r.c.metrics.lookups.WithLabelValues("read").Inc()
-	known := f.r.layout.current.Load()
-	got, meta, err := f.r.c.Layout(ctx, f.r.path, names)
+	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
+	known := f.router.layout.current.Load()
+	got, meta, err := f.router.client.Layout(ctx, f.router.path, names)
 	f.recordError(err)
 	if err != nil {
 		if errors.Is(err, catalog.ErrTableNotExist) && known != nil {
-			f.r.layout.dropTable(known.Table().ID)
+			f.router.layout.dropTable(known.Table().ID)
 		}
-		return found{}, err
+		return readResult{}, err
 	}
 
 	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
-		return found{}, err
+		return readResult{}, err
 	}
 
 	// A partition that is recorded as dropped can exist if a tablet server that missed a restore has
@@ -276,27 +280,27 @@ func (f *finder) read(names []string) (found, error) {
 		return exists && known.Dropped(name, p.ID)
 	}
 	if known != nil && slices.ContainsFunc(names, wronglyDropped) {
-		f.r.layout.forget(fetched.Incarnation(), fetched.Table().ID)
+		f.router.layout.forget(fetched.Incarnation(), fetched.Table().ID)
 	}
 
-	l, current := f.r.layout.add(fetched, names)
-	return found{l, current}, nil
+	l, current := f.router.layout.add(fetched, names)
+	return readResult{l, current}, nil
 }
 
-// missing identifies a partition that must be created.
-type missing struct {
+// missingPartition identifies a partition that must be created.
+type missingPartition struct {
 	table *catalog.Table
 	name  string
 }
 
 // create creates partitions. It ignores errors that report a dropped table or an unknown outcome.
 // This is safe because creation is idempotent and the next read shows whether the partitions exist.
-func (f *finder) create(list []missing) (struct{}, error) {
-	ctx, cancel := f.budget()
+func (f *finder) create(list []missingPartition) (struct{}, error) {
+	ctx, cancel := f.newRPCContext()
 	defer cancel()
 
 	// If the table was replaced between two reads, only the newer table exists.
-	t := slices.MaxFunc(list, func(a, b missing) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
+	t := slices.MaxFunc(list, func(a, b missingPartition) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
 	var specs []catalog.PartitionSpec
 	for _, m := range list {
 		if m.table.ID == t.ID {
@@ -304,7 +308,7 @@ func (f *finder) create(list []missing) (struct{}, error) {
 		}
 	}
 
-	_, err := f.r.c.Do(ctx, catalog.CreatePartitions{
+	_, err := f.router.client.Do(ctx, catalog.CreatePartitions{
 		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs,
 	})
 	f.recordError(err)
@@ -374,9 +378,9 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 	return fetched, true
 }
 
-// The of method returns the cached layout if that layout has the same table and incarnation as the
+// layoutFor returns the cached layout if that layout has the same table and incarnation as the
 // route. Otherwise it returns nil.
-func (r *routerLayout) of(sent routing.Route) *routing.Layout {
+func (r *routerLayout) layoutFor(sent routing.Route) *routing.Layout {
 	if l := r.current.Load(); l != nil && l.Incarnation() == sent.Incarnation && l.Table().ID == sent.Table {
 		return l
 	}
@@ -388,7 +392,7 @@ func (r *routerLayout) of(sent routing.Route) *routing.Layout {
 func (r *routerLayout) dropPartition(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if l := r.of(sent); l != nil {
+	if l := r.layoutFor(sent); l != nil {
 		r.assign.Forget(sent.Partition)
 		r.current.Store(l.WithoutDropped(sent.Name(), sent.Partition))
 	}
@@ -399,7 +403,7 @@ func (r *routerLayout) dropPartition(sent routing.Route) {
 func (r *routerLayout) invalidate(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if l := r.of(sent); l != nil {
+	if l := r.layoutFor(sent); l != nil {
 		r.assign.Forget(sent.Partition)
 		if p, ok := l.PartitionByID(sent.Partition); ok && p.Count == sent.Count {
 			r.current.Store(l.Without(sent.Partition))
@@ -423,7 +427,7 @@ func (r *routerLayout) forgetLeader(sent routing.Route) {
 func (r *routerLayout) forget(in catalog.Incarnation, id catalog.TableID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.of(routing.Route{Incarnation: in, Table: id}) != nil {
+	if r.layoutFor(routing.Route{Incarnation: in, Table: id}) != nil {
 		r.current.Store(nil)
 	}
 }

@@ -200,7 +200,7 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, name := range names {
 			wg.Go(func() {
-				if _, err := r.find.get(t.Context(), lookupKey{name: name}, laterLookup); (err == nil) != utf8.ValidString(name) {
+				if _, err := r.finder.get(t.Context(), lookupKey{name: name}, laterLookup); (err == nil) != utf8.ValidString(name) {
 					t.Errorf("%q: %v", name, err)
 				}
 			})

@@ -11,9 +11,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// The held method blocks layout reads until the returned release function is called. It also
+// holdLayoutReads blocks layout reads until the returned release function is called. It also
 // returns a function that reports the number of reads.
-func (f *fake) held() (reads func() int, release func()) {
+func (f *fake) holdLayoutReads() (reads func() int, release func()) {
 	hold := make(chan struct{})
 	n := 0
 	f.hook(func(_ *fakeNode, req any) error {
@@ -36,7 +36,7 @@ func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{})
 		sent := mustRoute(t, r, rowOf(3, "p1"))
-		reads, release := f.held()
+		reads, release := f.holdLayoutReads()
 		defer release()
 
 		var wg sync.WaitGroup

@@ -9,9 +9,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// The historical method creates the test table, including a historical partition that has 3
+// createHistoricalTable creates the test table, including a historical partition that has 3
 // buckets. Only an import can create that partition.
-func (f *fake) historical() *fake {
+func (f *fake) createHistoricalTable() *fake {
 	f.t.Helper()
 	f.must(catalog.ImportBatch{
 		Import: catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
@@ -35,7 +35,7 @@ func (f *fake) historical() *fake {
 
 func TestRouter_IsPast(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		r := openRouter(t, newFake(t, 1).historical().client(), RouterOptions{})
+		r := openRouter(t, newFake(t, 1).createHistoricalTable().client(), RouterOptions{})
 		now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 		for day, want := range map[string]bool{"20260301": true, "20260302": false, "1999-x": false} {
 			if got, err := r.IsPast(t.Context(), rowOf(1, day), now); got != want || err != nil {
@@ -50,7 +50,7 @@ func TestRouter_IsPast(t *testing.T) {
 // of the later partition applies.
 func TestRouter_HistoricalLookup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).historical()
+		f := newFake(t, 1).createHistoricalTable()
 		r := openRouter(t, f.client(), RouterOptions{})
 		row := rowOf(9, "2020")
 		was := mustRoute(t, r, row, CreatePartition())

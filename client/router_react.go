@@ -13,7 +13,7 @@ type reaction struct {
 	// before they are resent.
 	Fail bool
 	// If Retry is true, the same request is resent. If Refresh is also true, the request is resent
-	// only if afterRefresh allows it.
+	// only if checkRefreshed allows it.
 	Retry bool
 	// If Refresh is true, the partition's layout is reloaded before the retry.
 	Refresh bool
@@ -55,21 +55,21 @@ func react(c catalog.Code) reaction {
 	}
 }
 
-// afterRefresh decides whether a request may be retried on its original route after the layout has
+// checkRefreshed decides whether a request may be retried on its original route after the layout has
 // been refreshed, and returns nil if it may. The attempt parameter is the number of attempts so
 // far, starting at 1. The limit parameter is the maximum number of attempts, and must be at least
 // 1.
 //
 // If a route was computed with a bucket count that is too large, it can refer to a nonexistent
 // bucket. Servers cannot distinguish this from a bucket that has not been created yet, so the
-// client must compare counts after every refresh. afterRefresh returns:
+// client must compare counts after every refresh. checkRefreshed returns:
 //
 //   - catalog.ErrTableNotExist if the table was replaced.
 //   - catalog.ErrPartitionNotExists if the partition was dropped.
 //   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.
 //   - A *StaleError if the partition's count differs from the route's count.
 //   - ErrAttempts if the attempt limit was reached.
-func afterRefresh(pinned routing.Route, fresh *routing.Layout, attempt, limit int) error {
+func checkRefreshed(pinned routing.Route, fresh *routing.Layout, attempt, limit int) error {
 	b := pinned.TableBucket()
 	if fresh.Incarnation() != pinned.Incarnation || fresh.Table().ID != pinned.Table {
 		return &catalog.Error{

@@ -63,9 +63,9 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 	}
 
 	var stale *routing.StaleError
-	if err := afterRefresh(pinned, w.Layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 ||
+	if err := checkRefreshed(pinned, w.Layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 ||
 		stale.Partition != "p1" || stale.Table != "d.t" {
-		t.Errorf("afterRefresh() = %v, want a StaleError for partition p1", err)
+		t.Errorf("checkRefreshed() = %v, want a StaleError for partition p1", err)
 	}
 	if err := checkReroute(pinned, w.Route(2, "p1")); err != nil {
 		t.Errorf("checkReroute() with the corrected route = %v, want nil", err)
@@ -82,17 +82,17 @@ func TestAfterRefresh(t *testing.T) {
 	w := testlayout.New(t)
 	w.Create("p1")
 	pinned := w.Route(2, "p1")
-	if err := afterRefresh(pinned, w.Layout(), 2, 3); err != nil {
+	if err := checkRefreshed(pinned, w.Layout(), 2, 3); err != nil {
 		t.Error(err)
 	}
-	if err := afterRefresh(pinned, w.Layout(), 3, 3); !errors.Is(err, routing.ErrAttempts) {
-		t.Errorf("afterRefresh() at the attempt limit = %v, want ErrAttempts", err)
+	if err := checkRefreshed(pinned, w.Layout(), 3, 3); !errors.Is(err, routing.ErrAttempts) {
+		t.Errorf("checkRefreshed() at the attempt limit = %v, want ErrAttempts", err)
 	}
 
 	w.Drop("p1")
 	w.Create("p1")
-	if err := afterRefresh(pinned, w.Layout(), 1, 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
-		t.Errorf("afterRefresh() for a recreated partition = %v, want PARTITION_NOT_EXISTS", err)
+	if err := checkRefreshed(pinned, w.Layout(), 1, 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
+		t.Errorf("checkRefreshed() for a recreated partition = %v, want PARTITION_NOT_EXISTS", err)
 	}
 
 	w.Create("p2")
@@ -101,8 +101,8 @@ func TestAfterRefresh(t *testing.T) {
 	table.Table++
 	history.Incarnation.Number++
 	for what, other := range map[string]routing.Route{"table": table, "history": history} {
-		if err := afterRefresh(other, w.Layout(), 1, 3); !errors.Is(err, catalog.ErrTableNotExist) {
-			t.Errorf("afterRefresh() with a different %s = %v, want TABLE_NOT_EXIST", what, err)
+		if err := checkRefreshed(other, w.Layout(), 1, 3); !errors.Is(err, catalog.ErrTableNotExist) {
+			t.Errorf("checkRefreshed() with a different %s = %v, want TABLE_NOT_EXIST", what, err)
 		}
 		if err := checkReroute(pinned, other); err != nil {
 			t.Errorf("checkReroute() with the same IDs but a different %s = %v, want nil", what, err)
@@ -123,7 +123,7 @@ func TestAfterRefresh(t *testing.T) {
 	}
 
 	var stale *routing.StaleError
-	if err := afterRefresh(pinned, l, 1, 3); !errors.Is(err, catalog.ErrStaleMetadata) || errors.As(err, &stale) {
-		t.Errorf("afterRefresh() with an unknown count = %v, want STALE_METADATA without a StaleError", err)
+	if err := checkRefreshed(pinned, l, 1, 3); !errors.Is(err, catalog.ErrStaleMetadata) || errors.As(err, &stale) {
+		t.Errorf("checkRefreshed() with an unknown count = %v, want STALE_METADATA without a StaleError", err)
 	}
 }

@@ -43,29 +43,29 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	}
 
 	code := api.CodeOf(cause)
-	what := react(code)
+	action := react(code)
 	switch {
-	case what.DropTable:
+	case action.DropTable:
 		r.layout.forget(sent.Incarnation, sent.Table)
-	case what.DropPartition && code == catalog.ErrPartitionNotExists:
+	case action.DropPartition && code == catalog.ErrPartitionNotExists:
 		r.layout.dropPartition(sent)
-	case what.DropPartition:
+	case action.DropPartition:
 		r.layout.invalidate(sent)
 	}
 
 	switch {
-	case !what.Retry:
+	case !action.Retry:
 		return routing.Route{}, cause
-	case attempt >= r.o.Attempts:
+	case attempt >= r.options.Attempts:
 		b := sent.TableBucket()
 		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b, attempt, cause)
 	}
 
-	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
 	next := sent
-	if what.Refresh {
+	if action.Refresh {
 		var err error
 		next, err = r.refreshRoute(ctx, sent, attempt)
 		if err != nil {
@@ -77,7 +77,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	}
 
 	if err := platform.Sleep(ctx, backoff(attempt, maxRetryPause)); err != nil {
-		return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), cause)
+		return routing.Route{}, fmt.Errorf("%w: %w", r.client.stopReason(ctx), cause)
 	}
 	return next, nil
 }
@@ -87,18 +87,18 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 func (r *Router) refreshRoute(ctx context.Context, sent routing.Route, attempt int) (routing.Route, error) {
 	// Skip the refresh if the partition is already known to be dropped, so that all in-flight
 	// requests to a dropped partition need only one refresh.
-	if l := r.layout.of(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
+	if l := r.layout.layoutFor(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
 		return routing.Route{}, &catalog.Error{
 			Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",
 		}
 	}
 
-	l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, laterLookup)
+	l, err := r.finder.get(ctx, lookupKey{name: sent.Name()}, laterLookup)
 	if err != nil {
 		r.recordIfDropped(sent, err)
 		return routing.Route{}, err
 	}
-	if err := afterRefresh(sent, l, attempt, r.o.Attempts); err != nil {
+	if err := checkRefreshed(sent, l, attempt, r.options.Attempts); err != nil {
 		r.recordIfDropped(sent, err)
 		return routing.Route{}, err
 	}

@@ -268,7 +268,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 	t.Logf("seed %d", seed)
 	inBubble(t, func(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
-		f := newFake(t, 1).served(3, 2)
+		f := newFake(t, 1).createServedTable(3, 2)
 		c := f.client()
 		routers := make([]*Router, 6)
 		for i := range routers {

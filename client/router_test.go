@@ -178,11 +178,11 @@ func TestRouter_Blocked(t *testing.T) {
 			t.Errorf("got %d new goroutines for 1000 callers and 500 partitions, want at most 1520", n)
 		}
 
-		r.find.mu.Lock()
-		if r.find.count != 500 || len(r.find.pending) != 500 {
-			t.Errorf("got %d unfinished and %d pending lookups, want 500 of each", r.find.count, len(r.find.pending))
+		r.finder.mu.Lock()
+		if r.finder.count != 500 || len(r.finder.pending) != 500 {
+			t.Errorf("got %d unfinished and %d pending lookups, want 500 of each", r.finder.count, len(r.finder.pending))
 		}
-		r.find.mu.Unlock()
+		r.finder.mu.Unlock()
 
 		_, err := r.Route(ctx, rowOf(1, "more"), CreatePartition())
 		wantCode(t, "beyond the limit", err, catalog.ErrBusy)

@@ -196,7 +196,7 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 // layout once, and the request continues at the new address.
 func TestRouter_TabletServersMoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).served(2, 2)
+		f := newFake(t, 1).createServedTable(2, 2)
 		r := openRouter(t, f.client(), RouterOptions{})
 		sent := mustRoute(t, r, rowOf(3, "p1"))
 		for id := range catalog.ServerID(2) {
@@ -217,10 +217,10 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 	})
 }
 
-// The served method registers n tablet servers, and creates a table that has a bucket key and one
+// createServedTable registers n tablet servers, and creates a table that has a bucket key and one
 // partition, p1. Every server has a replica of every bucket, and leadership is spread across the
 // servers.
-func (f *fake) served(n int, buckets int32) *fake {
+func (f *fake) createServedTable(n int, buckets int32) *fake {
 	f.t.Helper()
 	f.must(state.NewTerm{Term: 2, Leader: "n1"}, catalog.CreateDatabase{Name: "shop"})
 	for id := range n {
@@ -297,7 +297,7 @@ func (f *fake) guardOf(id catalog.ServerID) *guard.Guard {
 // later rows.
 func TestRouter_BucketLeaderChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).served(3, 2)
+		f := newFake(t, 1).createServedTable(3, 2)
 		r := openRouter(t, f.client(), RouterOptions{})
 		row := rowOf(3, "p1")
 		first := mustRoute(t, r, row)

@@ -19,14 +19,14 @@ import (
 //
 // A process only needs one session for any number of locks. Session is safe for concurrent use.
 type Session struct {
-	c   *Client
-	id  catalog.ClientID
-	ttl time.Duration
+	client *Client
+	id     catalog.ClientID
+	ttl    time.Duration
 	// The contexts life and held are canceled when the session is closed or expires. They differ only
 	// in their cause: held is the parent of the claims' contexts, so its cause is ErrLockLost.
 	life, held             context.Context
 	cancelLife, cancelHeld context.CancelCauseFunc
-	sent                   atomic.Pointer[time.Time] // when the last successful renewal was sent
+	renewedAt              atomic.Pointer[time.Time] // when the last successful renewal was sent
 	claims                 atomic.Uint64             // number of claims created so far
 }
 
@@ -50,8 +50,8 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 		return nil, err
 	}
 
-	s := &Session{c: c, id: id, ttl: ttl}
-	s.sent.Store(&sent)
+	s := &Session{client: c, id: id, ttl: ttl}
+	s.renewedAt.Store(&sent)
 	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)
 	s.held, s.cancelHeld = context.WithCancelCause(context.Background())
 	started := c.spawn(func(context.Context) {
@@ -59,7 +59,7 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 		s.end(err)
 	})
 	if !started {
-		return nil, c.closed()
+		return nil, c.closeReason()
 	}
 	return s, nil
 }
@@ -74,7 +74,7 @@ func (s *Session) end(cause error) {
 // during that time.
 func (s *Session) keepAlive() error {
 	interval := s.ttl / 3
-	sent := *s.sent.Load()
+	sent := *s.renewedAt.Load()
 	for {
 		if err := platform.Sleep(s.life, interval-time.Since(sent)); err != nil {
 			return err
@@ -85,14 +85,14 @@ func (s *Session) keepAlive() error {
 		ctx, cancel := context.WithTimeout(s.life, timeout)
 		err := s.renew(ctx)
 		cancel()
-		if err != nil && !transient(err) {
+		if err != nil && !isTransient(err) {
 			return err
 		}
 	}
 }
 
-// transient reports whether a renewal may succeed later, for example after an election.
-func transient(err error) bool {
+// isTransient reports whether a renewal may succeed later, for example after an election.
+func isTransient(err error) bool {
 	switch api.RetryOf(err) {
 	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
 		return true
@@ -103,18 +103,18 @@ func transient(err error) bool {
 
 func (s *Session) renew(ctx context.Context) error {
 	sent := time.Now()
-	_, err := pb.NewClusterClient(s.c).RenewClient(ctx, &pb.RenewClientRequest{ClientId: uint64(s.id)})
+	_, err := pb.NewClusterClient(s.client).RenewClient(ctx, &pb.RenewClientRequest{ClientId: uint64(s.id)})
 	if err != nil {
 		return err
 	}
 
 	// Renewals may be concurrent, and the latest one counts.
 	for {
-		last := s.sent.Load()
+		last := s.renewedAt.Load()
 		if last.After(sent) {
 			return nil
 		}
-		if s.sent.CompareAndSwap(last, &sent) {
+		if s.renewedAt.CompareAndSwap(last, &sent) {
 			return nil
 		}
 	}
@@ -128,7 +128,7 @@ func (s *Session) refresh(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
-		if !transient(err) {
+		if !isTransient(err) {
 			return err
 		}
 		if platform.Sleep(ctx, electionPause) != nil {
@@ -154,7 +154,7 @@ func (s *Session) Err() error { return context.Cause(s.life) }
 // SafeUntil returns the earliest time at which another session could acquire this session's locks.
 // This time is one TTL after the last successful renewal was sent, so every renewal extends it.
 // The context of each Claim is canceled a tenth of the TTL earlier.
-func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
+func (s *Session) SafeUntil() time.Time { return s.renewedAt.Load().Add(s.ttl) }
 
 // Close cancels the session's claims, and deletes the session and everything that it owns. It waits
 // for the cluster to confirm the deletion. The wait is limited by the session's remaining TTL and by
@@ -163,8 +163,8 @@ func (s *Session) Close() error {
 	s.end(ErrClosed)
 
 	remaining := max(unregisterBudget, time.Until(s.SafeUntil()))
-	ctx, cancel := context.WithTimeout(context.Background(), min(s.c.cfg.timeout, remaining))
+	ctx, cancel := context.WithTimeout(context.Background(), min(s.client.cfg.timeout, remaining))
 	defer cancel()
-	_, err := pb.NewClusterClient(s.c).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(s.id)})
+	_, err := pb.NewClusterClient(s.client).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(s.id)})
 	return err
 }

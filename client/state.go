@@ -55,7 +55,7 @@ func (c *Client) State() State {
 		n := NodeState{Addr: q.addr}
 		if q.link != nil {
 			n.Node = q.link.id.node
-			n.Connected = q.link.ready()
+			n.Connected = q.link.isReady()
 			n.Calls = q.link.calls.Load()
 		} else if q.err != nil {
 			n.Problem = q.err.Error()
@@ -64,13 +64,13 @@ func (c *Client) State() State {
 	}
 	p.mu.Unlock()
 
-	c.session.mu.Lock()
-	reg := c.session.current
-	s.Registrations = c.session.count
-	c.session.mu.Unlock()
+	c.registrar.mu.Lock()
+	reg := c.registrar.current
+	s.Registrations = c.registrar.count
+	c.registrar.mu.Unlock()
 	if reg != nil {
 		s.Client = reg.id
-		s.Open, s.Watermark = reg.open()
+		s.Open, s.Watermark = reg.window()
 	}
 
 	s.Queued = p.commands.queued.Load()
@@ -137,13 +137,20 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	}
 
 	return m, errors.Join(
-		share(reg, &m.attempts), share(reg, &m.retries), share(reg, &m.batched), share(reg, &m.batches),
-		share(reg, &m.lookups))
+		registerShared(
+			reg,
+			&m.attempts,
+		),
+		registerShared(reg, &m.retries),
+		registerShared(reg, &m.batched),
+		registerShared(reg, &m.batches),
+		registerShared(reg, &m.lookups),
+	)
 }
 
-// share registers a collector. If another client has already registered the same collector, share
+// registerShared registers a collector. If another client has already registered the same collector, it
 // uses the existing one.
-func share[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
+func registerShared[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
 	err := reg.Register(*c)
 	var there prometheus.AlreadyRegisteredError
 	if errors.As(err, &there) {
@@ -164,4 +171,4 @@ var retryReasons = [...]string{
 	verdictRestored:           "restored",
 }
 
-func (m *metrics) retried(s verdict) { m.retries.WithLabelValues(retryReasons[s]).Inc() }
+func (m *metrics) countRetry(s verdict) { m.retries.WithLabelValues(retryReasons[s]).Inc() }

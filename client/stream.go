@@ -26,14 +26,14 @@ func (c *Client) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	s := &stream{c: c, ctx: ctx, cancel: cancel, desc: desc, method: method, opts: opts}
+	s := &stream{client: c, ctx: ctx, cancel: cancel, desc: desc, method: method, opts: opts}
 	if !desc.ClientStreams {
 		return s, nil
 	}
 
 	// The caller's messages are not buffered, so only opening the stream can be retried.
 	err := s.start(kindRepeatable, func(_ context.Context, l *link) (err error) {
-		s.cur, err = l.conn.NewStream(s.ctx, desc, method, opts...)
+		s.inner, err = l.conn.NewStream(s.ctx, desc, method, opts...)
 		return errorOf(err)
 	})
 	if err != nil {
@@ -44,7 +44,7 @@ func (c *Client) NewStream(
 
 // stream implements grpc.ClientStream for Client.NewStream.
 type stream struct {
-	c      *Client
+	client *Client
 	ctx    context.Context // a stream lives as long as its context
 	cancel context.CancelCauseFunc
 	desc   *grpc.StreamDesc
@@ -52,7 +52,7 @@ type stream struct {
 	opts   []grpc.CallOption
 	req    any // the request of a server-streaming call
 
-	cur grpc.ClientStream // nil until the stream is opened
+	inner grpc.ClientStream // nil until the stream is opened
 	// wrote is set once the stream has sent a message that may change the cluster's state.
 	wrote atomic.Bool
 }
@@ -61,7 +61,7 @@ var _ grpc.ClientStream = (*stream)(nil)
 
 // start opens the stream. It retries until the call times out.
 func (s *stream) start(kind callKind, attempt attemptFunc) error {
-	limit := s.c.cfg.timeout
+	limit := s.client.cfg.timeout
 	if d, ok := s.ctx.Deadline(); ok {
 		limit = time.Until(d)
 	}
@@ -69,13 +69,13 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
 
-	opener := s.c.newCall(s.method, kind, linkChoice{
+	opener := s.client.newCall(s.method, kind, linkChoice{
 		preferLeader: s.desc.ClientStreams,
 		readOnly:     kind.isIdempotent() && !s.desc.ClientStreams,
 	})
-	var on *link
+	var used *link
 	err := opener.run(s.ctx, func(ctx context.Context, l *link) error {
-		on = l
+		used = l
 		return attempt(ctx, l)
 	})
 	if err != nil {
@@ -83,22 +83,22 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 		return err
 	}
 
-	on.calls.Add(1)
-	context.AfterFunc(s.ctx, func() { on.calls.Add(-1) })
+	used.calls.Add(1)
+	context.AfterFunc(s.ctx, func() { used.calls.Add(-1) })
 	return nil
 }
 
 func (s *stream) finish() { s.cancel(nil) }
 
-// first opens a server-streaming call and receives its first message.
-func (s *stream) first(m any) error {
+// receiveFirst opens a server-streaming call and receives its first message.
+func (s *stream) receiveFirst(m any) error {
 	ended := false
-	err := s.start(s.c.kindOf(s.req), func(_ context.Context, l *link) (err error) {
-		s.cur, err = l.request(s.ctx, s.method, s.req, s.opts...)
+	err := s.start(s.client.kindOf(s.req), func(_ context.Context, l *link) (err error) {
+		s.inner, err = l.request(s.ctx, s.method, s.req, s.opts...)
 		if err != nil {
 			return err
 		}
-		err = s.cur.RecvMsg(m)
+		err = s.inner.RecvMsg(m)
 		ended = errors.Is(err, io.EOF)
 		if ended {
 			return nil
@@ -113,7 +113,7 @@ func (s *stream) first(m any) error {
 
 // receiveNext receives a message from the open stream.
 func (s *stream) receiveNext(m any) error {
-	err := s.cur.RecvMsg(m)
+	err := s.inner.RecvMsg(m)
 	if errors.Is(err, io.EOF) {
 		return err
 	}
@@ -129,18 +129,18 @@ func (s *stream) receiveNext(m any) error {
 // RecvMsg receives the next message. It returns io.EOF at the end of the stream.
 func (s *stream) RecvMsg(m any) error {
 	var err error
-	if s.cur == nil {
-		err = s.first(m)
+	if s.inner == nil {
+		err = s.receiveFirst(m)
 	} else {
 		err = s.receiveNext(m)
 	}
 
-	s.c.learnLeaderFrom(err)
+	s.client.learnLeaderFrom(err)
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
 	}
 	if h, ok := m.(hasHeader); ok && err == nil {
-		s.c.pool.learnLeader(h.GetHeader().GetLeader())
+		s.client.pool.learnLeader(h.GetHeader().GetLeader())
 	}
 	return err
 }
@@ -161,7 +161,7 @@ func (s *stream) SendMsg(m any) error {
 		s.wrote.Store(true)
 	}
 
-	if err := s.cur.SendMsg(m); !errors.Is(err, io.EOF) {
+	if err := s.inner.SendMsg(m); !errors.Is(err, io.EOF) {
 		return errorOf(err)
 	}
 	return io.EOF
@@ -172,25 +172,25 @@ func (s *stream) CloseSend() error {
 	if !s.desc.ClientStreams {
 		return nil
 	}
-	return s.cur.CloseSend()
+	return s.inner.CloseSend()
 }
 
 // Header implements grpc.ClientStream. A server-streaming call has no header or trailer until its
 // first message is received.
 func (s *stream) Header() (metadata.MD, error) {
-	if s.cur == nil {
+	if s.inner == nil {
 		return nil, nil
 	}
-	md, err := s.cur.Header()
+	md, err := s.inner.Header()
 	return md, errorOf(err)
 }
 
 // Trailer implements grpc.ClientStream.
 func (s *stream) Trailer() metadata.MD {
-	if s.cur == nil {
+	if s.inner == nil {
 		return nil
 	}
-	return s.cur.Trailer()
+	return s.inner.Trailer()
 }
 
 // Context implements grpc.ClientStream.

@@ -87,7 +87,7 @@ func (l *linkCredentials) ClientHandshake(
 		l.recordError(err)
 		return nil, nil, err
 	}
-	return &firstRead{Conn: c, l: l}, info, nil
+	return &firstRead{Conn: c, credentials: l}, info, nil
 }
 
 func (l *linkCredentials) recordError(err error) {
@@ -100,8 +100,8 @@ func (l *linkCredentials) recordError(err error) {
 // surfaces only then.
 type firstRead struct {
 	net.Conn
-	l    *linkCredentials
-	done bool
+	credentials *linkCredentials
+	done        bool
 }
 
 // Read implements net.Conn.
@@ -110,7 +110,7 @@ func (c *firstRead) Read(p []byte) (int, error) {
 	if !c.done {
 		c.done = true
 		if err != nil {
-			c.l.recordError(err)
+			c.credentials.recordError(err)
 		}
 	}
 	return n, err

@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// The above function returns the name of the given span, followed by the names of its ancestors
+// spanAncestry returns the name of the given span, followed by the names of its ancestors
 // from parent to root.
-func above(spans tracetest.SpanStubs, name string) (names []string) {
+func spanAncestry(spans tracetest.SpanStubs, name string) (names []string) {
 	at := spans[0].SpanContext.SpanID()
 	for _, s := range spans {
 		if s.Name == name {
@@ -84,7 +84,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			job.End()
 			synctest.Wait()
 			spans := seen.GetSpans()
-			if d := cmp.Diff(tc.want, above(spans, "propose PutKV")); d != "" {
+			if d := cmp.Diff(tc.want, spanAncestry(spans, "propose PutKV")); d != "" {
 				t.Errorf("%s: ancestors of the proposal span (-want +got): %s", tc.name, d)
 			}
 			if traced := len(tc.opts) > 0; traced {

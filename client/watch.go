@@ -90,17 +90,17 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		}
 	}
 
-	f := &watchCursor{
-		c:     c,
-		o:     o,
-		call:  c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
-		inc:   o.Incarnation,
-		begun: make(chan struct{}),
+	cursor := &watchCursor{
+		client:  c,
+		options: o,
+		call:    c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
+		inc:     o.Incarnation,
+		begun:   make(chan struct{}),
 	}
-	f.call.classify = f.classify
-	f.last = o.From.V
-	f.resume = o.From.Set
-	req := f.request(false)
+	cursor.call.classify = cursor.classify
+	cursor.last = o.From.V
+	cursor.hasPosition = o.From.Set
+	req := cursor.request(false)
 	if err := checkSendable(req); err != nil {
 		return nil, err
 	}
@@ -112,22 +112,22 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer)}
 	started := c.spawn(func(life context.Context) {
-		stop := context.AfterFunc(life, func() { cancel(c.closed()) })
+		stop := context.AfterFunc(life, func() { cancel(c.closeReason()) })
 		defer stop()
 		defer cancel(nil)
 		defer close(w.out)
-		w.err = f.call.run(ctx, func(ctx context.Context, l *link) error { return f.stream(ctx, l, w.out) })
+		w.err = cursor.call.run(ctx, func(ctx context.Context, l *link) error { return cursor.stream(ctx, l, w.out) })
 		if w.err == nil {
 			w.err = io.EOF
 		}
 	})
 	if !started {
-		cancel(c.closed())
-		return nil, f.call.trace.fail(c.closed())
+		cancel(c.closeReason())
+		return nil, cursor.call.trace.fail(c.closeReason())
 	}
 	if !o.From.Set && !o.Snapshot {
 		select {
-		case <-f.begun:
+		case <-cursor.begun:
 		case <-ctx.Done():
 		}
 	}
@@ -159,15 +159,15 @@ func (w *Watcher) Close() error {
 
 // watchCursor is the position of a watch.
 type watchCursor struct {
-	c    *Client
-	o    WatchOptions
-	call *call // retries the stream on other nodes
+	client  *Client
+	options WatchOptions
+	call    *call // retries the stream on other nodes
 	// inc and last are the watch's position: the incarnation, and the last revision that was
-	// delivered in that incarnation. If resume is true, a new stream continues after this position.
-	inc    catalog.Incarnation
-	last   catalog.Revision
-	resume bool
-	begun  chan struct{} // closed once a watch without a start revision learns the current revision
+	// delivered in that incarnation. If hasPosition is true, a new stream continues after this position.
+	inc         catalog.Incarnation
+	last        catalog.Revision
+	hasPosition bool
+	begun       chan struct{} // closed once a watch without a start revision learns the current revision
 	// compacted is the set of nodes that cannot resume the watch because they have compacted
 	// revision last+1.
 	compacted map[string]bool
@@ -177,18 +177,24 @@ type watchCursor struct {
 
 func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
 	req := &pb.WatchRequest{
-		Snapshot: snapshot, BeforeValues: f.o.Before, Grouped: true,
-		Filter: &pb.WatchFilter{Database: f.o.Filter.Database, Table: f.o.Filter.Table, KeyPrefix: f.o.Filter.KeyPrefix},
+		Snapshot:     snapshot,
+		BeforeValues: f.options.Before,
+		Grouped:      true,
+		Filter: &pb.WatchFilter{
+			Database:  f.options.Filter.Database,
+			Table:     f.options.Filter.Table,
+			KeyPrefix: f.options.Filter.KeyPrefix,
+		},
 	}
-	for _, k := range f.o.Filter.Kinds {
+	for _, k := range f.options.Filter.Kinds {
 		req.Filter.Kinds = append(req.Filter.Kinds, pb.ObjectKind(k))
 	}
 
-	if f.o.Until.Set {
-		v := uint64(f.o.Until.V)
+	if f.options.Until.Set {
+		v := uint64(f.options.Until.V)
 		req.UntilRevision = &v
 	}
-	if f.resume {
+	if f.hasPosition {
 		v := uint64(f.last)
 		req.FromRevision = &v
 		req.Incarnation = api.IncarnationToProto(f.inc)
@@ -196,17 +202,17 @@ func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
 	return req
 }
 
-func (f *watchCursor) reached() bool {
-	return f.o.Until.Set && f.resume && f.last >= f.o.Until.V
+func (f *watchCursor) hasReachedEnd() bool {
+	return f.options.Until.Set && f.hasPosition && f.last >= f.options.Until.V
 }
 
 // classify returns the watch's verdict after a stream ended with err.
 func (f *watchCursor) classify(ctx context.Context, l *link, err error) verdict {
 	switch {
 	case errors.Is(err, catalog.ErrCompacted):
-		return f.afterCompacted(l)
+		return f.handleCompacted(l)
 	case errors.Is(err, catalog.ErrRestored):
-		return f.afterRestored(err)
+		return f.handleRestored(err)
 	case errors.Is(err, catalog.ErrRequestTimeOut):
 		return verdictRetryElsewhere // the node may be unable to reach the leader
 	}
@@ -216,15 +222,15 @@ func (f *watchCursor) classify(ctx context.Context, l *link, err error) verdict 
 	return verdictRetryElsewhere // a watch retries indefinitely
 }
 
-// afterCompacted handles a node that has compacted the next revision. It tries every other node
+// handleCompacted handles a node that has compacted the next revision. It tries every other node
 // before it gives up on resuming, because nodes keep histories of different lengths.
-func (f *watchCursor) afterCompacted(l *link) verdict {
+func (f *watchCursor) handleCompacted(l *link) verdict {
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}
 	}
 	f.compacted[l.id.node] = true
-	if !f.c.pool.untried(f.compacted) {
-		if !f.o.Snapshot {
+	if !f.client.pool.hasUntriedNode(f.compacted) {
+		if !f.options.Snapshot {
 			return verdictFinal
 		}
 		f.needSnapshot = true
@@ -232,19 +238,19 @@ func (f *watchCursor) afterCompacted(l *link) verdict {
 	return verdictRetryElsewhere
 }
 
-// afterRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot
+// handleRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot
 // is set.
-func (f *watchCursor) afterRestored(err error) verdict {
+func (f *watchCursor) handleRestored(err error) verdict {
 	var r *catalog.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
 		return verdictRetryElsewhere // the responding node has not learned of the restore yet
 	}
-	if !f.o.Snapshot {
+	if !f.options.Snapshot {
 		return verdictFinal
 	}
 	f.inc = catalog.Incarnation{}
 	f.last = 0
-	f.resume = false
+	f.hasPosition = false
 	f.compacted = nil
 	return verdictRetry
 }

@@ -33,22 +33,22 @@ const (
 
 // sharedWatches holds the stream that the watches on one link share.
 type sharedWatches struct {
-	mu  sync.Mutex
-	cur *watchMux // protected by mu
+	mu      sync.Mutex
+	current *watchMux // protected by mu
 }
 
 // openWatch starts a watch on a link. The caller must call serve on the result.
 func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (*muxedWatch, error) {
 	// Metadata and traces apply to a whole stream, so a watch that has either needs its own stream.
 	_, hasMetadata := metadata.FromOutgoingContext(ctx)
-	if hasMetadata || c.traced(ctx) || proto.Size(req) > maxSharedWatchBytes {
+	if hasMetadata || c.isTraced(ctx) || proto.Size(req) > maxSharedWatchBytes {
 		return c.startWatchMux(ctx, l, req)
 	}
 
 	l.watches.mu.Lock()
 	defer l.watches.mu.Unlock()
 
-	if m := l.watches.cur; m != nil {
+	if m := l.watches.current; m != nil {
 		if w := m.add(req); w != nil {
 			return w, nil
 		}
@@ -58,7 +58,7 @@ func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (
 	if err != nil {
 		return nil, err
 	}
-	l.watches.cur = w.m
+	l.watches.current = w.mux
 	return w, nil
 }
 
@@ -71,7 +71,7 @@ func (c *Client) startWatchMux(ctx context.Context, l *link, req *pb.WatchReques
 		m.end(err)
 	})
 	if !started {
-		return nil, c.closed()
+		return nil, c.closeReason()
 	}
 	return w, nil
 }
@@ -102,7 +102,7 @@ func (m *watchMux) add(req *pb.WatchRequest) *muxedWatch {
 		return nil
 	}
 	m.lastID++
-	w := &muxedWatch{m: m, id: m.lastID, ready: make(chan struct{}, 1), window: minWatchWindow}
+	w := &muxedWatch{mux: m, id: m.lastID, ready: make(chan struct{}, 1), window: minWatchWindow}
 	m.watches[w.id] = w
 	c := m.control(w.id)
 	c.Start = req
@@ -205,16 +205,16 @@ type watchSink interface {
 
 // muxedWatch is one watch on a watchMux.
 type muxedWatch struct {
-	m     *watchMux
+	mux   *watchMux
 	id    uint64
 	ready chan struct{} // signals serve that inbox or err has changed
 
-	// These fields are protected by m.mu.
+	// These fields are protected by mux.mu.
 	inbox []*pb.WatchOutput
 	err   error // why the watch was closed; reported after the inbox is drained
-	// The idle field is set while serve waits for an empty inbox to fill. During that time, the
-	// holder of m.mu may use the sink.
-	idle      watchSink
+	// idleSink is set while serve waits for an empty inbox to fill. During that time, the
+	// holder of mux.mu may use the sink.
+	idleSink  watchSink
 	window    int
 	consumed  int  // bytes that were read but not yet returned to the node as credit
 	exhausted bool // true if the last response used up the credit
@@ -224,8 +224,8 @@ type muxedWatch struct {
 // done. It returns io.EOF if the node closed the watch without an error.
 func (w *muxedWatch) serve(ctx context.Context, sink watchSink) error {
 	defer func() {
-		w.m.mu.Lock()
-		defer w.m.mu.Unlock()
+		w.mux.mu.Lock()
+		defer w.mux.mu.Unlock()
 		w.cancel(context.Canceled)
 	}()
 
@@ -255,8 +255,8 @@ func (w *muxedWatch) serve(ctx context.Context, sink watchSink) error {
 
 // take removes the next output from the inbox. If there is none, it marks the watch as idle.
 func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
-	w.m.mu.Lock()
-	defer w.m.mu.Unlock()
+	w.mux.mu.Lock()
+	defer w.mux.mu.Unlock()
 
 	if len(w.inbox) > 0 {
 		o := w.inbox[0]
@@ -270,43 +270,43 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 		w.window *= 2
 	}
 
-	w.idle = sink
+	w.idleSink = sink
 	w.exhausted = false
 	return nil, w.err
 }
 
-// receive delivers an output, or queues it for the watch's goroutine. The caller must hold m.mu.
+// receive delivers an output, or queues it for the watch's goroutine. The caller must hold mux.mu.
 func (w *muxedWatch) receive(o *pb.WatchOutput) {
 	if delivered := w.deliverDirectly(o); delivered {
 		return
 	}
 	w.inbox = append(w.inbox, o)
-	w.idle = nil
+	w.idleSink = nil
 	notify(w.ready)
 }
 
 // deliverDirectly delivers an output without waking the watch's goroutine, if it can do so without
-// delaying other watches. It reports whether it did. The caller must hold m.mu.
+// delaying other watches. It reports whether it did. The caller must hold mux.mu.
 func (w *muxedWatch) deliverDirectly(o *pb.WatchOutput) bool {
-	if w.idle == nil || o.GetExhausted() || len(o.GetResponse()) > maxDirectBytes {
+	if w.idleSink == nil || o.GetExhausted() || len(o.GetResponse()) > maxDirectBytes {
 		return false
 	}
 	r := &pb.WatchResponse{}
 	if err := proto.Unmarshal(o.GetResponse(), r); err != nil {
 		return false // serve reports the error
 	}
-	if 1+len(r.GetMore()) > w.idle.room() {
+	if 1+len(r.GetMore()) > w.idleSink.room() {
 		return false
 	}
 	w.consume(o)
-	if err := w.idle.deliver(r); err != nil {
+	if err := w.idleSink.deliver(r); err != nil {
 		w.cancel(err)
 	}
 	return true
 }
 
 // consume returns credit to the node once half of the window has been read. The caller must hold
-// m.mu.
+// mux.mu.
 func (w *muxedWatch) consume(o *pb.WatchOutput) {
 	w.exhausted = o.GetExhausted()
 	w.consumed += len(o.GetResponse())
@@ -316,30 +316,30 @@ func (w *muxedWatch) consume(o *pb.WatchOutput) {
 	}
 }
 
-// grant allows the node to send n more bytes. The caller must hold m.mu.
+// grant allows the node to send n more bytes. The caller must hold mux.mu.
 func (w *muxedWatch) grant(n int) {
 	if w.err == nil {
-		w.m.control(w.id).Credit += uint32(n)
+		w.mux.control(w.id).Credit += uint32(n)
 	}
 }
 
-// cancel closes the watch on the node, unless it is already closed. The caller must hold m.mu.
+// cancel closes the watch on the node, unless it is already closed. The caller must hold mux.mu.
 func (w *muxedWatch) cancel(cause error) {
 	if w.err != nil {
 		return
 	}
 	w.end(cause)
-	if c := w.m.control(w.id); c.GetStart() != nil {
-		delete(w.m.controls, w.id) // the node never learned of the watch
+	if c := w.mux.control(w.id); c.GetStart() != nil {
+		delete(w.mux.controls, w.id) // the node never learned of the watch
 	} else {
 		c.Cancel = true
 	}
 }
 
-// end records that the watch receives nothing more. The caller must hold m.mu.
+// end records that the watch receives nothing more. The caller must hold mux.mu.
 func (w *muxedWatch) end(err error) {
 	w.err = err
-	delete(w.m.watches, w.id)
+	delete(w.mux.watches, w.id)
 	notify(w.ready)
 }
 

@@ -20,7 +20,7 @@ func (s *countingSink) room() int                       { return s.free }
 // startedWatch returns a watch whose start control has been sent, on a mux without a stream.
 func startedWatch() *muxedWatch {
 	w := newWatchMux().add(&pb.WatchRequest{})
-	clear(w.m.controls)
+	clear(w.mux.controls)
 	return w
 }
 
@@ -33,15 +33,15 @@ func TestWatchMux_Window(t *testing.T) {
 		w := startedWatch()
 		credit := minWatchWindow
 		for range 20 {
-			w.m.dispatch([]*pb.WatchOutput{{Id: w.id, Response: make([]byte, credit), Exhausted: true}})
+			w.mux.dispatch([]*pb.WatchOutput{{Id: w.id, Response: make([]byte, credit), Exhausted: true}})
 			if o, err := w.take(&countingSink{}); o == nil || err != nil {
 				t.Fatalf("take() = %v, %v, want the response", o, err)
 			}
 			if tt.readerWaits {
 				_, _ = w.take(&countingSink{})
 			}
-			credit = int(w.m.controls[w.id].GetCredit())
-			clear(w.m.controls)
+			credit = int(w.mux.controls[w.id].GetCredit())
+			clear(w.mux.controls)
 		}
 
 		if credit != tt.want {
@@ -56,7 +56,7 @@ func TestWatchMux_DirectDelivery(t *testing.T) {
 	sink := &countingSink{free: 1}
 	check := func(when string, want int) {
 		t.Helper()
-		w.m.dispatch([]*pb.WatchOutput{{Id: w.id}})
+		w.mux.dispatch([]*pb.WatchOutput{{Id: w.id}})
 		if sink.delivered != want {
 			t.Errorf("%s: %d responses were delivered, want %d", when, sink.delivered, want)
 		}
@@ -74,8 +74,8 @@ func TestWatchMux_DirectDelivery(t *testing.T) {
 
 	check("idle again", 2)
 	check("after an error", 2)
-	if err := w.serve(t.Context(), sink); !errors.Is(err, errWatchOrder) || !w.m.controls[w.id].GetCancel() {
-		t.Errorf("got error %v and control %v, want the sink's error and a cancellation", err, w.m.controls[w.id])
+	if err := w.serve(t.Context(), sink); !errors.Is(err, errWatchOrder) || !w.mux.controls[w.id].GetCancel() {
+		t.Errorf("got error %v and control %v, want the sink's error and a cancellation", err, w.mux.controls[w.id])
 	}
 }
 
@@ -99,12 +99,12 @@ func TestWatchMux_LastFragmentIsNotDeliveredDirectly(t *testing.T) {
 		"event":    {Message: &pb.WatchResponse_Batch{Batch: &pb.EventBatch{Revision: 1, More: true}}},
 	} {
 		w := startedWatch()
-		sink := &assembly{f: &watchCursor{}, hello: true, out: make(chan Batch, watchBuffer)}
+		sink := &assembly{cursor: &watchCursor{}, sawHello: true, out: make(chan Batch, watchBuffer)}
 		if err := sink.deliver(first); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = w.take(sink)
-		w.m.dispatch([]*pb.WatchOutput{{Id: w.id}})
+		w.mux.dispatch([]*pb.WatchOutput{{Id: w.id}})
 		if len(w.inbox) != 1 {
 			t.Errorf("%s: the inbox has %d responses, want 1", name, len(w.inbox))
 		}

@@ -20,18 +20,18 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	canResume := f.resume && !f.needSnapshot
-	wantSnapshot := f.o.Snapshot && !canResume
-	w, err := f.c.openWatch(ctx, l, f.request(wantSnapshot))
+	canResume := f.hasPosition && !f.needSnapshot
+	wantSnapshot := f.options.Snapshot && !canResume
+	w, err := f.client.openWatch(ctx, l, f.request(wantSnapshot))
 	if err != nil {
 		return err
 	}
 
-	err = w.serve(ctx, &assembly{f: f, ctx: ctx, out: out})
+	err = w.serve(ctx, &assembly{cursor: f, ctx: ctx, out: out})
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
-	if !f.reached() {
+	if !f.hasReachedEnd() {
 		return errStreamClosed
 	}
 	return nil
@@ -41,7 +41,7 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 func (f *watchCursor) advance(b *Batch) {
 	f.inc = b.Incarnation
 	f.last = b.Revision
-	f.resume = true
+	f.hasPosition = true
 	f.compacted = nil
 	f.call.resetFailures()
 	if b.Snapshot {
@@ -52,13 +52,13 @@ func (f *watchCursor) advance(b *Batch) {
 // assembly reassembles the messages of one stream into batches. If the stream breaks, the partial
 // batch is discarded, and the next stream sends it again.
 type assembly struct {
-	f     *watchCursor
-	ctx   context.Context // an assembly lives as long as its stream
-	out   chan<- Batch
-	inc   catalog.Incarnation
-	hello bool
-	batch *pb.EventBatch
-	snap  *pb.WatchSnapshot
+	cursor   *watchCursor
+	ctx      context.Context // an assembly lives as long as its stream
+	out      chan<- Batch
+	inc      catalog.Incarnation
+	sawHello bool
+	batch    *pb.EventBatch
+	snap     *pb.WatchSnapshot
 }
 
 // room implements watchSink. Each message completes at most one batch.
@@ -100,60 +100,60 @@ func (a *assembly) deliverOne(m *pb.WatchResponse) error {
 		}
 	}
 
-	a.f.advance(b)
+	a.cursor.advance(b)
 	return nil
 }
 
 func (a *assembly) add(m *pb.WatchResponse) (*Batch, error) {
 	if h := m.GetHello(); h != nil {
-		return nil, a.greet(h)
+		return nil, a.addHello(h)
 	}
-	if !a.hello {
+	if !a.sawHello {
 		return nil, errWatchOrder
 	}
 
 	switch {
 	case m.GetSnapshot() != nil:
-		return a.snapshot(m.GetSnapshot())
+		return a.addSnapshot(m.GetSnapshot())
 	case m.GetBatch() != nil:
-		return a.event(m.GetBatch())
+		return a.addEvent(m.GetBatch())
 	case m.GetBookmark() != nil:
-		return a.bookmark(m.GetBookmark())
+		return a.addBookmark(m.GetBookmark())
 	}
 	return nil, nil // ignore unknown messages from a newer server
 }
 
-func (a *assembly) greet(h *pb.WatchHello) error {
-	if a.hello {
+func (a *assembly) addHello(h *pb.WatchHello) error {
+	if a.sawHello {
 		return errWatchOrder
 	}
 
-	a.hello = true
+	a.sawHello = true
 	a.inc = api.IncarnationFromProto(h.GetIncarnation())
-	f := a.f
-	if f.resume && !f.inc.IsZero() && a.inc != f.inc {
+	f := a.cursor
+	if f.hasPosition && !f.inc.IsZero() && a.inc != f.inc {
 		return &catalog.RestoredError{Incarnation: a.inc}
 	}
-	if !f.resume && !f.o.Snapshot { // pin the start revision, so that it survives a reconnect
+	if !f.hasPosition && !f.options.Snapshot { // pin the start revision, so that it survives a reconnect
 		f.inc = a.inc
 		f.last = catalog.Revision(h.GetCurrentRevision())
-		f.resume = true
+		f.hasPosition = true
 		close(f.begun)
-	} else if f.resume {
+	} else if f.hasPosition {
 		f.inc = a.inc
 	}
 	return nil
 }
 
-func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
+func (a *assembly) addSnapshot(p *pb.WatchSnapshot) (*Batch, error) {
 	withinOtherSnapshot := a.snap != nil && a.snap.GetRevision() != p.GetRevision()
 	if a.batch != nil || withinOtherSnapshot {
 		return nil, errWatchOrder
 	}
 
-	f := a.f
-	mayReplacePosition := f.o.Snapshot && catalog.Revision(p.GetRevision()) >= f.last
-	if f.resume && !mayReplacePosition {
+	f := a.cursor
+	mayReplacePosition := f.options.Snapshot && catalog.Revision(p.GetRevision()) >= f.last
+	if f.hasPosition && !mayReplacePosition {
 		return nil, errWatchOrder
 	}
 	if a.snap == nil {
@@ -178,8 +178,8 @@ func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
 	return b, nil
 }
 
-func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
-	awaitsFirstSnapshot := a.f.o.Snapshot && !a.f.resume
+func (a *assembly) addEvent(p *pb.EventBatch) (*Batch, error) {
+	awaitsFirstSnapshot := a.cursor.options.Snapshot && !a.cursor.hasPosition
 	if a.snap != nil || awaitsFirstSnapshot {
 		return nil, errWatchOrder
 	}
@@ -194,7 +194,7 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 
 	whole := a.batch
 	a.batch = nil
-	if rev := catalog.Revision(whole.GetRevision()); rev <= a.f.last {
+	if rev := catalog.Revision(whole.GetRevision()); rev <= a.cursor.last {
 		return nil, errWatchOrder
 	}
 
@@ -205,12 +205,12 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 	return &Batch{Incarnation: a.inc, Revision: e.Revision, Event: e, Wire: whole}, nil
 }
 
-func (a *assembly) bookmark(p *pb.WatchBookmark) (*Batch, error) {
+func (a *assembly) addBookmark(p *pb.WatchBookmark) (*Batch, error) {
 	if a.batch != nil || a.snap != nil {
 		return nil, errWatchOrder
 	}
 	rev := catalog.Revision(p.GetRevision())
-	if !a.f.resume || rev <= a.f.last { // a node that is behind may send an old bookmark
+	if !a.cursor.hasPosition || rev <= a.cursor.last { // a node that is behind may send an old bookmark
 		return nil, nil
 	}
 	return &Batch{Incarnation: a.inc, Revision: rev}, nil
