@@ -21,7 +21,7 @@ var errReleased = fmt.Errorf("the lock was released: %w", context.Canceled)
 func lockLost(reason error) error { return fmt.Errorf("%w: %w", ErrLockLost, reason) }
 
 // Claim represents a lock that a session holds, or an election that a session has won. Do the work
-// that the claim protects under its Context, and fence writes with Token or Guard. A Claim is safe
+// that the claim protects under its Context, and fence writes with Token or IfHeld. A Claim is safe
 // for concurrent use.
 type Claim struct {
 	session *Session
@@ -45,7 +45,7 @@ type Claim struct {
 // claim stays lost, and the client releases it after that time. Closing the client and restoring
 // the cluster are also safe, unless the operator shortens the restore's grace period.
 //
-// Two cases are not covered, and only Token and Guard protect against them:
+// Two cases are not covered, and only Token and IfHeld protect against them:
 //   - Someone else deletes the claim's key or closes its session. The next session acquires the
 //     claim immediately. The holder learns of this through a watch, normally within milliseconds,
 //     and within the TTL if it is partitioned.
@@ -77,10 +77,10 @@ func (c claimContext) Err() error {
 // tokens below the highest one that it has seen.
 func (c *Claim) Token() catalog.Revision { return c.token }
 
-// Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
+// IfHeld returns a comparison that is true while the claim is valid. Add it to the Compares of a
 // catalog.Txn, so that the transaction fails with catalog.ErrVersionConflict if the claim was
 // lost.
-func (c *Claim) Guard() catalog.Compare {
+func (c *Claim) IfHeld() catalog.Compare {
 	return catalog.Compare{Key: c.key, Revision: catalog.Some(c.token)}
 }
 
@@ -219,7 +219,7 @@ func asUnknownOutcome(err error) (*CallError, bool) {
 // deleteKey deletes the claim's key. It returns ErrLockLost if someone else has deleted or
 // overwritten the key.
 func (c *Claim) deleteKey(ctx context.Context) (lost error) {
-	txn := catalog.Txn{Compares: []catalog.Compare{c.Guard()}, Ops: []catalog.Op{{Key: c.key, Delete: true}}}
+	txn := catalog.Txn{Compares: []catalog.Compare{c.IfHeld()}, Ops: []catalog.Op{{Key: c.key, Delete: true}}}
 	for ctx.Err() == nil {
 		_, err := c.session.client.Do(ctx, txn)
 		if call, inDoubt := asUnknownOutcome(err); inDoubt {

@@ -28,7 +28,7 @@ func (h *holder) must(_ any, err error) {
 	}
 }
 
-func (h *holder) deleteKey() { h.must(nil, h.client().Delete(h.t.Context(), h.term.Guard().Key)) }
+func (h *holder) deleteKey() { h.must(nil, h.client().Delete(h.t.Context(), h.term.IfHeld().Key)) }
 
 func TestClaim_Lost(t *testing.T) {
 	testkit.FullOnly(t)
@@ -61,7 +61,7 @@ func TestClaim_Lost(t *testing.T) {
 			func(h *holder) { h.partitionHost("holder", true); h.deleteKey() }, catalog.ErrUnavailable, -ttl,
 		},
 		"key overwritten": {
-			func(h *holder) { h.must(h.client().Put(h.t.Context(), h.term.Guard().Key, nil)) },
+			func(h *holder) { h.must(h.client().Put(h.t.Context(), h.term.IfHeld().Key, nil)) },
 			catalog.ErrKeyNotExist, ttl / 10,
 		},
 		"session revoked": {func(h *holder) {
@@ -152,7 +152,7 @@ func TestClaim_ShortestTTL(t *testing.T) {
 // A holder that releases its lock before its watch has reported the loss still gets an error.
 func TestClaim_LostUnnoticed(t *testing.T) {
 	t.Parallel()
-	overwrite := func(h *holder) { h.must(h.client().Put(h.t.Context(), h.term.Guard().Key, nil)) }
+	overwrite := func(h *holder) { h.must(h.client().Put(h.t.Context(), h.term.IfHeld().Key, nil)) }
 	for name, lose := range map[string]func(*holder){
 		"deleted":     (*holder).deleteKey,
 		"overwritten": overwrite,
@@ -173,7 +173,7 @@ func TestClaim_LostUnnoticed(t *testing.T) {
 					t.Errorf("Resign() = %v, want ErrLockLost", err)
 				}
 
-				if _, _, err := h.cl.KeyValue(t.Context(), h.term.Guard().Key); !errors.Is(err, catalog.ErrKeyNotExist) {
+				if _, _, err := h.cl.KeyValue(t.Context(), h.term.IfHeld().Key); !errors.Is(err, catalog.ErrKeyNotExist) {
 					t.Errorf("KeyValue() = %v, want the key to be deleted", err)
 				}
 			})

@@ -34,7 +34,7 @@ func ExampleSession_Lock() {
 	defer lock.Unlock(ctx)
 
 	_, err = c.Do(lock.Context(), catalog.Txn{
-		Compares: []catalog.Compare{lock.Guard()},
+		Compares: []catalog.Compare{lock.IfHeld()},
 		Ops:      []catalog.Op{{Key: "last-backup", Value: []byte("2026-11-30")}},
 	})
 	if errors.Is(err, catalog.ErrVersionConflict) {

@@ -140,7 +140,7 @@ func (r *lockRound) write(cl *client.Client, l client.Lock) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := cl.Do(ctx, catalog.Txn{
-		Compares: []catalog.Compare{l.Guard()}, Ops: []catalog.Op{
+		Compares: []catalog.Compare{l.IfHeld()}, Ops: []catalog.Op{
 			{Key: "resource", Value: []byte(strconv.FormatUint(uint64(l.Token()), 10))},
 		},
 	})
@@ -327,11 +327,11 @@ func TestLock_GivesUp(t *testing.T) {
 		}
 
 		// Deleting the key breaks the lock, so the holder's writes are rejected.
-		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
+		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.IfHeld().Key}); err != nil {
 			t.Error(err)
 		}
 		if _, err := c.client().Do(t.Context(), catalog.Txn{
-			Compares: []catalog.Compare{second.Guard()},
+			Compares: []catalog.Compare{second.IfHeld()},
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("write protected by a broken lock: error = %v, want VERSION_CONFLICT", err)
 		}

@@ -134,7 +134,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		cl := c.client()
 		_, newLock, _ := acquire(cl)
 
-		if _, err := old.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{oldLock.Guard()}}); !errors.Is(err,
+		if _, err := old.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{oldLock.IfHeld()}}); !errors.Is(err,
 			catalog.ErrVersionConflict) {
 			t.Errorf("write with the old guard: error = %v, want VERSION_CONFLICT", err)
 		}
@@ -151,7 +151,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		if err := oldSession.Close(); err != nil {
 			t.Error(err)
 		}
-		if _, err := cl.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{newLock.Guard()}}); err != nil {
+		if _, err := cl.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{newLock.IfHeld()}}); err != nil {
 			t.Errorf("write with the new guard failed after the old session was closed: %v", err)
 		}
 	})

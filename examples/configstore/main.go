@@ -41,7 +41,7 @@ func main() {
 
 	for session := must(c.OpenSession(ctx, 10*time.Second)); ; { // the program exits if the session expires
 		term := must(c.Election("publisher").Campaign(ctx, session, []byte(id)))
-		guard := []catalog.Compare{term.Guard()}
+		guard := []catalog.Compare{term.IfHeld()}
 		put := []catalog.Op{{Key: "config/publisher", Value: []byte(id)}}
 		if _, err := c.Do(term.Context(), catalog.Txn{Compares: guard, Ops: put}); err == nil {
 			<-term.Context().Done() // canceled before the session can expire

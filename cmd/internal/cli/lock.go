@@ -178,7 +178,7 @@ func (a *app) acquire(ctx context.Context, s *client.Session, name string, wait 
 // run runs command c as a job, and releases the lock when the job has exited.
 func (l *heldLock) run(ctx context.Context, c *exec.Cmd, w *watchdog, killAfter time.Duration) error {
 	c.Env = append(c.Environ(), "STAVE_LOCK_TOKEN="+strconv.FormatUint(uint64(l.Token()), 10),
-		"STAVE_LOCK_KEY="+l.Guard().Key)
+		"STAVE_LOCK_KEY="+l.IfHeld().Key)
 	signals := make(chan os.Signal, 2)
 	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
 		if !signal.Ignored(s) { // nohup ignores SIGHUP, and the command must inherit that setting

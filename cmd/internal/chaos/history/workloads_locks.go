@@ -33,7 +33,7 @@ func (c *caller) locks(ctx context.Context) {
 			c.l.locks.acquired(name, c.id, l)
 			for range 1 + c.r.IntN(4) {
 				op := c.write("", catalog.Txn{
-					Compares: []catalog.Compare{l.Guard()}, Ops: []catalog.Op{
+					Compares: []catalog.Compare{l.IfHeld()}, Ops: []catalog.Op{
 						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
 					},
 				})
