@@ -10,7 +10,7 @@
     <dependency>
       <groupId>org.apache.zookeeper</groupId>
       <artifactId>zookeeper</artifactId>
-      <version>3.9.7</version>
+      <version>3.9.6</version>
     </dependency>
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
