@@ -4,11 +4,11 @@ inputs:
     paths: [api/stave]
 plugins:
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-go]
-    out: .
+    out: api
     opt: [paths=source_relative]
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-go-grpc]
-    out: .
+    out: api
     opt: [paths=source_relative]
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-grpc-gateway]
-    out: .
-    opt: [paths=source_relative, omit_package_doc=true]
+    out: gateway
+    opt: [paths=source_relative, omit_package_doc=true, standalone=true]

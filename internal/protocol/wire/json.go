@@ -8,21 +8,16 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 )
 
-// jsonOptions is the JSON encoding of messages in the HTTP API, the CLI and export files. Fields
+// JSONOptions returns the JSON encoding of messages in the HTTP API, the CLI and export files. Fields
 // have their proto names, and zero values are included.
-var jsonOptions = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}
-
-// HTTPMarshaler returns the marshaler of the HTTP gateway. It rejects unknown fields in requests
-// and is safe for concurrent use.
-func HTTPMarshaler() runtime.Marshaler {
-	return &runtime.JSONPb{MarshalOptions: jsonOptions}
+func JSONOptions() protojson.MarshalOptions {
+	return protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}
 }
 
 // JSONMessage makes encoding/json encode a message as protojson, so that the message can be part
@@ -30,7 +25,7 @@ func HTTPMarshaler() runtime.Marshaler {
 type JSONMessage struct{ proto.Message }
 
 // MarshalJSON implements json.Marshaler.
-func (m JSONMessage) MarshalJSON() ([]byte, error) { return jsonOptions.Marshal(m.Message) }
+func (m JSONMessage) MarshalJSON() ([]byte, error) { return JSONOptions().Marshal(m.Message) }
 
 // c1Controls matches the control characters that JSON encoders do not escape. A terminal
 // interprets U+009B, for example, as the start of a control sequence.

@@ -29,6 +29,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/gateway/console"
+	"github.com/stavedb/stave/internal/server/gateway/routes"
 	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -67,8 +68,8 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 	}
 
 	mux := runtime.NewServeMux(
-		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{wire.HTTPMarshaler()}),
-		runtime.WithMarshalerOption(ndjsonType, ndjsonMarshaler{jsonMarshaler{wire.HTTPMarshaler()}}),
+		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{newMessageMarshaler()}),
+		runtime.WithMarshalerOption(ndjsonType, ndjsonMarshaler{jsonMarshaler{newMessageMarshaler()}}),
 		runtime.WithUnescapingMode(runtime.UnescapingModeAllCharacters),
 		runtime.WithErrorHandler(httpError),
 		// Forward only the tracing headers.
@@ -80,9 +81,9 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 		runtime.WithDisablePathLengthFallback(), // the fallback would treat a POST from curl -d as a GET on GET-only paths
 	)
 	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
-		pb.RegisterCatalogHandler, pb.RegisterPlacementHandler, pb.RegisterStorageHandler, pb.RegisterKVHandler,
-		pb.RegisterWatchHandler,
-		pb.RegisterClusterHandler, pb.RegisterAccessHandler, pb.RegisterZnodesHandler,
+		routes.RegisterCatalogHandler, routes.RegisterPlacementHandler, routes.RegisterStorageHandler, routes.RegisterKVHandler,
+		routes.RegisterWatchHandler,
+		routes.RegisterClusterHandler, routes.RegisterAccessHandler, routes.RegisterZnodesHandler,
 	} {
 		if err := register(context.Background(), mux, conn); err != nil {
 			return errors.Join(err, conn.Close())
@@ -277,6 +278,12 @@ const ndjsonType = "application/x-ndjson"
 // listPage. On any other stream, each message is encoded as one line with no envelope, and an error
 // is sent as the last line.
 type jsonMarshaler struct{ runtime.Marshaler }
+
+// newMessageMarshaler returns the marshaler for single messages. It rejects unknown fields in requests
+// and is safe for concurrent use.
+func newMessageMarshaler() runtime.Marshaler {
+	return &runtime.JSONPb{MarshalOptions: wire.JSONOptions()}
+}
 
 // StreamContentType implements runtime.StreamContentType.
 func (d jsonMarshaler) StreamContentType(v any) string {

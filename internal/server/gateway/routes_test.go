@@ -1,4 +1,4 @@
-package wire
+package gateway
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server/gateway/routes"
 )
 
 // recorder responds to the test's unary calls and records their requests.
@@ -27,7 +28,7 @@ type recorder struct {
 
 func (r *recorder) GetTable(_ context.Context, m *pb.GetTableRequest) (*pb.TableResponse, error) {
 	r.got = m
-	return &pb.TableResponse{Header: Header(sampleIncarnation, 1<<53+1), Table: TableToProto(sampleTable())}, nil
+	return &pb.TableResponse{Table: &pb.Table{TableId: 1<<53 + 1}}, nil
 }
 
 func (r *recorder) RescaleTable(_ context.Context, m *pb.RescaleTableRequest) (*pb.TableResponse, error) {
@@ -67,13 +68,13 @@ func (r *recorder) Txn(_ context.Context, m *pb.TxnRequest) (*pb.WriteResponse, 
 
 // HTTP paths map to the correct methods and fields, and 64-bit integers are strings in both
 // directions.
-func TestGateway(t *testing.T) {
+func TestRoutes_MapPathsToRequests(t *testing.T) {
 	r := &recorder{}
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, HTTPMarshaler()))
+	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, newMessageMarshaler()))
 	for _, err := range []error{
-		pb.RegisterCatalogHandlerServer(t.Context(), mux, r),
-		pb.RegisterPlacementHandlerServer(t.Context(), mux, r),
-		pb.RegisterKVHandlerServer(t.Context(), mux, r),
+		routes.RegisterCatalogHandlerServer(t.Context(), mux, r),
+		routes.RegisterPlacementHandlerServer(t.Context(), mux, r),
+		routes.RegisterKVHandlerServer(t.Context(), mux, r),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -136,31 +137,5 @@ func TestGateway(t *testing.T) {
 
 	if http.StatusConflict != runtime.HTTPStatusFromCode(api.LookupError(catalog.ErrVersionConflict).Status) {
 		t.Error("ErrVersionConflict did not map to HTTP status 409")
-	}
-}
-
-var sampleIncarnation = catalog.Incarnation{Number: 1_764_500_000_000, Random: 1<<64 - 1}
-
-func sampleTable() *catalog.Table {
-	return &catalog.Table{
-		ID: 1<<53 + 1, Path: "shop.orders", Comment: "a < b & \"c\"", NextColumn: 3,
-		Schemas: []catalog.Schema{
-			{ID: 1, Columns: []catalog.Column{
-				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
-			}},
-			{ID: 2, Columns: []catalog.Column{
-				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"},
-				{ID: 1, Name: "dt", Type: "STRING NOT NULL"},
-				{ID: 2, Name: "note", Type: "STRING", Comment: "free"},
-			}},
-		},
-		PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"},
-		Buckets: 8, Epoch: 1, LegacyCount: catalog.Some[int32](4),
-		History: []catalog.LayoutEntry{
-			{Epoch: 0, Buckets: 4, Revision: 10, UpdateTime: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, UpdateTime: 2000},
-		},
-		Replication: 3,
-		Properties:  []catalog.Property{{Key: "table.log.ttl", Value: "7 d"}, {Key: "table.replication.factor", Value: "3"}},
-		CreateTime:  1000, UpdateTime: 2000, CreateRevision: 10, Revision: 12,
 	}
 }

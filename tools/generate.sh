@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Generates the Go code and the OpenAPI description from the .proto files. With --check, it changes
+# nothing, and fails if a generated file in the tree is outdated, missing or left over.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+fresh=$work/tree
+gateway=internal/server/gateway
+
+buf() { go tool -modfile=tools/go.mod buf "$@"; }
+
+# generated_files DIR lists the generated files below a directory.
+generated_files() {
+	(cd "$1" && find api examples $gateway -name '*.pb.go' -o -name '*.pb.gw.go' -o -name openapi.json)
+}
+
+buf lint --config tools/buf.yaml
+buf lint --config tools/buf.examples.yaml
+buf generate --config tools/buf.yaml --template tools/buf.gen.yaml --output "$fresh"
+buf generate --config tools/buf.examples.yaml --template tools/buf.examples.gen.yaml --output "$fresh/examples"
+
+# The gateway plugin gives its output the directory and package name of the messages.
+mkdir -p "$fresh/$gateway/routes"
+for file in "$fresh"/gateway/stave/v1/*.go; do
+	sed 's/^package stavev1$/package routes/' "$file" >"$fresh/$gateway/routes/$(basename "$file")"
+done
+rm -r "$fresh/gateway"
+
+buf build --config tools/buf.yaml --as-file-descriptor-set --output "$work/api.binpb"
+go -C tools run ./openapi "$work/api.binpb" "$fresh/$gateway/openapi.json"
+
+if [ "${1:-}" != --check ]; then
+	generated_files . | xargs rm -f
+	cp -R "$fresh"/* .
+	exit
+fi
+
+status=0
+for file in $(sort -u <(generated_files .) <(generated_files "$fresh")); do
+	if ! cmp -s "$file" "$fresh/$file"; then
+		echo "$file does not match the .proto files; run 'make generate'" >&2
+		status=1
+	fi
+done
+exit $status
