@@ -115,8 +115,8 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	return Value{kind: datatype.Decimal, i: int64(d.lo), x: d.hi}, nil
 }
 
-// Kind returns the root of the value's type. It returns catalog.StringType for both CHAR and
-// STRING, catalog.BytesType for both BINARY and BYTES, and catalog.InvalidType for null.
+// Kind returns the root of the value's type. It returns datatype.String for both CHAR and
+// STRING, datatype.Bytes for both BINARY and BYTES, and datatype.Invalid for null.
 func (v Value) Kind() datatype.Root { return v.kind }
 
 // IsNull reports whether v is null.

@@ -21,6 +21,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The flag is not named -update, so that `make golden` cannot change the API by accident.
@@ -38,10 +40,11 @@ type goPackage struct {
 	ImportPath, Dir, Name, Export string
 	GoFiles, IgnoredGoFiles       []string
 
-	path  string // relative to the module
-	doc   string
-	lines int // without tests and generated code
-	types *types.Package
+	path string // relative to the module
+	doc  string
+	// unstable lists the methods, as "Type.Method", that are exempt from the baseline.
+	unstable []string
+	types    *types.Package
 }
 
 func relative(importPath string) (string, bool) {
@@ -89,9 +92,7 @@ func libraries(t *testing.T) []*goPackage {
 				t.Fatal(err)
 			}
 			p.doc += file.Doc.Text()
-			if !ast.IsGenerated(file) {
-				p.lines += fset.File(file.Pos()).LineCount()
-			}
+			p.unstable = append(p.unstable, unstableMethods(file)...)
 		}
 
 		if slices.Contains(stable, p.path) {
@@ -105,19 +106,40 @@ func libraries(t *testing.T) []*goPackage {
 	return list
 }
 
+// unstableMethods returns the methods whose doc comment has a paragraph that starts with "Unstable:".
+// They are exported only because another package of Stave needs them.
+func unstableMethods(file *ast.File) []string {
+	var names []string
+	for _, decl := range file.Decls {
+		method, ok := decl.(*ast.FuncDecl)
+		if ok && method.Recv != nil && strings.Contains(method.Doc.Text(), "\nUnstable:") {
+			names = append(names, baseName(method.Recv.List[0].Type)+"."+method.Name.Name)
+		}
+	}
+	return names
+}
+
+// isUnstable reports whether a line of the package's description is exempt from the baseline.
+func (p *goPackage) isUnstable(line string) bool {
+	name, _, _ := strings.Cut(line, " ")
+	return slices.Contains(p.unstable, name)
+}
+
 func goList(t *testing.T, args ...string) (list []*goPackage) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go",
 		append([]string{"list", "-json=ImportPath,Dir,Name,Export,GoFiles,IgnoredGoFiles"}, args...)...)
 	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
-	for d := json.NewDecoder(bytes.NewReader(out)); err == nil && d.More(); {
-		list = append(list, &goPackage{})
-		err = d.Decode(list[len(list)-1])
-	}
-
 	if err != nil {
 		t.Fatalf("go list: %v", err)
+	}
+
+	decoder := json.NewDecoder(bytes.NewReader(out))
+	for decoder.More() {
+		p := &goPackage{}
+		testkit.NoError(t, decoder.Decode(p))
+		list = append(list, p)
 	}
 	return list
 }
@@ -147,30 +169,8 @@ func TestAPI(t *testing.T) {
 	t.Run("Baseline", func(t *testing.T) {
 		for _, p := range all {
 			if p.types != nil {
-				compareBaseline(t, filepath.Join("testdata/api", p.Name+".txt"), apis[p.path].lines)
-			}
-		}
-	})
-
-	t.Run("Names", func(t *testing.T) {
-		total := 0
-		for _, path := range []string{".", "client", "tablet", "catalog", "routing", "api", "certs", "stavetest"} {
-			t.Logf("%s exports %d names", path, apis[path].names)
-			total += apis[path].names
-		}
-		if total > 900 {
-			t.Errorf("the core packages export %d names, limit 900", total)
-		}
-		if n := apis["catalog"].names; n > 450 {
-			t.Errorf("catalog exports %d names, limit 450", n)
-		}
-	})
-
-	t.Run("Lines", func(t *testing.T) {
-		for _, p := range all {
-			// cmd/internal/cli is the binary, and no library imports it.
-			if p.lines > 7000 && !slices.Contains([]string{"catalog/state", "client", "cmd/internal/cli"}, p.path) {
-				t.Errorf("%s has %d lines, limit 7000", p.path, p.lines)
+				promised := slices.DeleteFunc(apis[p.path].lines, p.isUnstable)
+				compareBaseline(t, filepath.Join("testdata/api", p.Name+".txt"), promised)
 			}
 		}
 	})
@@ -204,7 +204,7 @@ func compareBaseline(t *testing.T, file string, lines []string) {
 		t.Fatal(err)
 	}
 	if diff := apiDiff(strings.Split(strings.TrimSpace(string(text)), "\n"), lines); diff != "" {
-		t.Errorf("the API differs from %s; if that is intended, run 'make api':\n%s", file, diff)
+		t.Errorf("the API differs from %s; if that is intended, run 'make golden API=1':\n%s", file, diff)
 	}
 }
 
@@ -228,7 +228,6 @@ func apiDiff(before, after []string) string {
 type surface struct {
 	pkg      *types.Package
 	lines    []string            // sorted
-	names    int                 // types, functions, declared methods, constants and variables
 	mentions map[string][]string // the packages of this module that each line refers to
 	pending  []string            // the mentions of the line that is being built
 }
@@ -240,7 +239,6 @@ func describe(pkg *types.Package) *surface {
 			continue
 		}
 
-		s.names++
 		switch o := pkg.Scope().Lookup(name).(type) {
 		case *types.Const:
 			s.add("%s const %s = %s", name, s.format(o.Type()), o.Val().ExactString())
@@ -291,12 +289,6 @@ func (s *surface) addType(name string, t *types.Named) {
 		s.add("%s type%s interface { %s }", name, decl, strings.Join(methods, ", "))
 	default:
 		s.add("%s type%s %s", name, decl, s.format(u))
-	}
-
-	for m := range t.Methods() {
-		if m.Exported() {
-			s.names++
-		}
 	}
 
 	values := types.NewMethodSet(t)

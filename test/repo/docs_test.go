@@ -181,7 +181,7 @@ func TestExamples(t *testing.T) {
 		t.Fatalf("only %d examples would run, which is too few", ran)
 	}
 	if !*runExamples {
-		t.Skip("takes 30 s and needs curl, python3 and node; run it with 'make examples'")
+		t.Skip("takes 30 s and needs curl, python3 and node; run it with 'make suite NAME=examples'")
 	}
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin")+"/",
 		"./cmd/stave", "./examples/replicated").CombinedOutput(); err != nil {

@@ -1,11 +1,9 @@
 package repo
 
 import (
-	"go/scanner"
+	"go/ast"
 	"go/token"
-	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 )
 
@@ -13,23 +11,22 @@ import (
 func TestLibraries_DoNotNameFlags(t *testing.T) {
 	chdirRoot(t)
 	flag := regexp.MustCompile(`[ ('"]--[a-z]`)
-	for dir := range allowedImports {
-		files, err := filepath.Glob(filepath.Join(dir, "*.go"))
-		if err != nil {
-			t.Fatal(err)
-		}
+	// Only the binaries link the ZooKeeper tools.
+	programs := []string{
+		"cmd",
+		"examples",
+		"internal/testing",
+		"internal/zookeeper/zkdata",
+		"internal/zookeeper/zkmigrate",
+	}
 
-		for _, name := range files {
-			if strings.HasSuffix(name, "_test.go") {
-				continue
-			}
-			var s scanner.Scanner
-			text := readFile(t, name)
-			s.Init(token.NewFileSet().AddFile(name, -1, len(text)), []byte(text), nil, 0)
-			for _, tok, literal := s.Scan(); tok != token.EOF; _, tok, literal = s.Scan() {
-				if tok == token.STRING && flag.MatchString(literal) {
-					t.Errorf("%s: %s names a command-line flag", name, literal)
-				}
+	for _, file := range parseSources(t, token.NewFileSet()) {
+		if file.isTest() || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
+			continue
+		}
+		for n := range ast.Preorder(file.syntax) {
+			if literal, ok := n.(*ast.BasicLit); ok && flag.MatchString(literal.Value) {
+				t.Errorf("%s: %s names a command-line flag", file.path, literal.Value)
 			}
 		}
 	}
