@@ -3,7 +3,7 @@
 # certificate rotation, address changes, a rolling upgrade with a partial rollback, and loss of
 # quorum. Writers run throughout. In the end, every acknowledged write must exist, except those
 # that the last surviving node never received. Each step follows docs/guides/operations.md or a page that
-# it links to. Each node has its own loopback address. Run this with `make day`; the full disk
+# it links to. Each node has its own loopback address. Run this with `make suite NAME=day`; the full disk
 # step requires root.
 set -euo pipefail
 

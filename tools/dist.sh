@@ -42,7 +42,8 @@ for target in $(printf '%s\n' "${targets[@]}" | sort -u); do
 	os=${target%/*} arch=${target#*/}
 	for command in stave stave-chaos; do
 		binary=$PWD/dist/$command-$os-$arch
-		GOOS=$os GOARCH=$arch go build -trimpath -buildvcs=true -ldflags='-s -w' -o "$binary" "./cmd/$command"
+		GOOS=$os GOARCH=$arch go build -tags grpcnotrace -trimpath -buildvcs=true -ldflags='-s -w' \
+			-o "$binary" "./cmd/$command"
 		binaries+=("$binary")
 	done
 	[ "$os" != linux ] || linux+=("$arch=$PWD/dist/stave-linux-$arch")

@@ -2,7 +2,7 @@ package report
 
 // missed explains missed goals in one line each: what limits the result, and what was tried. The
 // keys are the goal IDs in goals.go. RESULTS.md shows an explanation only while its goal is missed.
-// After an edit, run "make bench-report".
+// After an edit, run "make bench NAME=report".
 var missed = map[string]string{
 	"slow-write-1": "In virtual time, a single write waits only for one sync and two round trips (`go test -v " +
 		"./test/latency`). The rest is CPU time and thread wakeups; see the cost of a single write.",

@@ -189,7 +189,7 @@ func TestPublished(t *testing.T) {
 	for path, want := range files {
 		got, err := os.ReadFile(path)
 		if diff := cmp.Diff(want, string(got)); err != nil || diff != "" {
-			t.Errorf("%s is out of date; run 'make bench-report' (error: %v; -want +got):\n%s", path, err, diff)
+			t.Errorf("%s is out of date; run 'make bench NAME=report' (error: %v; -want +got):\n%s", path, err, diff)
 		}
 	}
 }

@@ -26,7 +26,7 @@ var ownDefaults = cluster.Config{SnapshotThreshold: 1 << 16, SnapshotInterval: 1
 func long(t *testing.T) {
 	t.Helper()
 	if os.Getenv("STAVE_FAULTS") == "" {
-		t.Skip("takes minutes; run it with 'make faults'")
+		t.Skip("takes minutes; run it with 'make suite NAME=faults'")
 	}
 }
 

@@ -140,7 +140,7 @@ func TestMutants_Fit(t *testing.T) {
 // scripts detect the rest.
 func TestMutants(t *testing.T) {
 	if !*runMutants {
-		t.Skip("takes a minute per mutant; run it with 'make mutants' or -mutants")
+		t.Skip("takes a minute per mutant; run it with 'make suite NAME=mutants' or -mutants")
 	}
 
 	for _, m := range mutants(t) {

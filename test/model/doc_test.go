@@ -10,7 +10,7 @@
 //   - restores (restore_test.go)
 //   - the order of writes in a ZooKeeper session (sessions_test.go)
 //   - the expiration of ZooKeeper sessions (sessions_test.go)
-//   - the replication of a bucket by tablet servers (replication*_test.go)
+//   - the replication of a bucket by tablet servers (replication_state_test.go and its neighbors)
 //
 // A model consists of a state, the possible steps and the properties that must hold. The explore
 // function visits every reachable state.
@@ -20,7 +20,7 @@
 // hold. With any one guard off, the tests expect a violation of the property that the guard
 // protects. The shortest counterexamples are in testdata.
 //
-// By default, the tests use small bounds. 'make model' (go test -full) uses larger bounds and takes
+// By default, the tests use small bounds. 'make suite NAME=model' (go test -full) uses larger bounds and takes
 // minutes. docs/internals/model.md describes the limits of the models and where each guard is
 // implemented.
 package model

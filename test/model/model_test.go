@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	full   = flag.Bool("full", false, "use the larger bounds of 'make model'")
+	full   = flag.Bool("full", false, "use the larger bounds of 'make suite NAME=model'")
 	update = flag.Bool("update", false, "update the golden files")
 )
 

@@ -42,7 +42,7 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster {
 	if *repository == "" {
-		t.Skip("needs a cluster and images; run it with 'make kubernetes'")
+		t.Skip("needs a cluster and images; run it with 'make suite NAME=kubernetes'")
 	}
 
 	c := &cluster{

@@ -113,7 +113,7 @@ func (r result) stalls(killed bool) (kills, errors int, spread string) {
 	return n, errors, fmt.Sprintf("%d / %d / %d", stalls[0], (stalls[(n-1)/2]+stalls[n/2])/2, stalls[n-1])
 }
 
-// summarize adds the stalls to the summary table that "make interop" prints.
+// summarize adds the stalls to the summary table that "make suite NAME=interop" prints.
 func summarize(t *testing.T, results []result) {
 	for _, settings := range []string{"default", "tuned"} {
 		for _, killed := range []bool{false, true} {

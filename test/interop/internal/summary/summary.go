@@ -1,4 +1,4 @@
-// Package summary collects one row per result for the table that "make interop" prints at the end. The
+// Package summary collects one row per result for the table that "make suite NAME=interop" prints at the end. The
 // packages run in separate processes, so the rows are appended to the file named by STAVE_INTEROP_SUMMARY.
 // Nothing is recorded if that variable is not set.
 package summary
