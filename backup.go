@@ -56,21 +56,21 @@ func (c BackupConfig) withDefaults() BackupConfig {
 }
 
 func (c BackupConfig) validate() error {
-	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
+	var errs problems
 	if c.Dir != "" && c.Store != nil {
-		fail("%s and %s are mutually exclusive", field("Backup.Dir"), field("Backup.Store"))
+		errs.addf("%s and %s are mutually exclusive", field("Backup.Dir"), field("Backup.Store"))
 	}
-	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
-		fail("%s has no destination: set Dir or Store", field("Backup"))
+	hasSchedule := c.Interval != 0 || c.Retention != 0
+	if hasSchedule && c.Dir == "" && c.Store == nil {
+		errs.addf("%s has no destination: set Dir or Store", field("Backup"))
 	}
 
 	c = c.withDefaults()
 	if c.Interval < time.Minute {
-		fail("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
+		errs.addf("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
 	}
 	if c.Retention > 0 && c.Retention < c.Interval {
-		fail("%s is %s, must be at least %s (%s)", field("Backup.Retention"), c.Retention,
+		errs.addf("%s is %s, must be at least %s (%s)", field("Backup.Retention"), c.Retention,
 			field("Backup.Interval"), c.Interval)
 	}
 	return errors.Join(errs...)
@@ -101,19 +101,26 @@ func (c BackupConfig) checkDir() error {
 		return nil
 	}
 
-	err := os.MkdirAll(c.Dir, 0o700)
-	if err == nil {
-		var probe *os.File
-		probe, err = os.CreateTemp(c.Dir, ".probe-*")
-		if err == nil {
-			err = errors.Join(probe.Close(), os.Remove(probe.Name()))
-		}
-	}
+	err := probeDir(c.Dir)
 	if errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, fs.ErrPermission) {
 		return configerr.Errorf("%s cannot be written: %w; under systemd, add the directory to ReadWritePaths",
 			field("Backup.Dir"), err)
 	}
 	return nil
+}
+
+// probeDir creates a directory if necessary, and checks that files can be created in it.
+func probeDir(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	probe, err := os.CreateTemp(dir, ".probe-*")
+	if err != nil {
+		return err
+	}
+
+	closeErr := probe.Close()
+	return errors.Join(closeErr, os.Remove(probe.Name()))
 }
 
 // startBackups starts periodic backups and returns a function that reports their health conditions.
@@ -141,8 +148,14 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
 		}, func() float64 { return scheduler.Interval.Seconds() }))
 
-	wait := detach(func() error { scheduler.Run(s.ctx); return nil })
-	s.tasks.Go(func() { <-s.ctx.Done(); _ = wait() }) // always nil
+	wait := detach(func() error {
+		scheduler.Run(s.ctx)
+		return nil
+	})
+	s.tasks.Go(func() {
+		<-s.ctx.Done()
+		_ = wait() // always nil
+	})
 	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {
 			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}
@@ -170,7 +183,10 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
 func backupRank(s raftnode.Status) int {
 	rank := 0
 	for _, m := range s.Members {
-		if m.ID != s.ID && !m.Leader && (m.ID < s.ID || s.Leader == s.ID) {
+		if m.ID == s.ID || m.Leader {
+			continue
+		}
+		if m.ID < s.ID || s.Leader == s.ID {
 			rank++
 		}
 	}

@@ -162,7 +162,7 @@ func (c *Config) listeners() []port {
 // withDefaults returns a copy of c with defaults applied. It also fills in the address of each
 // listener that is already open.
 func (c Config) withDefaults() Config {
-	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
+	if c.ID == "" && !c.namesCluster() {
 		c.ID = "n1"
 	}
 
@@ -186,6 +186,38 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// namesCluster reports whether the configuration says which cluster the node belongs to.
+func (c *Config) namesCluster() bool { return len(c.Peers) > 0 || len(c.Join) > 0 }
+
+// bootstrapsAlone reports whether the node creates a one-node cluster if its directory is new.
+func (c *Config) bootstrapsAlone() bool {
+	if !c.namesCluster() {
+		return !c.RequireExisting
+	}
+	_, isInitialMember := c.Peers[c.ID]
+	return isInitialMember && len(c.Peers) == 1
+}
+
+// trustsNetwork reports whether ports without TLS may be reachable from other machines.
+func (c *Config) trustsNetwork() bool { return c.Insecure || c.seams.Network != nil }
+
+// prepare validates the configuration, and opens its listeners. The caller must close them, even after
+// an error.
+func (c *Config) prepare() error {
+	if err := c.Validate(); err != nil {
+		return err
+	}
+	if err := c.resolvePaths(); err != nil {
+		return err
+	}
+
+	awaitCheck := detach(c.Backup.checkDir)
+	if err := awaitCheck(); err != nil {
+		return err
+	}
+	return c.listen()
+}
+
 // resolvePaths makes the paths absolute, so that the program can change its working directory.
 func (c *Config) resolvePaths() error {
 	for _, path := range []*string{&c.Dir, &c.Backup.Dir, &c.ZooKeeper.JAASFile} {
@@ -204,59 +236,81 @@ func (c *Config) resolvePaths() error {
 // field is the name of a Config field, as it appears in error messages.
 type field = configerr.Field
 
+// problems collects the errors in a configuration.
+type problems []error
+
+func (p *problems) addf(format string, args ...any) {
+	*p = append(*p, configerr.Errorf(format, args...))
+}
+
 // Validate reports all invalid fields. Start calls it.
 func (c Config) Validate() error {
 	c = c.withDefaults()
-	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
+
+	var errs problems
 	switch {
 	case len(c.Peers) > 0 && len(c.Join) > 0:
-		fail("%s and %s are both set: use %s to join a running cluster, or %s to start one", field("Join"), field("Peers"),
-			field("Join"), field("Peers"))
-	case len(c.Peers)+len(c.Join) == 0:
-	case c.ID == "":
+		errs.addf("%s and %s are both set: use %s to join a running cluster, or %s to start one",
+			field("Join"), field("Peers"), field("Join"), field("Peers"))
+	case c.ID == "": // it has a default unless Peers or Join is set
 		return configerr.Errorf("%s is not set, but %s and %s require it", field("ID"), field("Peers"), field("Join"))
 	case c.RaftAddr == "" && len(c.Peers) > 0:
-		fail("%s is %q, which is not among the IDs in %s: %s", field("ID"), c.ID, field("Peers"),
+		errs.addf("%s is %q, which is not among the IDs in %s: %s", field("ID"), c.ID, field("Peers"),
 			strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
-	case c.RaftAddr == "":
-		fail("%s is not set, but %s requires it", field("RaftAddr"), field("Join"))
+	case c.RaftAddr == "" && len(c.Join) > 0:
+		errs.addf("%s is not set, but %s requires it", field("RaftAddr"), field("Join"))
 	}
 
-	if len(c.Join) > 0 {
-		if cl, err := client.New(c.Join); err != nil {
-			fail("%s: %w", field("Join"), err)
-		} else {
-			errs = append(errs, cl.Close())
-		}
-	} else if c.NonVoter {
-		fail("%s is set without %s: initial members are always voters", field("NonVoter"), field("Join"))
-	}
-	if c.TLS != nil && c.Insecure {
-		fail("%s is set although %s provides certificates: remove one of them", field("Insecure"), field("TLS"))
-	}
-
-	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.seams.Network == nil {
-		p := c.ports()[i]
-		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
-			field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
-	}
-
+	errs = append(errs, c.validateJoin(), c.validateTLS())
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
 	}
-
 	if c.MaxRequests < 0 {
-		fail("%s is %d, want 0 or more", field("MaxRequests"), c.MaxRequests)
+		errs.addf("%s is %d, want 0 or more", field("MaxRequests"), c.MaxRequests)
 	}
 
 	errs = append(errs, c.Backup.validate(), c.validateZooKeeper())
-	if err := c.node().Validate(); err != nil {
+	if err := c.nodeConfig().Validate(); err != nil {
 		errs = append(errs, configerr.Rename(err, map[field]field{
 			"InitialCluster": "Peers", "ContainerRetention": "ZooKeeper.ContainerRetention",
 		}))
 	}
 	return errors.Join(errs...)
+}
+
+func (c *Config) validateJoin() error {
+	if len(c.Join) == 0 {
+		if c.NonVoter {
+			return configerr.Errorf("%s is set without %s: initial members are always voters", field("NonVoter"), field("Join"))
+		}
+		return nil
+	}
+
+	// A new client checks its endpoints without connecting.
+	cl, err := client.New(c.Join)
+	if err != nil {
+		return configerr.Errorf("%s: %w", field("Join"), err)
+	}
+	return cl.Close()
+}
+
+func (c *Config) validateTLS() error {
+	if c.TLS != nil && c.Insecure {
+		return configerr.Errorf("%s is set although %s provides certificates: remove one of them",
+			field("Insecure"), field("TLS"))
+	}
+	if c.TLS != nil || c.trustsNetwork() {
+		return nil
+	}
+
+	for _, p := range c.ports() {
+		if isExposed(*p.addr) {
+			return configerr.Errorf(
+				"%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
+				field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
+		}
+	}
+	return nil
 }
 
 func (p port) validate() error {
@@ -273,23 +327,25 @@ func (p port) validate() error {
 		return nil // raftnode checks the advertised address
 	}
 
-	if host, port, err := net.SplitHostPort(*p.advertised); err != nil || port == "" {
+	host, port, err := net.SplitHostPort(*p.advertised)
+	if err != nil || port == "" {
 		return configerr.Errorf("invalid %s %q: want host:port", field("Advertise"+p.name), *p.advertised)
-	} else if host == "" || net.ParseIP(host).IsUnspecified() {
+	}
+	if host == "" || net.ParseIP(host).IsUnspecified() {
 		return configerr.Errorf("cannot advertise the wildcard address %q: set %s", *p.advertised, field("Advertise"+p.name))
 	}
 	return nil
 }
 
-// exposed reports whether other machines can reach a port.
-func (p port) exposed() bool {
-	_, _, err := net.SplitHostPort(*p.addr)
-	return err == nil && !certs.Loopback(*p.addr)
+// isExposed reports whether other machines can reach a listen address.
+func isExposed(addr string) bool {
+	_, _, err := net.SplitHostPort(addr)
+	return err == nil && !certs.Loopback(addr)
 }
 
-// node returns the configuration of the Raft node. The caller must already have applied
+// nodeConfig returns the configuration of the Raft node. The caller must already have applied
 // withDefaults.
-func (c Config) node() raftnode.Config {
+func (c Config) nodeConfig() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
 		HTTPAddr: c.AdvertiseHTTP, ZooKeeperAddr: c.ZooKeeper.Advertise,

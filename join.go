@@ -48,9 +48,9 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() // the client is not registered
 }
 
-// members returns the cluster ID and a map from node ID to Raft address. The map excludes this
+// fetchMembers returns the cluster ID and a map from node ID to Raft address. The map excludes this
 // node.
-func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]string, err error) {
+func (j *joiner) fetchMembers(ctx context.Context) (cluster string, addrs map[string]string, err error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return "", nil, err
@@ -64,10 +64,10 @@ func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]
 	return r.GetCluster().GetClusterId(), addrs, nil
 }
 
-// The enter method adds the node to the cluster. It must only be called for a node with a new data
+// addSelf adds the node to the cluster. It must only be called for a node with a new data
 // directory, so that a removed node does not rejoin automatically.
-func (j *joiner) enter(ctx context.Context, raftAddr string) {
-	until(ctx, j.log, "join the cluster", "joined the cluster", func() (bool, error) {
+func (j *joiner) addSelf(ctx context.Context, raftAddr string) {
+	retryUntilDone(ctx, j.log, "join the cluster", "joined the cluster", func() (bool, error) {
 		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
 		return true, err
 	})
@@ -77,7 +77,8 @@ func (j *joiner) enter(ctx context.Context, raftAddr string) {
 // joined, and after it has replaced an initial member whose directory was lost.
 func (s *Server) wantsVote() bool {
 	_, initial := s.cfg.Peers[s.cfg.ID]
-	return !s.cfg.NonVoter && (initial || len(s.cfg.Join) > 0) && !s.isVoter()
+	configuredAsMember := initial || len(s.cfg.Join) > 0
+	return configuredAsMember && !s.cfg.NonVoter && !s.isVoter()
 }
 
 func (s *Server) isVoter() bool {
@@ -91,8 +92,9 @@ func (s *Server) isVoter() bool {
 func (s *Server) keepVote() {
 	for {
 		if s.wantsVote() {
-			vote(s.ctx, s.cfg.Logger, func(ctx context.Context) error { return s.ready(ctx, false) },
-				func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) })
+			ready := func(ctx context.Context) error { return s.checkReady(ctx, false) }
+			promote := func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) }
+			promoteWhenSteady(s.ctx, s.cfg.Logger, ready, promote)
 		}
 		if consensus.Sleep(s.ctx, joinSteady/2) != nil {
 			return
@@ -100,11 +102,11 @@ func (s *Server) keepVote() {
 	}
 }
 
-// vote promotes the node to a voter once the node has been continuously ready for the joinSteady
+// promoteWhenSteady promotes the node to a voter once the node has been continuously ready for the joinSteady
 // period.
-func vote(ctx context.Context, log *slog.Logger, ready, promote func(context.Context) error) {
+func promoteWhenSteady(ctx context.Context, log *slog.Logger, ready, promote func(context.Context) error) {
 	since := time.Now()
-	until(ctx, log, "become a voter", "is a voter", func() (bool, error) {
+	retryUntilDone(ctx, log, "become a voter", "is a voter", func() (bool, error) {
 		if ready(ctx) != nil {
 			since = time.Now()
 		}
@@ -117,18 +119,23 @@ func vote(ctx context.Context, log *slog.Logger, ready, promote func(context.Con
 	})
 }
 
-// The until function calls step repeatedly. It stops when step reports completion or ctx is done. It
+// retryUntilDone calls step repeatedly. It stops when step reports completion or ctx is done. It
 // logs each failure and the final success.
-func until(ctx context.Context, log *slog.Logger, do, did string, step func() (done bool, err error)) {
+func retryUntilDone(
+	ctx context.Context,
+	log *slog.Logger,
+	goal, successMessage string,
+	step func() (done bool, err error),
+) {
 	for {
 		done, err := step()
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			log.Warn("cannot "+do+" yet, trying again", slog.Any("error", err))
+			log.Warn("cannot "+goal+" yet, trying again", slog.Any("error", err))
 		case done:
-			log.Info(did)
+			log.Info(successMessage)
 			return
 		}
 

@@ -32,7 +32,8 @@ func (c *Config) listen() error {
 		if errors.Is(err, syscall.EADDRINUSE) {
 			return configerr.Errorf("port %s is in use; stop the other program, or change %s: %w", *p.addr,
 				field(p.name+"Addr"), syscall.EADDRINUSE)
-		} else if err != nil {
+		}
+		if err != nil {
 			return configerr.Errorf("listen on %s: %w", field(p.name+"Addr"), err)
 		}
 		*p.listener = l

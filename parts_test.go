@@ -22,7 +22,7 @@ func TestJoiner_Vote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var calls []time.Duration
-		vote(t.Context(), slog.New(slog.DiscardHandler), func(context.Context) error {
+		promoteWhenSteady(t.Context(), slog.New(slog.DiscardHandler), func(context.Context) error {
 			if d := time.Since(began); d < 3*time.Second || d == 8*time.Second {
 				return errors.New("behind")
 			}

@@ -51,9 +51,9 @@ type Server struct {
 	recent  recentLog
 	names   *dnscache.Cache // for the API addresses of other nodes
 
-	// The waiting field contains the reason why the node is not open yet.
+	// waiting contains the reason why the node is not open yet.
 	waiting atomic.Pointer[gateway.Waiting]
-	// The opened channel is closed once the node and api fields are set.
+	// opened is closed once the node and api fields are set.
 	opened          chan struct{}
 	node            *raftnode.Node
 	api             *rpc.Server
@@ -64,7 +64,7 @@ type Server struct {
 	ctx   context.Context // canceled with the reason why the server stops
 	stop  context.CancelCauseFunc
 	tasks sync.WaitGroup
-	// The done channel is closed when all resources are released and closeErr is set.
+	// done is closed when all resources are released and closeErr is set.
 	done     chan struct{}
 	closeErr error
 }
@@ -83,58 +83,53 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg.seams = seams.From(ctx)
 	cfg = cfg.withDefaults()
 	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
-	err := cfg.Validate()
-	if err == nil {
-		err = cfg.resolvePaths()
-	}
-	if err == nil {
-		err = detach(cfg.Backup.checkDir)()
-	}
-	if err == nil {
-		err = cfg.listen()
-	}
 
-	var s *Server
-	if err == nil {
-		s, err = newServer(cfg.withDefaults())
+	if err := cfg.prepare(); err != nil {
+		cfg.closeListeners()
+		return nil, err
 	}
+	s, err := newServer(cfg.withDefaults()) // again, for the addresses of the new listeners
 	if err != nil {
 		cfg.closeListeners()
 		return nil, err
 	}
 
-	node := s.cfg.node()
-	started := make(chan struct{})
+	node := s.cfg.nodeConfig()
 	if newPort { // the port was just assigned, so no existing cluster can know the node's address
 		node.RaftAddr = cfg.RaftAddr
 		node.AdvertiseRaft = cfg.AdvertiseRaft
 	}
 
-	_, founder := cfg.Peers[cfg.ID]
-	if len(cfg.Peers)+len(cfg.Join) == 0 && !cfg.RequireExisting || founder && len(cfg.Peers) == 1 {
+	needsPeers := make(chan struct{})
+	if cfg.bootstrapsAlone() {
 		node.InitialCluster = map[string]string{node.ID: cmp.Or(node.AdvertiseRaft, node.RaftAddr)}
 	} else {
-		node.OnNewDirectory = func() { close(started) }
+		node.OnNewDirectory = func() { close(needsPeers) }
 	}
 
 	go s.run(node)
-
-	select {
-	case <-started:
-	case <-s.opened:
-		if len(s.node.Status().Members) == 1 && s.node.HasMember(s.cfg.ID) {
-			err = s.Ready(ctx)
-		}
-	case <-s.done:
-		err = s.Err()
-	case <-ctx.Done():
-		err = fmt.Errorf("start node %s: %s: %w", s.cfg.ID, s.waiting.Load().Reason, context.Cause(ctx))
-	}
-
-	if err != nil {
+	if err := s.awaitStart(ctx, needsPeers); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
+}
+
+// awaitStart waits until the node has done all that it can do without other members.
+func (s *Server) awaitStart(ctx context.Context, needsPeers <-chan struct{}) error {
+	select {
+	case <-needsPeers:
+		return nil
+	case <-s.opened:
+		isOnlyMember := len(s.node.Status().Members) == 1 && s.node.HasMember(s.cfg.ID)
+		if !isOnlyMember {
+			return nil
+		}
+		return s.Ready(ctx)
+	case <-s.done:
+		return s.Err()
+	case <-ctx.Done():
+		return fmt.Errorf("start node %s: %s: %w", s.cfg.ID, s.waiting.Load().Reason, context.Cause(ctx))
+	}
 }
 
 func newServer(cfg Config) (_ *Server, err error) {
@@ -146,13 +141,15 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, cfg.TLS)
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
 		client.WithLogger(cfg.Logger))
-	if err == nil && cfg.APIListener != nil {
+	if err != nil {
+		return nil, err
+	}
+
+	if cfg.APIListener != nil {
 		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks, closeConn)
 	}
-	if err == nil {
-		s.respondToProbes()
-	}
-	return s, err
+	s.respondToProbes()
+	return s, nil
 }
 
 // run opens the node. It releases all resources when Close is called, or when the node or a
@@ -190,7 +187,33 @@ func (s *Server) listenerFailed(port string, err error) {
 	}
 }
 
-func (s *Server) open(cfg raftnode.Config) (err error) {
+// open opens the node, and then starts serving its ports.
+func (s *Server) open(cfg raftnode.Config) error {
+	if err := s.openNode(cfg); err != nil {
+		return err
+	}
+	if err := s.openAPI(); err != nil {
+		return err
+	}
+	if err := s.startZooKeeper(); err != nil {
+		return err
+	}
+	if r := s.cfg.Registerer; r != nil {
+		if err := r.Register(s.metrics); err != nil {
+			return fmt.Errorf("register metrics with Config.Registerer: %w", err)
+		}
+	}
+
+	close(s.opened)
+	if l := s.cfg.APIListener; l != nil {
+		s.serve("API", func() error { return s.api.Serve(l) })
+	}
+	s.tasks.Go(s.keepVote)
+	return nil
+}
+
+// openNode opens the data directory. If that is new, it waits until the node has formed or joined a cluster.
+func (s *Server) openNode(cfg raftnode.Config) (err error) {
 	cfg.Registerer = s.metrics
 	var join *joiner
 	var joined string // the ID of the cluster at Config.Join, if that cluster has responded
@@ -206,7 +229,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		}
 	}
 
-	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.enter(s.ctx, s.cfg.AdvertiseRaft) }) })
+	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.addSelf(s.ctx, s.cfg.AdvertiseRaft) }) })
 	cfg.OnWait = func(what string, peers bool) {
 		s.waiting.Store(&gateway.Waiting{Reason: "it is waiting for " + what, Peers: peers})
 		if !peers && join != nil {
@@ -216,10 +239,16 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 
 	s.node, err = raftnode.Open(s.ctx, cfg)
 	if err != nil {
-		return explain(s.cfg.Dir, err)
+		return explainOpenError(s.cfg.Dir, err)
 	}
+	return s.checkMembership(joined)
+}
 
-	switch st := s.node.Status(); {
+// checkMembership compares the cluster in the data directory with the configuration. The joined
+// argument is the ID of the cluster at Config.Join, or "" if it is unknown.
+func (s *Server) checkMembership(joined string) error {
+	st := s.node.Status()
+	switch {
 	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
 		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: "+
 			"use an empty %s to join it", s.cfg.Dir, st.ClusterID, field("Join"), joined, field("Dir"))
@@ -230,7 +259,11 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		s.cfg.Logger.Warn("the configuration has no effect", "reason", "the node is configured as a non-voter, but "+
 			"is already a voter; to demote it, run 'stave cluster remove' and 'stave cluster add'")
 	}
+	return nil
+}
 
+// openAPI creates the gRPC and HTTP handlers, and starts the backups whose health they report.
+func (s *Server) openAPI() (err error) {
 	// Use a separate registry, because Config.Registerer usually has these collectors already.
 	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -246,37 +279,29 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		return issues
 	}
 
-	s.api, err = rpc.New(rpc.Config{RegisterServices: s.cfg.RegisterServices, Config: server.Config{
-		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
-		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: conditions,
-		RecentLog: s.recent.String, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
-		ZooKeeperIdentities: s.zooKeeperIdentities, ZooKeeper: s.ZooKeeperAddr()+s.ZooKeeperTLSAddr() != "",
-	}})
-	if err == nil {
-		err = s.front.Open(s.api, gateway.Config{
-			Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts, AwaitsVote: s.wantsVote,
-		})
+	handlers := server.Config{
+		Node:                s.node,
+		Logger:              s.cfg.Logger,
+		SpoolDir:            s.cfg.Dir,
+		Registerer:          s.metrics,
+		Gatherer:            gatherer,
+		TracerProvider:      s.cfg.TracerProvider,
+		AuditLog:            s.cfg.AuditLog,
+		Conditions:          conditions,
+		RecentLog:           s.recent.String,
+		AwaitRestore:        s.cfg.AwaitRestore,
+		MaxRequests:         s.cfg.MaxRequests,
+		ZooKeeperIdentities: s.zooKeeperIdentities,
+		ZooKeeper:           s.cfg.ZooKeeper.isEnabled(),
 	}
-	if err == nil {
-		err = s.startZooKeeper()
-	}
+	s.api, err = rpc.New(rpc.Config{Config: handlers, RegisterServices: s.cfg.RegisterServices})
 	if err != nil {
 		return err
 	}
 
-	if r := s.cfg.Registerer; r != nil {
-		if err := r.Register(s.metrics); err != nil {
-			return fmt.Errorf("register metrics with Config.Registerer: %w", err)
-		}
-	}
-
-	close(s.opened)
-	if l := s.cfg.APIListener; l != nil {
-		s.serve("API", func() error { return s.api.Serve(l) })
-	}
-
-	s.tasks.Go(s.keepVote)
-	return nil
+	return s.front.Open(s.api, gateway.Config{
+		Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts, AwaitsVote: s.wantsVote,
+	})
 }
 
 // findCluster contacts the cluster at Config.Join. A node that is already a member starts even if
@@ -286,7 +311,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	if !consensus.IsNew(s.cfg.Dir) {
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
 		defer cancel()
-		cluster, addrs, _ = join.members(ctx) // a member starts even if the cluster does not respond
+		cluster, addrs, _ = join.fetchMembers(ctx) // a member starts even if the cluster does not respond
 		return cluster, addrs, nil
 	}
 
@@ -294,7 +319,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 		Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", "),
 	})
 
-	cluster, addrs, err = join.members(s.ctx)
+	cluster, addrs, err = join.fetchMembers(s.ctx)
 	if err != nil {
 		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w",
 			s.cfg.Dir, field("Join"), err)
@@ -302,8 +327,8 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	return cluster, addrs, nil
 }
 
-// explain adds troubleshooting advice to an error from raftnode.Open.
-func explain(dir string, err error) error {
+// explainOpenError adds troubleshooting advice to an error from raftnode.Open.
+func explainOpenError(dir string, err error) error {
 	switch {
 	case errors.Is(err, consensus.ErrNoInitialCluster):
 		return configerr.Errorf("%w: set %s to start a cluster, or %s to join one", err, field("Peers"), field("Join"))
@@ -333,26 +358,28 @@ func (s *Server) release() error {
 	}
 
 	// Close the client before the API, so that it can unregister.
-	errs := []error{s.client.CloseWithCause(fmt.Errorf("node %s has stopped: %w", s.cfg.ID, s.Err()))}
+	clientErr := s.client.CloseWithCause(fmt.Errorf("node %s has stopped: %w", s.cfg.ID, s.Err()))
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
 
-	err := s.front.Close(ctx)
+	apiErr := s.front.Close(ctx)
 	if s.api != nil {
-		err = errors.Join(err, s.api.Close(ctx))
+		apiErr = errors.Join(apiErr, s.api.Close(ctx))
 	}
-	if !errors.Is(err, context.DeadlineExceeded) { // calls are canceled after closeTimeout
-		errs = append(errs, err)
+	if errors.Is(apiErr, context.DeadlineExceeded) {
+		apiErr = nil // canceling calls after closeTimeout is not a failure
 	}
+
+	var nodeErr error
 	if s.node != nil {
-		errs = append(errs, s.node.Close())
+		nodeErr = s.node.Close()
 	}
 
 	s.cfg.closeListeners()
 	s.tasks.Wait()
 	s.names.Close()
-	return errors.Join(errs...)
+	return errors.Join(clientErr, apiErr, nodeErr)
 }
 
 // Close stops the node, closes its Client and listeners, and releases its directory. It waits up to
@@ -378,16 +405,16 @@ func (s *Server) Err() error { return context.Cause(s.ctx) }
 // Ready waits until the node knows a leader and has applied all committed entries. This is the same
 // condition that /readyz checks. If ctx is done first, the error includes the reason why the node
 // is not ready. If the node stops, Ready returns the result of Err.
-func (s *Server) Ready(ctx context.Context) error { return s.await(ctx, false) }
+func (s *Server) Ready(ctx context.Context) error { return s.awaitReady(ctx, false) }
 
 // ReadyExceptPeers is like Ready, but it also returns nil if the node is only waiting for other
 // members to come up. Use it to report readiness to a service manager that starts the nodes one
 // after another.
-func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.await(ctx, true) }
+func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.awaitReady(ctx, true) }
 
-func (s *Server) await(ctx context.Context, exceptPeers bool) error {
+func (s *Server) awaitReady(ctx context.Context, exceptPeers bool) error {
 	for {
-		err := s.ready(ctx, exceptPeers)
+		err := s.checkReady(ctx, exceptPeers)
 		if s.Err() != nil || err == nil {
 			return s.Err()
 		}
@@ -400,13 +427,19 @@ func (s *Server) await(ctx context.Context, exceptPeers bool) error {
 	}
 }
 
-func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
-	w := s.waiting.Load()
-	peers, err := w.Peers, fmt.Errorf("node %s is not open yet: %s", s.cfg.ID, w.Reason)
+// checkReady returns the reason why the node is not ready, or nil.
+func (s *Server) checkReady(ctx context.Context, exceptPeers bool) error {
+	var awaitsPeers bool
+	var err error
 	if isClosed(s.opened) {
-		peers, err = s.api.Handlers().Ready(ctx)
+		awaitsPeers, err = s.api.Handlers().Ready(ctx)
+	} else {
+		w := s.waiting.Load()
+		awaitsPeers = w.Peers
+		err = fmt.Errorf("node %s is not open yet: %s", s.cfg.ID, w.Reason)
 	}
-	if peers && exceptPeers {
+
+	if awaitsPeers && exceptPeers {
 		return nil
 	}
 	return err
@@ -431,7 +464,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 		case <-s.done:
 			return nil, s.Err()
 		case <-ctx.Done():
-			return nil, s.ready(ctx, false)
+			return nil, s.checkReady(ctx, false)
 		}
 	}
 
@@ -458,7 +491,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 // If Config.TLS is not set, the handler serves only requests to a loopback address, unless
 // Config.Insecure is set. In either case, it returns status 503 until the node is open.
 func (s *Server) Handler() http.Handler {
-	return s.front.Mounted(s.cfg.Insecure || s.cfg.seams.Network != nil)
+	return s.front.Mounted(s.cfg.trustsNetwork())
 }
 
 // ID returns the ID of the node.

@@ -193,7 +193,11 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		testkit.Must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
 		// only the leader executes this call
-		testkit.Must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
+		testkit.Must(
+			pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}),
+		)(
+			t,
+		)
 		time.Sleep(time.Second)
 		if !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())

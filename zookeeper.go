@@ -2,6 +2,7 @@ package stave
 
 import (
 	"cmp"
+	"crypto/sha1"
 	"crypto/tls"
 	"encoding/base64"
 	"errors"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 	"github.com/stavedb/stave/raftnode"
@@ -79,7 +79,13 @@ func (c *ZooKeeperConfig) ports() []port {
 }
 
 // wantsTLS reports whether a port uses TLS if there are credentials.
-func (c *ZooKeeperConfig) wantsTLS() bool { return c.TLSAddr != "" || c.Addr != "" && !c.Plaintext }
+func (c *ZooKeeperConfig) wantsTLS() bool {
+	firstPortWantsTLS := c.Addr != "" && !c.Plaintext
+	return firstPortWantsTLS || c.TLSAddr != ""
+}
+
+// isEnabled reports whether there is a ZooKeeper port. It expects defaults to have been applied.
+func (c *ZooKeeperConfig) isEnabled() bool { return c.Addr != "" || c.TLSAddr != "" }
 
 // verifiesZooKeeperClients reports whether a ZooKeeper client can have an x509 identity.
 func (c *Config) verifiesZooKeeperClients() bool {
@@ -89,88 +95,125 @@ func (c *Config) verifiesZooKeeperClients() bool {
 
 // validateZooKeeper expects defaults to have been applied, so that each open listener has an address.
 func (c *Config) validateZooKeeper() error {
-	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
+	var errs problems
 	z := &c.ZooKeeper
 	for _, p := range z.ports() {
-		if _, _, err := net.SplitHostPort(*p.addr); err != nil && *p.addr != "" && *p.listener == nil {
-			fail("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
+		if *p.addr == "" || *p.listener != nil {
+			continue
+		}
+		if _, _, err := net.SplitHostPort(*p.addr); err != nil {
+			errs.addf("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
 		}
 	}
 
-	disabled := z.Addr == "" && z.TLSAddr == ""
-	credentials := cmp.Or(z.TLS, c.TLS)
-	for _, setting := range []struct {
+	z.checkUnusedSettings(&errs)
+	c.checkZooKeeperPorts(&errs)
+	c.checkZooKeeperAuth(&errs)
+	if _, err := zookeeper.ParseWords(z.FourLetterWords); err != nil {
+		errs.addf("%s %w", field("ZooKeeper.FourLetterWords"), err)
+	}
+	if _, err := z.readUsers(); err != nil {
+		errs.addf("%s %w", field("ZooKeeper.JAASFile"), err)
+	}
+	z.checkSessionTimeouts(&errs)
+	return errors.Join(errs...)
+}
+
+func (c *ZooKeeperConfig) checkUnusedSettings(errs *problems) {
+	disabled := !c.isEnabled()
+	settings := []struct {
 		name, needs field
 		unused      bool
 	}{
-		{"Plaintext", "Addr", z.Plaintext && z.Addr == ""},
-		{"TLS", "TLSAddr", z.TLS != nil && !z.wantsTLS()},
-		{"Advertise", "Addr", z.Advertise != "" && disabled},
-		{"JAASFile", "Addr", z.JAASFile != "" && disabled},
-		{"RequireAuth", "Addr", z.RequireAuth && disabled},
-		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
-		{"FourLetterWords", "Addr", len(z.FourLetterWords) > 0 && disabled},
-		{"MinSessionTimeout", "Addr", z.MinSessionTimeout != 0 && disabled},
-		{"MaxSessionTimeout", "Addr", z.MaxSessionTimeout != 0 && disabled},
-	} {
+		{"Plaintext", "Addr", c.Plaintext && c.Addr == ""},
+		{"TLS", "TLSAddr", c.TLS != nil && !c.wantsTLS()},
+		{"Advertise", "Addr", c.Advertise != "" && disabled},
+		{"JAASFile", "Addr", c.JAASFile != "" && disabled},
+		{"RequireAuth", "Addr", c.RequireAuth && disabled},
+		{"Superusers", "Addr", len(c.Superusers) > 0 && disabled},
+		{"FourLetterWords", "Addr", len(c.FourLetterWords) > 0 && disabled},
+		{"MinSessionTimeout", "Addr", c.MinSessionTimeout != 0 && disabled},
+		{"MaxSessionTimeout", "Addr", c.MaxSessionTimeout != 0 && disabled},
+	}
+
+	for _, setting := range settings {
 		if setting.unused {
-			fail("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)
+			errs.addf("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)
 		}
 	}
+}
 
-	if z.ports()[0].exposed() && !z.Plaintext && credentials == nil && !c.Insecure && c.seams.Network == nil {
-		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
+func (c *Config) checkZooKeeperPorts(errs *problems) {
+	z := &c.ZooKeeper
+	hasCredentials := z.TLS != nil || c.TLS != nil
+	plaintextAllowed := z.Plaintext || c.trustsNetwork()
+	if isExposed(z.Addr) && !hasCredentials && !plaintextAllowed {
+		errs.addf("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field("ZooKeeper.Addr"), z.Addr, field("TLS"), field("ZooKeeper.Plaintext"))
 	}
+
+	hasTwoPorts := z.Addr != "" && z.TLSAddr != ""
 	if z.Advertise != "" && !validClientAddr(z.Advertise) {
-		fail("%s is %q, want a host name or IP address that clients can reach, and a port", field("ZooKeeper.Advertise"),
-			z.Advertise)
-	} else if z.Advertise != "" && z.Addr != "" && z.TLSAddr != "" {
-		fail("%s cannot be set with both %s and %s, because it would send the clients of one port to the other",
+		errs.addf("%s is %q, want a host name or IP address that clients can reach, and a port",
+			field("ZooKeeper.Advertise"), z.Advertise)
+	} else if z.Advertise != "" && hasTwoPorts {
+		errs.addf("%s cannot be set with both %s and %s, because it would send the clients of one port to the other",
 			field("ZooKeeper.Advertise"), field("ZooKeeper.Addr"), field("ZooKeeper.TLSAddr"))
 	}
-	if z.TLSAddr != "" && credentials == nil {
-		fail("%s requires %s or %s", field("ZooKeeper.TLSAddr"), field("ZooKeeper.TLS"), field("TLS"))
+
+	if z.TLSAddr != "" && !hasCredentials {
+		errs.addf("%s requires %s or %s", field("ZooKeeper.TLSAddr"), field("ZooKeeper.TLS"), field("TLS"))
+	}
+}
+
+func (c *Config) checkZooKeeperAuth(errs *problems) {
+	z := &c.ZooKeeper
+	usable := map[string]bool{
+		znode.SchemeDigest: true,
+		znode.SchemeSASL:   z.JAASFile != "",
+		znode.SchemeX509:   c.verifiesZooKeeperClients(),
 	}
 
-	schemes := map[string]bool{
-		znode.SchemeDigest: true, znode.SchemeSASL: z.JAASFile != "",
-		znode.SchemeX509: c.verifiesZooKeeperClients(),
-	}
-	if z.RequireAuth && !disabled && !schemes[znode.SchemeSASL] && !schemes[znode.SchemeX509] {
-		fail("%s requires %s, or TLS with a CA for clients", field("ZooKeeper.RequireAuth"), field("ZooKeeper.JAASFile"))
+	canAuthenticate := usable[znode.SchemeSASL] || usable[znode.SchemeX509]
+	if z.RequireAuth && z.isEnabled() && !canAuthenticate {
+		errs.addf("%s requires %s, or TLS with a CA for clients", field("ZooKeeper.RequireAuth"), field("ZooKeeper.JAASFile"))
 	}
 
 	for i, id := range z.superusers() {
-		_, hash, _ := strings.Cut(id.ID, ":")
-		sum, err := base64.StdEncoding.DecodeString(hash)
-		switch usable, known := schemes[id.Scheme]; {
-		case !known || id.ID == "" || !id.Valid() || id.Scheme == znode.SchemeDigest && (err != nil || len(sum) != 20):
+		switch {
+		case !isValidSuperuser(id):
 			// The entry is not quoted, because it may contain a password by mistake.
-			fail("entry %d of %s is invalid, want sasl:USER, x509:SUBJECT or digest:USER:BASE64(SHA1(USER:PASSWORD))",
+			errs.addf("entry %d of %s is invalid, want sasl:USER, x509:SUBJECT or digest:USER:BASE64(SHA1(USER:PASSWORD))",
 				i+1, field("ZooKeeper.Superusers"))
-		case !usable:
-			fail("%s has %s:%s, but no client can authenticate with that scheme on this node",
+		case !usable[id.Scheme]:
+			errs.addf("%s has %s:%s, but no client can authenticate with that scheme on this node",
 				field("ZooKeeper.Superusers"), id.Scheme, id.ID)
 		}
 	}
+}
 
-	if _, err := zookeeper.ParseWords(z.FourLetterWords); err != nil {
-		fail("%s %w", field("ZooKeeper.FourLetterWords"), err)
+func isValidSuperuser(id znode.Identity) bool {
+	if id.ID == "" || !id.Valid() {
+		return false
 	}
-	if _, err := z.readUsers(); err != nil {
-		fail("%s %w", field("ZooKeeper.JAASFile"), err)
+	if id.Scheme != znode.SchemeDigest {
+		return id.Scheme == znode.SchemeSASL || id.Scheme == znode.SchemeX509
 	}
 
-	shortest, longest := z.sessionTimeouts()
-	if shortest < zookeeper.MinTimeout || shortest > zookeeper.MaxTimeout {
-		fail("%s is %s, want %s to %s", field("ZooKeeper.MinSessionTimeout"), shortest, zookeeper.MinTimeout,
+	_, hash, _ := strings.Cut(id.ID, ":")
+	sum, err := base64.StdEncoding.DecodeString(hash)
+	return err == nil && len(sum) == sha1.Size
+}
+
+func (c *ZooKeeperConfig) checkSessionTimeouts(errs *problems) {
+	shortest, longest := c.sessionTimeouts()
+	switch {
+	case shortest < zookeeper.MinTimeout || shortest > zookeeper.MaxTimeout:
+		errs.addf("%s is %s, want %s to %s", field("ZooKeeper.MinSessionTimeout"), shortest, zookeeper.MinTimeout,
 			zookeeper.MaxTimeout)
-	} else if longest < shortest || longest > zookeeper.MaxTimeout {
-		fail("%s is %s, want %s to %s", field("ZooKeeper.MaxSessionTimeout"), longest, shortest, zookeeper.MaxTimeout)
+	case longest < shortest || longest > zookeeper.MaxTimeout:
+		errs.addf("%s is %s, want %s to %s", field("ZooKeeper.MaxSessionTimeout"), longest, shortest, zookeeper.MaxTimeout)
 	}
-	return errors.Join(errs...)
 }
 
 func validClientAddr(addr string) bool {
@@ -203,9 +246,11 @@ func (c *ZooKeeperConfig) readUsers() (passwords map[string]string, err error) {
 		return passwords, nil
 	}
 	text, err := os.ReadFile(c.JAASFile)
-	if err == nil {
-		passwords, err = sasl.ParseJAAS(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.JAASFile, err)
 	}
+
+	passwords, err = sasl.ParseJAAS(string(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.JAASFile, err)
 	}
@@ -223,15 +268,17 @@ func zooKeeperTLS(c *certs.Credentials) *tls.Config {
 	latest := config.GetConfigForClient
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		t, err := latest(hello)
-		if err == nil {
-			t.MinVersion = tls.VersionTLS12
-			t.CipherSuites = []uint16{
-				tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-				tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-				tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-			}
+		if err != nil {
+			return nil, err
 		}
-		return t, err
+
+		t.MinVersion = tls.VersionTLS12
+		t.CipherSuites = []uint16{
+			tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+			tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+			tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+		}
+		return t, nil
 	}
 	return config
 }
@@ -257,14 +304,20 @@ func (s *Server) respondToProbes() {
 		if p.Listener == nil {
 			continue
 		}
-		*s.cfg.ZooKeeper.ports()[i].listener = rejectUntil(s.opened, p.Listener, &s.tasks, func(c net.Conn) {
+		respond := func(c net.Conn) {
 			select {
 			case slots <- struct{}{}:
-				s.tasks.Go(func() { zookeeper.RespondEarly(c, p.TLS); <-slots })
+				s.tasks.Go(func() {
+					zookeeper.RespondEarly(c, p.TLS)
+					<-slots
+				})
 			default:
 				closeConn(c)
 			}
-		})
+		}
+
+		configured := s.cfg.ZooKeeper.ports()[i]
+		*configured.listener = rejectUntil(s.opened, p.Listener, &s.tasks, respond)
 	}
 }
 
@@ -343,7 +396,9 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 			}
 		}
 
-		if old := s.zooKeeperIssues.Swap(&issues); len(issues) > 0 && (old == nil || len(*old) != len(issues)) {
+		previous := s.zooKeeperIssues.Swap(&issues)
+		countChanged := previous == nil || len(*previous) != len(issues)
+		if len(issues) > 0 && countChanged {
 			log.Warn("the ZooKeeper port's files need attention", "problems", issues)
 		}
 
