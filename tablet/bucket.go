@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -26,15 +27,17 @@ const (
 )
 
 // bucket tracks one replica from the time it is assigned until the store has stopped it. Server.mu
-// guards all fields.
+// protects all fields.
 type bucket struct {
 	id routing.TableBucket
 	// The latest field is the bucket's most recent state from the feed. It is only up to date while
 	// the assigned field is true.
 	latest   feed.Activation
 	assigned bool
-	// The "want" field is the store's desired role, and the "have" field is its current role.
-	want, have role
+	// want is the role that the store should have.
+	want role
+	// have is the role that the store has.
+	have role
 	// needsFollow is set when Store.Lead succeeds, and cleared when Store.Follow next succeeds.
 	needsFollow bool
 	// The idle channel is non-nil while a goroutine has exclusive access to the store for this
@@ -127,28 +130,38 @@ func (s *Server) reconcileAll() {
 // reconcile computes the role that a bucket should have, and starts the Store calls that are needed
 // to reach that role. A role change makes Check fail immediately. The caller must hold s.mu.
 func (s *Server) reconcile(b *bucket) {
-	var want role
-	switch state := &b.latest.State; {
-	case !s.mu.active || !b.assigned || state.Leader == catalog.NoServer || s.deleting(b.id):
-	case state.Leader == s.cfg.ID && state.Yield:
-	case state.Leader == s.cfg.ID:
-		want = role{leading, state.LeaderEpoch}
-	default:
-		want = role{following, state.LeaderEpoch}
-	}
-
+	want := s.roleFor(b)
 	if want != b.want && b.cancel != nil {
 		b.cancel()
 	}
 
 	b.want = want
+	if b.idle != nil {
+		return // converge is running, and will see the new role
+	}
+
 	switch {
-	case b.idle != nil:
 	case b.have != b.want:
 		b.idle = make(chan struct{})
 		s.wg.Go(func() { s.converge(b) })
 	case !b.assigned:
 		delete(s.mu.buckets, b.id)
+	}
+}
+
+// roleFor returns the role that a bucket should have. The caller must hold s.mu.
+func (s *Server) roleFor(b *bucket) role {
+	state := &b.latest.State
+	mayRun := s.mu.active && b.assigned && !s.deleting(b.id)
+	switch {
+	case !mayRun || state.Leader == catalog.NoServer:
+		return role{kind: stopped}
+	case state.Leader != s.cfg.ID:
+		return role{kind: following, epoch: state.LeaderEpoch}
+	case state.Yield:
+		return role{kind: stopped} // a leader must stop serving before it resigns
+	default:
+		return role{kind: leading, epoch: state.LeaderEpoch}
 	}
 }
 
@@ -158,9 +171,10 @@ func (s *Server) converge(b *bucket) {
 	defer s.mu.Unlock()
 
 	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
-		next, r := b.want, b.replica()
+		next := b.want
+		r := b.replica()
 		if next.kind == leading && b.needsFollow {
-			next = role{}
+			next = role{kind: stopped} // Store promises a Follow call between two Lead calls
 		}
 		if next.kind == stopped {
 			r.Leader = catalog.NoServer
@@ -181,7 +195,7 @@ func (s *Server) converge(b *bucket) {
 		err := call(ctx, r)
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("store call failed, retrying", "method", method, "bucket", b.id.String(), "error", err)
-			sleep(ctx, backoff(failures))
+			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation
 			failures++
 		}
 

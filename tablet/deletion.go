@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -13,7 +14,7 @@ import (
 const maxAcks = 1024
 
 // deletion is a Store.Delete call that is pending or running. The affected buckets stay stopped for
-// as long as the deletion exists. Server.mu guards all fields.
+// as long as the deletion exists. Server.mu protects all fields.
 type deletion struct {
 	// The wanted field reports whether the deletion should still run. It is cleared if the bucket
 	// was moved back to this server, or if a restore may have undone the drop.
@@ -110,7 +111,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 		err := s.store.Delete(ctx, id)
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("store call failed, retrying", "method", "Delete", "deletion", id, "error", err)
-			sleep(ctx, backoff(failures))
+			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation
 		}
 
 		cancel()
@@ -136,7 +137,9 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 // acknowledge reports completed deletions to the cluster until ctx is done. If a deletion remains
 // unacknowledged, the cluster requests it again after the server's next registration.
 func (s *Server) acknowledge(ctx context.Context, reg *registration) {
-	for failures, limit := 0, maxAcks; ctx.Err() == nil; {
+	failures := 0
+	limit := maxAcks
+	for ctx.Err() == nil {
 		s.mu.RLock()
 		n := min(len(reg.deleted), limit)
 		acks := reg.deleted[:n:n]
@@ -157,9 +160,10 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 			continue
 		}
 		if err != nil {
-			if sleep(ctx, backoff(failures)) {
-				s.cfg.Logger.Warn("acknowledging deletions failed, retrying", "error", err)
+			if platform.Sleep(ctx, backoff(failures)) != nil {
+				return
 			}
+			s.cfg.Logger.Warn("acknowledging deletions failed, retrying", "error", err)
 			failures++
 			continue
 		}

@@ -72,7 +72,8 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		return nil, &catalog.Error{
 			Code: catalog.ErrServerIDInUse, Message: "a running tablet server uses this directory; stop it or change Config.Dir",
 		}
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -95,7 +96,10 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		return d.putIdentity(tx, false)
 	})
 
-	if err = errors.Join(err, syncDirectory(path), syncDirectory(filepath.Dir(filepath.Clean(path)))); err != nil {
+	// Both the file and its directory may be new.
+	syncErr := syncDirectory(path)
+	parentErr := syncDirectory(filepath.Dir(filepath.Clean(path)))
+	if err := errors.Join(err, syncErr, parentErr); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return d, nil
@@ -146,7 +150,8 @@ func (d *directory) setIncarnation(incarnation catalog.ServerIncarnation) error 
 // bucketKey returns a key that starts with the table ID and the partition ID.
 func bucketKey(b routing.TableBucket) []byte {
 	key := binary.BigEndian.AppendUint64(nil, uint64(b.Table))
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(key, uint64(b.Partition)), uint32(b.Bucket))
+	key = binary.BigEndian.AppendUint64(key, uint64(b.Partition))
+	return binary.BigEndian.AppendUint32(key, uint32(b.Bucket))
 }
 
 const (
@@ -158,7 +163,7 @@ const (
 // offsets returns the checkpoints of all logs.
 func (d *directory) offsets() (map[routing.TableBucket]offsets, error) {
 	all := map[routing.TableBucket]offsets{}
-	return all, d.db.View(func(tx *bolt.Tx) error {
+	err := d.db.View(func(tx *bolt.Tx) error {
 		return tx.Bucket(offsetsTable).ForEach(func(key, value []byte) error {
 			var o offsets
 			if err := codec.Unmarshal(value, &o); err != nil || len(key) != bucketKeyBytes {
@@ -172,6 +177,7 @@ func (d *directory) offsets() (map[routing.TableBucket]offsets, error) {
 			return nil
 		})
 	})
+	return all, err
 }
 
 func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) {
@@ -183,9 +189,13 @@ func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) 
 
 // saveAssignments stores the replica lists that are newer than the stored ones.
 func (d *directory) saveAssignments(list []feed.Activation) error {
+	if d == nil {
+		return nil
+	}
+
 	list = slices.DeleteFunc(list, func(a feed.Activation) bool {
 		old, err := d.assignment(feed.TableBucket(a.Bucket))
-		return d == nil || err == nil && old.Epoch >= a.State.AssignmentEpoch
+		return err == nil && old.Epoch >= a.State.AssignmentEpoch
 	})
 	if len(list) == 0 {
 		return nil
@@ -194,7 +204,8 @@ func (d *directory) saveAssignments(list []feed.Activation) error {
 	return d.db.Update(func(tx *bolt.Tx) (err error) {
 		for _, a := range list {
 			key := bucketKey(feed.TableBucket(a.Bucket))
-			err = errors.Join(err, put(tx, assignmentsTable, key, &assignment{a.State.AssignmentEpoch, a.Replicas}))
+			value := assignment{Epoch: a.State.AssignmentEpoch, Replicas: a.Replicas}
+			err = errors.Join(err, put(tx, assignmentsTable, key, &value))
 		}
 		return err
 	})
@@ -209,7 +220,7 @@ func (d *directory) forget(del Deletion) error {
 	tables := [][]byte{offsetsTable, assignmentsTable}
 	switch {
 	case del.Moved():
-		tables = tables[:1]
+		tables = [][]byte{offsetsTable}
 	case del.Partition.Set:
 		prefix = prefix[:partitionKeyBytes]
 	default:
@@ -246,7 +257,8 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 		if !clean {
 			o.End = o.Committed
 		}
-		if err := l.use(ctx, func() error {
+
+		err := l.use(ctx, func() error {
 			if l.end < o.End {
 				s.cfg.Logger.Error("log has lost records", "bucket", id.String(), "end", l.end, "expected", o.End)
 				short = true
@@ -259,7 +271,8 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 				l.update(func() { l.synced = l.end })
 			}
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -281,7 +294,7 @@ func (s *Server) allLogs() (logs []*replicaLog) {
 
 // checkpoint stores the high watermarks that have changed, once per TTL until the server stops.
 func (s *Server) checkpoint() {
-	for sleep(s.ctx, s.cfg.TTL) {
+	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
 		changed := slices.DeleteFunc(s.allLogs(), func(l *replicaLog) bool {
 			l.mu.Lock()
 			defer l.mu.Unlock()
@@ -301,11 +314,12 @@ func (s *Server) checkpoint() {
 func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
 	for _, l := range logs {
 		l.mu.Lock()
-		o := offsets{l.committed, l.end}
-		skip := errors.Is(l.closed, errDeleted) || l.end == 0 && l.saved == 0
+		o := offsets{Committed: l.committed, End: l.end}
+		deleted := errors.Is(l.closed, errDeleted)
+		unused := l.end == 0 && l.saved == 0
 		l.saved = l.committed
 		l.mu.Unlock()
-		if skip {
+		if deleted || unused {
 			continue
 		}
 		if err := put(tx, offsetsTable, bucketKey(l.id), &o); err != nil {
@@ -318,15 +332,24 @@ func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
 // closeDirectory syncs and closes the logs. If the server has lost nothing since it registered, it
 // then writes the clean-shutdown marker. No other goroutine may use the directory.
 func (s *Server) closeDirectory() (err error) {
-	d, logs := s.dir, s.allLogs()
+	d := s.dir
 	if d == nil {
 		return nil
 	}
+
+	logs := s.allLogs()
 	for _, l := range logs {
 		err = errors.Join(err, l.close(errClosing, true))
 	}
-	if err == nil && d.Clean && !s.logFailed.Load() {
-		err = d.db.Update(func(tx *bolt.Tx) error { return errors.Join(putOffsets(tx, logs), d.putIdentity(tx, true)) })
+
+	intact := err == nil && d.Clean && !s.logFailed.Load()
+	if intact {
+		err = d.db.Update(func(tx *bolt.Tx) error {
+			if err := putOffsets(tx, logs); err != nil {
+				return err
+			}
+			return d.putIdentity(tx, true)
+		})
 	}
 	return errors.Join(err, d.db.Close())
 }

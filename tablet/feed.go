@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -33,7 +34,7 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 		} else if ctx.Err() == nil {
 			s.cfg.Logger.Warn("feed failed, retrying", "error", err)
 		}
-		if !sleep(ctx, backoff(failures)) {
+		if platform.Sleep(ctx, backoff(failures)) != nil {
 			return ctx.Err()
 		}
 	}
@@ -50,33 +51,46 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 	defer cancel(nil)
 
 	wg.Go(func() {
-		for opened := time.Now(); sleep(ctx, s.cfg.TTL/10); {
+		opened := time.Now()
+		for platform.Sleep(ctx, s.cfg.TTL/10) == nil {
 			if min(s.feedStall(reg), time.Since(opened)) > timeout {
 				cancel(errFeedStalled)
 			}
 		}
 	})
 
+	applied, err = s.applyStream(ctx, reg)
+	if ctx.Err() != nil {
+		return applied, context.Cause(ctx)
+	}
+	return applied, err
+}
+
+// applyStream opens a feed stream, and applies its updates until an error occurs. It reports whether it
+// applied any update.
+func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bool, err error) {
 	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
 		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
 	})
-	for err == nil {
-		var step feed.Step
-		step, err = receiveStep(stream, func() {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			reg.lastFeed = time.Now()
-		})
-		if err == nil {
-			err = s.apply(reg, &step)
-		}
-		applied = applied || err == nil
+	if err != nil {
+		return false, err
 	}
 
-	if ctx.Err() != nil {
-		err = context.Cause(ctx)
+	recordMessage := func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		reg.lastFeed = time.Now()
 	}
-	return applied, err
+	for {
+		step, err := receiveStep(stream, recordMessage)
+		if err != nil {
+			return applied, err
+		}
+		if err := s.apply(reg, &step); err != nil {
+			return applied, err
+		}
+		applied = true
+	}
 }
 
 // apply atomically makes a feed update visible to Check, and schedules the Store calls that the
@@ -114,7 +128,10 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 		received()
 		step.Incarnation = api.IncarnationFromProto(m.GetHeader().GetIncarnation())
 		step.Revision = catalog.Revision(m.GetRevision())
-		step.Snapshot = step.Snapshot || m.GetSnapshot()
+		if m.GetSnapshot() {
+			step.Snapshot = true
+		}
+
 		for _, e := range m.GetEpochs() {
 			step.Epochs = append(step.Epochs, feed.TableEpoch{
 				Table: catalog.TableID(e.GetTableId()), Epoch: catalog.Epoch(e.GetLayoutEpoch()), Keyless: e.GetKeyless(),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -40,11 +41,17 @@ type fetchResponse struct {
 	Action    fetchAction
 	Records   []Record
 	Committed catalog.LogOffset
-	// Epoch is the leader's highest epoch that is not above fetchRequest.LastEpoch, and EpochEnd is
-	// the offset at which it ends. Start is the first offset of the leader's log.
-	Epoch           catalog.LeaderEpoch
-	EpochEnd, Start catalog.LogOffset
+	// Epoch is the leader's highest epoch that is not above fetchRequest.LastEpoch.
+	Epoch catalog.LeaderEpoch
+	// EpochEnd is the offset at which that epoch ends.
+	EpochEnd catalog.LogOffset
+	// Start is the first offset of the leader's log.
+	Start catalog.LogOffset
 }
+
+// quietFetchFailures is the number of consecutive failures that are not logged. They are normal, because a
+// leader may learn of its election later than its followers.
+const quietFetchFailures = 7
 
 // follow starts copying the log from a leader.
 func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) {
@@ -64,9 +71,14 @@ func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) 
 				failures = 0
 				continue
 			}
-			// The first failures are normal, because the leader may learn of its election later.
+
+			delay := min(backoff(failures), l.s.maintenanceInterval())
+			if platform.Sleep(ctx, delay) != nil {
+				return
+			}
+
 			failures++
-			if sleep(ctx, min(backoff(failures-1), l.s.maintenanceInterval())) && failures > 7 {
+			if failures > quietFetchFailures {
 				l.s.peers.warn(l.s.cfg, leader, err)
 			}
 			fresh = time.Now().Add(-l.s.maintenanceInterval())
@@ -106,16 +118,21 @@ func (l *replicaLog) fetch(
 	req := fetchRequest{
 		Bucket: l.id, Leader: leader, Epoch: epoch, Follower: lease, Wait: catalog.Millis(s.cfg.MaxLag.Milliseconds() / 2),
 	}
-	if err := l.use(ctx, func() error {
-		err := l.store()
+	err = l.use(ctx, func() error {
+		// The leader counts the reported offset toward commits, so the records must be durable first.
+		if err := l.store(); err != nil {
+			return err
+		}
+
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		req.Assignment = l.latest.State.AssignmentEpoch
 		req.LastEpoch = l.lastEpoch
 		req.End = l.end
 		req.Committed = l.committed
-		return err
-	}); err != nil {
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 
@@ -154,21 +171,31 @@ func (l *replicaLog) apply(ctx context.Context, addr string, res *fetchResponse)
 		l.update(func() { l.committed = max(l.committed, min(res.Committed, l.end)) })
 		return nil
 	case fetchTruncate:
-		_, end, err := l.endOfEpoch(res.Epoch)
-		if err != nil {
-			return err
-		}
-		end = min(end, res.EpochEnd)
-		if end > l.start || l.start == 0 {
-			if err := l.truncate(end); !errors.Is(err, ErrStateAhead) {
-				return err
-			}
-		}
-		return l.reset(ctx, addr, res.Start) // the logs may diverge in records that were trimmed or applied
+		return l.discardDivergent(ctx, addr, res)
 	case fetchReset:
 		return l.reset(ctx, addr, res.Start)
 	}
 	return fmt.Errorf("invalid fetch response from %s: unknown action %d", addr, res.Action)
+}
+
+// discardDivergent removes the records after the last epoch that both logs may share (KIP-279). The caller
+// must hold l.access.
+func (l *replicaLog) discardDivergent(ctx context.Context, addr string, res *fetchResponse) error {
+	_, ownEnd, err := l.endOfEpoch(res.Epoch)
+	if err != nil {
+		return err
+	}
+
+	end := min(ownEnd, res.EpochEnd)
+	if l.start != 0 && end <= l.start {
+		return l.reset(ctx, addr, res.Start) // the logs may diverge in records that were trimmed
+	}
+
+	err = l.truncate(end)
+	if errors.Is(err, ErrStateAhead) {
+		return l.reset(ctx, addr, res.Start) // the logs diverge in records that were applied
+	}
+	return err
 }
 
 // truncate removes the records that the leader does not have. It returns ErrStateAhead if the log
@@ -182,7 +209,7 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	var lost catalog.LogOffset
 	l.update(func() {
 		lost = l.committed - end
-		l.interruptions = l.interruptions + 1
+		l.interruptions++
 	})
 
 	if lost > 0 {
@@ -198,7 +225,8 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	}
 
 	// Without the sync, a crash could bring the old records back, behind newer ones.
-	if err := errors.Join(err, l.log.Sync()); err != nil {
+	syncErr := l.log.Sync()
+	if err := errors.Join(err, syncErr); err != nil {
 		return l.fail("truncate", err)
 	}
 	return l.reload()

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -60,7 +61,9 @@ func (f *fixture) newProcess(id catalog.ServerID) *process {
 func (f *fixture) logger() *slog.Logger { return slog.New(slog.NewTextHandler(f.t.Output(), nil)) }
 
 func (f *fixture) launch(p *process, cfg tablet.Config) (err error) {
-	cfg.ID, cfg.Addr, cfg.Store = p.id, fmt.Sprintf("s%d:1", p.id), p.store
+	cfg.ID = p.id
+	cfg.Addr = fmt.Sprintf("s%d:1", p.id)
+	cfg.Store = p.store
 	cfg.Logger = f.logger()
 	p.Server, err = tablet.StartWith(f.t.Context(), p.conn, cfg)
 	if err != nil {
@@ -161,11 +164,7 @@ func (f *fixture) leader() *process {
 // await polls a condition in virtual time, and fails the test if the time limit is exceeded.
 func (f *fixture) await(limit time.Duration, what string, ok func() bool) {
 	f.t.Helper()
-	for deadline := time.Now().Add(limit); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			f.t.Fatalf("timed out after %s waiting until %s", limit, what)
-		}
-	}
+	testkit.Poller{Timeout: limit, Interval: 10 * time.Millisecond}.Await(f.t, "a state in which "+what, ok)
 }
 
 func (f *fixture) awaitServed(limit time.Duration) {
@@ -288,7 +287,8 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 		s.running = map[routing.TableBucket]bool{}
 		s.led = map[routing.TableBucket]bool{}
 	}
-	if s.running[r.Bucket] || call == "lead" && s.led[r.Bucket] {
+	leadsTwice := call == "lead" && s.led[r.Bucket]
+	if s.running[r.Bucket] || leadsTwice {
 		s.t.Errorf("server %d: the %s call for %s is out of order after the calls %v", s.id, call, r.Bucket, s.calls)
 	}
 

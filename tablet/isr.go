@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -46,10 +47,16 @@ func (p *pendingBuckets) take() map[routing.TableBucket]bool {
 // review queues a bucket for maintenance if its state or role may call for a command. The caller
 // must hold s.mu.
 func (s *Server) review(b *bucket) {
+	if !b.assigned {
+		return
+	}
+
 	state := &b.latest.State
 	leads := state.Leader == s.cfg.ID
-	if b.assigned && (leads && (state.Yield || s.cfg.Logs != nil) || s.unreported(state) ||
-		s.dir != nil && state.AssignmentEpoch > 0) {
+	mustResign := leads && state.Yield
+	maintainsISR := leads && s.cfg.Logs != nil
+	mustSaveAssignment := s.dir != nil && state.AssignmentEpoch > 0
+	if mustResign || maintainsISR || mustSaveAssignment || s.unreported(state) {
 		s.pending.add(b.id)
 		wake(s.pending.urgent)
 	}
@@ -57,13 +64,19 @@ func (s *Server) review(b *bucket) {
 
 // unreported reports whether the cluster or an operator may need this server's log to elect a leader.
 func (s *Server) unreported(state *catalog.BucketState) bool {
-	return state.Leader == catalog.NoServer && (len(state.Suspect) > 0 || state.Ready && s.cfg.Logs != nil) &&
-		!slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == s.cfg.ID })
+	if state.Leader != catalog.NoServer {
+		return false
+	}
+
+	clusterNeedsLog := len(state.Suspect) > 0
+	operatorMayNeedLog := state.Ready && s.cfg.Logs != nil
+	reported := slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == s.cfg.ID })
+	return (clusterNeedsLog || operatorMayNeedLog) && !reported
 }
 
 // maintain changes ISRs, reports logs and resigns from buckets until ctx is done.
 func (s *Server) maintain(ctx context.Context, reg *registration) {
-	for sleep(ctx, minISRPoll) {
+	for platform.Sleep(ctx, minISRPoll) == nil {
 		ids := s.pending.take()
 		if err := s.maintainBuckets(ctx, reg, ids); err != nil {
 			for id := range ids {
@@ -72,7 +85,7 @@ func (s *Server) maintain(ctx context.Context, reg *registration) {
 			if ctx.Err() == nil {
 				s.cfg.Logger.Warn("changing the ISR failed, retrying", "error", err)
 			}
-			sleep(ctx, s.maintenanceInterval())
+			_ = platform.Sleep(ctx, s.maintenanceInterval()) // the loop handles cancellation
 			continue
 		}
 
@@ -120,11 +133,16 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 		if m.State.AssignmentEpoch > 0 {
 			moved = append(moved, m.Activation)
 		}
-		if m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
+
+		// A leader may only resign, and a log may only be reported, once the log has stopped changing.
+		if !m.stopped {
+			continue
+		}
+		if m.State.Yield && m.State.Leader == s.cfg.ID {
 			change := isrChange(m.Activation)
 			change.Resign = true
 			changes = append(changes, change)
-		} else if m.stopped && s.unreported(&m.State) {
+		} else if s.unreported(&m.State) {
 			leaderless = append(leaderless, m)
 		}
 	}
@@ -133,7 +151,11 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 	if err := s.dir.saveAssignments(moved); err != nil {
 		return err
 	}
-	return errors.Join(s.changeISRs(ctx, reg, changes), s.reportLogs(ctx, reg, leaderless))
+
+	// The two commands concern different buckets, so one's failure must not delay the other.
+	changeErr := s.changeISRs(ctx, reg, changes)
+	reportErr := s.reportLogs(ctx, reg, leaderless)
+	return errors.Join(changeErr, reportErr)
 }
 
 // The maintained method returns the state of those of the given buckets that are assigned.
@@ -142,7 +164,8 @@ func (s *Server) maintained(reg *registration, ids map[routing.TableBucket]bool)
 		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := s.mu.reg == reg
 		if b := s.mu.buckets[id]; b != nil && b.assigned && !s.deleting(id) {
-			list = append(list, maintained{b.latest, s.mu.logs.get(id), b.have == role{} && b.want == role{}})
+			isStopped := b.have == role{} && b.want == role{}
+			list = append(list, maintained{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
 		}
 		s.mu.RUnlock()
 		if !current {
@@ -180,14 +203,17 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 		for i, code := range r.Buckets {
 			c := &batch[i]
 			id := feed.TableBucket(c.Bucket)
-			if code == catalog.ErrBusy {
+			switch code {
+			case catalog.Done:
+				if l, err := s.findLog(id); err == nil {
+					l.changeAccepted(c)
+				}
+			case catalog.ErrBusy:
 				s.pending.add(id)
-			} else if code != catalog.Done {
+			default:
 				s.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
 					"leader_epoch", c.LeaderEpoch, "bucket_epoch", c.BucketEpoch, "code", code.String())
 				s.pending.add(id)
-			} else if l, err := s.findLog(id); err == nil {
-				l.changeAccepted(c)
 			}
 		}
 	}
@@ -213,8 +239,9 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []ma
 		}
 
 		for i, code := range r.Buckets {
+			id := feed.TableBucket(batch[i].Bucket)
 			// ErrFencedLeaderEpoch means that other reports were enough to elect a leader.
-			if id := feed.TableBucket(batch[i].Bucket); code == catalog.ErrBusy {
+			if code == catalog.ErrBusy {
 				s.pending.add(id)
 			} else if code != catalog.Done && code != catalog.ErrFencedLeaderEpoch {
 				s.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
@@ -226,6 +253,10 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []ma
 
 func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogReport, error) {
 	a, err := s.dir.assignment(feed.TableBucket(m.Bucket))
+	if err != nil {
+		return catalog.LogReport{}, err
+	}
+
 	report := catalog.LogReport{
 		Bucket:          m.Bucket,
 		LeaderEpoch:     m.State.LeaderEpoch,
@@ -234,13 +265,16 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 		Replicas:        a.Replicas,
 	}
 
-	if l := m.log; l != nil && err == nil {
-		err = l.use(ctx, func() error {
-			report.LastEpoch = l.lastEpoch
-			report.End = l.end
-			return l.sync() // the report may make this replica the only complete one
-		})
+	l := m.log
+	if l == nil {
+		return report, nil
 	}
+
+	err = l.use(ctx, func() error {
+		report.LastEpoch = l.lastEpoch
+		report.End = l.end
+		return l.sync() // the report may make this replica the only complete one
+	})
 	return report, err
 }
 
@@ -248,17 +282,28 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 // member. It waits until each such ISR has a follower, but for at most half of the drain timeout.
 // This matters in a rolling restart, where the follower has just restarted.
 func (s *Server) awaitSuccessors(ctx context.Context) {
+	if s.cfg.Logs == nil {
+		return
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout/2)
 	defer cancel()
 
-	for since := time.Now(); s.cfg.Logs != nil; {
+	since := time.Now()
+	for {
 		candidates := s.missingSuccessors()
 		if len(candidates) == 0 {
 			return
 		}
+
 		servers, err := s.peers.list(ctx, s.client, since)
-		live := func(id catalog.ServerID) bool { v := servers[id]; return v != nil && v.Live && !v.ShuttingDown }
-		if err != nil || !slices.ContainsFunc(candidates, live) || !sleep(ctx, minISRPoll) {
+		if err != nil {
+			return
+		}
+		if !slices.ContainsFunc(candidates, func(id catalog.ServerID) bool { return isAlive(servers[id]) }) {
+			return
+		}
+		if platform.Sleep(ctx, minISRPoll) != nil {
 			return
 		}
 	}

@@ -14,42 +14,70 @@ import (
 
 var errDeposed = guardErrors[catalog.ErrNotLeaderOrFollower]
 
-// term is the state of a bucket's leader in one leader epoch. replicaLog.mu guards it.
+// term is the state of a bucket's leader in one leader epoch. replicaLog.mu protects it.
 type term struct {
 	epoch catalog.LeaderEpoch
-	// start is the end of the log when the epoch started. It is at least the high watermark.
+	// start is the end of the log when the epoch started. Earlier leaders committed nothing beyond it.
 	start     catalog.LogOffset
 	followers map[catalog.ServerID]*progress
-	// The accepted field is set while the feed has not delivered an accepted ISR change.
-	accepted bool
-	// The watched field is set while the bucket is queued for Server.maintain.
-	watched bool
+	// awaitingFeed is set while the feed has not delivered an ISR change that the cluster accepted.
+	// Another change would have an outdated bucket epoch.
+	awaitingFeed bool
+	// queued is set while the bucket is queued for Server.maintain.
+	queued bool
 }
 
-// progress is what the leader knows about a follower.
+// progress is what the leader knows about a follower. A follower enters the ISR in three steps:
+//
+//  1. It has nearly caught up, and recordFetch sets joining.
+//  2. It has every committed record, and proposeISR sets proposed.
+//  3. The feed delivers the new ISR, and observe clears both.
+//
+// The two flags are independent: the leader can give up on a joining follower, but it cannot
+// withdraw a proposal.
 type progress struct {
-	// The follower has the leader's records before the offset, which is -1 until its first fetch.
-	// It may lose them if its incarnation or its assignment epoch changes.
-	offset      catalog.LogOffset
+	// offset is the end of the leader's records that the follower has, or -1 until its first fetch.
+	offset catalog.LogOffset
+	// incarnation is the registration that reported offset. A later one may have lost records.
 	incarnation catalog.ServerIncarnation
-	assignment  catalog.BucketEpoch
-	// The follower has been short of the offset in the "target" field since the time in the
-	// "behind" field, which is zero if the follower has all records. The target was the end of the
-	// log at that time.
+	// assignment is the assignment epoch in which offset was reported. In a later one, the replica may
+	// have been deleted and created again.
+	assignment catalog.BucketEpoch
+
+	// target is the offset that the follower must reach next: the end of the log at behindSince.
 	target catalog.LogOffset
-	behind time.Time
-	// The joining field is set once a follower outside the ISR is nearly in sync. Commits then wait
-	// for it, because it could otherwise chase the high watermark forever. The proposed field is set
-	// from the first request to add it until the bucket epoch advances. It may then enter the ISR at
-	// any moment, so commits wait for it as well.
-	joining, proposed bool
-	// The follower does not start joining before this time.
-	notBefore time.Time
+	// behindSince is when target was set. It is zero if the follower has all records.
+	behindSince time.Time
+
+	// joining is set for a follower outside the ISR that has nearly caught up. Commits wait for it,
+	// because it could otherwise chase the high watermark forever.
+	joining bool
+	// proposed is set from the first request to add the follower until the bucket epoch advances.
+	// Commits wait for it, because it may enter the ISR at any moment.
+	proposed bool
+	// nextJoinTime is the earliest time at which the follower may start joining again.
+	nextJoinTime time.Time
+}
+
+// isBehind reports whether the follower's lag is being measured.
+func (p *progress) isBehind() bool { return !p.behindSince.IsZero() }
+
+// lagsMoreThan reports whether the follower has been short of its target for longer than d.
+func (p *progress) lagsMoreThan(d time.Duration) bool {
+	return p.isBehind() && time.Since(p.behindSince) > d
+}
+
+// reachedTargetWithin reports whether the follower has reached a target that was set less than d ago.
+func (p *progress) reachedTargetWithin(d time.Duration) bool {
+	return p.isBehind() && p.offset >= p.target && time.Since(p.behindSince) < d
 }
 
 // leads reports whether the server leads the bucket in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) leads(epoch catalog.LeaderEpoch) bool {
-	return l.leading && l.term.epoch == epoch && l.latest.State.LeaderEpoch == epoch && l.latest.State.Leader == l.s.cfg.ID
+	state := &l.latest.State
+	elected := state.Leader == l.s.cfg.ID && state.LeaderEpoch == epoch
+	started := l.leading && l.term.epoch == epoch
+	return elected && started
 }
 
 // checkWritable returns an error unless records can be committed in the given epoch. The caller
@@ -61,15 +89,22 @@ func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
 	return l.checkISR()
 }
 
+// hasMinISR reports whether the ISR is large enough to commit. The caller must hold l.mu.
+func (l *replicaLog) hasMinISR() bool {
+	return len(l.latest.State.ISR) >= int(l.latest.State.MinISR)
+}
+
 // checkISR returns an error if the ISR is too small to commit. The caller must hold l.mu.
 func (l *replicaLog) checkISR() error {
-	if s := &l.latest.State; len(s.ISR) < int(s.MinISR) {
-		return &catalog.Error{
-			Code: catalog.ErrNotEnoughReplicas, Limit: uint64(s.MinISR), Size: uint64(len(s.ISR)),
-			Message: fmt.Sprintf("%s has in-sync replicas %v, but needs %d of %v", l.id, s.ISR, s.MinISR, l.latest.Replicas),
-		}
+	if l.hasMinISR() {
+		return nil
 	}
-	return nil
+
+	s := &l.latest.State
+	return &catalog.Error{
+		Code: catalog.ErrNotEnoughReplicas, Limit: uint64(s.MinISR), Size: uint64(len(s.ISR)),
+		Message: fmt.Sprintf("%s has in-sync replicas %v, but needs %d of %v", l.id, s.ISR, s.MinISR, l.latest.Replicas),
+	}
 }
 
 // lead starts or resumes leading in the given epoch.
@@ -90,7 +125,8 @@ func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error 
 			l.advance()
 		})
 
-		if uncommitted { // see the comment in advance
+		// An empty record lets the inherited records commit without a new row; see rule 3 of advance.
+		if uncommitted {
 			if err := l.write([]Record{{Epoch: epoch}}); err != nil {
 				return err
 			}
@@ -106,8 +142,11 @@ func (l *replicaLog) stepDown(ctx context.Context, successor catalog.ServerID) {
 	case <-l.s.stop:
 		ctx, cancel := context.WithTimeout(ctx, l.s.cfg.DrainTimeout/4)
 		defer cancel()
-		// The writes fail with an unknown outcome.
-		_ = l.await(ctx, func() bool { return !l.leading || l.committed == l.end || l.checkWritable(l.term.epoch) != nil })
+		// After a timeout, the pending writes fail with an unknown outcome.
+		_ = l.await(ctx, func() bool {
+			canCommit := l.leading && l.checkWritable(l.term.epoch) == nil
+			return !canCommit || l.committed == l.end
+		})
 	default:
 	}
 
@@ -125,20 +164,31 @@ func (l *replicaLog) observe(a feed.Activation) {
 		if a.State.BucketEpoch < l.latest.State.BucketEpoch {
 			return
 		}
-		if t := l.term; t != nil && a.State.BucketEpoch > l.latest.State.BucketEpoch {
-			t.accepted = false
-			for id, p := range t.followers {
-				p.proposed = false
-				p.joining = p.joining && p.assignment == a.State.AssignmentEpoch && !slices.Contains(a.State.ISR, id)
-				if !slices.Contains(a.Replicas, id) {
-					delete(t.followers, id)
-				}
-			}
+		if l.term != nil && a.State.BucketEpoch > l.latest.State.BucketEpoch {
+			l.term.resolveProposals(&a)
 		}
 
 		l.latest = a
 		l.advance()
 	})
+}
+
+// resolveProposals updates the followers for a new bucket epoch. Every earlier proposal has then either
+// taken effect or been fenced. The caller must hold replicaLog.mu.
+func (t *term) resolveProposals(a *feed.Activation) {
+	t.awaitingFeed = false
+	for id, p := range t.followers {
+		p.proposed = false
+
+		joined := slices.Contains(a.State.ISR, id)
+		reassigned := p.assignment != a.State.AssignmentEpoch
+		if joined || reassigned {
+			p.joining = false
+		}
+		if !slices.Contains(a.Replicas, id) {
+			delete(t.followers, id)
+		}
+	}
 }
 
 // follower returns the progress of a follower. The caller must hold replicaLog.mu.
@@ -151,64 +201,97 @@ func (t *term) follower(id catalog.ServerID) *progress {
 	return p
 }
 
-// advance raises the high watermark if possible, and notes which followers are behind. The caller
-// must hold l.mu.
+// advance raises the high watermark, l.committed, as far as three rules allow, and notes which followers
+// are behind. It runs whenever the log, a follower's offset or the ISR changes. Only a leader decides
+// commits, so it does nothing on a follower. The caller must hold l.mu, and wake the waiters afterward.
 func (l *replicaLog) advance() {
-	t := l.term
-	if t == nil || !l.leads(t.epoch) {
+	if l.term == nil || !l.leads(l.term.epoch) {
 		return
 	}
 
-	stored := l.synced
-	if l.s.cfg.NoSync {
-		stored = l.end
-	}
-
+	// Rule 1: a record must be stored by the leader, and by every follower that may succeed it.
+	replicated := l.storedEnd()
 	for _, id := range l.latest.Replicas {
 		if id == l.s.cfg.ID {
 			continue
 		}
 
-		p := t.follower(id)
-		awaited := p.joining || p.proposed || slices.Contains(l.latest.State.ISR, id)
-		if awaited {
-			stored = min(stored, p.offset)
+		p := l.term.follower(id)
+		if l.commitsWaitFor(id, p) {
+			replicated = min(replicated, p.offset)
 		}
-		if p.offset >= l.end {
-			p.behind = time.Time{}
-		} else if p.behind.IsZero() || p.offset >= p.target {
-			p.target = l.end
-			p.behind = time.Now()
-			if awaited {
-				l.watch()
-			}
-		}
+		l.trackLag(id, p)
 	}
 
-	// An earlier epoch's record is only committed together with a record of this epoch. Otherwise, a
-	// log without it could have a higher last epoch, and win an election that compares logs.
-	if stored > t.start && l.checkISR() == nil {
-		l.committed = max(l.committed, stored)
+	// Rule 2: nothing commits while the ISR is below its minimum. The cluster relies on this when it
+	// elects a replica that has left such an ISR (KIP-966).
+	if !l.hasMinISR() {
+		return
+	}
+
+	// Rule 3: an earlier epoch's record only commits together with a record of this epoch. Otherwise, a
+	// log without it could have a higher last epoch, and win an election that compares logs (Raft
+	// dissertation, section 3.6.2).
+	if replicated <= l.term.start {
+		return
+	}
+
+	// A joining follower can be behind the high watermark, which never moves back.
+	l.committed = max(l.committed, replicated)
+}
+
+// storedEnd returns the end of the records that this replica has stored durably enough to count toward a
+// commit. The caller must hold l.mu.
+func (l *replicaLog) storedEnd() catalog.LogOffset {
+	if l.s.cfg.NoSync {
+		return l.end
+	}
+	return l.synced
+}
+
+// commitsWaitFor reports whether a follower is in the ISR or is about to enter it. The caller must hold l.mu.
+func (l *replicaLog) commitsWaitFor(id catalog.ServerID, p *progress) bool {
+	return p.joining || p.proposed || slices.Contains(l.latest.State.ISR, id)
+}
+
+// trackLag updates the timer that proposeISR uses to detect a stalled follower. Under constant writes, even
+// a healthy follower is never at the end of the log. Its lag is therefore the time that it takes to reach
+// an earlier end, its target. The caller must hold l.mu.
+func (l *replicaLog) trackLag(id catalog.ServerID, p *progress) {
+	if p.offset >= l.end {
+		p.behindSince = time.Time{}
+		return
+	}
+	if p.isBehind() && p.offset < p.target {
+		return // the timer keeps running
+	}
+
+	// The follower has just fallen behind, or has reached its previous target.
+	p.target = l.end
+	p.behindSince = time.Now()
+	if l.commitsWaitFor(id, p) {
+		l.watch() // if it stalls, it blocks commits until it is removed
 	}
 }
 
 // watch queues the bucket for Server.maintain. The caller must hold l.mu.
 func (l *replicaLog) watch() {
-	if !l.term.watched {
-		l.term.watched = true
+	if !l.term.queued {
+		l.term.queued = true
 		l.s.pending.add(l.id)
 	}
 }
 
-// fetched records the offset of a follower whose log matches the leader's. The caller must hold
-// l.mu.
-func (l *replicaLog) fetched(req *fetchRequest) {
-	state := &l.latest.State
+// recordFetch records the offset of a follower whose log matches the leader's, and commits what that
+// allows. The caller must hold l.mu.
+func (l *replicaLog) recordFetch(req *fetchRequest) {
 	p := l.term.follower(req.Follower.ID)
-	switch c := cmp.Or(cmp.Compare(req.Follower.Incarnation, p.incarnation), cmp.Compare(req.Assignment, p.assignment)); {
-	case c < 0:
+	switch order := p.compareSender(req); {
+	case order < 0:
+		// The request was delayed, and describes a log that may no longer exist.
 		return
-	case c > 0:
+	case order > 0:
+		// The follower may have lost records, so its earlier progress does not count.
 		p.offset = req.End
 		p.incarnation = req.Follower.Incarnation
 		p.assignment = req.Assignment
@@ -217,22 +300,46 @@ func (l *replicaLog) fetched(req *fetchRequest) {
 		p.offset = max(p.offset, req.End) // requests may be reordered
 	}
 
-	if !slices.Contains(state.ISR, req.Follower.ID) && p.assignment == state.AssignmentEpoch && !p.proposed {
-		nearly := !p.behind.IsZero() && p.offset >= p.target && time.Since(p.behind) < l.s.maintenanceInterval()
-		if !p.joining && (nearly || l.complete(p)) && !time.Now().Before(p.notBefore) {
-			p.joining = true
-			p.behind = time.Time{}
-			l.watch()
-		}
-		if p.joining && l.complete(p) {
-			wake(l.s.pending.urgent)
-		}
+	if !slices.Contains(l.latest.State.ISR, req.Follower.ID) {
+		l.maybeStartJoining(p)
 	}
 
 	before := l.committed
 	l.advance()
 	if l.committed > before {
 		l.notify()
+	}
+}
+
+// compareSender returns a negative number if a request is from an earlier incarnation or assignment of the
+// follower than p describes, a positive number if it is from a later one, and otherwise 0.
+func (p *progress) compareSender(req *fetchRequest) int {
+	if req.Follower.Incarnation != p.incarnation {
+		return cmp.Compare(req.Follower.Incarnation, p.incarnation)
+	}
+	return cmp.Compare(req.Assignment, p.assignment)
+}
+
+// maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up. The caller must
+// hold l.mu.
+func (l *replicaLog) maybeStartJoining(p *progress) {
+	if p.proposed {
+		return
+	}
+	if p.assignment != l.latest.State.AssignmentEpoch {
+		return // a move may still delete the records that the follower has reported
+	}
+
+	nearlyCaughtUp := l.complete(p) || p.reachedTargetWithin(l.s.maintenanceInterval())
+	backingOff := time.Now().Before(p.nextJoinTime)
+	if !p.joining && nearlyCaughtUp && !backingOff {
+		p.joining = true
+		p.behindSince = time.Time{}
+		l.watch()
+	}
+
+	if p.joining && l.complete(p) {
+		wake(l.s.pending.urgent) // it can be proposed now
 	}
 }
 
@@ -254,56 +361,95 @@ func (l *replicaLog) joiners() bool {
 	return false
 }
 
-// proposeISR returns the ISR change that the leader should request, if any. The servers map is used
-// to leave out followers that the cluster would reject.
-func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change catalog.ISRChange, ok bool) {
+// proposeISR returns the ISR change that the leader should request, if any. The change removes followers
+// that have lagged for Config.MaxLag, and adds joining followers that have caught up.
+//
+// The servers map is used to leave out followers that the cluster would reject. If it is nil, joining
+// followers wait for the next round.
+func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change catalog.ISRChange, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	t := l.term
-	if t == nil {
-		return change, false
+	if l.term == nil {
+		return catalog.ISRChange{}, false
 	}
 
-	t.watched = false
-	if !l.leads(t.epoch) || t.accepted {
-		return change, false
+	l.term.queued = false
+	if !l.leads(l.term.epoch) || l.term.awaitingFeed {
+		return catalog.ISRChange{}, false
 	}
 
 	change = isrChange(l.latest)
 	for _, id := range l.latest.Replicas {
-		p := t.followers[id]
+		p := l.term.followers[id]
 		if p == nil {
-			continue
+			continue // the leader has no entry
 		}
-		if p.joining || p.proposed || !p.behind.IsZero() && slices.Contains(change.ISR, id) {
+
+		// A stalled follower causes no event, so keep polling while one could block commits.
+		inISR := slices.Contains(change.ISR, id)
+		behindInISR := inISR && p.isBehind()
+		if behindInISR || p.joining || p.proposed {
 			l.watch()
 		}
 
-		lagging := !p.behind.IsZero() && time.Since(p.behind) > l.s.cfg.MaxLag
-		switch v := servers[id]; {
-		case slices.Contains(change.ISR, id):
-			if lagging {
-				ok = true
-				change.ISR = without(change.ISR, id)
-				change.Standby = without(change.Standby, id)
-			}
-		case !p.joining || !lagging && (servers == nil || !l.complete(p)):
-		case !lagging && v != nil && v.Live && !v.ShuttingDown && v.Incarnation == p.incarnation:
-			p.proposed = true
-			change.ISR = append(change.ISR, id)
-			change.Added = append(change.Added, catalog.Lease{ID: id, Incarnation: p.incarnation})
-		default:
-			p.joining, p.notBefore = false, time.Now().Add(l.s.maintenanceInterval())
-			l.advance()
-			l.notify()
+		switch {
+		case inISR && p.lagsMoreThan(l.s.cfg.MaxLag):
+			removeFollower(&change, id)
+			needed = true
+		case !inISR && p.joining:
+			l.maybeAddFollower(&change, id, servers)
 		}
 
-		// If a proposed follower cannot join, an unchanged ISR advances the bucket epoch. That fences
-		// the earlier request, and lets commits stop waiting for the follower.
-		ok = ok || p.proposed
+		// A change is needed even if a proposed follower can no longer join. The unchanged ISR advances the
+		// bucket epoch, which fences the earlier request, and lets commits stop waiting for the follower.
+		if p.proposed {
+			needed = true
+		}
 	}
-	return change, ok
+	return change, needed
+}
+
+// removeFollower removes a follower from the lists of a change.
+func removeFollower(change *catalog.ISRChange, id catalog.ServerID) {
+	isFollower := func(other catalog.ServerID) bool { return other == id }
+	change.ISR = slices.DeleteFunc(change.ISR, isFollower)
+	change.Standby = slices.DeleteFunc(change.Standby, isFollower)
+}
+
+// maybeAddFollower adds a joining follower to a change if it has caught up, and gives up on it if it has
+// stalled or its server has failed. The caller must hold l.mu.
+func (l *replicaLog) maybeAddFollower(
+	change *catalog.ISRChange, id catalog.ServerID, servers map[catalog.ServerID]*catalog.Server,
+) {
+	p := l.term.followers[id]
+	if p.lagsMoreThan(l.s.cfg.MaxLag) {
+		l.stopJoining(p)
+		return
+	}
+	if servers == nil || !l.complete(p) {
+		return // a later round decides
+	}
+
+	// The cluster only accepts the incarnation that fetched the records (KIP-903).
+	server := servers[id]
+	if !isAlive(server) || server.Incarnation != p.incarnation {
+		l.stopJoining(p)
+		return
+	}
+
+	p.proposed = true
+	change.ISR = append(change.ISR, id)
+	change.Added = append(change.Added, catalog.Lease{ID: id, Incarnation: p.incarnation})
+}
+
+// stopJoining gives up on a joining follower for a while, and commits the records that no longer have to
+// wait for it. The caller must hold l.mu.
+func (l *replicaLog) stopJoining(p *progress) {
+	p.joining = false
+	p.nextJoinTime = time.Now().Add(l.s.maintenanceInterval())
+	l.advance()
+	l.notify()
 }
 
 // changeAccepted records that the cluster has accepted an ISR change.
@@ -311,12 +457,8 @@ func (l *replicaLog) changeAccepted(c *catalog.ISRChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.latest.State.BucketEpoch == c.BucketEpoch {
-		l.term.accepted = true
+		l.term.awaitingFeed = true
 	}
-}
-
-func without(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
-	return slices.DeleteFunc(ids, func(other catalog.ServerID) bool { return other == id })
 }
 
 // ServeFetch serves a request that another server passed to [LogStore.Fetch], and returns the
@@ -346,84 +488,137 @@ func (s *Server) ServeFetch(ctx context.Context, request []byte) ([]byte, error)
 // hold l.mu.
 func (l *replicaLog) checkFetch(req *fetchRequest) error {
 	id := req.Follower.ID
-	if req.Leader != l.s.cfg.ID || id == req.Leader || !l.leads(req.Epoch) || !slices.Contains(l.latest.Replicas, id) {
+	toThisLeader := req.Leader == l.s.cfg.ID && l.leads(req.Epoch)
+	fromFollower := id != req.Leader && slices.Contains(l.latest.Replicas, id)
+	if !toThisLeader || !fromFollower {
 		return errDeposed
 	}
 	return nil
 }
 
-func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fetchResponse, err error) {
-	l.mu.Lock()
-	err = l.checkFetch(req)
-	matches := err == nil && req.LastEpoch == req.Epoch && req.End > max(l.start, l.term.start) && req.End <= l.end
-	l.mu.Unlock()
-	if err == nil && !matches { // the usual case above does not wait for the log
-		err = l.use(ctx, func() (err error) {
-			res, err = l.compare(req)
-			return err
-		})
-	}
-	if err != nil || res.Action != fetchAppend {
-		return res, err
-	}
-
-	l.mu.Lock()
-	epoch := l.latest.State.BucketEpoch
-	wait := min(time.Duration(req.Wait)*time.Millisecond, maxTTL)
-	if err = l.checkFetch(req); err == nil {
-		l.fetched(req)
-	}
-	if !slices.Contains(l.latest.State.ISR, req.Follower.ID) { // only its next request can make it join
-		wait = min(wait, l.s.maintenanceInterval())
-	}
-	l.mu.Unlock()
+// serveFetch checks that the follower's log matches, records its offset, waits until there is something to
+// send, and reads it. Leadership can move between these steps, so they repeat checkFetch.
+func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (fetchResponse, error) {
+	res, err := l.matchLog(ctx, req)
 	if err != nil {
-		return res, err
+		return fetchResponse{}, err
+	}
+	if res.Action != fetchAppend {
+		return res, nil // the follower's offset does not count until it has repaired its log
 	}
 
-	poll, cancel := context.WithTimeout(ctx, wait)
+	bucketEpoch, maxWait, err := l.acceptFetch(req)
+	if err != nil {
+		return fetchResponse{}, err
+	}
+
+	poll, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 
-	_ = l.await(poll, func() bool { // the response is empty after a timeout
-		return l.end > req.End || l.committed > req.Committed || !l.leading || l.latest.State.BucketEpoch != epoch
+	// A timeout is not an error. The response is then empty.
+	_ = l.await(poll, func() bool {
+		logAdvanced := l.end > req.End || l.committed > req.Committed
+		stateChanged := !l.leading || l.latest.State.BucketEpoch != bucketEpoch
+		return logAdvanced || stateChanged
 	})
 
-	err = l.use(ctx, func() (err error) {
-		l.mu.Lock()
-		err = l.checkFetch(req)
-		res.Committed = l.committed
+	err = l.use(ctx, func() error { return l.fillResponse(req, &res) })
+	return res, err
+}
+
+// matchLog is like compareLogs, but in the usual case it does not wait for access to the log.
+func (l *replicaLog) matchLog(ctx context.Context, req *fetchRequest) (res fetchResponse, err error) {
+	l.mu.Lock()
+	if err := l.checkFetch(req); err != nil {
 		l.mu.Unlock()
-		if err == nil && req.End >= l.start && req.End < l.end {
-			res.Records, err = l.read(req.End, batchBytes)
-		}
+		return fetchResponse{}, err
+	}
+	endsInThisTerm := req.End > max(l.start, l.term.start) && req.End <= l.end
+	l.mu.Unlock()
+
+	// Only this leader writes records of this epoch, so a log that ends with one of them matches.
+	if endsInThisTerm && req.LastEpoch == req.Epoch {
+		return fetchResponse{Action: fetchAppend}, nil
+	}
+
+	err = l.use(ctx, func() (err error) {
+		res, err = l.compareLogs(req)
 		return err
 	})
 	return res, err
 }
 
-// compare decides whether a follower's log is a prefix of the leader's, and otherwise what the
+// acceptFetch records the request of a follower whose log matches. It returns the current bucket epoch, and
+// how long the request may wait for new records.
+func (l *replicaLog) acceptFetch(req *fetchRequest) (catalog.BucketEpoch, time.Duration, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if err := l.checkFetch(req); err != nil {
+		return 0, 0, err
+	}
+	l.recordFetch(req)
+
+	maxWait := min(time.Duration(req.Wait)*time.Millisecond, maxTTL)
+	if !slices.Contains(l.latest.State.ISR, req.Follower.ID) {
+		// Only the follower's next request can make it join.
+		maxWait = min(maxWait, l.s.maintenanceInterval())
+	}
+	return l.latest.State.BucketEpoch, maxWait, nil
+}
+
+// fillResponse adds the high watermark and the follower's next records to res. The caller must hold l.access.
+func (l *replicaLog) fillResponse(req *fetchRequest, res *fetchResponse) error {
+	l.mu.Lock()
+	err := l.checkFetch(req)
+	res.Committed = l.committed
+	l.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if req.End < l.start || req.End >= l.end {
+		return nil // the next record was trimmed during the wait, or does not exist yet
+	}
+
+	res.Records, err = l.read(req.End, batchBytes)
+	return err
+}
+
+// compareLogs decides whether a follower's log is a prefix of the leader's, and otherwise what the
 // follower must do. The caller must hold l.access.
-func (l *replicaLog) compare(req *fetchRequest) (res fetchResponse, err error) {
+func (l *replicaLog) compareLogs(req *fetchRequest) (res fetchResponse, err error) {
 	l.mu.Lock()
 	err = l.checkFetch(req)
 	committed := l.committed
 	l.mu.Unlock()
+	if err != nil {
+		return fetchResponse{}, err
+	}
 
-	res.Start = l.start
+	res = fetchResponse{Action: fetchAppend, Start: l.start}
 	switch {
-	case err != nil:
-		return res, err
-	case req.LastEpoch == noEpoch && req.End >= l.start && req.End <= max(l.start, committed):
+	case req.LastEpoch == noEpoch:
+		// An empty log cannot diverge. It must not need trimmed records, or skip uncommitted ones.
+		if req.End < l.start || req.End > max(l.start, committed) {
+			res.Action = fetchReset
+		}
 		return res, nil
-	case req.LastEpoch == noEpoch || req.End <= l.start:
+	case req.End <= l.start:
+		// The leader has trimmed the record that it would have to compare.
 		res.Action = fetchReset
 		return res, nil
 	case req.End <= l.end:
-		if epoch, err := l.epochAt(req.End - 1); err != nil || epoch == req.LastEpoch {
-			return res, err
+		// Logs that have the same epoch at an offset are equal up to that offset.
+		epoch, err := l.epochAt(req.End - 1)
+		if err != nil {
+			return fetchResponse{}, err
+		}
+		if epoch == req.LastEpoch {
+			return res, nil
 		}
 	}
 
+	// The follower has records that the leader lacks.
 	res.Action = fetchTruncate
 	res.Epoch, res.EpochEnd, err = l.endOfEpoch(req.LastEpoch)
 	return res, err

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -24,7 +25,7 @@ const (
 	predecessorPoll = 250 * time.Millisecond
 )
 
-// registration is one incarnation of the server in the cluster. Server.mu guards the fields that
+// registration is one incarnation of the server in the cluster. Server.mu protects the fields that
 // change.
 type registration struct {
 	lease catalog.Lease
@@ -43,9 +44,10 @@ type registration struct {
 	// The deleted field lists the completed deletions that have not been acknowledged.
 	deleted []catalog.DeletionAck
 
-	// These channels have a capacity of one. They wake enforceExpiry and Server.acknowledge,
-	// respectively.
-	wakeExpiry, wakeAck chan struct{}
+	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
+	wakeExpiry chan struct{}
+	// wakeAck has a capacity of one, and wakes Server.acknowledge.
+	wakeAck chan struct{}
 }
 
 // renewal is a successful registration or keepalive.
@@ -68,17 +70,16 @@ func wake(c chan struct{}) {
 func (s *Server) run(lastErr *error) error {
 	for failures := 0; ; failures++ {
 		lease, first, err := s.register(s.ctx, lastErr)
-		if err == nil {
+		registered := err == nil
+		if !registered && s.permanent(err) {
+			return err
+		}
+		if registered {
 			if err := s.dir.setIncarnation(lease.Incarnation); err != nil {
 				return fmt.Errorf("write directory %s: %w", s.cfg.Dir, err)
 			}
 			failures = 0
-			first, err = s.confirmDirectory(lease, first)
-			if err == nil {
-				err = s.serve(lease, first)
-			}
-		} else if s.permanent(err) {
-			return err
+			err = s.serve(lease, first)
 		}
 
 		select {
@@ -89,7 +90,7 @@ func (s *Server) run(lastErr *error) error {
 
 		*lastErr = err
 		s.cfg.Logger.Warn("tablet server is not registered, retrying", "error", err)
-		if !sleep(s.ctx, backoff(failures)) {
+		if platform.Sleep(s.ctx, backoff(failures)) != nil {
 			return nil
 		}
 	}
@@ -153,11 +154,12 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 	})
 
-	if call := (*client.CallError)(nil); errors.As(err, &call) && call.Code == catalog.ErrOutcomeUnknown {
+	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {
 		// Resolve the unknown outcome first. Otherwise, this registration could take effect after
 		// the next one and replace it.
 		if result, state := s.client.Outcome(ctx, call.Client, call.Sequence); state == client.OutcomeKnown {
-			r, err = result, result.Err()
+			r = result
+			err = result.Err()
 		}
 	}
 	if err != nil {
@@ -170,7 +172,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sent, r.Revision}, nil
+	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sent: sent, revision: r.Revision}, nil
 }
 
 // confirmDirectory renews a new lease once, which shows the cluster that the directory has stored
@@ -185,9 +187,12 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 		sent := time.Now()
 		revision, err := s.renew(s.ctx, lease, s.cfg.TTL)
 		if err == nil {
-			return renewal{sent, revision}, nil
+			return renewal{sent: sent, revision: revision}, nil
 		}
-		if !transient(err) || !sleep(s.ctx, backoff(failures)) {
+		if !transient(err) {
+			return renewal{}, fmt.Errorf("renew the lease: %w", err)
+		}
+		if platform.Sleep(s.ctx, backoff(failures)) != nil {
 			return renewal{}, fmt.Errorf("renew the lease: %w", err)
 		}
 	}
@@ -200,21 +205,18 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 	var first *catalog.Server
 	for {
-		r, err := pb.NewPlacementClient(s.client).GetServer(ctx, &pb.GetServerRequest{ServerId: int32(s.cfg.ID)})
+		old, err := s.readRegistration(ctx)
 		if errors.Is(err, catalog.ErrServerNotExist) {
 			return nil
 		}
-
-		var old *catalog.Server
-		if err == nil {
-			old, err = wire.ServerFromProto(r.GetServer())
+		if err != nil {
+			return fmt.Errorf("read the previous registration: %w", err)
 		}
 
+		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
+		drainedHere := old.ShuttingDown && old.DirectoryID == s.identity().DirectoryID
 		switch {
-		case err != nil:
-			return fmt.Errorf("read the previous registration: %w", err)
-		// A process with a different directory ID must wait for the lease to expire.
-		case !old.Live || old.ShuttingDown && old.DirectoryID == s.identity().DirectoryID:
+		case !old.Live || drainedHere:
 			return nil
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old
@@ -229,15 +231,29 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 				old.Listeners, s.cfg.ID)}
 		}
 
-		if !sleep(ctx, predecessorPoll) {
+		if platform.Sleep(ctx, predecessorPoll) != nil {
 			return ctx.Err()
 		}
 	}
 }
 
+// readRegistration returns the cluster's record for this server ID.
+func (s *Server) readRegistration(ctx context.Context) (*catalog.Server, error) {
+	r, err := pb.NewPlacementClient(s.client).GetServer(ctx, &pb.GetServerRequest{ServerId: int32(s.cfg.ID)})
+	if err != nil {
+		return nil, err
+	}
+	return wire.ServerFromProto(r.GetServer())
+}
+
 // serve runs the background tasks of one registration until the registration is lost or the server
 // stops. It returns the error that caused it to stop.
 func (s *Server) serve(lease catalog.Lease, first renewal) error {
+	first, err := s.confirmDirectory(lease, first)
+	if err != nil {
+		return err
+	}
+
 	reg := &registration{
 		lease: lease, guard: guard.New(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
@@ -308,7 +324,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 	interval := s.cfg.TTL / 3
 	next := registered.Add(interval)
 	timeout := interval
-	for sleep(ctx, time.Until(next)) {
+	for platform.Sleep(ctx, time.Until(next)) == nil {
 		sent := time.Now()
 		next = sent.Add(interval)
 		if s.feedStall(reg) > s.cfg.TTL {
@@ -321,8 +337,9 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		switch {
 		case err == nil:
 			timeout = max(interval, 2*time.Since(sent))
-			s.renewed(reg, renewal{sent, revision})
+			s.renewed(reg, renewal{sent: sent, revision: revision})
 		case ctx.Err() != nil:
+			return ctx.Err()
 		case transient(err):
 			next = sent.Add(interval / 4)
 			timeout = min(2*timeout, s.cfg.TTL)

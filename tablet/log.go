@@ -116,23 +116,27 @@ type replicaLog struct {
 	// stopFetching, if not nil, stops the fetcher and waits for it. Only Store calls use it.
 	stopFetching func()
 
-	// mu guards the following fields. It is acquired after Server.mu, and is not held during I/O.
+	// mu protects the following fields. It is acquired after Server.mu, and is not held during I/O.
 	mu sync.Mutex
-	// The writer of start, end, lastEpoch, synced and closed holds access as well as mu, so either
-	// is enough to read them.
-	start, end catalog.LogOffset
-	lastEpoch  catalog.LeaderEpoch
-	synced     catalog.LogOffset
-	closed     error // if set, the log must not be used again
-	// committed is the high watermark as far as this replica knows, and saved is its value in the
-	// directory.
-	committed, saved catalog.LogOffset
+
+	// The writer of this group holds access as well as mu, so either is enough to read it.
+	start     catalog.LogOffset   // offset of the first record
+	end       catalog.LogOffset   // offset of the next record
+	lastEpoch catalog.LeaderEpoch // epoch of the last record, or noEpoch
+	synced    catalog.LogOffset   // the records before it survive a power failure
+	closed    error               // if set, the log must not be used again
+
+	// committed is the high watermark as far as this replica knows: the records before it are committed.
+	committed catalog.LogOffset
+	// saved is the value of committed in the directory.
+	saved catalog.LogOffset
 	// interruptions counts the events after which a pending Append cannot learn its outcome.
 	interruptions int
-	latest        feed.Activation
-	// term is the latest epoch in which this server led the bucket. The leading field is set while
-	// the server appends and serves fetches in that epoch.
-	term    *term
+	// latest is the bucket's most recent state from the feed.
+	latest feed.Activation
+	// term is the latest epoch in which this server led the bucket, or nil.
+	term *term
+	// leading is set while the server appends and serves fetches in that epoch.
 	leading bool
 	// changed, if not nil, is closed at the next change to these fields.
 	changed chan struct{}
@@ -205,11 +209,7 @@ func (l *replicaLog) use(ctx context.Context, f func() error) error {
 // must hold l.access.
 func (l *replicaLog) fail(op string, cause error) error {
 	err := fmt.Errorf("%s the log of %s: %w: %w", op, l.id, catalog.ErrStorage, cause)
-	l.update(func() {
-		l.closed = err
-		l.leading = false
-		l.interruptions = l.interruptions + 1
-	})
+	l.markClosed(err)
 	l.s.cfg.Logger.Error("log failed, stopping", "error", err)
 	l.s.logFailed.Store(true)
 	l.s.stopWith(err)
@@ -244,10 +244,11 @@ func (l *replicaLog) reload() (err error) {
 // read returns at least one record. The caller must hold l.access.
 func (l *replicaLog) read(from catalog.LogOffset, maxBytes int) ([]Record, error) {
 	records, err := l.log.Read(from, maxBytes)
-	if err == nil && len(records) == 0 {
-		err = fmt.Errorf("Log.Read returned no record at offset %d, although End is %d", from, l.log.End())
-	}
 	if err != nil {
+		return nil, l.fail("read", err)
+	}
+	if len(records) == 0 {
+		err = fmt.Errorf("Log.Read returned no record at offset %d, although End is %d", from, l.log.End())
 		return nil, l.fail("read", err)
 	}
 	return slices.Clone(records), nil // the log may overwrite its slice after a truncation
@@ -285,11 +286,11 @@ func (l *replicaLog) endOfEpoch(
 func (l *replicaLog) write(records []Record) error {
 	end := l.end + catalog.LogOffset(len(records))
 	epoch := records[len(records)-1].Epoch
-	err := l.log.Append(records)
-	if got := l.log.End(); err == nil && got != end {
-		err = fmt.Errorf("Log.End is %d after appending %d records at offset %d", got, len(records), l.end)
+	if err := l.log.Append(records); err != nil {
+		return l.fail("append to", err)
 	}
-	if err != nil {
+	if got := l.log.End(); got != end {
+		err := fmt.Errorf("Log.End is %d after appending %d records at offset %d", got, len(records), l.end)
 		return l.fail("append to", err)
 	}
 
@@ -338,10 +339,15 @@ func (l *replicaLog) close(reason error, sync bool) (err error) {
 		l.log = nil
 	}
 
+	l.markClosed(reason)
+	return err
+}
+
+// markClosed makes pending and later uses of the log fail. The caller must hold l.access.
+func (l *replicaLog) markClosed(reason error) {
 	l.update(func() {
 		l.closed = reason
 		l.leading = false
-		l.interruptions = l.interruptions + 1
+		l.interruptions++
 	})
-	return err
 }

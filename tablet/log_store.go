@@ -16,10 +16,12 @@ type logStore struct{ s *Server }
 // logSet contains a server's logs, grouped by the deletion of their table or partition.
 type logSet map[Deletion]map[int32]*replicaLog
 
-func (set logSet) get(id routing.TableBucket) *replicaLog { return set[deletionsOf(id)[1]][id.Bucket] }
+func (set logSet) get(id routing.TableBucket) *replicaLog {
+	return set[partitionDeletion(id)][id.Bucket]
+}
 
 func (set logSet) remove(id routing.TableBucket) {
-	object := deletionsOf(id)[1]
+	object := partitionDeletion(id)
 	delete(set[object], id.Bucket)
 	if len(set[object]) == 0 {
 		delete(set, object)
@@ -48,7 +50,7 @@ func (set logSet) covered(d Deletion) (logs []*replicaLog) {
 
 // logOf returns the state of a bucket's log, and creates it if necessary. The caller must hold s.mu.
 func (s *Server) logOf(id routing.TableBucket) *replicaLog {
-	object := deletionsOf(id)[1]
+	object := partitionDeletion(id)
 	if s.mu.logs[object] == nil {
 		s.mu.logs[object] = map[int32]*replicaLog{}
 	}
@@ -111,10 +113,7 @@ func (ls logStore) Delete(ctx context.Context, d Deletion) error {
 		}
 	}
 
-	err := s.dir.forget(d)
-	if err == nil {
-		err = s.cfg.Logs.Delete(ctx, d)
-	}
+	err := ls.deleteData(ctx, d)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,4 +125,13 @@ func (ls logStore) Delete(ctx context.Context, d Deletion) error {
 		}
 	}
 	return err
+}
+
+// deleteData removes the checkpoints and then the logs. A crash in the opposite order would leave a
+// checkpoint without its log, which looks like data loss.
+func (ls logStore) deleteData(ctx context.Context, d Deletion) error {
+	if err := ls.s.dir.forget(d); err != nil {
+		return err
+	}
+	return ls.s.cfg.Logs.Delete(ctx, d)
 }

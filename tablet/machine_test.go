@@ -60,7 +60,7 @@ type machine struct {
 	logs map[routing.TableBucket]*memLog
 }
 
-// memLog is a tablet.TrimmableLog that knows which records are synced. machine.mu guards it.
+// memLog is a tablet.TrimmableLog that knows which records are synced. machine.mu protects it.
 type memLog struct {
 	mu            *sync.Mutex
 	start, synced catalog.LogOffset
@@ -99,7 +99,10 @@ func (g *group) tryBoot(id catalog.ServerID) error {
 
 	m.conn = &conn{Client: g.Client()}
 	cfg := g.cfg
-	cfg.ID, cfg.Addr, cfg.Dir, cfg.Logs = id, fmt.Sprintf("PEER://s:%d", id+1), m.dir, m
+	cfg.ID = id
+	cfg.Addr = fmt.Sprintf("PEER://s:%d", id+1)
+	cfg.Dir = m.dir
+	cfg.Logs = m
 	cfg.Logger = slog.New(slog.NewTextHandler(&g.output, nil))
 	ts, err := tablet.StartWith(g.t.Context(), m.conn, cfg)
 	if err == nil {
@@ -334,7 +337,13 @@ func (l *memLog) Trim(start catalog.LogOffset) error {
 }
 
 func (l *memLog) Reset(_ context.Context, _ string, start catalog.LogOffset) error {
-	return l.locked(func() { l.records, l.start, l.synced, l.applied, l.resets = nil, start, start, 0, l.resets+1 })
+	return l.locked(func() {
+		l.records = nil
+		l.start = start
+		l.synced = start
+		l.applied = 0
+		l.resets++
+	})
 }
 
 func (*memLog) Close() error { return nil }

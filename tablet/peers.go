@@ -77,3 +77,8 @@ func (p *peers) warn(cfg Config, leader catalog.ServerID, err error) {
 		cfg.Logger.Warn("fetching from a leader failed, retrying", "leader", leader, "error", err)
 	}
 }
+
+// isAlive reports whether a server can be a leader or an ISR member. Its record is nil if it is not registered.
+func isAlive(server *catalog.Server) bool {
+	return server != nil && server.Live && !server.ShuttingDown
+}

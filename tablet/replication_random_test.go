@@ -106,7 +106,10 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 	for _, id := range b.Replicas {
 		g.edit(id, func(l *memLog) {
 			for k, row := range acked.Range {
-				if at := k.(catalog.LogOffset); at >= l.end() || at >= l.start && string(l.records[at-l.start].Data) != row {
+				at := k.(catalog.LogOffset)
+				missing := at >= l.end()
+				differs := !missing && at >= l.start && string(l.records[at-l.start].Data) != row
+				if missing || differs {
 					t.Errorf("server %d lacks row %s at offset %d", id, row, at)
 					return
 				}

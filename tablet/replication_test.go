@@ -687,7 +687,8 @@ func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 
-		if _, err := g.server(0).Append(ctx, g.requests[0], []byte("x")); ctx.Err() != nil {
+		_, err := g.server(0).Append(ctx, g.requests[0], []byte("x"))
+		if ctx.Err() != nil {
 			t.Errorf("Append() = %v after a minute, with MaxLag of 1 s: %+v", err, g.state())
 		}
 	})

@@ -34,7 +34,7 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 				Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("row %d is empty, want at least 1 byte", i),
 			}
 		}
-		records[i] = Record{epoch, bytes.Clone(row)}
+		records[i] = Record{Epoch: epoch, Data: bytes.Clone(row)}
 	}
 
 	var first catalog.LogOffset
@@ -46,24 +46,33 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 		first = l.end
 		interruptions = l.interruptions
 		l.mu.Unlock()
-		started = err == nil
-		if !started {
+		if err != nil {
 			return err
 		}
+
+		started = true
 		return l.write(records)
 	})
-	if err == nil {
-		err = l.commit(ctx, first+catalog.LogOffset(len(records)), interruptions)
-	}
-	if err != nil && started { // do not wrap the cause, which may suggest that a retry is safe
-		return 0, &catalog.Error{
-			Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf("the rows may or may not be committed in %s: %s", l.id, err),
-		}
-	}
-	if err != nil {
+	if !started {
 		return 0, err
 	}
+	if err != nil {
+		return 0, outcomeUnknownError(l.id, err)
+	}
+
+	end := first + catalog.LogOffset(len(records))
+	if err := l.commit(ctx, end, interruptions); err != nil {
+		return 0, outcomeUnknownError(l.id, err)
+	}
 	return first, nil
+}
+
+// outcomeUnknownError returns the error for rows that may be in the log. It does not wrap the cause, which
+// may suggest that a retry is safe.
+func outcomeUnknownError(id routing.TableBucket, cause error) error {
+	return &catalog.Error{
+		Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf("the rows may or may not be committed in %s: %s", id, cause),
+	}
 }
 
 // commit waits until the records before the given offset are committed. A leader that becomes a
@@ -80,16 +89,19 @@ func (l *replicaLog) commit(ctx context.Context, end catalog.LogOffset, interrup
 		return err
 	}
 
-	if err := l.await(ctx, func() bool {
-		switch {
-		case l.interruptions != interruptions:
+	err = l.await(ctx, func() bool {
+		// This comes first, because other records may be committed at the same offsets after a truncation.
+		if l.interruptions != interruptions {
 			failure = errDeposed
-		case l.committed < end:
-			failure = l.checkISR()
-			return failure != nil
+			return true
 		}
-		return true
-	}); err != nil {
+		if l.committed >= end {
+			return true
+		}
+		failure = l.checkISR()
+		return failure != nil
+	})
+	if err != nil {
 		return err
 	}
 	return failure
@@ -114,14 +126,16 @@ func (s *Server) Read(
 
 	var end catalog.LogOffset
 	var failure error
-	if err := l.await(ctx, func() bool {
+	err = l.await(ctx, func() bool {
+		// Until its high watermark reaches the start of its term, a new leader could miss committed rows.
 		end = l.committed
 		if l.leads(epoch) && end >= l.term.start {
 			return true
 		}
 		failure = l.checkWritable(epoch)
 		return failure != nil
-	}); err != nil {
+	})
+	if err != nil {
 		return from, err
 	}
 	if failure != nil {
@@ -156,20 +170,25 @@ func (l *replicaLog) scan(
 ) (catalog.LogOffset, error) {
 	for from < end {
 		var records []Record
-		if err := l.use(ctx, func() (err error) {
+		err := l.use(ctx, func() (err error) {
 			if from < l.start || end > l.end {
 				return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
 					"offset %d of %s is not in the log, which has offsets %d to %d", from, l.id, l.start, l.end)}
 			}
 			records, err = l.read(from, batchBytes)
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			return from, err
 		}
 
 		for _, r := range records[:min(catalog.LogOffset(len(records)), end-from)] {
+			offset := from
 			from++
-			if len(r.Data) > 0 && !f(from-1, r.Data) {
+			if len(r.Data) == 0 {
+				continue // a new leader's empty record is not a row
+			}
+			if !f(offset, r.Data) {
 				return from, nil
 			}
 		}

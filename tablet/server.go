@@ -96,7 +96,8 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 		cfg: cfg.withDefaults(), client: c,
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
-	s.mu.buckets, s.mu.deletions = map[routing.TableBucket]*bucket{}, map[Deletion]*deletion{}
+	s.mu.buckets = map[routing.TableBucket]*bucket{}
+	s.mu.deletions = map[Deletion]*deletion{}
 	s.mu.logs = logSet{}
 	s.pending.urgent = make(chan struct{}, 1)
 	s.peers.loading = make(chan struct{}, 1)
@@ -248,7 +249,8 @@ func (s *Server) drain() error {
 	}
 
 	s.mu.RLock()
-	reg, valid := s.mu.reg, s.leaseValid()
+	reg := s.mu.reg
+	valid := s.leaseValid()
 	s.mu.RUnlock()
 	if reg == nil {
 		return nil
@@ -276,18 +278,6 @@ func (s *Server) stopServing() (idle []chan struct{}) {
 		}
 	}
 	return idle
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // backoff returns the delay after the given number of consecutive failures.

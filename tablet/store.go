@@ -115,20 +115,29 @@ func (d Deletion) Moved() bool { return d.Bucket.Set }
 
 // Covers reports whether d includes the bucket b.
 func (d Deletion) Covers(b routing.TableBucket) bool {
-	all := deletionsOf(b)
-	return d == all[0] || d == all[1] || d == all[2]
+	return d == tableDeletion(b) || d == partitionDeletion(b) || d == bucketDeletion(b)
 }
 
-// deletionsOf returns the deletions that would cover bucket b. The first two are equal if the table
-// is not partitioned.
+// deletionsCovering lists all deletions that would cover b, possibly with a duplicate.
 func deletionsOf(b routing.TableBucket) [3]Deletion {
-	var partition catalog.Opt[catalog.PartitionID]
+	return [...]Deletion{tableDeletion(b), partitionDeletion(b), bucketDeletion(b)}
+}
+
+// tableDeletion returns the deletion of b's table.
+func tableDeletion(b routing.TableBucket) Deletion { return Deletion{Table: b.Table} }
+
+// partitionDeletion returns the deletion of b's partition, or of its table if that is not partitioned.
+func partitionDeletion(b routing.TableBucket) Deletion {
+	d := tableDeletion(b)
 	if b.Partition != routing.NoPartition {
-		partition = catalog.Some(b.Partition)
+		d.Partition = catalog.Some(b.Partition)
 	}
-	return [3]Deletion{
-		{Table: b.Table},
-		{Table: b.Table, Partition: partition},
-		{Table: b.Table, Partition: partition, Bucket: catalog.Some(catalog.BucketID(b.Bucket))},
-	}
+	return d
+}
+
+// bucketDeletion returns the deletion of b alone.
+func bucketDeletion(b routing.TableBucket) Deletion {
+	d := partitionDeletion(b)
+	d.Bucket = catalog.Some(catalog.BucketID(b.Bucket))
+	return d
 }
