@@ -30,7 +30,7 @@ const (
 // protects all fields.
 type bucket struct {
 	id routing.TableBucket
-	// The latest field is the bucket's most recent state from the feed. It is only up to date while
+	// latest is the bucket's most recent state from the feed. It is only up to date while
 	// the assigned field is true.
 	latest   feed.Activation
 	assigned bool
@@ -40,7 +40,7 @@ type bucket struct {
 	have role
 	// needsFollow is set when Store.Lead succeeds, and cleared when Store.Follow next succeeds.
 	needsFollow bool
-	// The idle channel is non-nil while a goroutine has exclusive access to the store for this
+	// idle is non-nil while a goroutine has exclusive access to the store for this
 	// bucket. That goroutine closes the channel once the bucket has its desired role, or the server
 	// has stopped.
 	idle chan struct{}
@@ -48,7 +48,7 @@ type bucket struct {
 	cancel context.CancelFunc
 }
 
-func (b *bucket) serving() bool { return b.have.kind == leading && b.have == b.want }
+func (b *bucket) isServing() bool { return b.have.kind == leading && b.have == b.want }
 
 func (b *bucket) replica() Replica {
 	a := &b.latest
@@ -83,18 +83,18 @@ func (s *Server) assign(step *feed.Step) {
 		b.latest = a
 		b.assigned = true
 		if s.cfg.Logs != nil {
-			s.logOf(id).observe(a)
+			s.ensureLog(id).observe(a)
 		}
 
-		for _, key := range deletionsOf(id) {
+		for _, key := range deletionsCovering(id) {
 			if d := s.mu.deletions[key]; d != nil {
 				d.withdraw()
-				d.blocking = true
+				d.blocksBucket = true
 			}
 		}
 
 		s.reconcile(b)
-		s.review(b)
+		s.maybeQueueMaintenance(b)
 	}
 
 	for _, ref := range step.Removed {
@@ -152,7 +152,7 @@ func (s *Server) reconcile(b *bucket) {
 // roleFor returns the role that a bucket should have. The caller must hold s.mu.
 func (s *Server) roleFor(b *bucket) role {
 	state := &b.latest.State
-	mayRun := s.mu.active && b.assigned && !s.deleting(b.id)
+	mayRun := s.mu.active && b.assigned && !s.isDeleting(b.id)
 	switch {
 	case !mayRun || state.Leader == catalog.NoServer:
 		return role{kind: stopped}
@@ -209,7 +209,7 @@ func (s *Server) converge(b *bucket) {
 		}
 	}
 
-	s.review(b)
+	s.maybeQueueMaintenance(b)
 	close(b.idle)
 	b.idle = nil
 	b.cancel = nil

@@ -82,7 +82,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if s.mu.closing {
 		return 0, errClosing
 	}
-	if !s.leaseValid() {
+	if !s.hasValidLease() {
 		return 0, ErrLeaseExpired
 	}
 
@@ -95,13 +95,13 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	}
 
 	b := s.mu.buckets[req.Bucket]
-	if b == nil || !b.serving() {
+	if b == nil || !b.isServing() {
 		return 0, errNotReady
 	}
 	return b.have.epoch, nil
 }
 
-// leaseValid reports whether the server has an unexpired lease. The caller must hold s.mu.
-func (s *Server) leaseValid() bool {
+// hasValidLease reports whether the server has an unexpired lease. The caller must hold s.mu.
+func (s *Server) hasValidLease() bool {
 	return s.mu.reg != nil && time.Until(s.mu.reg.deadline) > 0
 }

@@ -75,10 +75,10 @@ func (c Config) Validate() error {
 	case (c.Store == nil) == (c.Logs == nil):
 		errs = append(errs, errors.New("tablet: set exactly one of Config.Logs and Config.Store; "+
 			"use Logs to replicate local data, or SharedStore{} if all servers access the same data"))
-	case c.shared() && c.Dir != "":
+	case c.isShared() && c.Dir != "":
 		errs = append(errs, fmt.Errorf(
 			"tablet: Config.Dir is %q, want none, because Config.Store embeds SharedStore and has no local data", c.Dir))
-	case !c.shared() && c.Dir == "":
+	case !c.isShared() && c.Dir == "":
 		errs = append(errs, errors.New("tablet: Config.Dir is empty, want the directory of the server's data; "+
 			"if all servers access the same data, embed SharedStore in Config.Store"))
 	}
@@ -95,14 +95,14 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (c Config) shared() bool {
+func (c Config) isShared() bool {
 	_, ok := c.Store.(interface{ sharedStorage() })
 	return ok
 }
 
 func (c Config) storage() catalog.Storage {
 	switch {
-	case c.shared():
+	case c.isShared():
 		return catalog.StorageShared
 	case c.Logs == nil:
 		return catalog.StorageUnreplicated

@@ -16,12 +16,12 @@ const maxAcks = 1024
 // deletion is a Store.Delete call that is pending or running. The affected buckets stay stopped for
 // as long as the deletion exists. Server.mu protects all fields.
 type deletion struct {
-	// The wanted field reports whether the deletion should still run. It is cleared if the bucket
+	// wanted reports whether the deletion should still run. It is cleared if the bucket
 	// was moved back to this server, or if a restore may have undone the drop.
 	wanted bool
-	// The blocking field is set if an affected bucket was assigned to this server again and is
+	// blocksBucket is set if an affected bucket was assigned to this server again and is
 	// waiting for Store.Delete to return.
-	blocking bool
+	blocksBucket bool
 	// cancel, if not nil, interrupts the current call or backoff.
 	cancel context.CancelFunc
 }
@@ -46,9 +46,9 @@ func (s *Server) withdrawDeletions(keep []feed.Deletion) {
 	}
 }
 
-// The deleting method reports whether a deletion covers the bucket. The caller must hold s.mu.
-func (s *Server) deleting(id routing.TableBucket) bool {
-	for _, d := range deletionsOf(id) {
+// isDeleting reports whether a deletion covers the bucket. The caller must hold s.mu.
+func (s *Server) isDeleting(id routing.TableBucket) bool {
+	for _, d := range deletionsCovering(id) {
 		if s.mu.deletions[d] != nil {
 			return true
 		}
@@ -69,7 +69,7 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 	}
 
 	for id, b := range s.mu.buckets {
-		for _, d := range deletionsOf(id) {
+		for _, d := range deletionsCovering(id) {
 			if _, covered := busy[d]; !covered {
 				continue
 			}
@@ -119,17 +119,20 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 		s.mu.Lock()
 		if err == nil && d.wanted {
 			reg := s.mu.reg // reg is not nil, because losing the registration withdraws all deletions
-			reg.deleted = append(reg.deleted, catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket})
+			reg.pendingAcks = append(
+				reg.pendingAcks,
+				catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket},
+			)
 			wake(reg.wakeAck)
 			break
 		}
 	}
 
 	delete(s.mu.deletions, id)
-	if d.blocking {
+	if d.blocksBucket {
 		for _, b := range s.mu.buckets {
 			s.reconcile(b)
-			s.review(b)
+			s.maybeQueueMaintenance(b)
 		}
 	}
 }
@@ -141,8 +144,8 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 	limit := maxAcks
 	for ctx.Err() == nil {
 		s.mu.RLock()
-		n := min(len(reg.deleted), limit)
-		acks := reg.deleted[:n:n]
+		n := min(len(reg.pendingAcks), limit)
+		acks := reg.pendingAcks[:n:n]
 		s.mu.RUnlock()
 		if n == 0 {
 			select {
@@ -170,7 +173,7 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 
 		failures = 0
 		s.mu.Lock()
-		reg.deleted = reg.deleted[n:]
+		reg.pendingAcks = reg.pendingAcks[n:]
 		s.mu.Unlock()
 	}
 }

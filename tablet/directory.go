@@ -252,13 +252,13 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 	short := false
 	for id, o := range checkpoints {
 		s.mu.Lock()
-		l := s.logOf(id)
+		l := s.ensureLog(id)
 		s.mu.Unlock()
 		if !clean {
 			o.End = o.Committed
 		}
 
-		err := l.use(ctx, func() error {
+		err := l.withLog(ctx, func() error {
 			if l.end < o.End {
 				s.cfg.Logger.Error("log has lost records", "bucket", id.String(), "end", l.end, "expected", o.End)
 				short = true

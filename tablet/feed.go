@@ -26,7 +26,7 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 		// The timeout grows after each failure, because a busy node may take a long time to build a
 		// snapshot.
 		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
-		if leaseLost(err) {
+		if isLeaseLost(err) {
 			return fmt.Errorf("follow the feed: %w", err)
 		}
 		if applied {

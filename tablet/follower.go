@@ -55,14 +55,14 @@ const quietFetchFailures = 7
 
 // follow starts copying the log from a leader.
 func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) {
-	ctx, cancel := context.WithCancel(l.s.ctx)
+	ctx, cancel := context.WithCancel(l.server.ctx)
 	done := make(chan struct{})
 	l.stopFetching = func() {
 		cancel()
 		<-done
 	}
 
-	l.s.wg.Go(func() {
+	l.server.wg.Go(func() {
 		defer close(done)
 		fresh := time.Now() // the leader may have registered with a new address just before
 		for failures := 0; ctx.Err() == nil; {
@@ -72,16 +72,16 @@ func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) 
 				continue
 			}
 
-			delay := min(backoff(failures), l.s.maintenanceInterval())
+			delay := min(backoff(failures), l.server.maintenanceInterval())
 			if platform.Sleep(ctx, delay) != nil {
 				return
 			}
 
 			failures++
 			if failures > quietFetchFailures {
-				l.s.peers.warn(l.s.cfg, leader, err)
+				l.server.peers.warn(l.server.cfg, leader, err)
 			}
-			fresh = time.Now().Add(-l.s.maintenanceInterval())
+			fresh = time.Now().Add(-l.server.maintenanceInterval())
 		}
 	})
 }
@@ -99,7 +99,7 @@ func (l *replicaLog) unfollow() {
 func (l *replicaLog) fetch(
 	ctx context.Context, leader catalog.ServerID, epoch catalog.LeaderEpoch, fresh time.Time, failures int,
 ) error {
-	s := l.s
+	s := l.server
 	servers, err := s.peers.list(ctx, s.client, fresh)
 	if err != nil {
 		return err
@@ -118,9 +118,9 @@ func (l *replicaLog) fetch(
 	req := fetchRequest{
 		Bucket: l.id, Leader: leader, Epoch: epoch, Follower: lease, Wait: catalog.Millis(s.cfg.MaxLag.Milliseconds() / 2),
 	}
-	err = l.use(ctx, func() error {
+	err = l.withLog(ctx, func() error {
 		// The leader counts the reported offset toward commits, so the records must be durable first.
-		if err := l.store(); err != nil {
+		if err := l.syncIfRequired(); err != nil {
 			return err
 		}
 
@@ -153,7 +153,7 @@ func (l *replicaLog) fetch(
 	if err := codec.Unmarshal(data, &res); err != nil {
 		return fmt.Errorf("invalid fetch response from %s: %w", addr, err)
 	}
-	return l.use(ctx, func() error { return l.apply(ctx, addr, &res) })
+	return l.withLog(ctx, func() error { return l.apply(ctx, addr, &res) })
 }
 
 // apply changes the log as the leader's response demands. The caller must hold l.access.
@@ -165,7 +165,7 @@ func (l *replicaLog) apply(ctx context.Context, addr string, res *fetchResponse)
 				return err
 			}
 		}
-		if err := l.store(); err != nil {
+		if err := l.syncIfRequired(); err != nil {
 			return err
 		}
 		l.update(func() { l.committed = max(l.committed, min(res.Committed, l.end)) })
@@ -213,7 +213,13 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	})
 
 	if lost > 0 {
-		l.s.cfg.Logger.Error("discarding committed records that the leader lacks", "bucket", l.id.String(), "records", lost)
+		l.server.cfg.Logger.Error(
+			"discarding committed records that the leader lacks",
+			"bucket",
+			l.id.String(),
+			"records",
+			lost,
+		)
 		if resettable {
 			return ErrStateAhead
 		}

@@ -139,7 +139,7 @@ func (f *fixture) move(to ...catalog.ServerID) {
 	f.do(catalog.Reassign{Moves: []catalog.Move{{Bucket: catalog.BucketRef{Table: f.table().ID}, To: to}}})
 }
 
-// The accepting method returns the processes that pass Check for req.
+// accepting returns the processes that pass Check for req.
 func (f *fixture) accepting(req routing.Request) (out []*process) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

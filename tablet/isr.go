@@ -44,9 +44,9 @@ func (p *pendingBuckets) take() map[routing.TableBucket]bool {
 	return ids
 }
 
-// review queues a bucket for maintenance if its state or role may call for a command. The caller
+// maybeQueueMaintenance queues a bucket for maintenance if its state or role may call for a command. The caller
 // must hold s.mu.
-func (s *Server) review(b *bucket) {
+func (s *Server) maybeQueueMaintenance(b *bucket) {
 	if !b.assigned {
 		return
 	}
@@ -56,14 +56,14 @@ func (s *Server) review(b *bucket) {
 	mustResign := leads && state.Yield
 	maintainsISR := leads && s.cfg.Logs != nil
 	mustSaveAssignment := s.dir != nil && state.AssignmentEpoch > 0
-	if mustResign || maintainsISR || mustSaveAssignment || s.unreported(state) {
+	if mustResign || maintainsISR || mustSaveAssignment || s.mustReportLog(state) {
 		s.pending.add(b.id)
 		wake(s.pending.urgent)
 	}
 }
 
-// unreported reports whether the cluster or an operator may need this server's log to elect a leader.
-func (s *Server) unreported(state *catalog.BucketState) bool {
+// mustReportLog reports whether the cluster or an operator may need this server's log to elect a leader.
+func (s *Server) mustReportLog(state *catalog.BucketState) bool {
 	if state.Leader != catalog.NoServer {
 		return false
 	}
@@ -97,23 +97,23 @@ func (s *Server) maintain(ctx context.Context, reg *registration) {
 	}
 }
 
-// maintained is a bucket in one round of maintenance.
-type maintained struct {
+// maintainedBucket is a bucket in one round of maintenance.
+type maintainedBucket struct {
 	feed.Activation
 	log *replicaLog // nil without Config.Logs
-	// The stopped field is set if the store neither leads nor follows the bucket.
+	// stopped is set if the store neither leads nor follows the bucket.
 	stopped bool
 }
 
 // maintainBuckets runs one round of maintenance.
 func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map[routing.TableBucket]bool) error {
-	list, err := s.maintained(reg, ids)
+	list, err := s.collectAssigned(reg, ids)
 	if err != nil {
 		return err
 	}
 
 	var servers map[catalog.ServerID]*catalog.Server
-	if slices.ContainsFunc(list, func(m maintained) bool { return m.log != nil && m.log.joiners() }) {
+	if slices.ContainsFunc(list, func(m maintainedBucket) bool { return m.log != nil && m.log.hasJoiningFollower() }) {
 		servers, err = s.peers.list(ctx, s.client, time.Now())
 		if err != nil {
 			return err
@@ -121,7 +121,7 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 	}
 
 	var changes []catalog.ISRChange
-	var leaderless []maintained
+	var leaderless []maintainedBucket
 	var moved []feed.Activation
 	for _, m := range list {
 		if m.log != nil {
@@ -139,10 +139,10 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 			continue
 		}
 		if m.State.Yield && m.State.Leader == s.cfg.ID {
-			change := isrChange(m.Activation)
+			change := newISRChange(m.Activation)
 			change.Resign = true
 			changes = append(changes, change)
-		} else if s.unreported(&m.State) {
+		} else if s.mustReportLog(&m.State) {
 			leaderless = append(leaderless, m)
 		}
 	}
@@ -158,14 +158,17 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 	return errors.Join(changeErr, reportErr)
 }
 
-// The maintained method returns the state of those of the given buckets that are assigned.
-func (s *Server) maintained(reg *registration, ids map[routing.TableBucket]bool) (list []maintained, err error) {
+// collectAssigned returns the state of those of the given buckets that are assigned.
+func (s *Server) collectAssigned(
+	reg *registration,
+	ids map[routing.TableBucket]bool,
+) (list []maintainedBucket, err error) {
 	for id := range ids {
 		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := s.mu.reg == reg
-		if b := s.mu.buckets[id]; b != nil && b.assigned && !s.deleting(id) {
+		if b := s.mu.buckets[id]; b != nil && b.assigned && !s.isDeleting(id) {
 			isStopped := b.have == role{} && b.want == role{}
-			list = append(list, maintained{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
+			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
 		}
 		s.mu.RUnlock()
 		if !current {
@@ -181,9 +184,9 @@ func (l *replicaLog) activation() feed.Activation {
 	return l.latest
 }
 
-// isrChange returns an ISR change that is initialized with the activation's current state. The
+// newISRChange returns an ISR change that is initialized with the activation's current state. The
 // caller may modify the slices in the result.
-func isrChange(a feed.Activation) catalog.ISRChange {
+func newISRChange(a feed.Activation) catalog.ISRChange {
 	return catalog.ISRChange{
 		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
 		Coordinator: a.State.CoordinatorEpoch,
@@ -206,7 +209,7 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 			switch code {
 			case catalog.Done:
 				if l, err := s.findLog(id); err == nil {
-					l.changeAccepted(c)
+					l.recordAcceptedChange(c)
 				}
 			case catalog.ErrBusy:
 				s.pending.add(id)
@@ -222,7 +225,7 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 
 // reportLogs reports the logs of buckets that have no leader. If a bucket gets a leader in the
 // meantime, its log may change, but the cluster then rejects the report.
-func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []maintained) error {
+func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []maintainedBucket) error {
 	for batch := range slices.Chunk(buckets, catalog.MaxBucketChanges) {
 		cmd := catalog.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation}
 		for _, m := range batch {
@@ -251,7 +254,7 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []ma
 	return nil
 }
 
-func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogReport, error) {
+func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.LogReport, error) {
 	a, err := s.dir.assignment(feed.TableBucket(m.Bucket))
 	if err != nil {
 		return catalog.LogReport{}, err
@@ -270,7 +273,7 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 		return report, nil
 	}
 
-	err = l.use(ctx, func() error {
+	err = l.withLog(ctx, func() error {
 		report.LastEpoch = l.lastEpoch
 		report.End = l.end
 		return l.sync() // the report may make this replica the only complete one
@@ -314,7 +317,7 @@ func (s *Server) missingSuccessors() (ids []catalog.ServerID) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, b := range s.mu.buckets {
-		if b.serving() && len(b.latest.State.ISR) == 1 {
+		if b.isServing() && len(b.latest.State.ISR) == 1 {
 			for _, id := range b.latest.Replicas {
 				if id != s.cfg.ID && !slices.Contains(ids, id) {
 					ids = append(ids, id)

@@ -75,7 +75,7 @@ func (p *progress) reachedTargetWithin(d time.Duration) bool {
 // leads reports whether the server leads the bucket in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) leads(epoch catalog.LeaderEpoch) bool {
 	state := &l.latest.State
-	elected := state.Leader == l.s.cfg.ID && state.LeaderEpoch == epoch
+	elected := state.Leader == l.server.cfg.ID && state.LeaderEpoch == epoch
 	started := l.leading && l.term.epoch == epoch
 	return elected && started
 }
@@ -109,7 +109,7 @@ func (l *replicaLog) checkISR() error {
 
 // lead starts or resumes leading in the given epoch.
 func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error {
-	return l.use(ctx, func() error {
+	return l.withLog(ctx, func() error {
 		if l.lastEpoch > epoch {
 			return fmt.Errorf("the log has leader epoch %d, but the bucket is at %d: "+
 				"the log was written under another cluster, or after the snapshot that was restored", l.lastEpoch, epoch)
@@ -131,7 +131,7 @@ func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error 
 				return err
 			}
 		}
-		return l.store()
+		return l.syncIfRequired()
 	})
 }
 
@@ -139,8 +139,8 @@ func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error 
 // pending writes time to commit.
 func (l *replicaLog) stepDown(ctx context.Context, successor catalog.ServerID) {
 	select {
-	case <-l.s.stop:
-		ctx, cancel := context.WithTimeout(ctx, l.s.cfg.DrainTimeout/4)
+	case <-l.server.stop:
+		ctx, cancel := context.WithTimeout(ctx, l.server.cfg.DrainTimeout/4)
 		defer cancel()
 		// After a timeout, the pending writes fail with an unknown outcome.
 		_ = l.await(ctx, func() bool {
@@ -212,7 +212,7 @@ func (l *replicaLog) advance() {
 	// Rule 1: a record must be stored by the leader, and by every follower that may succeed it.
 	replicated := l.storedEnd()
 	for _, id := range l.latest.Replicas {
-		if id == l.s.cfg.ID {
+		if id == l.server.cfg.ID {
 			continue
 		}
 
@@ -243,7 +243,7 @@ func (l *replicaLog) advance() {
 // storedEnd returns the end of the records that this replica has stored durably enough to count toward a
 // commit. The caller must hold l.mu.
 func (l *replicaLog) storedEnd() catalog.LogOffset {
-	if l.s.cfg.NoSync {
+	if l.server.cfg.NoSync {
 		return l.end
 	}
 	return l.synced
@@ -270,15 +270,15 @@ func (l *replicaLog) trackLag(id catalog.ServerID, p *progress) {
 	p.target = l.end
 	p.behindSince = time.Now()
 	if l.commitsWaitFor(id, p) {
-		l.watch() // if it stalls, it blocks commits until it is removed
+		l.queueMaintenance() // if it stalls, it blocks commits until it is removed
 	}
 }
 
-// watch queues the bucket for Server.maintain. The caller must hold l.mu.
-func (l *replicaLog) watch() {
+// queueMaintenance queues the bucket for Server.maintain. The caller must hold l.mu.
+func (l *replicaLog) queueMaintenance() {
 	if !l.term.queued {
 		l.term.queued = true
-		l.s.pending.add(l.id)
+		l.server.pending.add(l.id)
 	}
 }
 
@@ -330,25 +330,25 @@ func (l *replicaLog) maybeStartJoining(p *progress) {
 		return // a move may still delete the records that the follower has reported
 	}
 
-	nearlyCaughtUp := l.complete(p) || p.reachedTargetWithin(l.s.maintenanceInterval())
+	nearlyCaughtUp := l.isComplete(p) || p.reachedTargetWithin(l.server.maintenanceInterval())
 	backingOff := time.Now().Before(p.nextJoinTime)
 	if !p.joining && nearlyCaughtUp && !backingOff {
 		p.joining = true
 		p.behindSince = time.Time{}
-		l.watch()
+		l.queueMaintenance()
 	}
 
-	if p.joining && l.complete(p) {
-		wake(l.s.pending.urgent) // it can be proposed now
+	if p.joining && l.isComplete(p) {
+		wake(l.server.pending.urgent) // it can be proposed now
 	}
 }
 
-// complete reports whether a follower has every record that this or an earlier leader may have
+// isComplete reports whether a follower has every record that this or an earlier leader may have
 // committed. The caller must hold l.mu.
-func (l *replicaLog) complete(p *progress) bool { return p.offset >= max(l.committed, l.term.start) }
+func (l *replicaLog) isComplete(p *progress) bool { return p.offset >= max(l.committed, l.term.start) }
 
-// joiners reports whether a follower is waiting to join the ISR.
-func (l *replicaLog) joiners() bool {
+// hasJoiningFollower reports whether a follower is waiting to join the ISR.
+func (l *replicaLog) hasJoiningFollower() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.term != nil {
@@ -379,7 +379,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		return catalog.ISRChange{}, false
 	}
 
-	change = isrChange(l.latest)
+	change = newISRChange(l.latest)
 	for _, id := range l.latest.Replicas {
 		p := l.term.followers[id]
 		if p == nil {
@@ -390,11 +390,11 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		inISR := slices.Contains(change.ISR, id)
 		behindInISR := inISR && p.isBehind()
 		if behindInISR || p.joining || p.proposed {
-			l.watch()
+			l.queueMaintenance()
 		}
 
 		switch {
-		case inISR && p.lagsMoreThan(l.s.cfg.MaxLag):
+		case inISR && p.lagsMoreThan(l.server.cfg.MaxLag):
 			removeFollower(&change, id)
 			needed = true
 		case !inISR && p.joining:
@@ -423,11 +423,11 @@ func (l *replicaLog) maybeAddFollower(
 	change *catalog.ISRChange, id catalog.ServerID, servers map[catalog.ServerID]*catalog.Server,
 ) {
 	p := l.term.followers[id]
-	if p.lagsMoreThan(l.s.cfg.MaxLag) {
+	if p.lagsMoreThan(l.server.cfg.MaxLag) {
 		l.stopJoining(p)
 		return
 	}
-	if servers == nil || !l.complete(p) {
+	if servers == nil || !l.isComplete(p) {
 		return // a later round decides
 	}
 
@@ -447,13 +447,13 @@ func (l *replicaLog) maybeAddFollower(
 // wait for it. The caller must hold l.mu.
 func (l *replicaLog) stopJoining(p *progress) {
 	p.joining = false
-	p.nextJoinTime = time.Now().Add(l.s.maintenanceInterval())
+	p.nextJoinTime = time.Now().Add(l.server.maintenanceInterval())
 	l.advance()
 	l.notify()
 }
 
-// changeAccepted records that the cluster has accepted an ISR change.
-func (l *replicaLog) changeAccepted(c *catalog.ISRChange) {
+// recordAcceptedChange records that the cluster has accepted an ISR change.
+func (l *replicaLog) recordAcceptedChange(c *catalog.ISRChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.latest.State.BucketEpoch == c.BucketEpoch {
@@ -488,7 +488,7 @@ func (s *Server) ServeFetch(ctx context.Context, request []byte) ([]byte, error)
 // hold l.mu.
 func (l *replicaLog) checkFetch(req *fetchRequest) error {
 	id := req.Follower.ID
-	toThisLeader := req.Leader == l.s.cfg.ID && l.leads(req.Epoch)
+	toThisLeader := req.Leader == l.server.cfg.ID && l.leads(req.Epoch)
 	fromFollower := id != req.Leader && slices.Contains(l.latest.Replicas, id)
 	if !toThisLeader || !fromFollower {
 		return errDeposed
@@ -522,7 +522,7 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (fetchRe
 		return logAdvanced || stateChanged
 	})
 
-	err = l.use(ctx, func() error { return l.fillResponse(req, &res) })
+	err = l.withLog(ctx, func() error { return l.fillResponse(req, &res) })
 	return res, err
 }
 
@@ -541,7 +541,7 @@ func (l *replicaLog) matchLog(ctx context.Context, req *fetchRequest) (res fetch
 		return fetchResponse{Action: fetchAppend}, nil
 	}
 
-	err = l.use(ctx, func() (err error) {
+	err = l.withLog(ctx, func() (err error) {
 		res, err = l.compareLogs(req)
 		return err
 	})
@@ -562,7 +562,7 @@ func (l *replicaLog) acceptFetch(req *fetchRequest) (catalog.BucketEpoch, time.D
 	maxWait := min(time.Duration(req.Wait)*time.Millisecond, maxTTL)
 	if !slices.Contains(l.latest.State.ISR, req.Follower.ID) {
 		// Only the follower's next request can make it join.
-		maxWait = min(maxWait, l.s.maintenanceInterval())
+		maxWait = min(maxWait, l.server.maintenanceInterval())
 	}
 	return l.latest.State.BucketEpoch, maxWait, nil
 }

@@ -35,14 +35,14 @@ type registration struct {
 	deadline time.Time
 	// revision is the revision of the last feed update that was applied.
 	revision catalog.Revision
-	// The unconfirmed field lists the renewals whose revision the feed has not reached yet, oldest
+	// pendingRenewals lists the renewals whose revision the feed has not reached yet, oldest
 	// first. These renewals do not extend the deadline yet, because leadership may have moved in a
 	// change that the feed has not delivered.
-	unconfirmed []renewal
+	pendingRenewals []renewal
 	// lastFeed is the last time that the feed delivered a message or was known to be up to date.
 	lastFeed time.Time
-	// The deleted field lists the completed deletions that have not been acknowledged.
-	deleted []catalog.DeletionAck
+	// pendingAcks lists the completed deletions that have not been acknowledged.
+	pendingAcks []catalog.DeletionAck
 
 	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
 	wakeExpiry chan struct{}
@@ -52,9 +52,9 @@ type registration struct {
 
 // renewal is a successful registration or keepalive.
 type renewal struct {
-	// The sent field is the time at which the request was sent. The cluster starts counting the TTL
+	// sendTime is the time at which the request was sent. The cluster starts counting the TTL
 	// after that time.
-	sent     time.Time
+	sendTime time.Time
 	revision catalog.Revision
 }
 
@@ -71,7 +71,7 @@ func (s *Server) run(lastErr *error) error {
 	for failures := 0; ; failures++ {
 		lease, first, err := s.register(s.ctx, lastErr)
 		registered := err == nil
-		if !registered && s.permanent(err) {
+		if !registered && s.isPermanent(err) {
 			return err
 		}
 		if registered {
@@ -96,45 +96,45 @@ func (s *Server) run(lastErr *error) error {
 	}
 }
 
-// The permanent method reports whether a registration error must stop the server. Once Start has
+// isPermanent reports whether a registration error must stop the server. Once Start has
 // returned, errors that an operator can fix, such as a revoked permission, are retried instead.
-func (s *Server) permanent(err error) bool {
-	if errors.Is(err, catalog.ErrServerIDInUse) || clientClosed(err) {
+func (s *Server) isPermanent(err error) bool {
+	if errors.Is(err, catalog.ErrServerIDInUse) || isClientClosed(err) {
 		return true
 	}
 	select {
 	case <-s.ready:
 		return false
 	default:
-		return !transient(err)
+		return !isTransient(err)
 	}
 }
 
-// clientClosed reports whether err means that the client is permanently unusable. The caller must
+// isClientClosed reports whether err means that the client is permanently unusable. The caller must
 // not pass an error from a stream or from a read of a specific incarnation, because ErrRestored is
 // recoverable in those cases.
-func clientClosed(err error) bool {
+func isClientClosed(err error) bool {
 	return errors.Is(err, client.ErrClosed) || errors.Is(err, catalog.ErrRestored)
 }
 
-// The transient function reports whether a call may succeed later, for example after an election.
-func transient(err error) bool {
+// isTransient reports whether a call may succeed later, for example after an election.
+func isTransient(err error) bool {
 	switch api.RetryOf(err) {
 	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
-		return !clientClosed(err)
+		return !isClientClosed(err)
 	default:
 		return errors.Is(err, catalog.ErrGracePeriod)
 	}
 }
 
-// leaseLost reports whether the cluster has rejected the registration permanently.
-func leaseLost(err error) bool {
+// isLeaseLost reports whether the cluster has rejected the registration permanently.
+func isLeaseLost(err error) bool {
 	return errors.Is(err, catalog.ErrSessionExpired) || errors.Is(err, catalog.ErrFenced)
 }
 
-// The identity method returns the identity of the server's data. Shared storage survives every
+// dataIdentity returns the identity of the server's data. Shared storage survives every
 // restart, so its ID depends only on the server ID.
-func (s *Server) identity() identity {
+func (s *Server) dataIdentity() identity {
 	if s.dir == nil {
 		return identity{DirectoryID: fmt.Sprint("tablet-", s.cfg.ID)}
 	}
@@ -148,7 +148,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	}
 
 	sent := time.Now()
-	id := s.identity()
+	id := s.dataIdentity()
 	r, err := s.client.Do(ctx, catalog.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
@@ -172,7 +172,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sent: sent, revision: r.Revision}, nil
+	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
 // confirmDirectory renews a new lease once, which shows the cluster that the directory has stored
@@ -187,9 +187,9 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 		sent := time.Now()
 		revision, err := s.renew(s.ctx, lease, s.cfg.TTL)
 		if err == nil {
-			return renewal{sent: sent, revision: revision}, nil
+			return renewal{sendTime: sent, revision: revision}, nil
 		}
-		if !transient(err) {
+		if !isTransient(err) {
 			return renewal{}, fmt.Errorf("renew the lease: %w", err)
 		}
 		if platform.Sleep(s.ctx, backoff(failures)) != nil {
@@ -214,7 +214,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		}
 
 		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
-		drainedHere := old.ShuttingDown && old.DirectoryID == s.identity().DirectoryID
+		drainedHere := old.ShuttingDown && old.DirectoryID == s.dataIdentity().DirectoryID
 		switch {
 		case !old.Live || drainedHere:
 			return nil
@@ -255,7 +255,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	}
 
 	reg := &registration{
-		lease: lease, guard: guard.New(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
+		lease: lease, guard: guard.New(), pendingRenewals: []renewal{first}, lastFeed: time.Now(),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
 	}
 	s.mu.Lock()
@@ -266,7 +266,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	defer cancel(nil)
 
 	var wg sync.WaitGroup
-	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sent)) })
+	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sendTime)) })
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.acknowledge(ctx, reg) })
 	s.wg.Go(func() { s.maintain(ctx, reg) }) // use s.wg, so that a slow disk cannot delay the next registration
@@ -309,7 +309,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 
 // updateActive starts or stops all buckets if the validity of the lease has changed. The caller must hold s.mu.
 func (s *Server) updateActive() {
-	if active := s.leaseValid() && !s.mu.closing; active != s.mu.active {
+	if active := s.hasValidLease() && !s.mu.closing; active != s.mu.active {
 		s.mu.active = active
 		s.reconcileAll()
 	}
@@ -337,10 +337,10 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		switch {
 		case err == nil:
 			timeout = max(interval, 2*time.Since(sent))
-			s.renewed(reg, renewal{sent: sent, revision: revision})
+			s.recordRenewal(reg, renewal{sendTime: sent, revision: revision})
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case transient(err):
+		case isTransient(err):
 			next = sent.Add(interval / 4)
 			timeout = min(2*timeout, s.cfg.TTL)
 		default:
@@ -371,22 +371,22 @@ func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Du
 	return catalog.Revision(r.GetHeader().GetRevision()), nil
 }
 
-func (s *Server) renewed(reg *registration, r renewal) {
+func (s *Server) recordRenewal(reg *registration, r renewal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(reg.unconfirmed) == 0 {
+	if len(reg.pendingRenewals) == 0 {
 		reg.lastFeed = time.Now()
 	}
-	reg.unconfirmed = append(reg.unconfirmed, r)
+	reg.pendingRenewals = append(reg.pendingRenewals, r)
 	s.confirm(reg)
 }
 
 // confirm extends the lease deadline. It only counts renewals whose revision the feed has reached.
 // The caller must hold s.mu.
 func (s *Server) confirm(reg *registration) {
-	for len(reg.unconfirmed) > 0 && reg.unconfirmed[0].revision <= reg.revision {
-		reg.deadline = reg.unconfirmed[0].sent.Add(s.cfg.TTL - s.cfg.TTL/driftShare)
-		reg.unconfirmed = reg.unconfirmed[1:]
+	for len(reg.pendingRenewals) > 0 && reg.pendingRenewals[0].revision <= reg.revision {
+		reg.deadline = reg.pendingRenewals[0].sendTime.Add(s.cfg.TTL - s.cfg.TTL/driftShare)
+		reg.pendingRenewals = reg.pendingRenewals[1:]
 		wake(reg.wakeExpiry)
 	}
 }
@@ -396,7 +396,7 @@ func (s *Server) confirm(reg *registration) {
 func (s *Server) feedStall(reg *registration) time.Duration {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if len(reg.unconfirmed) == 0 {
+	if len(reg.pendingRenewals) == 0 {
 		return 0
 	}
 	return time.Since(reg.lastFeed)

@@ -106,8 +106,8 @@ var errDeleted error = &catalog.Error{Code: catalog.ErrUnknownTableOrBucket, Mes
 // replicaLog is the replication state of one bucket. It exists until the replica is deleted, so it
 // outlasts registrations and role changes.
 type replicaLog struct {
-	s  *Server
-	id routing.TableBucket
+	server *Server
+	id     routing.TableBucket
 
 	// access has a capacity of one. Its holder may use the log field.
 	access chan struct{}
@@ -180,8 +180,8 @@ func (l *replicaLog) update(f func()) {
 	l.notify()
 }
 
-// use calls f with exclusive access to the log, which it opens if necessary.
-func (l *replicaLog) use(ctx context.Context, f func() error) error {
+// withLog calls f with exclusive access to the log, which it opens if necessary.
+func (l *replicaLog) withLog(ctx context.Context, f func() error) error {
 	select {
 	case l.access <- struct{}{}:
 	case <-ctx.Done():
@@ -193,7 +193,7 @@ func (l *replicaLog) use(ctx context.Context, f func() error) error {
 		return l.closed
 	}
 	if l.log == nil {
-		log, err := l.s.cfg.Logs.Open(l.id)
+		log, err := l.server.cfg.Logs.Open(l.id)
 		if err != nil {
 			return l.fail("open", err)
 		}
@@ -210,9 +210,9 @@ func (l *replicaLog) use(ctx context.Context, f func() error) error {
 func (l *replicaLog) fail(op string, cause error) error {
 	err := fmt.Errorf("%s the log of %s: %w: %w", op, l.id, catalog.ErrStorage, cause)
 	l.markClosed(err)
-	l.s.cfg.Logger.Error("log failed, stopping", "error", err)
-	l.s.logFailed.Store(true)
-	l.s.stopWith(err)
+	l.server.cfg.Logger.Error("log failed, stopping", "error", err)
+	l.server.logFailed.Store(true)
+	l.server.stopWith(err)
 	return err
 }
 
@@ -317,10 +317,10 @@ func (l *replicaLog) sync() error {
 	return nil
 }
 
-// store makes the log as durable as Config.NoSync requires before it counts toward a commit. The
+// syncIfRequired makes the log as durable as Config.NoSync requires before it counts toward a commit. The
 // caller must hold l.access.
-func (l *replicaLog) store() error {
-	if l.s.cfg.NoSync {
+func (l *replicaLog) syncIfRequired() error {
+	if l.server.cfg.NoSync {
 		return nil
 	}
 	return l.sync()

@@ -11,7 +11,7 @@ import (
 )
 
 // logStore is the Store of a server that replicates logs.
-type logStore struct{ s *Server }
+type logStore struct{ server *Server }
 
 // logSet contains a server's logs, grouped by the deletion of their table or partition.
 type logSet map[Deletion]map[int32]*replicaLog
@@ -28,8 +28,8 @@ func (set logSet) remove(id routing.TableBucket) {
 	}
 }
 
-// The covered method returns the logs that a deletion covers.
-func (set logSet) covered(d Deletion) (logs []*replicaLog) {
+// coveredBy returns the logs that a deletion covers.
+func (set logSet) coveredBy(d Deletion) (logs []*replicaLog) {
 	if d.Moved() {
 		if l := set[Deletion{Table: d.Table, Partition: d.Partition}][int32(d.Bucket.V)]; l != nil {
 			logs = append(logs, l)
@@ -48,15 +48,15 @@ func (set logSet) covered(d Deletion) (logs []*replicaLog) {
 	return logs
 }
 
-// logOf returns the state of a bucket's log, and creates it if necessary. The caller must hold s.mu.
-func (s *Server) logOf(id routing.TableBucket) *replicaLog {
+// ensureLog returns the state of a bucket's log, and creates it if necessary. The caller must hold s.mu.
+func (s *Server) ensureLog(id routing.TableBucket) *replicaLog {
 	object := partitionDeletion(id)
 	if s.mu.logs[object] == nil {
 		s.mu.logs[object] = map[int32]*replicaLog{}
 	}
 	l := s.mu.logs.get(id)
 	if l == nil {
-		l = &replicaLog{s: s, id: id, access: make(chan struct{}, 1), lastEpoch: noEpoch}
+		l = &replicaLog{server: s, id: id, access: make(chan struct{}, 1), lastEpoch: noEpoch}
 		s.mu.logs[object][id.Bucket] = l
 	}
 	return l
@@ -77,7 +77,7 @@ func (s *Server) findLog(id routing.TableBucket) (*replicaLog, error) {
 
 // Lead implements Store.
 func (ls logStore) Lead(ctx context.Context, r Replica) error {
-	l, err := ls.s.findLog(r.Bucket)
+	l, err := ls.server.findLog(r.Bucket)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (ls logStore) Lead(ctx context.Context, r Replica) error {
 
 // Follow implements Store.
 func (ls logStore) Follow(ctx context.Context, r Replica) error {
-	l, err := ls.s.findLog(r.Bucket)
+	l, err := ls.server.findLog(r.Bucket)
 	if err != nil {
 		return err
 	}
@@ -102,9 +102,9 @@ func (ls logStore) Follow(ctx context.Context, r Replica) error {
 // Delete implements Store. The buckets that d covers are stopped until it returns, but the feed may
 // assign one of them again. Such a bucket starts with a new state.
 func (ls logStore) Delete(ctx context.Context, d Deletion) error {
-	s := ls.s
+	s := ls.server
 	s.mu.RLock()
-	covered := s.mu.logs.covered(d)
+	covered := s.mu.logs.coveredBy(d)
 	s.mu.RUnlock()
 
 	for _, l := range covered {
@@ -121,7 +121,7 @@ func (ls logStore) Delete(ctx context.Context, d Deletion) error {
 	for _, l := range covered {
 		s.mu.logs.remove(l.id)
 		if b := s.mu.buckets[l.id]; b != nil && b.assigned {
-			s.logOf(l.id).observe(b.latest)
+			s.ensureLog(l.id).observe(b.latest)
 		}
 	}
 	return err
@@ -130,8 +130,8 @@ func (ls logStore) Delete(ctx context.Context, d Deletion) error {
 // deleteData removes the checkpoints and then the logs. A crash in the opposite order would leave a
 // checkpoint without its log, which looks like data loss.
 func (ls logStore) deleteData(ctx context.Context, d Deletion) error {
-	if err := ls.s.dir.forget(d); err != nil {
+	if err := ls.server.dir.forget(d); err != nil {
 		return err
 	}
-	return ls.s.cfg.Logs.Delete(ctx, d)
+	return ls.server.cfg.Logs.Delete(ctx, d)
 }

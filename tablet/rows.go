@@ -19,7 +19,7 @@ import (
 // ctx, catalog.ErrNotEnoughReplicas if the ISR is below its minimum, catalog.ErrInvalidArgument and
 // catalog.ErrStorage.
 func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
-	l, epoch, err := s.ledLog(req)
+	l, epoch, err := s.findLeaderLog(req)
 	if err != nil {
 		return 0, err
 	}
@@ -40,7 +40,7 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 	var first catalog.LogOffset
 	var interruptions int
 	started := false
-	err = l.use(ctx, func() error {
+	err = l.withLog(ctx, func() error {
 		l.mu.Lock()
 		err := l.checkWritable(epoch)
 		first = l.end
@@ -61,7 +61,7 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 	}
 
 	end := first + catalog.LogOffset(len(records))
-	if err := l.commit(ctx, end, interruptions); err != nil {
+	if err := l.awaitCommit(ctx, end, interruptions); err != nil {
 		return 0, outcomeUnknownError(l.id, err)
 	}
 	return first, nil
@@ -75,15 +75,15 @@ func outcomeUnknownError(id routing.TableBucket, cause error) error {
 	}
 }
 
-// commit waits until the records before the given offset are committed. A leader that becomes a
+// awaitCommit waits until the records before the given offset are committed. A leader that becomes a
 // follower keeps waiting, because its successor usually commits them.
-func (l *replicaLog) commit(ctx context.Context, end catalog.LogOffset, interruptions int) (failure error) {
+func (l *replicaLog) awaitCommit(ctx context.Context, end catalog.LogOffset, interruptions int) (failure error) {
 	// Concurrent callers queue for the log in the meantime, and share the next sync.
-	err := l.use(ctx, func() error {
+	err := l.withLog(ctx, func() error {
 		if l.synced >= end {
 			return nil
 		}
-		return l.store()
+		return l.syncIfRequired()
 	})
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (l *replicaLog) commit(ctx context.Context, end catalog.LogOffset, interrup
 func (s *Server) Read(
 	ctx context.Context, req routing.Request, from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
 ) (next catalog.LogOffset, err error) {
-	l, epoch, err := s.ledLog(req)
+	l, epoch, err := s.findLeaderLog(req)
 	if err != nil {
 		return from, err
 	}
@@ -170,7 +170,7 @@ func (l *replicaLog) scan(
 ) (catalog.LogOffset, error) {
 	for from < end {
 		var records []Record
-		err := l.use(ctx, func() (err error) {
+		err := l.withLog(ctx, func() (err error) {
 			if from < l.start || end > l.end {
 				return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
 					"offset %d of %s is not in the log, which has offsets %d to %d", from, l.id, l.start, l.end)}
@@ -205,7 +205,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 		return err
 	}
 
-	return l.use(ctx, func() error {
+	return l.withLog(ctx, func() error {
 		log, ok := l.log.(TrimmableLog)
 		if !ok {
 			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.log)
@@ -228,8 +228,8 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 	})
 }
 
-// ledLog checks a request, and returns the log of its bucket and the leader epoch.
-func (s *Server) ledLog(req routing.Request) (*replicaLog, catalog.LeaderEpoch, error) {
+// findLeaderLog checks a request, and returns the log of its bucket and the leader epoch.
+func (s *Server) findLeaderLog(req routing.Request) (*replicaLog, catalog.LeaderEpoch, error) {
 	epoch, err := s.CheckEpoch(req)
 	if err != nil {
 		return nil, 0, err

@@ -55,11 +55,11 @@ type Server struct {
 		sync.RWMutex
 		// reg is nil between registrations.
 		reg *registration
-		// The active field is set while the store is allowed to lead and follow buckets. A timer
+		// active is set while the store is allowed to lead and follow buckets. A timer
 		// clears the field shortly after the lease deadline. Because of that delay, Check must also
 		// compare the current time with the deadline.
 		active bool
-		// The closing field is set once the drain has stopped the server from serving. It prevents
+		// closing is set once the drain has stopped the server from serving. It prevents
 		// the active field from being set again.
 		closing   bool
 		buckets   map[routing.TableBucket]*bucket
@@ -132,7 +132,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 // openStorage chooses the store, and opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) (err error) {
 	switch {
-	case s.cfg.shared():
+	case s.cfg.isShared():
 		s.store = s.cfg.Store
 		return nil
 	case s.cfg.Logs != nil:
@@ -250,7 +250,7 @@ func (s *Server) drain() error {
 
 	s.mu.RLock()
 	reg := s.mu.reg
-	valid := s.leaseValid()
+	valid := s.hasValidLease()
 	s.mu.RUnlock()
 	if reg == nil {
 		return nil

@@ -119,7 +119,7 @@ func (d Deletion) Covers(b routing.TableBucket) bool {
 }
 
 // deletionsCovering lists all deletions that would cover b, possibly with a duplicate.
-func deletionsOf(b routing.TableBucket) [3]Deletion {
+func deletionsCovering(b routing.TableBucket) [3]Deletion {
 	return [...]Deletion{tableDeletion(b), partitionDeletion(b), bucketDeletion(b)}
 }
 
