@@ -7,24 +7,39 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// This file decides which replicas are complete and which of them leads. The choice among in-sync
-// replicas follows Apache Fluss, and eligible replicas follow Kafka's KIP-966. See
-// docs/internals/replication.md.
+// This file decides which replica leads a bucket. The leader must be complete: it must have every committed
+// record. A bucket tracks what is known about its replicas in three disjoint lists:
+//
+//	ISR       complete, and replicating
+//	Eligible  complete, because nothing has been committed since it left the ISR
+//	Suspect   was complete, but has restarted uncleanly
+//
+// A replica in any of these lists is a holder. There are three rules:
+//
+//  1. When a server fails, its replica moves down the lists, or out of them (demoteReplica).
+//  2. The new leader is a live ISR member, or else a live eligible replica, or else the replica with the
+//     most recent log, once enough logs are known (replaceLeader). Otherwise, the bucket has no leader.
+//  3. An ISR of MinISR members can commit records that the others lack, so Eligible and Suspect are then
+//     cleared (normalize).
+//
+// To settle a bucket is to apply these rules to it. The choice among ISR members follows Apache Fluss, and
+// eligible replicas follow Kafka's KIP-966. See docs/internals/replication.md.
 
-// standing is a server's relation to its replicas of one table or partition, from best to worst.
+// standing is what has happened to a server since a bucket was last settled, from best to worst.
 type standing uint8
 
 const (
-	serving  standing = iota
-	draining          // the server is live, but must not be elected
-	absent            // the server is down or has restarted, and its data is intact
-	crashed           // the server restarted uncleanly, but synced all that it acknowledged
-	damaged           // the server may have lost acknowledged writes
-	wiped             // the server has another directory
-	abandoned
+	serving   standing = iota // the server is live, and has not restarted
+	draining                  // the server is live, but must not be elected
+	absent                    // the server is down or has restarted, and its data is intact
+	crashed                   // the server restarted uncleanly, but synced all that it acknowledged
+	damaged                   // the server may have lost acknowledged writes
+	wiped                     // the server has another directory
+	abandoned                 // an operator has given up the server's data
 )
 
-// standing returns the standing of a server in a row that was last written at the given revision.
+// standing returns the worst that has happened to a server since the given revision, at which a table or
+// partition was last written.
 func (s *State) standing(id catalog.ServerID, since catalog.Revision) standing {
 	v, ok := tree.Get(&s.servers, id)
 	if !ok {
@@ -54,8 +69,9 @@ type aliveFunc func(catalog.ServerID) bool
 // elector applies the election rules to the buckets of one table.
 type elector struct {
 	*State
-	table           *catalog.Table
-	standby, shared bool
+	table   *catalog.Table
+	standby bool // the table keeps standby replicas
+	shared  bool // the servers use shared storage, so every replica is complete
 }
 
 func (s *State) elector(id catalog.TableID) elector {
@@ -71,9 +87,12 @@ func (e *elector) settled(b *catalog.Bucket, since catalog.Revision) bool {
 	if b.Leader == catalog.NoServer || len(b.Eligible)+len(b.Suspect) > 0 {
 		return false
 	}
+
 	for _, id := range b.Replicas {
-		inSync := slices.Contains(b.ISR, id)
-		if inSync && e.standing(id, since) != serving || !inSync && e.shared && e.alive(id) {
+		inISR := slices.Contains(b.ISR, id)
+		mustLeave := inISR && e.standing(id, since) != serving
+		mustJoin := !inISR && e.shared && e.alive(id)
+		if mustLeave || mustJoin {
 			return false
 		}
 	}
@@ -82,49 +101,106 @@ func (e *elector) settled(b *catalog.Bucket, since catalog.Revision) bool {
 
 // settle applies to a bucket what has happened to its servers since the given revision, and elects
 // a leader if the bucket needs one. It reports whether the bucket changed.
-func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Bucket, bool) {
-	if !b.Ready {
-		return e.start(b)
+func (e *elector) settle(old catalog.Bucket, since catalog.Revision) (catalog.Bucket, bool) {
+	if !old.Ready {
+		return e.start(old)
 	}
 
-	was, restart := b, false
+	b := e.applyFailures(old, since)
+	b, elected := e.replaceLeader(b)
+	// A restarted leader can be elected again, which also counts as a change.
+	leaderChanged := elected || b.Leader != old.Leader
+
+	// A request to yield is for one leader, and needs the preferred replica as its successor.
+	if leaderChanged || !slices.Contains(b.ISR, b.Replicas[0]) {
+		b.Yield = false
+	}
+	if e.shared {
+		clearRecovery(&b.BucketState)
+	}
+	normalize(&b.BucketState)
+
+	// A bucket that is no longer ready gets the epoch in which restartEmpty will give it a leader.
+	needsLeaderEpoch := leaderChanged || !b.Ready
+	if !needsLeaderEpoch && sameMembers(&b.BucketState, &old.BucketState) {
+		return old, false
+	}
+	if needsLeaderEpoch {
+		b.LeaderEpoch++
+	}
+	b.BucketEpoch++
+	return b, true
+}
+
+// applyFailures returns a bucket whose lists reflect what has happened to its servers since the given
+// revision. The result has no leader if the leader has failed.
+func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) catalog.Bucket {
+	b := old
 	demote(&b.BucketState, b.Replicas, func(id catalog.ServerID) standing {
-		st := e.standing(id, since)
-		if st == draining && id == was.Leader {
-			return serving
+		status := e.standing(id, since)
+		if status == draining && id == old.Leader {
+			return serving // it leads until replaceLeader finds a successor
 		}
-		restart = restart || st == abandoned && holds(&was.BucketState, id)
-		return st
+		return status
 	})
 
 	if e.shared {
-		b.MinISR, b.ISR = 1, filter(b.Replicas, func(id catalog.ServerID) bool { return e.alive(id) || id == b.Leader })
-	} else if restart && replicaHolders(&b.BucketState) == 0 {
+		// There is nothing to copy, so every live replica is in sync.
+		b.MinISR = 1
+		b.ISR = filter(b.Replicas, func(id catalog.ServerID) bool { return e.alive(id) || id == b.Leader })
+		return b
+	}
+
+	if replicaHolders(&b.BucketState) == 0 && e.hasAbandonedHolder(&old, since) {
 		// The operator has accepted a loss, so the best remaining log wins.
 		b.Suspect = filter(b.Replicas, e.registered)
 		b.Recovery = catalog.RecoverQuorum
 		b.Ready = len(b.Suspect) > 0
 	}
+	return b
+}
 
-	deposed := b.Leader != was.Leader
-	if next, ok := e.replaceLeader(b); ok {
-		b = next
-		deposed = true
-	}
-	if e.shared {
-		clearRecovery(&b.BucketState)
+// hasAbandonedHolder reports whether an operator has abandoned a holder since the given revision.
+func (e *elector) hasAbandonedHolder(b *catalog.Bucket, since catalog.Revision) bool {
+	return slices.ContainsFunc(b.Replicas, func(id catalog.ServerID) bool {
+		return holds(&b.BucketState, id) && e.standing(id, since) == abandoned
+	})
+}
+
+// replaceLeader elects a leader for a bucket whose leader is missing or draining. The caller increments the
+// epochs. If there is no need or no candidate, it returns the unchanged bucket and false.
+func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
+	hasLeader := old.Leader != catalog.NoServer
+	if hasLeader && e.alive(old.Leader) {
+		return old, false
 	}
 
-	b.Yield = b.Yield && !deposed && slices.Contains(b.ISR, b.Replicas[0])
-	normalize(&b.BucketState)
-	if deposed || !b.Ready {
-		b.LeaderEpoch++
-	} else if sameMembers(&b.BucketState, &was.BucketState) {
-		return was, false
+	b := old
+	if hasLeader {
+		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) standing { return draining })
 	}
 
-	b.BucketEpoch++
-	return b, true
+	// First choice: a member of the ISR.
+	if leader, standby, ok := electLeader(b.Replicas, b.ISR, b.Standby, e.standby, e.alive); ok {
+		b.Leader = leader
+		b.Standby = standby
+		return b, true
+	}
+
+	// Second choice: an eligible replica, which is just as complete.
+	for _, id := range b.Replicas {
+		if slices.Contains(b.Eligible, id) && e.alive(id) {
+			promote(&b.BucketState, id)
+			return b, true
+		}
+	}
+
+	// Last choice: no live replica is known to be complete, so their logs decide.
+	if id, ok := e.recovered(&b); ok {
+		promote(&b.BucketState, id)
+		return b, true
+	}
+	return old, false
 }
 
 // start gives a bucket whose replicas were all abandoned a leader. It returns false if no
@@ -134,22 +210,28 @@ func (e *elector) start(b catalog.Bucket) (catalog.Bucket, bool) {
 	if len(live) == 0 {
 		return b, false
 	}
-	b.Ready, b.Leader, b.ISR, b.MinISR = true, live[0], live, e.minISR(len(b.Replicas))
+
+	// There are no records, so every live replica is complete.
+	b.Ready = true
+	b.Leader = live[0]
+	b.ISR = live
+	b.MinISR = e.minISR(len(b.Replicas))
 	if e.standby && len(live) > 1 {
 		b.Standby = live[1:2:2]
 	}
 	return b, true
 }
 
-// demote lowers the status of the given replicas to what their standing allows. It ignores those that
-// are serving. The lists may be shared with other buckets, so it copies them once.
-func demote(s *catalog.BucketState, ids []catalog.ServerID, standingOf func(catalog.ServerID) standing) {
+// demote calls demoteReplica for each of the given servers that is not serving. The lists may be shared with
+// other buckets, so it copies them before the first change.
+func demote(s *catalog.BucketState, ids []catalog.ServerID, statusOf func(catalog.ServerID) standing) {
 	copied := false
 	for _, id := range ids {
-		st := standingOf(id)
-		if st == serving {
+		status := statusOf(id)
+		if status == serving {
 			continue
 		}
+
 		if !copied {
 			s.ISR = slices.Clone(s.ISR)
 			s.Eligible = slices.Clone(s.Eligible)
@@ -157,49 +239,62 @@ func demote(s *catalog.BucketState, ids []catalog.ServerID, standingOf func(cata
 			s.Logs = slices.Clone(s.Logs)
 			copied = true
 		}
-		if s.Leader == id {
-			s.Leader = catalog.NoServer
-		}
-
-		s.Standby = without(s.Standby, id)
-		if i := reportedLog(s, id); i >= 0 {
-			s.Logs = slices.Delete(s.Logs, i, i+1)
-		}
-
-		switch {
-		case st >= wiped:
-			_ = cut(&s.ISR, id) || cut(&s.Eligible, id) || cut(&s.Suspect, id)
-		case st >= crashed:
-			if cut(&s.ISR, id) || cut(&s.Eligible, id) {
-				s.Suspect = append(s.Suspect, id)
-			}
-			if st == damaged && slices.Contains(s.Suspect, id) {
-				s.Recovery = max(s.Recovery, catalog.RecoverAll)
-			}
-		case cut(&s.ISR, id):
-			s.Eligible = append(s.Eligible, id)
-		}
+		demoteReplica(s, id, status)
 	}
 }
 
-// standingIf returns a function that gives a standing to the servers for which f is true. All others
+// demoteReplica moves the replica of a server that is not serving to the best list that its status allows.
+// It modifies the lists in place.
+func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status standing) {
+	if s.Leader == id {
+		s.Leader = catalog.NoServer
+	}
+	s.Standby = without(s.Standby, id)
+
+	// A report makes the replica a candidate, and its log may have changed since.
+	if i := reportedLog(s, id); i >= 0 {
+		s.Logs = slices.Delete(s.Logs, i, i+1)
+	}
+
+	switch status {
+	case draining, absent:
+		// The replica has stopped replicating, but stays complete until the next commit.
+		if slices.Contains(s.ISR, id) {
+			deleteInPlace(&s.ISR, id)
+			s.Eligible = append(s.Eligible, id)
+		}
+
+	case crashed, damaged:
+		// The replica may have lost the end of its log, so it must report what it has.
+		if isComplete(s, id) {
+			deleteInPlace(&s.ISR, id)
+			deleteInPlace(&s.Eligible, id)
+			s.Suspect = append(s.Suspect, id)
+		}
+		// If a suspect lost acknowledged records, any other replica may have their only copy.
+		if status == damaged && slices.Contains(s.Suspect, id) {
+			s.Recovery = max(s.Recovery, catalog.RecoverAll)
+		}
+
+	case wiped, abandoned:
+		// The replica has no records, so it is not a holder.
+		deleteInPlace(&s.ISR, id)
+		deleteInPlace(&s.Eligible, id)
+		deleteInPlace(&s.Suspect, id)
+
+	case serving: // excluded by the caller
+	}
+}
+
+// standingIf returns a function that gives a status to the servers for which f is true. All others
 // are serving.
-func standingIf(st standing, f func(catalog.ServerID) bool) func(catalog.ServerID) standing {
+func standingIf(status standing, f func(catalog.ServerID) bool) func(catalog.ServerID) standing {
 	return func(id catalog.ServerID) standing {
 		if f(id) {
-			return st
+			return status
 		}
 		return serving
 	}
-}
-
-// cut deletes an ID in place, and reports whether the list had it.
-func cut(ids *[]catalog.ServerID, id catalog.ServerID) bool {
-	i := slices.Index(*ids, id)
-	if i >= 0 {
-		*ids = slices.Delete(*ids, i, i+1)
-	}
-	return i >= 0
 }
 
 // normalize restores the invariants of a bucket after its ISR or leader has changed. Once the ISR
@@ -213,6 +308,7 @@ func normalize(s *catalog.BucketState) {
 	}
 }
 
+// clearRecovery discards what is known about the replicas outside the ISR.
 func clearRecovery(s *catalog.BucketState) {
 	s.Eligible = nil
 	s.Suspect = nil
@@ -220,6 +316,7 @@ func clearRecovery(s *catalog.BucketState) {
 	s.Logs = nil
 }
 
+// sameMembers compares all fields that settle can change without a new leader epoch.
 func sameMembers(s *catalog.BucketState, o *catalog.BucketState) bool {
 	return slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Standby, o.Standby) && slices.Equal(s.Eligible, o.Eligible) &&
 		slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Logs, o.Logs) && s.Recovery == o.Recovery &&
@@ -238,38 +335,11 @@ func holds(s *catalog.BucketState, id catalog.ServerID) bool {
 
 func replicaHolders(s *catalog.BucketState) int { return len(s.ISR) + len(s.Eligible) + len(s.Suspect) }
 
-// replaceLeader elects a leader for a bucket whose leader is missing or draining. It leaves the
-// epochs unchanged, and returns false if there is no need or no candidate.
-func (e *elector) replaceLeader(b catalog.Bucket) (catalog.Bucket, bool) {
-	if b.Leader != catalog.NoServer {
-		if e.alive(b.Leader) {
-			return b, false
-		}
-		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) standing { return draining })
-	}
-	if leader, standby, ok := electLeader(b.Replicas, b.ISR, b.Standby, e.standby, e.alive); ok {
-		b.Leader = leader
-		b.Standby = standby
-		return b, true
-	}
-
-	for _, id := range b.Replicas {
-		if slices.Contains(b.Eligible, id) && e.alive(id) {
-			promote(&b.BucketState, id)
-			return b, true
-		}
-	}
-
-	id, ok := e.recovered(&b)
-	if ok {
-		promote(&b.BucketState, id)
-	}
-	return b, ok
-}
-
 // promote makes a replica the leader, and adds it to the ISR if necessary.
 func promote(s *catalog.BucketState, id catalog.ServerID) {
-	s.Leader, s.ISR, s.Yield = id, with(s.ISR, id), false
+	s.Leader = id
+	s.Yield = false
+	s.ISR = with(s.ISR, id)
 	s.Eligible = without(s.Eligible, id)
 	s.Suspect = without(s.Suspect, id)
 	s.Standby = without(s.Standby, id)
@@ -279,19 +349,19 @@ func promote(s *catalog.BucketState, id catalog.ServerID) {
 // electLeader chooses the first replica that is live and in the ISR. If the table uses standby
 // replicas, electLeader prefers the current standby, and makes the next candidate the new standby.
 func electLeader(
-	replicas, isr, current []catalog.ServerID, standby bool, alive aliveFunc,
-) (leader catalog.ServerID, next []catalog.ServerID, ok bool) {
+	replicas, isr, oldStandby []catalog.ServerID, useStandby bool, alive aliveFunc,
+) (leader catalog.ServerID, newStandby []catalog.ServerID, ok bool) {
 	candidates := filter(replicas, func(id catalog.ServerID) bool { return slices.Contains(isr, id) && alive(id) })
 	if len(candidates) == 0 {
 		return catalog.NoServer, nil, false
 	}
 
 	leader = candidates[0]
-	if !standby {
+	if !useStandby {
 		return leader, nil, true
 	}
-	if len(current) > 0 && slices.Contains(candidates, current[0]) {
-		leader = current[0]
+	if len(oldStandby) > 0 && slices.Contains(candidates, oldStandby[0]) {
+		leader = oldStandby[0]
 	}
 
 	for _, c := range candidates {
@@ -321,6 +391,7 @@ func filter(ids []catalog.ServerID, f func(catalog.ServerID) bool) []catalog.Ser
 	return ids
 }
 
+// without returns a list that lacks id. It never modifies ids, but may return it.
 func without(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
 	if i := slices.Index(ids, id); i >= 0 {
 		return slices.Concat(ids[:i], ids[i+1:])
@@ -328,9 +399,17 @@ func without(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
 	return ids
 }
 
+// with returns a list that includes id. It never modifies ids, but may return it.
 func with(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
 	if slices.Contains(ids, id) {
 		return ids
 	}
 	return append(slices.Clip(ids), id)
+}
+
+// deleteInPlace removes id from a list, if it is there. The list must not be shared.
+func deleteInPlace(ids *[]catalog.ServerID, id catalog.ServerID) {
+	if i := slices.Index(*ids, id); i >= 0 {
+		*ids = slices.Delete(*ids, i, i+1)
+	}
 }

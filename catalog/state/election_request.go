@@ -30,28 +30,44 @@ func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Buckets))}
 	for i, ref := range c.Buckets {
-		b, code := edits.bucket(ref)
-		switch {
-		case code != catalog.Done:
-			r.Buckets[i] = code
-		case c.Reason == catalog.ElectDefault && b.Leader == catalog.NoServer:
-			r.Buckets[i] = catalog.ErrLeaderNotAvailable
-		case c.Reason == catalog.ElectDefault || b.Leader == b.Replicas[0]:
-		case !slices.Contains(b.ISR, b.Replicas[0]):
-			r.Buckets[i] = catalog.ErrIneligibleReplica
-		case c.Reason == catalog.ElectBalance && tx.s.sharedStorage():
-			b.Yield = true
-			edits.set(ref, b)
-		default:
-			promote(&b.BucketState, b.Replicas[0])
-			b.LeaderEpoch++
-			edits.set(ref, b)
-		}
+		r.Buckets[i] = tx.electPreferred(edits, ref, c)
 	}
 
 	edits.write()
 	r.Changed = len(tx.changes) > 0
 	return r, nil
+}
+
+// electPreferred settles one bucket of an election request. Unless the reason is ElectDefault, it then moves
+// leadership to the preferred replica.
+func (tx *Txn) electPreferred(edits *bucketEdits, ref catalog.BucketRef, c catalog.ElectLeaders) catalog.Code {
+	b, code := edits.bucket(ref)
+	if code != catalog.Done {
+		return code
+	}
+	if c.Reason == catalog.ElectDefault { // settling has elected a leader, if there is a candidate
+		if b.Leader == catalog.NoServer {
+			return catalog.ErrLeaderNotAvailable
+		}
+		return catalog.Done
+	}
+
+	preferred := b.Replicas[0]
+	if b.Leader == preferred {
+		return catalog.Done
+	}
+	if !slices.Contains(b.ISR, preferred) {
+		return catalog.ErrIneligibleReplica
+	}
+
+	if c.Reason == catalog.ElectBalance && tx.s.sharedStorage() {
+		b.Yield = true // the leader stops first, so that two servers never write at once
+	} else {
+		promote(&b.BucketState, preferred)
+		b.LeaderEpoch++
+	}
+	edits.set(ref, b)
+	return catalog.Done
 }
 
 // electReplica elects the replica that an operator has named.
@@ -71,18 +87,24 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 	case !slices.Contains(b.Replicas, id):
 		return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
-	case b.Leader == id || isComplete(&b.BucketState, id) && tx.s.alive(id):
-	case !tx.s.alive(id):
-		return catalog.Result{}, reject(catalog.ErrIneligibleReplica, "tablet server %d is down or draining; start it first",
-			id)
-	case b.Leader != catalog.NoServer:
-		return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
-			"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)
-	case !c.AcceptDataLoss:
-		return catalog.Result{}, because(reject(catalog.ErrIneligibleReplica,
-			"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.s.leaderlessCause(&b),
-		), catalog.ReasonDataLoss)
-	default:
+	}
+
+	isCandidate := isComplete(&b.BucketState, id) && tx.s.alive(id)
+	if b.Leader != id && !isCandidate {
+		switch {
+		case !tx.s.alive(id):
+			return catalog.Result{}, reject(catalog.ErrIneligibleReplica, "tablet server %d is down or draining; start it first",
+				id)
+		case b.Leader != catalog.NoServer:
+			return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
+				"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)
+		case !c.AcceptDataLoss:
+			return catalog.Result{}, because(reject(catalog.ErrIneligibleReplica,
+				"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.s.leaderlessCause(&b),
+			), catalog.ReasonDataLoss)
+		}
+
+		// This replica's log becomes the truth, so the other replicas are no longer complete.
 		clearRecovery(&b.BucketState)
 	}
 
@@ -150,7 +172,8 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 	for id, v := range tree.All(&s.servers) {
 		h := s.hostedBy(id)
 		age := now - v.RegisterTime
-		if h.displaced == 0 || !assignable(v) || age >= 0 && age < balanceDelay {
+		justRegistered := age >= 0 && age < balanceDelay
+		if h.displaced == 0 || !assignable(v) || justRegistered {
 			continue
 		}
 

@@ -8,6 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
+// leaderPass is the value of Failover.Passes during the first of the two passes, which only visits the rows
+// that need a leader.
 const leaderPass = 2
 
 // restartFailover starts the passes again. They continue from the current position, so that a server that
@@ -25,8 +27,10 @@ func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
 		at, ok = objects.next(0)
 		f.Wrapped = true
 	}
-	if !ok || f.Wrapped && at >= objectID(f.Start) {
-		f.Passes = f.Passes - 1
+
+	backAtStart := f.Wrapped && at >= objectID(f.Start)
+	if !ok || backAtStart {
+		f.Passes--
 		f.Next = f.Start
 		f.Wrapped = false
 		return 0, false
@@ -103,12 +107,16 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		ref, p, since := tx.s.placed(at)
 		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
 		work -= findRowWork + p.Len()
-		if p == nil || f.Passes == leaderPass && !needsLeader(p, id) {
+		if p == nil {
 			continue
+		}
+		if f.Passes == leaderPass && !needsLeader(p, id) {
+			continue // the second pass settles it
 		}
 
 		work -= p.ReplicaCount()
-		if tx.settle(ref, p, since) {
+		written := tx.settle(ref, p, since)
+		if written {
 			work -= writeRowWork
 		}
 	}

@@ -44,7 +44,12 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 	outside := func(id catalog.ServerID) bool { return !slices.Contains(c.ISR, id) }
 	b.Eligible = filter(slices.Concat(b.Eligible, b.ISR), outside)
 	b.Suspect = filter(b.Suspect, outside)
-	b.ISR, b.Standby, b.Yield = c.ISR, c.Standby, b.Yield && !outside(b.Replicas[0])
+	b.ISR = c.ISR
+	b.Standby = c.Standby
+	if outside(b.Replicas[0]) {
+		b.Yield = false // the preferred replica can no longer take over
+	}
+
 	normalize(&b.BucketState)
 	if c.Resign {
 		promote(&b.BucketState, b.Replicas[0])
@@ -72,10 +77,18 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 	case !allIn(c.ISR, b.Replicas) || !allIn(c.Standby, b.Replicas) || slices.Contains(c.Standby, b.Leader) ||
 		repeated(c.Standby):
 		return catalog.ErrFencedLeaderEpoch
-	case len(c.Added) > len(c.ISR) || c.Resign && !(slices.Contains(c.ISR, b.Replicas[0]) && tx.s.alive(b.Replicas[0])):
+	case len(c.Added) > len(c.ISR):
 		return catalog.ErrIneligibleReplica
 	}
 
+	if c.Resign {
+		successor := b.Replicas[0]
+		if !slices.Contains(c.ISR, successor) || !tx.s.alive(successor) {
+			return catalog.ErrIneligibleReplica
+		}
+	}
+
+	// A follower that has registered again since it caught up may have lost its records (KIP-903).
 	for _, id := range c.ISR {
 		v, _ := tree.Get(&tx.s.servers, id)
 		if !slices.Contains(b.ISR, id) && !slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {

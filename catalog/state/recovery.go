@@ -8,25 +8,70 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
+// Recovery is the last choice in an election; see election.go. If no live replica is known to be complete,
+// the replicas report the ends of their logs, and the most recent log wins. That is safe once a complete log
+// is among the reports, because a log that is at least as recent as a complete one is also complete.
+
+// chooseByLog returns the leader for a bucket that has no live complete replica. It returns false if the
+// bucket must wait for more reports, for a server or for an operator.
+func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
+	// In these cases, nothing shows that any of the logs was ever complete.
+	if len(b.Suspect) == 0 || lostAfterRestore(b) {
+		return catalog.NoServer, false
+	}
+
+	// A lone suspect has no log to be compared with. After a restore, it must report anyway, because the
+	// report may show that the bucket has moved.
+	suspect := b.Suspect[0]
+	registered := filter(b.Replicas, e.registered)
+	alone := len(registered) == 1 && registered[0] == suspect
+	if alone && b.Recovery != catalog.RecoverRestored {
+		return suspect, e.alive(suspect)
+	}
+
+	if !e.hasEnoughReports(b) {
+		return catalog.NoServer, false
+	}
+	return mostRecentLog(b).Server, true
+}
+
+// hasEnoughReports reports whether the reported logs satisfy the bucket's Recovery condition.
+func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
+	// Only the suspects had every committed record.
+	hasReported := func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 }
+	if !slices.ContainsFunc(b.Suspect, hasReported) {
+		return false
+	}
+
+	// A suspect that synced its writes is still complete, unless its disk lied. Other logs can make up for
+	// that, and waiting for MinISR of them delays no write.
+	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) {
+		return true
+	}
+
+	// Otherwise, any replica may have the only copy of a record.
+	return len(e.unreported(b)) == 0
+}
+
+// mostRecentLog returns the reported log with the highest last epoch, and then the highest end offset.
+func mostRecentLog(b *catalog.Bucket) catalog.LogEnd {
+	return slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
+		if x.Epoch != y.Epoch {
+			return cmp.Compare(x.Epoch, y.Epoch)
+		}
+		if x.Offset != y.Offset {
+			return cmp.Compare(x.Offset, y.Offset)
+		}
+		// Among equal logs, the earlier replica wins.
+		return cmp.Compare(slices.Index(b.Replicas, y.Server), slices.Index(b.Replicas, x.Server))
+	})
+}
+
+// reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
-	if n := len(c.Logs); n < 1 || n > catalog.MaxBucketChanges {
-		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
-			"request has %d log reports, want 1..%d", n, catalog.MaxBucketChanges)
+	if err := validateReports(c.Logs); err != nil {
+		return catalog.Result{}, err
 	}
-
-	for _, l := range c.Logs {
-		if l.LastEpoch < -1 || l.End < 0 {
-			return catalog.Result{}, reject(catalog.ErrInvalidArgument,
-				"the log of %s has last epoch %d and end offset %d, want at least -1 and 0", l.Bucket, l.LastEpoch, l.End)
-		}
-		if n := len(l.Replicas); l.AssignmentEpoch > 0 &&
-			(n < 1 || n > 2*maxReplication || repeated(l.Replicas) || slices.Min(l.Replicas) < 0) {
-			return catalog.Result{}, reject(catalog.ErrInvalidArgument,
-				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
-				2*maxReplication)
-		}
-	}
-
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
@@ -47,16 +92,18 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 
 		e := tx.s.elector(l.Bucket.Table)
 		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
-			b.Replicas, b.Suspect, b.Eligible, b.Logs = l.Replicas, l.Replicas, nil, nil
-			b.AssignmentEpoch, b.MinISR = l.AssignmentEpoch, e.minISR(len(l.Replicas))
+			e.adoptReplicas(&b, &l)
 			adopted = append(adopted, l.Bucket)
 		}
-		if reportedLog(&b.BucketState, c.Server) < 0 && slices.Contains(b.Replicas, c.Server) {
+
+		// The adopted list may no longer include the reporting server.
+		isFirstReport := reportedLog(&b.BucketState, c.Server) < 0
+		if isFirstReport && slices.Contains(b.Replicas, c.Server) {
 			b.Logs = append(slices.Clip(b.Logs), catalog.LogEnd{Server: c.Server, Epoch: l.LastEpoch, Offset: l.End})
 		}
 
-		if next, ok := e.replaceLeader(b); ok {
-			b = next
+		b, elected := e.replaceLeader(b)
+		if elected {
 			b.LeaderEpoch++
 		}
 		edits.set(l.Bucket, b)
@@ -68,14 +115,57 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 	return r, nil
 }
 
+// validateReports runs the checks that do not depend on the state.
+func validateReports(reports []catalog.LogReport) *catalog.Error {
+	if n := len(reports); n < 1 || n > catalog.MaxBucketChanges {
+		return rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"request has %d log reports, want 1..%d", n, catalog.MaxBucketChanges)
+	}
+
+	for _, l := range reports {
+		if l.LastEpoch < -1 || l.End < 0 {
+			return reject(catalog.ErrInvalidArgument,
+				"the log of %s has last epoch %d and end offset %d, want at least -1 and 0", l.Bucket, l.LastEpoch, l.End)
+		}
+		if l.AssignmentEpoch > 0 && !isValidReplicaList(l.Replicas) {
+			return reject(catalog.ErrInvalidArgument,
+				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
+				2*maxReplication)
+		}
+	}
+	return nil
+}
+
+// isValidReplicaList reports whether a bucket can have the given replicas. During a move, it has both its
+// old and its new ones.
+func isValidReplicaList(ids []catalog.ServerID) bool {
+	if len(ids) < 1 || len(ids) > 2*maxReplication {
+		return false
+	}
+	return !repeated(ids) && slices.Min(ids) >= 0
+}
+
+// adoptReplicas handles a report which shows that a bucket was moved after the snapshot that was restored.
+// Recovery starts again with the reported replicas, any of which may have been in sync.
+func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
+	b.Replicas = report.Replicas
+	b.AssignmentEpoch = report.AssignmentEpoch
+	b.MinISR = e.minISR(len(report.Replicas))
+
+	b.Suspect = report.Replicas
+	b.Eligible = nil
+	b.Logs = nil
+}
+
+// checkReport returns catalog.Done if a report describes a candidate for the bucket's current election.
 func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket) catalog.Code {
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
 	case l.LeaderEpoch < b.LeaderEpoch || b.Leader != catalog.NoServer:
-		return catalog.ErrFencedLeaderEpoch
+		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:
-		return catalog.ErrInvalidCoordinator
+		return catalog.ErrInvalidCoordinator // this cluster has not issued that epoch
 	case !b.Ready || !tx.s.alive(server):
 		return catalog.ErrIneligibleReplica
 	}
@@ -91,7 +181,8 @@ func (tx *Txn) forgetMoves(refs []catalog.BucketRef) {
 	}
 	if old := tx.s.running(); old != nil && len(refs) > 0 {
 		r := *old
-		r.Revision, r.Moves = tx.rev, slices.DeleteFunc(slices.Clone(old.Moves), func(m catalog.Move) bool {
+		r.Revision = tx.rev
+		r.Moves = slices.DeleteFunc(slices.Clone(old.Moves), func(m catalog.Move) bool {
 			return slices.Contains(refs, m.Bucket)
 		})
 		tx.putRebalance(&r)
@@ -103,34 +194,11 @@ func reportedLog(s *catalog.BucketState, id catalog.ServerID) int {
 	return slices.IndexFunc(s.Logs, func(l catalog.LogEnd) bool { return l.Server == id })
 }
 
-// recovered returns the replica with the most recent log, if the bucket's Recovery condition holds.
-// Among equal logs, it prefers the earlier replica.
-func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
-	if len(b.Suspect) == 0 || lostAfterRestore(b) {
-		return catalog.NoServer, false
-	}
-	if only := b.Suspect[0]; b.Recovery != catalog.RecoverRestored &&
-		slices.Equal(filter(b.Replicas, e.registered), b.Suspect[:1]) {
-		return only, e.alive(only)
-	}
-
-	suspect := slices.ContainsFunc(b.Suspect,
-		func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 })
-	quorum := b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR)
-	if !suspect || !quorum && len(e.unreported(b)) > 0 {
-		return catalog.NoServer, false
-	}
-
-	return slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
-		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset),
-			slices.Index(b.Replicas, y.Server)-slices.Index(b.Replicas, x.Server))
-	}).Server, true
-}
-
-// lostAfterRestore reports whether the replicas that lost their directory could have been the whole
-// ISR.
+// mayHaveLostISR reports whether a restored bucket has lost so many directories that they could have been
+// its whole ISR.
 func lostAfterRestore(b *catalog.Bucket) bool {
-	return b.Recovery == catalog.RecoverRestored && len(b.Replicas)-replicaHolders(&b.BucketState) >= int(b.MinISR)
+	lost := len(b.Replicas) - replicaHolders(&b.BucketState)
+	return b.Recovery == catalog.RecoverRestored && lost >= int(b.MinISR)
 }
 
 // awaitsRestore reports whether the replica list may be outdated, in which case it must not change.
@@ -142,7 +210,10 @@ func awaitsRestore(s *catalog.BucketState) bool {
 // suspect may be unregistered if it joined the cluster after the snapshot that was restored.
 func (s *State) unreported(b *catalog.Bucket) []catalog.ServerID {
 	return filter(b.Replicas, func(id catalog.ServerID) bool {
-		return reportedLog(&b.BucketState, id) < 0 && (s.registered(id) || slices.Contains(b.Suspect, id))
+		if reportedLog(&b.BucketState, id) >= 0 {
+			return false
+		}
+		return s.registered(id) || slices.Contains(b.Suspect, id)
 	})
 }
 

@@ -64,27 +64,35 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
-	f := &v.Failover
-	if old != nil && old.RenewRevision > f.Registered {
-		f.Served = old.Incarnation
+	if old != nil {
+		tx.recordRestart(&v.Failover, old, &c)
 	}
+	v.Failover.Registered = tx.rev
+	restartFailover(&v.Failover)
 
-	f.Registered = tx.rev
-	switch {
-	case old == nil:
-	case old.DirectoryID != c.DirectoryID:
-		f.Wiped = tx.rev
-	case c.Previous < f.Served || !c.Clean && old.Storage != catalog.StorageSynced:
-		f.Damaged = tx.rev
-	case !c.Clean:
-		f.Crashed = tx.rev
-	}
-
-	restartFailover(f)
 	tx.putServer(old, v, false)
 	recordGrant(&cl.ServerGrace, v.TTL)
 	tx.failOver(v.ID)
 	return catalog.Result{Changed: true, ServerIncarnation: v.Incarnation}, nil
+}
+
+// recordRestart records in f what a known server may have lost since its previous registration.
+func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *catalog.RegisterServer) {
+	// An incarnation only writes after it has renewed its lease.
+	if old.RenewRevision > old.Failover.Registered {
+		f.Served = old.Incarnation
+	}
+
+	isOldCopy := c.Previous < f.Served
+	crashedUnsynced := !c.Clean && old.Storage != catalog.StorageSynced
+	switch {
+	case old.DirectoryID != c.DirectoryID:
+		f.Wiped = tx.rev
+	case isOldCopy || crashedUnsynced:
+		f.Damaged = tx.rev
+	case !c.Clean:
+		f.Crashed = tx.rev
+	}
 }
 
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
@@ -93,8 +101,10 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 	s := &tx.s
 	cl := &s.cluster
 	shared := c.Storage == catalog.StorageShared
-	hosts := s.hostedBy(c.ID).replicas > 0
-	if shared != s.sharedStorage() && (tree.Len(&s.servers) > 1 || tree.Len(&s.servers) == 1 && (old == nil || hosts)) {
+	isOnlyServer := old != nil && tree.Len(&s.servers) == 1
+	aloneAndEmpty := isOnlyServer && s.hostedBy(c.ID).replicas == 0
+	mayChooseStorage := tree.Len(&s.servers) == 0 || aloneAndEmpty
+	if shared != s.sharedStorage() && !mayChooseStorage {
 		names := map[bool]string{false: "local", true: "shared"}
 		return reject(catalog.ErrInvalidArgument,
 			"tablet server %d has %s storage, but the registered servers have %s storage; "+
@@ -103,8 +113,8 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 
 	// Only a restore lets a cluster inherit directories. Another cluster uses the same table IDs for
 	// different tables.
-	if first := serverAt(cl.Incarnation, 0); c.Previous != 0 && !cl.Restored() &&
-		(c.Previous < first || c.Previous > serverAt(cl.Incarnation, s.revision)) {
+	issuedHere := c.Previous >= serverAt(cl.Incarnation, 0) && c.Previous <= serverAt(cl.Incarnation, s.revision)
+	if c.Previous != 0 && !issuedHere && !cl.Restored() {
 		return reject(catalog.ErrInvalidArgument,
 			"directory %s of tablet server %d belongs to another cluster; "+
 				"restore that cluster's snapshot, or use an empty directory", c.DirectoryID, c.ID)
@@ -171,15 +181,15 @@ func checkListener(l string) *catalog.Error {
 	i := strings.LastIndexByte(addr, ':')
 	host := addr[:max(i, 0)]
 	port := addr[i+1:]
-	if strings.Contains(host, ":") && (host[0] != '[' || host[len(host)-1] != ']') {
-		host = "" // an IPv6 address needs brackets
-	}
-	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 || host == "" || strings.ContainsAny(host, " /") {
-		return reject(
-			catalog.ErrInvalidArgument,
-			"listener %q is not host:port or NAME://host:port with a port in 1..65535",
-			l,
-		)
+	bracketed := strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]")
+	bareIPv6 := strings.Contains(host, ":") && !bracketed
+	validHost := host != "" && !bareIPv6 && !strings.ContainsAny(host, " /")
+
+	n, err := strconv.Atoi(port)
+	validPort := err == nil && n >= 1 && n <= 65535
+	if !validHost || !validPort {
+		return reject(catalog.ErrInvalidArgument,
+			"listener %q is not host:port or NAME://host:port with a port in 1..65535", l)
 	}
 	return nil
 }
@@ -187,18 +197,22 @@ func checkListener(l string) *catalog.Error {
 func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *catalog.Error) {
 	old, ok := tree.Get(&tx.s.servers, c.ID)
 	v := old
-	if _, other, some := tree.First(&tx.s.servers); !ok && some && c.Abandon && tx.s.hostedBy(c.ID).replicas > 0 {
+	if !ok {
 		// After a restore, a bucket can wait for a server that joined after the snapshot.
+		awaited := tx.s.hostedBy(c.ID).replicas > 0
+		_, other, hasOther := tree.First(&tx.s.servers)
+		if !c.Abandon || !awaited || !hasOther {
+			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.ID)
+		}
 		v = &catalog.Server{ID: c.ID, Storage: other.Storage, Revision: tx.rev}
-	} else if !ok {
-		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.ID)
 	}
 	if c.Incarnation.Set && c.Incarnation.V != v.Incarnation {
 		return catalog.Result{}, replacedBy(v, c.Incarnation.V)
 	}
 
 	n := tx.s.hostedBy(c.ID).replicas
-	if n > 0 && (v.Live || !c.Abandon) {
+	mayAbandon := c.Abandon && !v.Live
+	if n > 0 && !mayAbandon {
 		err := rejectLimit(catalog.ErrInvalidArgument, 0, uint64(n),
 			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
 		if !v.Live {
@@ -263,10 +277,10 @@ func (s *State) removalAdvice(v *catalog.Server) string {
 	return "start it with an empty directory, " + rebalance + ", or abandon its replicas, which other servers also have"
 }
 
-// tagServer atomically sets or clears a tag on all listed servers.
 // maxTagged limits the servers of one TagServer command.
 const maxTagged = 1024
 
+// tagServer atomically sets or clears a tag on all listed servers.
 func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 	if c.Tag != catalog.PermanentOffline && c.Tag != catalog.TemporaryOffline {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
