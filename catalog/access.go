@@ -90,20 +90,31 @@ func (p *Principal) Allows(role Role, database string) bool {
 	}
 
 	for _, r := range p.Permissions {
-		switch {
-		case r.Role == Operator, r.Role == role && r.Database == database:
-			return true
-		case role.ClusterWide() || r.Role.ClusterWide():
-		case r.Role >= role && (r.Database == database || r.Database == AllDatabases):
+		if r.allows(role, database) {
 			return true
 		}
 	}
 	return false
 }
 
+// allows reports whether the permission includes the given role in the given database.
+func (r Permission) allows(role Role, database string) bool {
+	if r.Role == Operator {
+		return true
+	}
+	if role.ClusterWide() || r.Role.ClusterWide() { // these are not ranked with the database roles
+		return r.Role == role && r.Database == database
+	}
+	inScope := r.Database == database || r.Database == AllDatabases
+	return inScope && r.Role >= role
+}
+
 // Includes reports whether principal p has every permission that principal o has.
 func (p *Principal) Includes(o *Principal) bool {
-	return p == o || o == nil || !slices.ContainsFunc(o.Permissions, func(r Permission) bool {
+	if p == o || o == nil {
+		return true
+	}
+	return !slices.ContainsFunc(o.Permissions, func(r Permission) bool {
 		return !p.Allows(r.Role, r.Database)
 	})
 }

@@ -12,7 +12,7 @@ const (
 
 // RegisterClient creates a client record and returns its ID in Result.Client.
 //
-// If there are already MaxClients records, 1% of them are evicted first. Eviction starts with the
+// If there are already state.MaxClients records, 1% of them are evicted first. Eviction starts with the
 // account that has the most clients, and removes that account's least recently active clients.
 // ZooKeeper sessions and clients that own session keys are never evicted.
 type RegisterClient struct {

@@ -5,10 +5,10 @@ type Clocks struct {
 	// Lease is the lease clock. It is monotonic and advances only while the cluster has a leader.
 	Lease Millis
 	// Wall is the Unix time according to the leader. It only goes backward when the leader's clock
-	// jumps back by more than MaxClockStep, for example because a wrong clock was corrected.
+	// jumps back by more than state.MaxClockStep, for example because a wrong clock was corrected.
 	Wall Millis
 	// HeldUntil is the lease clock time until which age-based deletion is suspended. It is at most
-	// Lease + AgeHold.
+	// Lease + state.AgeHold.
 	HeldUntil Millis
 }
 

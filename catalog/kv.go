@@ -40,7 +40,7 @@ type PutKV struct {
 	ExpectedVersion Opt[uint64]
 	// Session, if not 0, attaches the key to a client, so that the key is deleted when the client
 	// expires or is closed. The command fails with ErrSessionExpired if the client does not exist.
-	// It fails with ErrTooLarge if the client's account would exceed its share of MaxSessions, or if
+	// It fails with ErrTooLarge if the client's account would exceed its share of state.MaxSessions, or if
 	// the session would own more than 128 keys. After a restore, it fails with ErrGracePeriod until
 	// all earlier sessions are certain to have expired. When the quota is full, session keys can use
 	// a reserve.
@@ -53,7 +53,7 @@ type DeleteKV struct {
 	Key             string
 	ExpectedVersion Opt[uint64]
 	IfExists        bool
-	// If Prefix is set, the command deletes the first MaxPrefixDeletes keys that start with Key.
+	// If Prefix is set, the command deletes the first state.MaxPrefixDeletes keys that start with Key.
 	// Result.Deleted is the number of deleted keys, which may be 0. Result.More reports that matching keys
 	// remain. ExpectedVersion must not be set.
 	Prefix bool

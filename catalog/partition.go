@@ -69,7 +69,8 @@ func (m *Namer) Name(spec PartitionSpec) (string, error) {
 	}
 
 	sorted := spec
-	if byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }; !slices.IsSortedFunc(spec, byKey) {
+	byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }
+	if !slices.IsSortedFunc(spec, byKey) {
 		sorted = slices.Clone(spec)
 		slices.SortStableFunc(sorted, byKey)
 	}
@@ -162,7 +163,7 @@ func (t *Table) Spec(p *Partition) PartitionSpec {
 	spec := make(PartitionSpec, 0, len(t.PartitionKeys))
 	for i, k := range t.PartitionKeys {
 		if i < len(values) {
-			spec = append(spec, Property{k, values[i]})
+			spec = append(spec, Property{Key: k, Value: values[i]})
 		}
 	}
 	return spec

@@ -25,10 +25,12 @@ type BucketState struct {
 
 	// The remaining fields are only set while the ISR is smaller than MinISR.
 
-	// Eligible lists the complete replicas outside the ISR. Suspect lists the replicas that were
-	// complete until they restarted uncleanly.
-	Eligible, Suspect []ServerID
-	Recovery          Recovery
+	// Eligible lists the complete replicas outside the ISR.
+	Eligible []ServerID
+	// Suspect lists the replicas that were complete until they restarted uncleanly.
+	Suspect []ServerID
+	// Recovery is the condition for electing a leader by comparing logs.
+	Recovery Recovery
 	// Logs lists the logs that live replicas have reported since the bucket lost its leader.
 	Logs []LogEnd
 }

@@ -69,7 +69,8 @@ func (p *Placement) Pack(n int, bucket func(i int) Bucket) {
 	replicas := 0
 	for i := range n {
 		b := bucket(i)
-		buf = b.appendBinary(startPacked(buf, i))
+		startPacked(buf, i)
+		buf = b.appendBinary(buf)
 		replicas += len(b.Replicas)
 	}
 	*p = Placement{data: string(buf), buckets: int32(n), replicas: int32(replicas)}
@@ -80,12 +81,11 @@ func newPacked(buf []byte, n int) []byte {
 	return append(buf, make([]byte, indexBytes*max(0, n-1))...)
 }
 
-// startPacked records in the index that bucket i starts at the end of buf, and returns buf.
-func startPacked(buf []byte, i int) []byte {
+// startPacked records in the index that bucket i starts at the end of buf.
+func startPacked(buf []byte, i int) {
 	if i > 0 {
 		binary.LittleEndian.PutUint32(buf[indexBytes*(i-1):], uint32(len(buf)))
 	}
-	return buf
 }
 
 // BucketEdit is the new value of one bucket of a placement.
@@ -102,7 +102,7 @@ func (p *Placement) With(edits []BucketEdit) *Placement {
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), len(p.data)+len(p.data)/4), p.Len())
 	var space [stackServers]ServerID
 	for i := range p.Len() {
-		buf = startPacked(buf, i)
+		startPacked(buf, i)
 		if len(edits) == 0 || int(edits[0].ID) != i {
 			buf = append(buf, p.packed(i)...)
 			continue
@@ -145,8 +145,10 @@ func (p *Placement) Bucket(i int) Bucket {
 // Buckets returns an iterator over the IDs and copies of the buckets. p may be nil.
 func (p *Placement) Buckets() iter.Seq2[int, Bucket] {
 	return func(yield func(int, Bucket) bool) {
-		for i := 0; i < p.Len() && yield(i, p.Bucket(i)); {
-			i++
+		for i := range p.Len() {
+			if !yield(i, p.Bucket(i)) {
+				return
+			}
 		}
 	}
 }
@@ -155,7 +157,9 @@ func (p *Placement) Buckets() iter.Seq2[int, Bucket] {
 // allocate.
 func (p *Placement) Leader(i int) (ServerID, LeaderEpoch) {
 	r := p.packed(i)[1:]
-	return ServerID(r.number()), LeaderEpoch(r.number())
+	leader := ServerID(r.number())
+	epoch := LeaderEpoch(r.number())
+	return leader, epoch
 }
 
 // Hosts reports whether the server has a replica of bucket i.
@@ -180,7 +184,12 @@ func (p *Placement) HostsAny(server ServerID) bool {
 }
 
 // Equal reports whether two placements have the same buckets. Either may be nil.
-func (p *Placement) Equal(q *Placement) bool { return p == q || p != nil && q != nil && *p == *q }
+func (p *Placement) Equal(q *Placement) bool {
+	if p == q {
+		return true
+	}
+	return p != nil && q != nil && *p == *q
+}
 
 // SameBucket reports whether bucket i is equal in both placements, without unpacking it.
 func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) == q.packed(i) }
@@ -229,7 +238,9 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	flags := r[0]
 	r = r[1:]
 	b.Ready = flags&flagReady != 0
-	b.Leader, b.LeaderEpoch, b.BucketEpoch = ServerID(r.number()), LeaderEpoch(r.number()), BucketEpoch(r.number())
+	b.Leader = ServerID(r.number())
+	b.LeaderEpoch = LeaderEpoch(r.number())
+	b.BucketEpoch = BucketEpoch(r.number())
 	b.CoordinatorEpoch = CoordinatorEpoch(r.number())
 	b.Replicas, space = r.servers(space)
 	b.ISR = b.Replicas
@@ -251,24 +262,42 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 		b.Suspect, _ = r.servers(space)
 		b.Recovery = Recovery(r.number())
 		for range r.number() {
-			b.Logs = append(b.Logs, LogEnd{ServerID(r.number()), LeaderEpoch(r.number()), LogOffset(r.number())})
+			var end LogEnd
+			end.Server = ServerID(r.number())
+			end.Epoch = LeaderEpoch(r.number())
+			end.Offset = LogOffset(r.number())
+			b.Logs = append(b.Logs, end)
 		}
 	}
 	return b
 }
 
+// packedFlags returns the first byte of the packed form of a bucket.
+func (b *Bucket) packedFlags() (flags byte) {
+	if b.Ready {
+		flags |= flagReady
+	}
+	if !slices.Equal(b.ISR, b.Replicas) {
+		flags |= flagOwnISR
+	}
+	if int(b.MinISR) != majority(len(b.Replicas)) {
+		flags |= flagOwnMin
+	}
+	if b.AssignmentEpoch != 0 {
+		flags |= flagMoved
+	}
+	if b.Yield {
+		flags |= flagYield
+	}
+	if len(b.Eligible) > 0 || len(b.Suspect) > 0 || b.Recovery != RecoverQuorum || len(b.Logs) > 0 {
+		flags |= flagRecovery
+	}
+	return flags
+}
+
 // appendBinary appends the packed form of a bucket: a byte of flags, followed by varints.
 func (b *Bucket) appendBinary(buf []byte) []byte {
-	var flags byte
-	for i, set := range [...]bool{ // in the order of the flags
-		b.Ready, !slices.Equal(b.ISR, b.Replicas), int(b.MinISR) != majority(len(b.Replicas)), b.AssignmentEpoch != 0,
-		b.Yield, len(b.Eligible)+len(b.Suspect)+int(b.Recovery)+len(b.Logs) > 0,
-	} {
-		if set {
-			flags |= 1 << i
-		}
-	}
-
+	flags := b.packedFlags()
 	buf = append(buf, flags)
 	for _, n := range [...]int64{int64(b.Leader), int64(b.LeaderEpoch), int64(b.BucketEpoch), int64(b.CoordinatorEpoch)} {
 		buf = binary.AppendVarint(buf, n)
@@ -287,8 +316,10 @@ func (b *Bucket) appendBinary(buf []byte) []byte {
 		buf = binary.AppendVarint(buf, int64(b.AssignmentEpoch))
 	}
 	if flags&flagRecovery != 0 {
-		buf = appendServers(appendServers(buf, b.Eligible), b.Suspect)
-		buf = binary.AppendVarint(binary.AppendVarint(buf, int64(b.Recovery)), int64(len(b.Logs)))
+		buf = appendServers(buf, b.Eligible)
+		buf = appendServers(buf, b.Suspect)
+		buf = binary.AppendVarint(buf, int64(b.Recovery))
+		buf = binary.AppendVarint(buf, int64(len(b.Logs)))
 		for _, l := range b.Logs {
 			for _, n := range [...]int64{int64(l.Server), int64(l.Epoch), int64(l.Offset)} {
 				buf = binary.AppendVarint(buf, n)
@@ -355,7 +386,8 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 	for i := 0; i < n && !v.failed; i++ {
 		start := v.at
 		replicas += v.bucket()
-		buf = append(startPacked(buf, i), data[start:v.at]...)
+		startPacked(buf, i)
+		buf = append(buf, data[start:v.at]...)
 	}
 
 	if v.failed || v.at < len(data) {
@@ -387,17 +419,38 @@ func (v *validator) bucket() int {
 	n, replicas := v.servers()
 	if flags&flagOwnISR != 0 {
 		_, isr := v.servers()
-		v.failed = v.failed || bytes.Equal(isr, replicas)
+		if bytes.Equal(isr, replicas) {
+			v.failed = true
+		}
 	}
 
-	v.servers()
-	// An optional field must not have the value that its absence stands for.
-	if flags&flagOwnMin != 0 && v.number(math.MinInt32, math.MaxInt32) == int64(majority(n)) ||
-		flags&flagMoved != 0 && v.number(math.MinInt32, math.MaxInt32) == 0 ||
-		flags&flagRecovery != 0 && !v.recovery() {
+	v.servers() // the standby replicas
+	canonical := v.skipOptionalFields(flags, n)
+	if !canonical {
 		v.failed = true
 	}
 	return n
+}
+
+// skipOptionalFields skips the last fields of a bucket. It stops and returns false if a field has the value
+// that its absence stands for.
+func (v *validator) skipOptionalFields(flags byte, replicas int) bool {
+	if flags&flagOwnMin != 0 {
+		minISR := v.number(math.MinInt32, math.MaxInt32)
+		if minISR == int64(majority(replicas)) {
+			return false
+		}
+	}
+	if flags&flagMoved != 0 {
+		assignmentEpoch := v.number(math.MinInt32, math.MaxInt32)
+		if assignmentEpoch == 0 {
+			return false
+		}
+	}
+	if flags&flagRecovery != 0 {
+		return v.recovery()
+	}
+	return true
 }
 
 // recovery skips the fields that flagRecovery covers, and reports whether any of them is set.
@@ -433,7 +486,8 @@ func (v *validator) int32s(n int) {
 
 func (v *validator) number(low, high int64) int64 {
 	n, size := binary.Varint(v.data[v.at:])
-	if size <= 0 || size > 1 && v.data[v.at+size-1] == 0 || n < low || n > high {
+	padded := size > 1 && v.data[v.at+size-1] == 0
+	if size <= 0 || padded || n < low || n > high {
 		v.failed = true
 		return 0
 	}

@@ -67,7 +67,8 @@ func (t *Table) CheckRescale(buckets int32, limit uint32) error {
 // changing the bucket count.
 func (t *Table) LakeFixesCount() bool {
 	format := t.LakeFormat()
-	return t.LakeEnabled() && (format == "iceberg" || format == "hudi" || format == "lance")
+	fixesCount := format == "iceberg" || format == "hudi" || format == "lance"
+	return t.LakeEnabled() && fixesCount
 }
 
 // PropagatesRescale reports whether the lake table must be rescaled first; see

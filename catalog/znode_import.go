@@ -89,8 +89,7 @@ func (z *ImportedZnode) Validate() error {
 	case min(z.CreateTime, z.UpdateTime) < 0:
 		return reject(ErrInvalidArgument, "znode %.128s has the times %d and %d, want at least 0",
 			z.Path, z.CreateTime, z.UpdateTime)
-	case z.TTL < 0 || z.TTL > znode.MaxTTL || z.TTL > 0 && (z.Container || z.Owner != 0) || z.Container && z.Owner != 0 ||
-		z.Path == "/" && (z.TTL > 0 || z.Container || z.Owner != 0):
+	case !z.hasValidMode():
 		return reject(ErrInvalidArgument, "znode %.128s has TTL %d ms, owner %#x and container flag %t; want at most one "+
 			"of them, none for the root, and a TTL of 0 to %d", z.Path, z.TTL, z.Owner, z.Container, int64(znode.MaxTTL))
 	case len(z.ACL) == 0 || len(z.ACL) > znode.MaxACL:
@@ -105,4 +104,23 @@ func (z *ImportedZnode) Validate() error {
 		}
 	}
 	return nil
+}
+
+// hasValidMode reports whether TTL is in range, and at most one of TTL, Container and Owner is set. The root
+// must have none of them.
+func (z *ImportedZnode) hasValidMode() bool {
+	if z.TTL < 0 || z.TTL > znode.MaxTTL {
+		return false
+	}
+
+	modes := 0
+	for _, set := range []bool{z.TTL > 0, z.Container, z.Owner != 0} {
+		if set {
+			modes++
+		}
+	}
+	if z.Path == "/" {
+		return modes == 0
+	}
+	return modes <= 1
 }

@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // Type is the canonical form of a column type, such as "DECIMAL(10,2) NOT NULL". Values
@@ -93,7 +95,9 @@ func (t Type) NotNull() Type {
 func (t Type) Params() (first, second int) {
 	s := string(t)
 	open := strings.IndexByte(s, '(')
-	if lt := strings.IndexByte(s, '<'); open < 0 || lt >= 0 && lt < open {
+	angle := strings.IndexByte(s, '<')
+	belongsToElement := angle >= 0 && angle < open
+	if open < 0 || belongsToElement {
 		return 0, 0
 	}
 	inner, _, _ := strings.Cut(s[open+1:], ")")
@@ -117,14 +121,13 @@ func Parse(text string) (Type, error) {
 
 	p := typeParser{in: text}
 	out, err := p.parse(0)
-	if err == nil {
-		p.peek()
-		if p.at < len(text) {
-			err = p.errorf("end of the type")
-		}
-	}
 	if err != nil {
 		return "", err
+	}
+
+	p.peek() // skips trailing spaces
+	if p.at < len(text) {
+		return "", p.errorf("end of the type")
 	}
 
 	// Adding default parameters makes the canonical form longer than the input. The canonical form
@@ -166,14 +169,10 @@ func (p *typeParser) accept(c byte) bool {
 	return true
 }
 
-func wordByte(c byte) bool {
-	return c == '_' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
-}
-
 func (p *typeParser) word() string {
 	p.peek()
 	from := p.at
-	for p.at < len(p.in) && wordByte(p.in[p.at]) {
+	for p.at < len(p.in) && ident.IsWordByte(p.in[p.at]) {
 		p.at++
 	}
 	return p.in[from:p.at]
@@ -285,10 +284,13 @@ func (p *typeParser) number(def, low, high int) (int, error) {
 		return def, nil
 	}
 	n, err := p.bounded(low, high)
-	if err == nil && !p.accept(')') {
-		err = p.errorf("')'")
+	if err != nil {
+		return 0, err
 	}
-	return n, err
+	if !p.accept(')') {
+		return 0, p.errorf("')'")
+	}
+	return n, nil
 }
 
 func (p *typeParser) bounded(low, high int) (int, error) {

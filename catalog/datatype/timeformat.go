@@ -95,7 +95,7 @@ func scanTimeFormat(format string) ([]timeToken, error) {
 			}
 			literal(text)
 			i += n
-		case c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z':
+		case ident.IsLetter(c):
 			f, ok := fieldLetters[c]
 			if !ok {
 				return nil, fmt.Errorf("time format '%s' has the unsupported pattern letter '%c'", format, c)
@@ -227,7 +227,7 @@ func NewTimePattern(unit TimeUnit, format string) (TimePattern, error) {
 		return TimePattern{}, err
 	}
 	tokens, err := scanTimeFormat(format)
-	return TimePattern{unit, format, tokens}, err
+	return TimePattern{unit: unit, format: format, tokens: tokens}, err
 }
 
 // Unit returns the pattern's unit.
@@ -271,12 +271,13 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 		return TimeValue{}, p.mismatch(value)
 	}
 
+	first := [...]int{minTimeYear, 1, 1, 1, 0}
 	last := [...]int{maxTimeYear, 4, 12, daysIn(n[fieldYear], n[fieldMonth]), 23}
 	var v TimeValue
 	for _, f := range unitFields[p.unit] {
-		if first := [...]int{minTimeYear, 1, 1, 1, 0}[f]; n[f] < first || n[f] > last[f] {
+		if n[f] < first[f] || n[f] > last[f] {
 			return TimeValue{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f],
-				n[f], first, last[f])
+				n[f], first[f], last[f])
 		}
 		*v.field(f) = n[f]
 	}

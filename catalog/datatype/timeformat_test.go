@@ -42,7 +42,8 @@ func TestParseTimeValue(t *testing.T) {
 		{UnitDay, "yyyyMM", "202401", TimeValue{}, "must contain fields"},
 	} {
 		got, err := parseTimeValue(c.unit, c.format, c.value)
-		if (err == nil) != (c.text == "") || err != nil && !strings.Contains(err.Error(), c.text) {
+		wrongMessage := err != nil && !strings.Contains(err.Error(), c.text)
+		if (err == nil) != (c.text == "") || wrongMessage {
 			t.Errorf("unit %s, format '%s', value %s: error = %v, want %q", c.unit, c.format, c.value, err, c.text)
 		}
 		if d := cmp.Diff(c.want, got); d != "" {

@@ -238,7 +238,8 @@ func FuzzAccess(f *testing.F) {
 			rev++
 			closed := tx.View().AuthorizationEnabled()
 			res, ev := tx.Apply(rev, Envelope{Wall: catalog.Millis(rev) * 10, Actor: name}, cmd)
-			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().AuthorizationEnabled() {
+			reopened := closed && !tx.View().AuthorizationEnabled()
+			if err := tx.View().Check(); err != nil || ev != nil || reopened {
 				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
 					err, ev, tx.View().AuthorizationEnabled())
 			}

@@ -19,7 +19,7 @@ type candidate struct {
 type rack = unique.Handle[string]
 
 func newCandidate(id catalog.ServerID, rack string) candidate {
-	return candidate{id, unique.Make(rack)}
+	return candidate{ID: id, Rack: unique.Make(rack)}
 }
 
 func (c candidate) hasNoRack() bool { return c.Rack.Value() == "" }
@@ -188,7 +188,8 @@ func (p *placer) reserve(t *catalog.Table, buckets int32) (int64, *catalog.Error
 	}
 	// Count the replicas last, so that an object that cannot be placed does not consume the
 	// command's replica limit.
-	return placementSize(int(buckets), replicas), p.count(replicas)
+	err := p.count(replicas)
+	return placementSize(int(buckets), replicas), err
 }
 
 // build creates a placement. The caller must have validated it with placer.reserve.
@@ -260,7 +261,9 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 				len(list), idList(list))
 		}
 	}
-	return placementSize(len(replicas), uint64(total)), p.count(uint64(total))
+
+	err := p.count(uint64(total))
+	return placementSize(len(replicas), uint64(total)), err
 }
 
 // buildSupplied creates a placement from a supplied assignment. The caller must have validated the

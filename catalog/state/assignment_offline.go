@@ -29,10 +29,12 @@ type serverPool struct {
 	// assigned replicas only if there are not enough live servers.
 	offline []candidate
 	shared  bool
-	// The offline servers are divided into those that are expected back and those that are gone, as of
-	// the command with the given revision.
-	recent, gone []candidate
-	dividedAt    catalog.Revision
+	// recent lists the offline servers that are expected back.
+	recent []candidate
+	// gone lists the other offline servers.
+	gone []candidate
+	// dividedAt is the revision of the command that computed recent and gone.
+	dividedAt catalog.Revision
 }
 
 func (s *State) serverPool() serverPool {

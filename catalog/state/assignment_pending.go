@@ -32,18 +32,24 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 // visitPending visits the IDs of an index in order, until the command is full. Unlike with an
 // iterator, the visit may remove them from the index.
 func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from ID, visit func(ID)) {
-	for found := true; found && !a.full; from++ {
-		found = false
+	for !a.full {
+		found := false
 		tree.Ascend(index, from, func(id ID, _ struct{}) bool {
 			from = id
 			found = true
 			return false
 		})
-		a.full = found && a.tx.stepDone()
-		if found && !a.full {
-			a.tx.addWork(2 * readRowWork)
-			visit(from)
+		if !found {
+			return
 		}
+		if a.tx.stepDone() {
+			a.full = true
+			return
+		}
+
+		a.tx.addWork(2 * readRowWork)
+		visit(from)
+		from++
 	}
 }
 

@@ -139,9 +139,12 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	if t.Dropped && !tree.Has(&s.purging, id) {
 		c.failf("I10: dropped table %s is missing from the index of dropped tables", t.Path)
 	}
-	if d, ok := tree.Get(&s.droppedTables, id); ok != t.Dropped || ok && d.Path != t.Path {
+
+	record, recorded := tree.Get(&s.droppedTables, id)
+	wrongPath := recorded && record.Path != t.Path
+	if recorded != t.Dropped || wrongPath {
 		c.failf("I6: the drop record for ID %d is inconsistent with table %s (table dropped: %v, record exists: %v)", id,
-			t.Path, t.Dropped, ok)
+			t.Path, t.Dropped, recorded)
 	}
 	if t.Importing() {
 		if i, ok := tree.Get(&s.imports, t.Import.String()); !ok || !slices.Contains(i.Tables, id) {
@@ -267,7 +270,10 @@ func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,
 			s.cluster.NextPartition)
 	}
-	if (p.Buckets == 0) != p.Legacy || p.Buckets < 0 || p.Legacy && !p.Imported {
+
+	validLegacy := p.Legacy && p.Imported && p.Buckets == 0
+	validOwnCount := !p.Legacy && p.Buckets > 0
+	if !validLegacy && !validOwnCount {
 		c.failf("I5: partition %d has %d buckets and legacy mark %v", id, p.Buckets, p.Legacy)
 	}
 	if tree.Has(&s.droppedParts, id) {

@@ -46,6 +46,7 @@ func bucketProblem(b *catalog.Bucket) string {
 		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
 	}
 
+	recovering := len(holders) > len(b.ISR) || b.Recovery != catalog.RecoverQuorum
 	switch {
 	case !b.Ready && len(holders) > 0:
 		return "is not ready, but has data"
@@ -57,7 +58,7 @@ func bucketProblem(b *catalog.Bucket) string {
 		return "has an in-sync, eligible or suspect server that is not a replica or is listed twice"
 	case b.MinISR < 1 || b.Recovery > catalog.RecoverRestored:
 		return "has an invalid minimum ISR or recovery condition"
-	case len(b.ISR) >= int(b.MinISR) && (len(holders) > len(b.ISR) || b.Recovery != catalog.RecoverQuorum):
+	case len(b.ISR) >= int(b.MinISR) && recovering:
 		return "can commit records, but has eligible or suspect replicas"
 	case slices.ContainsFunc(b.Logs, func(l catalog.LogEnd) bool {
 		return b.Leader != catalog.NoServer || !slices.Contains(b.Replicas, l.Server)
@@ -191,7 +192,8 @@ func (c *checker) movedAway() {
 		scan(c, ref, d)
 		c.key(catalog.ObjectDropped, k, bucketKey(ref))
 		_, replicas, ok := s.Bucket(ref)
-		if !d.Bucket.Set || !ok && !tree.Has(&s.purging, d.Table) || len(d.Pending) == 0 {
+		orphaned := !ok && !tree.Has(&s.purging, d.Table)
+		if !d.Bucket.Set || orphaned || len(d.Pending) == 0 {
 			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
 		}
 		for _, p := range d.Pending {
@@ -220,7 +222,8 @@ func (c *checker) clients() {
 	s := c.s
 	for id, v := range tree.All(&s.clients) {
 		scan(c, id, v)
-		if id != v.ID || id == 0 || id >= s.cluster.NextClient && !v.ZooKeeper() {
+		unissued := id >= s.cluster.NextClient && !v.ZooKeeper() // an imported session keeps its ID
+		if id != v.ID || id == 0 || unissued {
 			c.failf("I6: client %d is indexed under %d; the next client ID is %d", v.ID, id, s.cluster.NextClient)
 		}
 		if v.TTL < catalog.MinClientTTL || v.TTL > catalog.ClientTTL {
@@ -279,7 +282,8 @@ func (c *checker) stored() {
 
 		for i, list := range r.Snapshots {
 			for j := range list {
-				if j > 0 && list[j].ID <= list[j-1].ID || j == maxSnapshots {
+				outOfOrder := j > 0 && list[j].ID <= list[j-1].ID
+				if outOfOrder || j == maxSnapshots {
 					c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
 						list[j].ID, i, t.Path, j,
 						list[max(0, j-1)].ID)
@@ -309,7 +313,8 @@ func (c *checker) principals() {
 		}
 
 		for i, t := range p.Tokens {
-			if len(t.Hash) != catalog.TokenHashBytes || i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0 {
+			outOfOrder := i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0
+			if len(t.Hash) != catalog.TokenHashBytes || outOfOrder {
 				c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), name, len(t.Hash))
 			}
 		}

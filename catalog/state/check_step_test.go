@@ -79,7 +79,8 @@ func (c *stepChecker) clocks() {
 				b.Coordinator, a.Term, b.Term)
 		}
 	}
-	if c.after.revision < c.before.revision || b.Lease < a.Lease || b.Wall < a.Wall && b.Held() == 0 {
+	unnoticedJump := b.Wall < a.Wall && b.Held() == 0
+	if c.after.revision < c.before.revision || b.Lease < a.Lease || unnoticedJump {
 		c.failf("I9: the revision or a clock decreased: %d %+v to %d %+v", c.before.revision, a.Clocks,
 			c.after.revision, b.Clocks)
 	}
@@ -131,8 +132,8 @@ func (c *stepChecker) newBuckets() {
 		}
 
 		t, _ := c.after.TableByID(ref.Table)
-		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] ||
-			len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
+		strayStandby := len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0])
+		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] || strayStandby {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
 

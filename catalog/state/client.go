@@ -27,9 +27,9 @@ type Client struct {
 	ID catalog.ClientID
 	// Watermark is the sequence number up to which the client has acknowledged all results.
 	Watermark uint64
-	// ActiveTime and ActiveRevision are the lease clock time and the revision of the client's last
-	// command or renewal.
-	ActiveTime     catalog.Millis
+	// ActiveTime is the lease clock time of the client's last command or renewal.
+	ActiveTime catalog.Millis
+	// ActiveRevision is the revision of that command or renewal.
 	ActiveRevision catalog.Revision
 	// Name is the name that the client registered with.
 	Name string
@@ -39,15 +39,16 @@ type Client struct {
 	Owner string
 	// Account is the Envelope.Account that the client's results, keys and znodes count toward.
 	Account string
-	// PasswordHash is only set for a ZooKeeper session. Parts holds the data of an incomplete
-	// write, which the session has sent in WriteZnodesPart commands. Reserved is the
-	// WriteZnodesPart.Reserve of that write.
+	// PasswordHash is only set for a ZooKeeper session.
 	PasswordHash []byte
-	Parts        [][]byte `hash:"-"`
-	Reserved     uint32
-	// Imported is true while PasswordHash belongs to a password from ZooKeeper. Replacements then holds the
-	// concatenated hashes of the passwords that were offered to the client; see AttachSession.
-	Imported     bool
+	// Parts holds the data of an incomplete write, which the session has sent in WriteZnodesPart commands.
+	Parts [][]byte `hash:"-"`
+	// Reserved is the WriteZnodesPart.Reserve of that write.
+	Reserved uint32
+	// Imported is true while PasswordHash belongs to a password from ZooKeeper.
+	Imported bool
+	// Replacements holds the concatenated hashes of the passwords that were offered to an imported session;
+	// see AttachSession.
 	Replacements []byte
 	partsHash    uint64 // cached, because every renewal hashes the record
 	// results holds the stored results for sequence numbers above the watermark.
@@ -123,7 +124,10 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 		}
 	}
 
-	if err := cmp.Or(c.checkOrder(env.Sequence), tx.s.checkResultBudget(c, env.Sequence)); err != nil {
+	if err := c.checkOrder(env.Sequence); err != nil {
+		return nil, nil, err
+	}
+	if err := tx.s.checkResultBudget(c, env.Sequence); err != nil {
 		return nil, nil, err
 	}
 	return c, nil, nil
@@ -178,9 +182,10 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 		if seq > upTo {
 			break
 		}
-		tx.s.hash = tx.s.hash - r.hash
-		n = n + 1
-		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
+		tx.s.hash -= r.hash
+		n++
+		size := tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1)
+		tx.addWork(size)
 	}
 
 	if n == tree.Len(&c.results) { // the usual case, which needs no copy of the tree
@@ -225,9 +230,11 @@ func checkClient(name string, ttl catalog.Millis) *catalog.Error {
 
 // addClient assigns the next ID to a new record, marks the record as active, and stores it.
 func (tx *Txn) addClient(c *Client) catalog.ClientID {
-	for next := &tx.s.cluster.NextClient; tree.Has(&tx.s.clients, *next) || tree.Has(&tx.s.znodes.orphans, *next); {
+	next := &tx.s.cluster.NextClient
+	for tree.Has(&tx.s.clients, *next) || tree.Has(&tx.s.znodes.orphans, *next) {
 		*next++ // an imported session has this ID
 	}
+
 	c.ID = tx.s.cluster.NextClient
 	c.ActiveTime = tx.s.cluster.Lease
 	c.ActiveRevision = tx.rev
@@ -325,7 +332,8 @@ func (tx *Txn) deleteClient(c *Client) {
 
 	for _, r := range tree.All(&c.results) {
 		tx.s.hash -= r.hash
-		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
+		size := tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1)
+		tx.addWork(size)
 	}
 
 	account(tx, c, nil)

@@ -21,7 +21,8 @@ func ClocksAfter(c catalog.Clocks, env Envelope) catalog.Clocks {
 	lease := max(c.Lease, env.Lease)
 	if env.Wall > 0 {
 		step := env.Wall - c.Wall - (lease - c.Lease)
-		if c.Wall > 0 && (step > MaxClockStep || step < -MaxClockStep) {
+		jumped := step > MaxClockStep || step < -MaxClockStep
+		if c.Wall > 0 && jumped {
 			c.Wall = env.Wall
 			c.HeldUntil = lease + AgeHold
 		}

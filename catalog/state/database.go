@@ -95,7 +95,9 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s%d tables", c.Name, count,
 			len(tables))
 	}
-	if err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) }); err != nil {
+
+	err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) })
+	if err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
 			"database %s has %s%d tables, but one command can only drop %d of them; drop the tables first",
 			c.Name, count, err.Size, err.Limit)

@@ -64,17 +64,22 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 		if size > stepBytes && !moreServers {
 			return false
 		}
-		complete = complete && !(moreServers && t.Partitioned() && tx.stepDone())
+		if moreServers && t.Partitioned() && tx.stepDone() {
+			complete = false
+		}
 		return complete
 	}
 
 	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
 		for _, p := range tree.All(&set.byName) {
 			tx.addHolders(holders, p.Placement)
-			if len(holders) < tree.Len(&tx.s.servers) {
+			serversMissing := len(holders) < tree.Len(&tx.s.servers)
+			if serversMissing {
 				tx.addWork(readBucketWork * int64(p.Placement.Len()))
 			}
-			if !visit(p, tree.Len(&set.unplaced) < tree.Len(&set.byName) && len(holders) < tree.Len(&tx.s.servers)) {
+
+			anyPlaced := tree.Len(&set.unplaced) < tree.Len(&set.byName)
+			if !visit(p, anyPlaced && serversMissing) {
 				break
 			}
 		}
@@ -169,20 +174,20 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
-	var r catalog.Result
-	if t.BoolProperty(catalog.PropHistorical) && slices.ContainsFunc(victims, func(p *catalog.Partition) bool {
-		return p.Name == catalog.HistoricalPartition
-	}) {
+	isHistorical := func(p *catalog.Partition) bool { return p.Name == catalog.HistoricalPartition }
+	if t.BoolProperty(catalog.PropHistorical) && slices.ContainsFunc(victims, isHistorical) {
 		return catalog.Result{}, reject(catalog.ErrPartitionSpecInvalid,
 			"partition '%s' of table %s cannot be dropped while '%s' is true", catalog.HistoricalPartition, t.Path,
 			catalog.PropHistorical)
 	}
 
-	if err := tx.atomically(len(victims), "partitions", func(i int) {
+	var r catalog.Result
+	err = tx.atomically(len(victims), "partitions", func(i int) {
 		tx.dropPartition(t, victims[i])
 		addID(&r, uint64(victims[i].ID))
 		r.Changed = true
-	}); err != nil {
+	})
+	if err != nil {
 		return catalog.Result{}, err
 	}
 	return r, nil
@@ -230,7 +235,9 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 	}
 	if len(c.IDs) > 0 {
 		byID, _ := tree.Get(&tx.s.partIDs, c.IDs[i])
-		if byID != nil && byID.Table != t.ID || len(c.Specs) > 0 && byID != p {
+		inOtherTable := byID != nil && byID.Table != t.ID
+		contradictsSpec := len(c.Specs) > 0 && byID != p
+		if inOtherTable || contradictsSpec {
 			byID = nil
 		}
 		p = byID
@@ -320,7 +327,9 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 			more = yield(d)
 			return more
 		}
-		if !start.Set || from.Partition.Set && !from.Bucket.Set {
+
+		startsAtPartition := from.Partition.Set && !from.Bucket.Set
+		if !start.Set || startsAtPartition {
 			tree.Ascend(&s.droppedParts, from.Partition.V,
 				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) })
 			from = DropRef{}
@@ -349,14 +358,20 @@ func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) 
 
 	return func(d *catalog.DroppedObject) bool {
 		// A record with a future timestamp was written while the clock was wrong.
-		if d.DropTime >= before && d.DropTime <= s.cluster.Wall ||
-			slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return tree.Has(&s.servers, p.Server) }) {
+		recent := d.DropTime >= before && d.DropTime <= s.cluster.Wall
+		canStillDelete := func(p catalog.PendingDeletion) bool { return s.hasServer(p.Server) }
+		if recent || slices.ContainsFunc(d.Pending, canStillDelete) {
 			return false
 		}
-		if d.Partition.Set {
-			return d.Bucket.Set || d.Table < baseTable && d.Partition.V < basePartition
+
+		switch {
+		case d.Bucket.Set:
+			return true // a moved replica has no ID that could be reused
+		case d.Partition.Set:
+			return d.Table < baseTable && d.Partition.V < basePartition
+		default:
+			return d.Table < baseTable && !tree.Has(&s.tableIDs, d.Table)
 		}
-		return d.Bucket.Set || d.Table < baseTable && !tree.Has(&s.tableIDs, d.Table)
 	}
 }
 
@@ -369,7 +384,7 @@ func (s *State) Forgettable(before catalog.Millis) catalog.Opt[DropRef] {
 	forgettable := s.forgettable(before)
 	for d := range s.dropRecords(catalog.Opt[DropRef]{}) {
 		if before > 0 && forgettable(d) {
-			return catalog.Some(DropRef{d.Table, d.Partition, d.Bucket})
+			return catalog.Some(DropRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 		}
 	}
 	return catalog.Opt[DropRef]{}

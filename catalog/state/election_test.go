@@ -78,8 +78,8 @@ func TestElection_Vectors(t *testing.T) {
 
 		var ok bool
 		got.Leader, got.Standby, ok = electLeader(replicas, got.ISR, standby, r.Standby, alive)
-		got.LeaderEpoch = got.LeaderEpoch + 1
-		got.BucketEpoch = got.BucketEpoch + 1
+		got.LeaderEpoch++
+		got.BucketEpoch++
 		if ok != (r.Result != nil) {
 			t.Errorf("row %d: leader elected = %v, want %v", i, ok, r.Result != nil)
 			continue
@@ -164,7 +164,8 @@ func TestElection_PrefersStandby(t *testing.T) {
 		{"outside of the ISR", ids(2, 4), ids(2), ids(4), nil, false, 4, nil, false},
 	} {
 		leader, next, ok := electLeader(c.replicas, c.isr, c.was, c.standby, live(c.live...))
-		if ok != c.ok || ok && (leader != c.leader || !slices.Equal(next, c.next)) {
+		wrongChoice := ok && (leader != c.leader || !slices.Equal(next, c.next))
+		if ok != c.ok || wrongChoice {
 			t.Errorf("%s: leader %d, standby %v, ok %v", c.name, leader, next, ok)
 		}
 	}

@@ -21,7 +21,7 @@ func rejectLimit(c catalog.Code, limit, size uint64, format string, args ...any)
 	return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
 }
 
-// This helper returns the error for an attempt to create an object that already exists. The error
+// exists returns the error for an attempt to create an object that already exists. The error
 // includes the object's ID, so that a caller who loses a creation race does not need a second
 // request to get the ID.
 func exists(c catalog.Code, id uint64, format string, args ...any) *catalog.Error {

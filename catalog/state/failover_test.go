@@ -297,7 +297,8 @@ func (w *disks) loseRows(id catalog.ServerID, all bool) bool {
 	}
 
 	for ref := range w.acked {
-		if k := (replicaKey{ref, id}); all {
+		k := replicaKey{ref, id}
+		if all {
 			w.rows[k] = 0
 		} else {
 			w.rows[k] /= 2
@@ -348,8 +349,12 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 		}
 	case !serving:
 	case n < 70:
-		isr := filter(replicas,
-			func(id catalog.ServerID) bool { return id == s.Leader || w.last.alive(id) && w.r.IntN(5) > 0 })
+		isr := filter(replicas, func(id catalog.ServerID) bool {
+			if id == s.Leader {
+				return true
+			}
+			return w.last.alive(id) && w.r.IntN(5) > 0
+		})
 		for _, id := range isr {
 			w.rows[replicaKey{ref, id}] = w.rows[replicaKey{ref, s.Leader}]
 		}
@@ -463,8 +468,8 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 		h.tx.Apply(h.rev, h.env, catalog.CreatePartitions{Table: "d.wide", Specs: dt(batch...)})
 	}
 
-	h.rev = h.rev + 1
-	h.env.Lease = h.env.Lease + 10_000
+	h.rev++
+	h.env.Lease += 10_000
 	h.tx.Apply(h.rev, h.env, ExpireServers{Servers: []Expiry{lease(h, 0)}})
 	h.last = h.tx.Publish()
 	cmd := catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1)}
@@ -576,7 +581,8 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		case n < 47:
 			backups = append(backups, reload(t, h.last))
 		case n < 48:
-			if backup := backups[r.IntN(len(backups))]; r.IntN(2) == 0 {
+			backup := backups[r.IntN(len(backups))]
+			if r.IntN(2) == 0 {
 				h.restoreInto(backup)
 			} else {
 				work := h.tx.stepWork
@@ -598,13 +604,18 @@ func runRandomCommands(t *testing.T, seed uint64) {
 			for _, id := range filter(replicas, h.last.alive) {
 				c := h.logOf(ref, id, catalog.LogOffset(r.IntN(3)))
 				if r.IntN(6) == 0 {
-					c.Logs[0].AssignmentEpoch, c.Logs[0].Replicas = s.AssignmentEpoch+1, some()
+					c.Logs[0].AssignmentEpoch = s.AssignmentEpoch + 1
+					c.Logs[0].Replicas = some()
 				}
 				h.try(c)
 			}
 		default:
-			isr := filter(replicas,
-				func(id catalog.ServerID) bool { return id == s.Leader || h.last.alive(id) && r.IntN(5) > 0 })
+			isr := filter(replicas, func(id catalog.ServerID) bool {
+				if id == s.Leader {
+					return true
+				}
+				return h.last.alive(id) && r.IntN(5) > 0
+			})
 			h.try(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{{
 				Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...),
 				Resign: r.IntN(9) == 0,
@@ -622,7 +633,8 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				t.Fatalf("%s: %+v %v", ref, s, replicas)
 			}
 			// A draining leader that had no successor hands over when it repeats its drain request.
-			if e.shared || s.Leader != catalog.NoServer && e.standing(s.Leader, since) == draining {
+			leaderDrains := s.Leader != catalog.NoServer && e.standing(s.Leader, since) == draining
+			if e.shared || leaderDrains {
 				return
 			}
 			if b, changed := e.settle(catalog.Bucket{BucketState: s, Replicas: replicas}, since); changed {

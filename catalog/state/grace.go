@@ -37,7 +37,8 @@ func (s *State) graceAfterRestore(
 	}
 
 	for id, owned := range tree.All(&s.znodes.sessions) {
-		if c, _ := tree.Get(&s.clients, id); owned > 0 {
+		if owned > 0 {
+			c, _ := tree.Get(&s.clients, id)
 			sessionTTL = max(sessionTTL, c.TTL)
 		}
 	}

@@ -27,7 +27,11 @@ func (s *State) placed(id objectID) (catalog.BucketRef, *catalog.Placement, cata
 		if t, ok := tree.Get(&s.tableIDs, catalog.TableID(id)); ok && !t.Dropped {
 			return catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision
 		}
-	} else if p, ok := tree.Get(&s.partIDs, catalog.PartitionID(id&^partitionBit)); ok && !tree.Has(&s.purging, p.Table) {
+		return catalog.BucketRef{}, nil, 0
+	}
+
+	p, ok := tree.Get(&s.partIDs, catalog.PartitionID(id&^partitionBit))
+	if ok && !tree.Has(&s.purging, p.Table) {
 		return catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision
 	}
 	return catalog.BucketRef{}, nil, 0
@@ -57,22 +61,32 @@ func (s *objectSet) word(gen uint64, id objectID) *uint64 {
 
 // next returns the lowest object in the set that is not below the given one.
 func (s *objectSet) next(from objectID) (id objectID, ok bool) {
-	take := func(key objectID, word uint64) bool {
-		if key == from/64 {
-			word &^= 1<<(from%64) - 1
+	tree.Ascend(&s.words, from/64, func(key objectID, word uint64) bool {
+		if key != s.key { // the tree's copy of the open word is outdated
+			id, ok = firstInWord(key, word, from)
 		}
-		if first := key*64 + objectID(bits.TrailingZeros64(word)); word != 0 && (!ok || first < id) {
-			id = first
-			ok = true
-		}
-		return word != 0
-	}
-	if s.key >= from/64 {
-		take(s.key, s.openWord)
-	}
+		return !ok
+	})
 
-	tree.Ascend(&s.words, from/64, func(key objectID, word uint64) bool { return key == s.key || !take(key, word) })
-	return id, ok
+	open, inOpenWord := firstInWord(s.key, s.openWord, from)
+	if !inOpenWord {
+		return id, ok
+	}
+	if !ok {
+		return open, true
+	}
+	return min(id, open), true
+}
+
+// firstInWord returns the lowest object in one word of an objectSet that is not below the given one.
+func firstInWord(key objectID, word uint64, from objectID) (objectID, bool) {
+	if key == from/64 {
+		word &^= 1<<(from%64) - 1
+	}
+	if key < from/64 || word == 0 {
+		return 0, false
+	}
+	return key*64 + objectID(bits.TrailingZeros64(word)), true
 }
 
 // hosted is the index of one server's replicas, which lets a failover ignore all other buckets.
@@ -83,10 +97,12 @@ type hosted struct {
 }
 
 type hostedCounts struct {
-	replicas, leaders int
-	// The sole field counts the buckets of which the server is the only holder, and the displaced
-	// field counts those that it could lead as their preferred replica.
-	sole, displaced int
+	replicas int
+	leaders  int
+	// sole counts the buckets of which the server is the only holder.
+	sole int
+	// displaced counts the buckets that the server could lead as their preferred replica, but does not.
+	displaced int
 }
 
 // count adds a server's replica of a bucket to the counts if sign is 1, and removes it if sign is
@@ -203,7 +219,9 @@ func (c *checker) hosts() {
 		if got.hostedCounts != want.hostedCounts {
 			c.failf("I10: server %d has the cached counts %+v, but a scan found %+v", id, got.hostedCounts, want.hostedCounts)
 		}
-		for at, more := objectID(0), true; more; at++ {
+
+		more := true
+		for at := objectID(0); more; at++ {
 			indexed, ok := got.objects.next(at)
 			at, more = want.objects.next(at)
 			if at != indexed || more != ok {

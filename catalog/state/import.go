@@ -25,8 +25,10 @@ func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "import ID is empty")
 	}
 	im := importer{tx: tx, c: c, finished: map[catalog.TableID]bool{}}
-	err := im.run()
-	return catalog.Result{Changed: len(tx.changes) > 0, More: err == nil && c.Last && len(im.row.Tables) > 0}, err
+	if err := im.run(); err != nil {
+		return catalog.Result{}, err
+	}
+	return catalog.Result{Changed: len(tx.changes) > 0, More: c.Last && len(im.row.Tables) > 0}, nil
 }
 
 type importer struct {
@@ -213,7 +215,8 @@ func (im *importer) finishTable(id catalog.TableID) {
 	im.finished[id] = true
 	if t, ok := tree.Get(&im.tx.s.tableIDs, id); ok && t.Importing() {
 		n := *t
-		n.Import, n.Revision = catalog.ImportID{}, im.tx.rev // UpdateTime keeps the source's value
+		n.Import = catalog.ImportID{}
+		n.Revision = im.tx.rev // UpdateTime keeps the source's value
 		im.tx.putTable(t, &n)
 	}
 }
@@ -221,8 +224,13 @@ func (im *importer) finishTable(id catalog.TableID) {
 // finish updates the import record, or deletes it once the last batch has finished all tables.
 func (im *importer) finish() *catalog.Error {
 	n := len(im.c.Databases) + len(im.c.Tables) + len(im.c.Partitions) + len(im.c.KeyValues) + len(im.c.IDCounters)
-	for i := 0; im.c.Last && i < len(im.row.Tables) && (i == 0 || !im.tx.stepDone()); i++ {
-		im.finishTable(im.row.Tables[i])
+	if im.c.Last {
+		for _, id := range im.row.Tables {
+			im.finishTable(id)
+			if im.tx.stepDone() { // checked last, so that every batch makes progress
+				break
+			}
+		}
 	}
 
 	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id catalog.TableID) bool { return im.finished[id] })

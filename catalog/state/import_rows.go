@@ -67,8 +67,9 @@ func (im *importer) past(t *catalog.Table, r *catalog.ImportPartition) *catalog.
 			"cannot import past partition '%s' into table %s, which has no historical partition", r.Name, t.Path)
 	}
 
-	if name, err := partitionName(t, t.Spec(&catalog.Partition{Name: r.Name}), false); err != nil || name != r.Name ||
-		name == catalog.HistoricalPartition {
+	spec := t.Spec(&catalog.Partition{Name: r.Name})
+	name, err := partitionName(t, spec, false)
+	if err != nil || name != r.Name || name == catalog.HistoricalPartition {
 		return reject(catalog.ErrPartitionSpecInvalid,
 			"name '%s' of an imported past partition is not valid for table %s", r.Name, t.Path)
 	}
@@ -273,7 +274,10 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	if err := checkLayout(t, limits); err != nil {
 		return nil, err
 	}
-	return n, validateTable(n, limits)
+	if err := validateTable(n, limits); err != nil {
+		return nil, err
+	}
+	return n, nil
 }
 
 func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
@@ -289,7 +293,8 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 
 		add := make([]catalog.NewColumn, len(s.Columns))
 		for j, c := range s.Columns {
-			if c.ID >= t.NextColumn || j > 0 && c.ID <= s.Columns[j-1].ID {
+			outOfOrder := j > 0 && c.ID <= s.Columns[j-1].ID
+			if c.ID >= t.NextColumn || outOfOrder {
 				return nil, reject(catalog.ErrInvalidTable,
 					"imported table %s: column %s has ID %d, want increasing IDs below %d", t.Path, c.Name, c.ID, t.NextColumn)
 			}
@@ -382,7 +387,8 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	}
 
 	for i, e := range t.History {
-		if e.Buckets < 1 || i > 0 && e.Epoch <= t.History[i-1].Epoch {
+		outOfOrder := i > 0 && e.Epoch <= t.History[i-1].Epoch
+		if e.Buckets < 1 || outOfOrder {
 			return reject(catalog.ErrInvalidTable,
 				"imported table %s: layout history entry %d has epoch %d and %d buckets", t.Path, i, e.Epoch, e.Buckets)
 		}

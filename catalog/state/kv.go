@@ -2,7 +2,6 @@ package state
 
 import (
 	"bytes"
-	"cmp"
 	"slices"
 	"strings"
 
@@ -89,8 +88,9 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		if n := len(keys) + more[o.Session] - released[o.Session]; n > maxSessionKeys {
 			return rejectLimit(catalog.ErrTooLarge, maxSessionKeys, uint64(n),
 				"session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
-		} else if len(keys)+more[o.Session] > 1 {
-			continue
+		}
+		if len(keys)+more[o.Session] > 1 {
+			continue // the session is already counted
 		}
 
 		sessions++
@@ -167,10 +167,20 @@ func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
 	}
 
 	ops := []catalog.Op{{Key: c.Key, Value: c.Value, Session: c.Session}}
-	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
+	if err := tx.checkKeyWrites(ops); err != nil {
 		return catalog.Result{}, err
 	}
-	return catalog.Result{Changed: true, Version: tx.writeKV(old, c.Key, c.Value, c.Session)}, nil
+
+	version := tx.writeKV(old, c.Key, c.Value, c.Session)
+	return catalog.Result{Changed: true, Version: version}, nil
+}
+
+// checkKeyWrites checks writes to distinct keys against the limits of their sessions and the quota.
+func (tx *Txn) checkKeyWrites(ops []catalog.Op) *catalog.Error {
+	if err := tx.checkSessions(ops); err != nil {
+		return err
+	}
+	return tx.s.checkKeyQuota(ops)
 }
 
 func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
@@ -234,47 +244,55 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	}
 
 	ops, err := tx.expandOps(c.Ops)
-	if err == nil {
-		err = tx.compareKeys(c.Compares)
-	}
 	if err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.compareKeys(c.Compares); err != nil {
 		return catalog.Result{}, err
 	}
 
 	var r catalog.Result
-	var before *State
-	if len(commands) > 0 { // it runs first, so that the keys must fit in the space that it leaves
-		before = new(tx.s)
-		tx.s.gen++
-		keysWork := tx.work
-		r, err = tx.execute(commands[0])
-		if err != nil {
-			return catalog.Result{}, err
-		}
-		err = checkCombinedWork(commands[0].Kind(), tx.work-keysWork, keysWork, ops)
-	}
-	if err == nil {
-		err = cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops))
+	if len(commands) > 0 {
+		r, err = tx.executeBeforeKeys(commands[0], ops)
+	} else {
+		err = tx.checkKeyWrites(ops)
 	}
 	if err != nil {
-		if before != nil {
-			tx.s = *before
-			tx.changes = nil
-			tx.event = nil
-			tx.poolKnown = false
-		}
 		return catalog.Result{}, err
 	}
 
 	for _, o := range ops {
-		if old, ok := tree.Get(&tx.s.kv, o.Key); !o.Delete {
+		old, ok := tree.Get(&tx.s.kv, o.Key)
+		if !o.Delete {
 			r.Version = tx.writeKV(old, o.Key, o.Value, o.Session)
 			r.Changed = true
 		} else if ok {
 			tx.deleteKeyValue(old)
-			r.Deleted = r.Deleted + 1
+			r.Deleted++
 			r.Changed = true
 		}
+	}
+	return r, nil
+}
+
+// executeBeforeKeys executes the table command of a transaction, and then checks the transaction's key
+// writes, which must fit in the space that the command leaves. If they do not, it rolls the command back.
+func (tx *Txn) executeBeforeKeys(cmd catalog.Command, ops []catalog.Op) (catalog.Result, *catalog.Error) {
+	before := tx.s
+	tx.s.gen++
+	keysWork := tx.work
+	r, err := tx.execute(cmd)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+
+	if err := checkCombinedWork(cmd.Kind(), tx.work-keysWork, keysWork, ops); err != nil {
+		tx.rollBack(&before)
+		return catalog.Result{}, err
+	}
+	if err := tx.checkKeyWrites(ops); err != nil {
+		tx.rollBack(&before)
+		return catalog.Result{}, err
 	}
 	return r, nil
 }
@@ -304,12 +322,18 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 	seen := map[string]bool{}
 	var prefixes []string
 	for _, o := range ops {
-		switch err := cmp.Or(checkKey(o.Key), checkValue(o.Value)); {
-		case err != nil:
+		if err := checkKey(o.Key); err != nil {
 			return nil, err
-		case (o.Delete || o.DeletePrefix) && len(o.Value) > 0:
+		}
+		if err := checkValue(o.Value); err != nil {
+			return nil, err
+		}
+
+		deletes := o.Delete || o.DeletePrefix
+		switch {
+		case deletes && len(o.Value) > 0:
 			return nil, reject(catalog.ErrInvalidArgument, "the deletion of %q has a value, want none", o.Key)
-		case (o.Delete || o.DeletePrefix) && o.Session != 0:
+		case deletes && o.Session != 0:
 			return nil, reject(catalog.ErrInvalidArgument, "the deletion of %q has session %d, want none", o.Key, o.Session)
 		case o.DeletePrefix:
 			prefixes = append(prefixes, o.Key)
@@ -356,7 +380,7 @@ func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 	tx.addWork(keyLookupWork * int64(len(compares)))
 	for i := range compares {
 		row, _ := tree.Get(&tx.s.kv, compares[i].Key)
-		if err := cmp.Or(checkKey(compares[i].Key), compareKey(&compares[i], row)); err != nil {
+		if err := compareKey(&compares[i], row); err != nil {
 			err.Row = uint64(i + 1)
 			if row != nil && err.Code == catalog.ErrVersionConflict {
 				err.Current = uint64(row.Revision)
@@ -372,20 +396,26 @@ func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 
 // compareKey evaluates a comparison. The row is nil if the key does not exist.
 func compareKey(c *catalog.Compare, row *catalog.KeyValue) *catalog.Error {
+	if err := checkKey(c.Key); err != nil {
+		return err
+	}
+
 	var revision catalog.Revision
 	if row != nil {
 		revision = row.Revision
 	}
 
+	mustExist := c.Exists.Or(false) || c.Value.Set
+	mustNotExist := c.Exists.Set && !c.Exists.V
 	switch {
 	case !c.Exists.Set && !c.Version.Set && !c.Revision.Set && !c.Value.Set:
 		return reject(catalog.ErrInvalidArgument,
 			"the comparison of key %q is empty, want its existence, version, revision or value", c.Key)
 	case c.Revision.Set && c.Revision.V != revision:
 		return conflict(0, "key %q has revision %d, expected %d", c.Key, revision, c.Revision.V)
-	case row == nil && (c.Exists.Or(false) || c.Value.Set):
+	case row == nil && mustExist:
 		return conflict(0, "key %q does not exist", c.Key)
-	case row != nil && !c.Exists.Or(true):
+	case row != nil && mustNotExist:
 		return conflict(0, "key %q exists", c.Key)
 	case c.Value.Set && !bytes.Equal(c.Value.V, row.Value):
 		return conflict(0, "key %q does not have the expected value", c.Key)

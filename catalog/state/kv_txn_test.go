@@ -126,7 +126,8 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 		if row, ok := h.last.KeyValue(key); !ok || row.Revision != r.Revision || r.Version != 1 {
 			t.Errorf("%s: the key is %+v after %+v", txn.Commands()[0].Kind(), row, r)
 		}
-		if txn.CreatePartitions.Set && (r.BucketCount != 4 || r.LayoutEpoch != 1 || len(r.Partitions) != 1) {
+		wrongPartition := r.BucketCount != 4 || r.LayoutEpoch != 1 || len(r.Partitions) != 1
+		if txn.CreatePartitions.Set && wrongPartition {
 			t.Errorf("result = %+v, want one partition with 4 buckets at epoch 1", r)
 		}
 	}

@@ -94,8 +94,13 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 		}
 
 		old, ok := tree.Get(&tx.s.servers, e.ID)
-		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
-			tx.s.cluster.Lease-old.RenewTime < old.TTL {
+		if !ok || !old.Live || old.Incarnation != e.Incarnation {
+			continue
+		}
+
+		renewed := old.RenewRevision != e.RenewRevision
+		elapsed := tx.s.cluster.Lease - old.RenewTime
+		if renewed || elapsed < old.TTL {
 			continue
 		}
 

@@ -41,32 +41,14 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 	if err := checkLimits(c.Limits); err != nil {
 		return catalog.Result{}, err
 	}
-	if n, quota := c.Limits.ZnodeBytes, cmp.Or(c.Limits.Bytes, uint64(tx.s.Quota()), catalog.MaxLimits.Bytes); n >= quota {
+
+	quota := cmp.Or(c.Limits.Bytes, uint64(tx.s.Quota()), catalog.MaxLimits.Bytes)
+	if n := c.Limits.ZnodeBytes; n >= quota {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
 			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
 	}
 	if c.Database != "" {
-		if c.Limits.ZnodeBytes != 0 {
-			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
-				c.Database)
-		}
-
-		d, ok := tree.Get(&tx.s.databases, c.Database)
-		if !ok {
-			return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
-		}
-
-		l := mergeLimits(d.Limits, c.Limits)
-		if l == d.Limits {
-			return catalog.Result{}, nil
-		}
-
-		n := *d
-		n.Limits = l
-		n.Revision = tx.rev
-		n.UpdateTime = tx.s.cluster.Wall
-		tx.putDatabase(d, &n)
-		return catalog.Result{Changed: true}, nil
+		return tx.setDatabaseLimits(c)
 	}
 
 	l := mergeLimits(tx.s.cluster.Limits, c.Limits)
@@ -77,6 +59,30 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 	before := tx.clusterRow()
 	tx.s.cluster.Limits = l
 	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}
+
+func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
+	if c.Limits.ZnodeBytes != 0 {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
+			c.Database)
+	}
+
+	d, ok := tree.Get(&tx.s.databases, c.Database)
+	if !ok {
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
+	}
+
+	l := mergeLimits(d.Limits, c.Limits)
+	if l == d.Limits {
+		return catalog.Result{}, nil
+	}
+
+	n := *d
+	n.Limits = l
+	n.Revision = tx.rev
+	n.UpdateTime = tx.s.cluster.Wall
+	tx.putDatabase(d, &n)
 	return catalog.Result{Changed: true}, nil
 }
 

@@ -14,24 +14,48 @@ import (
 // before past partitions, and clients before keys and znodes.
 func (s *State) Rows() iter.Seq[catalog.Object] {
 	return func(yield func(catalog.Object) bool) {
-		cl := s.cluster
-		_ = yield(&cl) &&
-			rowsOf(&s.databases, yield) &&
-			s.tableRows(yield) &&
-			rowsOf(&s.servers, yield) &&
-			rowsOf(&s.members, yield) &&
-			rowsOf(&s.clients, yield) &&
-			rowsOf(&s.kv, yield) &&
-			rowsOf(&s.counters, yield) &&
-			rowsOf(&s.droppedTables, yield) &&
-			rowsOf(&s.droppedParts, yield) &&
-			rowsOf(&s.droppedBuckets, yield) &&
-			(s.rebal == nil || yield(s.rebal)) &&
-			rowsOf(&s.imports, yield) &&
-			rowsOf(&s.stored, yield) &&
-			rowsOf(&s.principals, yield) &&
-			rowsOf(&s.znodes.byDepth, yield)
+		if !yield(new(s.cluster)) {
+			return
+		}
+
+		sections := []rowSection{
+			rowsOf(&s.databases),
+			s.tableRows,
+			rowsOf(&s.servers),
+			rowsOf(&s.members),
+			rowsOf(&s.clients),
+			rowsOf(&s.kv),
+			rowsOf(&s.counters),
+			rowsOf(&s.droppedTables),
+			rowsOf(&s.droppedParts),
+			rowsOf(&s.droppedBuckets),
+			s.yieldRebalance,
+			rowsOf(&s.imports),
+			rowsOf(&s.stored),
+			rowsOf(&s.principals),
+			rowsOf(&s.znodes.byDepth),
+		}
+		for _, section := range sections {
+			if !section(yield) {
+				return
+			}
+		}
 	}
+}
+
+// rowSection yields some of the rows of a state. It returns false if yield returned false.
+type rowSection func(yield func(catalog.Object) bool) bool
+
+// rowsOf returns the section that consists of the rows of a tree.
+func rowsOf[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O]) rowSection {
+	return func(yield func(catalog.Object) bool) bool { return yieldRows(t, yield) }
+}
+
+func (s *State) yieldRebalance(yield func(catalog.Object) bool) bool {
+	if s.rebal == nil {
+		return true
+	}
+	return yield(s.rebal)
 }
 
 // tableRows yields each table, followed by its partitions. It returns false if yield returned
@@ -41,7 +65,7 @@ func (s *State) tableRows(yield func(catalog.Object) bool) bool {
 		if !yield(t) {
 			return false
 		}
-		if set, ok := tree.Get(&s.parts, t.ID); ok && !rowsOf(&set.byName, yield) {
+		if set, ok := tree.Get(&s.parts, t.ID); ok && !yieldRows(&set.byName, yield) {
 			return false
 		}
 		for p := range s.PastPartitions(t.ID) {
@@ -53,8 +77,8 @@ func (s *State) tableRows(yield func(catalog.Object) bool) bool {
 	return true
 }
 
-// rowsOf yields the rows of a tree. It returns false if yield returned false.
-func rowsOf[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O], yield func(catalog.Object) bool) bool {
+// yieldRows yields the rows of a tree. It returns false if yield returned false.
+func yieldRows[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O], yield func(catalog.Object) bool) bool {
 	for _, o := range tree.All(t) {
 		if !yield(o) {
 			return false

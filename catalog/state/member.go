@@ -56,7 +56,9 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 	}
 	old, ok := tree.Get(&tx.s.members, c.NodeID)
 	if ok {
-		m.Revision, *rowhash.Of(m) = old.Revision, *rowhash.Of(old)
+		// Only the announced fields may make the rows differ.
+		m.Revision = old.Revision
+		*rowhash.Of(m) = *rowhash.Of(old)
 		if *m == *old {
 			return catalog.Result{}, nil
 		}
@@ -118,7 +120,9 @@ func (tx *Txn) publishMembers() {
 
 	z := *old
 	z.setData(servers, false)
-	z.Version, z.Mzxid, z.UpdateTime = old.Version+1, tx.s.Zxid(), tx.s.cluster.Wall
+	z.Version++
+	z.Mzxid = tx.s.Zxid()
+	z.UpdateTime = tx.s.cluster.Wall
 	tx.putZnode(old, &z)
 	tx.notify(znode.DataChanged, &z)
 }
@@ -135,17 +139,12 @@ func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxVoters, uint64(s.Voters),
 			"%d voters exceed the maximum of %d", s.Voters, maxVoters)
 	}
-	if s.RemoveAfter != 0 && (s.RemoveAfter < catalog.MinRemoveAfter || s.RemoveAfter > maxRemoveAfter) {
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"invalid removal delay %s: want %s to %s, or 0 for the default of %s",
-			duration(
-				s.RemoveAfter,
-			),
-			duration(catalog.MinRemoveAfter),
-			duration(maxRemoveAfter),
-			duration(catalog.DefaultRemoveAfter),
-		)
+
+	outOfRange := s.RemoveAfter < catalog.MinRemoveAfter || s.RemoveAfter > maxRemoveAfter
+	if s.RemoveAfter != 0 && outOfRange {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"invalid removal delay %s: want %s to %s, or 0 for the default of %s", duration(s.RemoveAfter),
+			duration(catalog.MinRemoveAfter), duration(maxRemoveAfter), duration(catalog.DefaultRemoveAfter))
 	}
 	if s == tx.s.cluster.MemberSettings {
 		return catalog.Result{}, nil

@@ -38,18 +38,21 @@ func (m *model) stored(table uint64, part catalog.Opt[catalog.PartitionID]) (*mo
 func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 	t := m.tables[c.Table]
 	switch {
-	case t == nil || c.TableID.Set && uint64(c.TableID.V) != t.id:
+	case !t.matches(c.TableID):
 		return no(catalog.ErrTableNotExist)
 	case t.imp != "":
 		return no(catalog.ErrTableImporting)
 	case c.ID == 0:
 		return no(catalog.ErrInvalidArgument)
-	case uint64(c.ID) <= t.lakeID || c.Expected.Set && uint64(c.Expected.V) != t.lakeID:
+	case uint64(c.ID) <= t.lakeID:
+		return no(catalog.ErrVersionConflict)
+	case c.Expected.Set && uint64(c.Expected.V) != t.lakeID:
 		return no(catalog.ErrVersionConflict)
 	}
 
 	for i, o := range c.Offsets {
-		if i > 0 && o.Partition.V <= c.Offsets[i-1].Partition.V || o.Partition.Set != t.partitioned {
+		outOfOrder := i > 0 && o.Partition.V <= c.Offsets[i-1].Partition.V
+		if outOfOrder || o.Partition.Set != t.partitioned {
 			return no(catalog.ErrInvalidArgument)
 		}
 		s, count := m.stored(t.id, o.Partition)

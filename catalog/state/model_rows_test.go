@@ -21,13 +21,22 @@ func (t *modelTable) effective(p *modelPart) int {
 }
 
 func badValue(v string, create bool) bool {
-	return v == "" || strings.Contains(v, "$") || create && strings.HasPrefix(v, "__")
+	reserved := create && strings.HasPrefix(v, "__")
+	return v == "" || strings.Contains(v, "$") || reserved
+}
+
+// matches reports whether the table exists, and has the given ID if that is set.
+func (t *modelTable) matches(id catalog.Opt[catalog.TableID]) bool {
+	if t == nil {
+		return false
+	}
+	return !id.Set || uint64(id.V) == t.id
 }
 
 func (m *model) open(path string, id catalog.Opt[catalog.TableID]) (*modelTable, catalog.Code) {
 	t := m.tables[path]
 	switch {
-	case t == nil || id.Set && uint64(id.V) != t.id:
+	case !t.matches(id):
 		return nil, catalog.ErrTableNotExist
 	case !t.partitioned:
 		return nil, catalog.ErrTableNotPartitioned
@@ -78,8 +87,11 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 			}
 			p.placement = strings.Trim(strings.ReplaceAll(fmt.Sprint(c.Assignment), "] [", "]["), " ")
 			p.placement = p.placement[1 : len(p.placement)-1]
-		} else if p.placement, code = m.place(p.id, t.buckets, t.rf); code != catalog.Done {
-			return no(code)
+		} else {
+			p.placement, code = m.place(p.id, t.buckets, t.rf)
+			if code != catalog.Done {
+				return no(code)
+			}
 		}
 
 		fresh[v] = p
@@ -140,7 +152,8 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 		}
 
 		p := t.parts[v]
-		if p == nil || len(c.IDs) > 0 && uint64(c.IDs[i]) != p.id {
+		wrongID := p != nil && len(c.IDs) > 0 && uint64(c.IDs[i]) != p.id
+		if p == nil || wrongID {
 			if !c.IfExists {
 				return no(catalog.ErrPartitionNotExists)
 			}
@@ -208,7 +221,8 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 	}
 
 	added := next.rows() > m.rows()
-	changed := added || c.Last && m.importing[key] != nil
+	finishes := c.Last && m.importing[key] != nil
+	changed := added || finishes
 	if c.Last {
 		for _, t := range next.tables {
 			if t.imp == key {
@@ -431,7 +445,8 @@ func (m *model) endClient(id uint64) {
 func (m *model) txn(c catalog.Txn) outcome {
 	seen := map[string]bool{}
 	for _, o := range c.Ops {
-		if seen[o.Key] || o.Delete && o.Session != 0 {
+		deletesWithSession := o.Delete && o.Session != 0
+		if seen[o.Key] || deletesWithSession {
 			return no(catalog.ErrInvalidArgument)
 		}
 		seen[o.Key] = true

@@ -123,8 +123,10 @@ func (r *modelRun) apply(cmd catalog.Command) {
 		t.Fatalf("result of %s %+v with envelope %+v differs from the model (error %v)\n-model +catalog\n%s", cmd.Kind(),
 			cmd, r.env, res.Err(), d)
 	}
-	if ev != nil && (len(ev.Changes) == 0 || !res.Changed || uint64(ev.Revision) != r.rev) {
-		t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
+	if ev != nil {
+		if len(ev.Changes) == 0 || !res.Changed || uint64(ev.Revision) != r.rev {
+			t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
+		}
 	}
 
 	now := r.tx.View()

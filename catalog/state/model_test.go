@@ -213,7 +213,7 @@ func (m *model) run(cmd catalog.Command) outcome {
 		return m.rescale(c)
 	case catalog.DropTable:
 		t := m.tables[c.Table]
-		if t == nil || c.TableID.Set && uint64(c.TableID.V) != t.id {
+		if !t.matches(c.TableID) {
 			return m.missing(c.IfExists)
 		}
 		m.drop(c.Table)
@@ -441,7 +441,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 
 func (m *model) alterTable(c catalog.AlterTable) outcome {
 	t := m.tables[c.Table]
-	if t == nil || c.TableID.Set && uint64(c.TableID.V) != t.id {
+	if !t.matches(c.TableID) {
 		return m.missing(c.IfExists)
 	}
 	if t.imp != "" {
@@ -466,7 +466,7 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 	t := m.tables[c.Table]
 	n := int(c.Buckets)
 	switch {
-	case t == nil || c.TableID.Set && uint64(c.TableID.V) != t.id:
+	case !t.matches(c.TableID):
 		return no(catalog.ErrTableNotExist)
 	case c.ExpectedEpoch.Set && uint64(c.ExpectedEpoch.V) != t.epoch:
 		return no(catalog.ErrVersionConflict)
@@ -474,8 +474,10 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 		return no(catalog.ErrInvalidAlterTable)
 	case t.imp != "":
 		return no(catalog.ErrTableImporting)
-	case n < 1 || t.lake == "iceberg" && t.tiered:
-		if n >= 1 && uint64(n) > m.limit(db, 0) {
+	case n < 1:
+		return no(catalog.ErrInvalidAlterTable)
+	case t.lake == "iceberg" && t.tiered:
+		if uint64(n) > m.limit(db, 0) {
 			return no(catalog.ErrBucketMaxNum)
 		}
 		return no(catalog.ErrInvalidAlterTable)

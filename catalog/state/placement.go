@@ -90,7 +90,9 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 	}
 
 	edited, read := e.rows[objectOf(ref)]
-	if !edited && e.tx.work+e.writing >= stepBytes || !read && e.settling > failoverStepWork {
+	tooMuchWriting := !edited && e.tx.work+e.writing >= stepBytes
+	tooMuchSettling := !read && e.settling > failoverStepWork
+	if tooMuchWriting || tooMuchSettling {
 		return catalog.Bucket{}, catalog.ErrBusy
 	}
 	if !read && e.tx.s.FailingOver() {
@@ -122,8 +124,8 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 
 // stamp completes a change to a settled bucket. A draining server is only in the ISR while it leads.
 func (s *State) stamp(b *catalog.Bucket) {
-	demote(&b.BucketState, b.ISR,
-		standingIf(draining, func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }))
+	isDrainingFollower := func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }
+	demote(&b.BucketState, b.ISR, standingIf(draining, isDrainingFollower))
 	normalize(&b.BucketState)
 	if s.sharedStorage() {
 		clearRecovery(&b.BucketState)

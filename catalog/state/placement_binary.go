@@ -1,5 +1,4 @@
 package state
 
-const (
-	stackServers = 16
-)
+// stackServers is the number of server IDs for which a caller of Placement.Unpack reserves stack space.
+const stackServers = 16

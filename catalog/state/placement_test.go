@@ -80,8 +80,9 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 		if s.Leader == dead || s.Leader == catalog.NoServer || slices.Contains(s.ISR, dead) || len(s.ISR) != 2 {
 			t.Errorf("bucket %d after losing server %d has state %+v, want a live leader and 2 live ISR members", i, dead, s)
 		}
-		if i == 0 && (!slices.Equal(r, replicas) || s.LeaderEpoch != before.LeaderEpoch+1 ||
-			s.BucketEpoch != before.BucketEpoch+1) {
+		epochsIncremented := s.LeaderEpoch == before.LeaderEpoch+1 && s.BucketEpoch == before.BucketEpoch+1
+		failedOver := slices.Equal(r, replicas) && epochsIncremented
+		if i == 0 && !failedOver {
 			t.Errorf("bucket 0 has replicas %v and state %+v, was %v and %+v; "+
 				"want the same replicas and both epochs incremented", r, s, replicas, before)
 		}

@@ -126,7 +126,8 @@ func (s *State) ZnodeQuota() int64 {
 	if fixed := s.fixedZnodeQuota(quota); fixed > 0 || quota == 0 {
 		return fixed
 	}
-	return max((quota-s.usage.Data+s.usage.Znodes)/4*3, quota/minTenantFraction, 1)
+	otherRows := s.usage.Data - s.usage.Znodes
+	return max((quota-otherRows)/4*3, quota/minTenantFraction, 1)
 }
 
 // classify adds a row of the given size to the totals that depend on its content if sign is 1, and
@@ -289,22 +290,39 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 	tx.grown = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
 	tx.grown = nil
-	znodes := tx.s.usage.Znodes - before.usage.Znodes
-	err = cmp.Or(err, before.checkZnodeQuota(znodes), before.checkQuota("", tx.s.usage.Data-before.usage.Data-znodes))
-	for _, database := range slices.Sorted(maps.Keys(grown)) {
-		was, _ := tree.Get(&before.usage.databases, database)
-		now, _ := tree.Get(&tx.s.usage.databases, database)
-		err = cmp.Or(err, before.checkDatabaseQuota(database, now-was))
+	if err != nil {
+		tx.rollBack(&before)
+		return catalog.Result{}, err
 	}
 
-	if err != nil {
-		tx.s = before
-		tx.changes = nil
-		tx.event = nil
-		tx.poolKnown = false
+	if err := before.checkGrowth(&tx.s.usage, grown); err != nil {
+		tx.rollBack(&before)
 		return catalog.Result{}, err
 	}
 	return res, nil
+}
+
+// checkGrowth returns ErrNoSpace if growing from s to the given usage exceeds the quota of the znodes, of
+// the cluster, or of one of the given databases.
+func (s *State) checkGrowth(after *usage, databases map[string]bool) *catalog.Error {
+	znodeGrowth := after.Znodes - s.usage.Znodes
+	if err := s.checkZnodeQuota(znodeGrowth); err != nil {
+		return err
+	}
+
+	otherGrowth := after.Data - s.usage.Data - znodeGrowth
+	if err := s.checkQuota("", otherGrowth); err != nil {
+		return err
+	}
+
+	for _, database := range slices.Sorted(maps.Keys(databases)) {
+		was, _ := tree.Get(&s.usage.databases, database)
+		now, _ := tree.Get(&after.databases, database)
+		if err := s.checkDatabaseQuota(database, now-was); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // usage compares the incrementally maintained usage with the result of a full scan.
@@ -328,7 +346,9 @@ func (c *checker) usage() {
 	equal := got.Usage == want.Usage && got.garbage == want.garbage &&
 		maps.Equal(maps.Collect(tree.All(&got.databases)), maps.Collect(tree.All(&want.databases)))
 	for p := range pools {
-		equal = equal && got.pools[p].equal(&want.pools[p])
+		if !got.pools[p].equal(&want.pools[p]) {
+			equal = false
+		}
 	}
 
 	if !equal {

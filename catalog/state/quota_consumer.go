@@ -15,7 +15,7 @@ type Consumer struct {
 
 func (c *Consumer) keepLarger(size int64, format, name string) {
 	if size > c.Size {
-		*c = Consumer{fmt.Sprintf(format, name), size}
+		*c = Consumer{Name: fmt.Sprintf(format, name), Size: size}
 	}
 }
 
@@ -77,7 +77,8 @@ func (s *State) LargestZnodes() (c Consumer) {
 		if most <= c.Size/2 {
 			break
 		}
-		path, c = largest, Consumer{fmt.Sprintf("subtree %.128q", largest), most}
+		path = largest
+		c = Consumer{Name: fmt.Sprintf("subtree %.128q", largest), Size: most}
 	}
 	return c
 }

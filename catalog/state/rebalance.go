@@ -76,6 +76,7 @@ func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
 
 	switch r := tx.s.rebal; {
 	case r == nil:
+		return nil
 	case r.Status == catalog.RebalanceRunning:
 		return reject(catalog.ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
 	case r.ID == c.ID:
@@ -140,7 +141,9 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 		}
 
 		t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
-		if n, limit := uint64(p.ReplicaCount()+growth), uint64(s.Limits(t.Database()).Replicas); growth > 0 && n > limit {
+		n := uint64(p.ReplicaCount() + growth)
+		limit := uint64(s.Limits(t.Database()).Replicas)
+		if growth > 0 && n > limit {
 			return rejectLimit(catalog.ErrTooLarge, limit, n,
 				"the table or partition of %s would have %d bucket replicas, limit %d", s.bucketName(m.Bucket), n, limit)
 		}
@@ -158,7 +161,9 @@ func (tx *Txn) checkMove(m catalog.Move, lax bool) ([]catalog.ServerID, *catalog
 	if t, _ := tree.Get(&tx.s.tableIDs, m.Bucket.Table); t.Importing() || t.Dropped {
 		return nil, reject(catalog.ErrTableImporting, "table %s of %s is being imported or dropped", t.Path, m.Bucket)
 	}
-	if (!lax || len(m.From) > 0) && !slices.Equal(replicas, m.From) {
+
+	expectsReplicas := !lax || len(m.From) > 0
+	if expectsReplicas && !slices.Equal(replicas, m.From) {
 		return nil, reject(catalog.ErrVersionConflict,
 			"%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
 	}
@@ -180,7 +185,8 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 			switch {
 			case slices.Contains(m.To[:i], id):
 				return reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)
-			case slices.Contains(m.From, id): // an existing replica may stay even if its server is not registered
+			case slices.Contains(m.From, id):
+				continue // an existing replica may stay even if its server is not registered
 			case !ok:
 				return reject(catalog.ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
 			case !assignable(v):
@@ -314,7 +320,13 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 			continue
 		}
 		_, replicas, _ := tx.s.Bucket(ref)
-		if moveInProgress(m, replicas) && (moveGrows(m) || tx.s.Phase(*m) != catalog.MoveDone) && tx.s.finishable(*m) {
+		if !moveInProgress(m, replicas) {
+			continue
+		}
+
+		// A move that only adds replicas looks done once they are in sync, but must still set MinISR.
+		unfinished := moveGrows(m) || tx.s.Phase(*m) != catalog.MoveDone
+		if unfinished && tx.s.finishable(*m) {
 			done = append(done, *m)
 		}
 	}
@@ -421,7 +433,8 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 
 	n := *r
 	n.Revision = tx.rev
-	if rest := tx.moveBuckets(back, (*elector).rolledBack, maxAtomicWork); len(rest) > 0 {
+	rest := tx.moveBuckets(back, (*elector).rolledBack, maxAtomicWork)
+	if len(rest) > 0 {
 		n.Rollback = catalog.Some(catalog.Rollback{Status: status, Next: rest[0].Bucket})
 		tx.putRebalance(&n)
 		return len(back)
@@ -443,9 +456,10 @@ type planStep struct {
 	// The due field lists the moves that can start, and the moves that can complete without waiting
 	// for an AdjustISR from the bucket's leader. It is sorted by bucket, as moveBuckets requires.
 	due []catalog.Move
-	// The left field counts the other moves that are copying data or waiting. The impossible field
-	// counts the moves that cannot complete.
-	left, impossible int
+	// left counts the other moves that are copying data or waiting.
+	left int
+	// impossible counts the moves that cannot complete.
+	impossible int
 }
 
 // planStep decides which moves of a rebalance to start or complete next. Moves that copy no data do
@@ -479,8 +493,12 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 		switch o := s.obstacle(m, now); {
 		case o.final:
 			next.impossible++
-		case o.why != "" || copies && inFlight >= r.InFlight || moveInProgress(&m, m.From) && !s.finishable(m):
-			next.left++
+		case o.why != "":
+			next.left++ // it waits for a server
+		case copies && inFlight >= r.InFlight:
+			next.left++ // it waits for its turn
+		case moveInProgress(&m, m.From) && !s.finishable(m):
+			next.left++ // starting it would change nothing, and it cannot finish yet
 		default:
 			next.due = append(next.due, m)
 			if copies {

@@ -33,8 +33,8 @@ func TestRebalance_Model(t *testing.T) {
 			for range 400 {
 				m.step(m.command())
 			}
-			started = started + m.started
-			finished = finished + m.finished
+			started += m.started
+			finished += m.finished
 		})
 	}
 
@@ -133,7 +133,12 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 	s, replicas, _ := m.last.Bucket(ref)
 	isr := []catalog.ServerID{s.Leader}
 	for _, id := range replicas {
-		if v, ok := m.last.Server(id); id != s.Leader && m.r.IntN(4) > 0 && (ok && v.Live || m.r.IntN(9) == 0) {
+		if id == s.Leader || m.r.IntN(4) == 0 {
+			continue
+		}
+		v, ok := m.last.Server(id)
+		live := ok && v.Live
+		if live || m.r.IntN(9) == 0 {
 			isr = append(isr, id)
 		}
 	}
@@ -232,8 +237,9 @@ func (m *placementModel) compare(
 	complete := slices.Concat(s.ISR, s.Eligible)
 	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
-	abandoned := unregistered && !slices.ContainsFunc(synced, m.last.hasServer) ||
-		len(old.Suspect) > 0 && replicaHolders(&old) == len(old.Suspect) // by an earlier command
+	abandonedNow := unregistered && !slices.ContainsFunc(synced, m.last.hasServer)
+	abandonedEarlier := len(old.Suspect) > 0 && replicaHolders(&old) == len(old.Suspect)
+	abandoned := abandonedNow || abandonedEarlier
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:
 		fail("an epoch decreased: %+v, was %+v", s, old)

@@ -45,7 +45,7 @@ func allIn(ids, list []catalog.ServerID) bool {
 	return !slices.ContainsFunc(ids, func(id catalog.ServerID) bool { return !slices.Contains(list, id) })
 }
 
-// moveInProgress reports whether the given replica list equals m.union(), which is the bucket's list
+// moveInProgress reports whether the given replica list equals unionReplicas(m), which is the bucket's list
 // while the move copies data.
 func moveInProgress(m *catalog.Move, replicas []catalog.ServerID) bool {
 	n := len(m.To)
@@ -76,15 +76,17 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	next := b
 	next.Replicas = to
 	next.MinISR = minISR
-	demote(&next.BucketState, b.Replicas,
-		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }))
+	isRemoved := func(id catalog.ServerID) bool { return !slices.Contains(to, id) }
+	demote(&next.BucketState, b.Replicas, standingIf(wiped, isRemoved))
 
+	losesHolder := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState)
 	// While there are suspects, any replica may have the only copy of a record.
-	needed := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState) ||
-		len(b.Suspect) > 0 && !allIn(b.Replicas, to)
-	if !e.shared && needed && len(next.ISR)+len(next.Eligible) < int(next.MinISR) {
+	mayLoseOnlyCopy := len(b.Suspect) > 0 && !allIn(b.Replicas, to)
+	keepsEnoughCopies := e.shared || len(next.ISR)+len(next.Eligible) >= int(next.MinISR)
+	if (losesHolder || mayLoseOnlyCopy) && !keepsEnoughCopies {
 		return b, false
 	}
+
 	if leader, standby, ok := electLeader(to, next.ISR, nil, e.standby, e.alive); ok {
 		next.Leader = leader
 		next.Standby = standby
@@ -92,14 +94,16 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 
 	next.Yield = false
 	normalize(&next.BucketState)
-	return next, next.Leader != catalog.NoServer || b.Leader == catalog.NoServer
+	losesLeader := b.Leader != catalog.NoServer && next.Leader == catalog.NoServer
+	return next, !losesLeader
 }
 
 // afterStart returns a bucket after its move has started. The bucket then has both the old and new
 // replicas, or only the new replicas if no data needs to be copied.
 func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if !b.Ready { // no replica has data
-		b.Replicas, b.MinISR = m.To, e.minISR(len(m.To))
+		b.Replicas = m.To
+		b.MinISR = e.minISR(len(m.To))
 		b, _ = e.start(b)
 		return b
 	}
@@ -150,7 +154,8 @@ func (e *elector) rolledBack(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return next
 	}
 	rest := filter(b.Replicas, func(id catalog.ServerID) bool {
-		return !slices.Contains(m.From, id) && (holds(&b.BucketState, id) || len(b.Suspect) > 0)
+		mayBeNeeded := holds(&b.BucketState, id) || len(b.Suspect) > 0
+		return mayBeNeeded && !slices.Contains(m.From, id)
 	})
 	next, _ := e.withReplicas(b, slices.Concat(m.From, rest), minISR)
 	return next
@@ -163,7 +168,13 @@ const goneAfter catalog.Millis = 300_000
 // gone reports whether a server is not expected to come back.
 func (s *State) gone(id catalog.ServerID, now catalog.Millis) bool {
 	v, ok := tree.Get(&s.servers, id)
-	return !ok || !v.Live && (v.Tag == catalog.PermanentOffline || now-v.RenewTime >= v.TTL+goneAfter)
+	if !ok {
+		return true
+	}
+	if v.Live {
+		return false
+	}
+	return v.Tag == catalog.PermanentOffline || now-v.RenewTime >= v.TTL+goneAfter
 }
 
 // obstacle is the reason why a move is blocked. The zero value means that the move is not blocked.
@@ -213,17 +224,10 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 	synced := func(id catalog.ServerID) bool { return slices.Contains(state.ISR, id) }
 	needed := addedReplicas(&m)
 	if len(needed) > 0 && state.Ready && s.unreplicated(unionReplicas(&m)) {
-		return obstacle{"its tablet servers do not replicate data", true}
+		return obstacle{why: "its tablet servers do not replicate data", final: true}
 	}
 
-	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
-	if slices.ContainsFunc(removedReplicas(&m), func(id catalog.ServerID) bool { return holds(&state, id) }) &&
-		len(
-			needed,
-		)+len(
-			filter(m.To, func(id catalog.ServerID) bool { return isComplete(&state, id) && !slices.Contains(needed, id) }),
-		) <
-			minISR(t, len(m.To), s.sharedStorage()) {
+	if s.leavesTooFewCopies(&m, &state, needed) {
 		needed = m.To // the remaining replicas must catch up before a holder can be removed
 	}
 	if len(needed) > 0 {
@@ -245,6 +249,19 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 	return out
 }
 
+// leavesTooFewCopies reports whether a move removes a holder, and would leave fewer complete replicas than
+// the minimum ISR even after the added ones have caught up.
+func (s *State) leavesTooFewCopies(m *catalog.Move, b *catalog.BucketState, added []catalog.ServerID) bool {
+	removesHolder := slices.ContainsFunc(removedReplicas(m), func(id catalog.ServerID) bool { return holds(b, id) })
+	if !removesHolder {
+		return false
+	}
+
+	kept := filter(m.To, func(id catalog.ServerID) bool { return isComplete(b, id) && !slices.Contains(added, id) })
+	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
+	return len(added)+len(kept) < minISR(t, len(m.To), s.sharedStorage())
+}
+
 // unreplicated reports whether one of the given servers cannot copy a bucket.
 func (s *State) unreplicated(ids []catalog.ServerID) bool {
 	return slices.ContainsFunc(ids, func(id catalog.ServerID) bool {
@@ -262,7 +279,10 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 	holders := slices.Concat(b.Eligible, b.Suspect)
 	var away catalog.Opt[catalog.ServerID]
 	for _, id := range holders {
-		if !s.gone(id, now) && (!away.Set || !s.alive(id)) {
+		if s.gone(id, now) {
+			continue
+		}
+		if !away.Set || !s.alive(id) { // prefer to name a server that is down
 			away = catalog.Some(id)
 		}
 	}
@@ -293,17 +313,17 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 	var o obstacle
 	switch {
 	case !ok:
-		o = obstacle{"no longer registered", true}
+		o = obstacle{why: "no longer registered", final: true}
 	case s.gone(id, now):
-		o = obstacle{"gone", true}
+		o = obstacle{why: "gone", final: true}
 	case starting && v.Tag == catalog.PermanentOffline:
-		o = obstacle{"tagged permanent-offline", true}
+		o = obstacle{why: "tagged permanent-offline", final: true}
 	case !v.Live:
-		o = obstacle{"down", false}
+		o = obstacle{why: "down"}
 	case v.ShuttingDown:
-		o = obstacle{"draining", false}
+		o = obstacle{why: "draining"}
 	case starting && v.Tag != catalog.NoTag:
-		o = obstacle{"tagged " + v.Tag.String(), false}
+		o = obstacle{why: "tagged " + v.Tag.String()}
 	default:
 		return o
 	}

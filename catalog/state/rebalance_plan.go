@@ -10,8 +10,10 @@ import (
 // serverLoad tracks the load of one server during planning.
 type serverLoad struct {
 	catalog.ServerLoad
-	replicas, leaders, rack int
-	from                    *catalog.Server
+	replicas int // number of replicas, with the moves so far
+	leaders  int // number of those that are preferred leaders
+	rack     int // index of the server's rack
+	from     *catalog.Server
 }
 
 // PlanRebalance computes moves that achieve these goals:
@@ -42,8 +44,9 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	stuck := p.drain(false)
 	p.evenReplicas()
 	p.evenLeaders()
-	if err := p.drain(true); err != nil && stuck == nil {
-		stuck = err
+	lostErr := p.drain(true)
+	if lostErr != nil && stuck == nil {
+		stuck = lostErr
 		stuck.Message += "; no copy of it is left, so unregister its servers and abandon the data"
 		stuck.Reason = catalog.ReasonAbandonRequired
 	}
@@ -51,7 +54,9 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 		return nil, stuck
 	}
 
-	p.more = p.more || stuck != nil
+	if stuck != nil {
+		p.more = true
+	}
 	return p.plan(), nil
 }
 
@@ -91,7 +96,7 @@ const maxPlanWork = 100_000_000
 func newPlanner(s *State, limit int) *planner {
 	p := &planner{servers: make(map[catalog.ServerID]*serverLoad, tree.Len(&s.servers)), limit: limit}
 	racks := map[string]int{}
-	plain, pinned := false, false
+	var anyWithoutRack, anyUnreplicated bool
 	for id, v := range tree.All(&s.servers) {
 		l := &serverLoad{ServerLoad: catalog.ServerLoad{ID: id}, from: v}
 		p.servers[id] = l
@@ -100,21 +105,26 @@ func newPlanner(s *State, limit int) *planner {
 			racks[v.Rack] = len(racks)
 		}
 		l.rack = racks[v.Rack]
-		pinned = pinned || v.Storage == catalog.StorageUnreplicated
+		if v.Storage == catalog.StorageUnreplicated {
+			anyUnreplicated = true
+		}
 		if assignable(v) {
 			p.free = append(p.free, l)
-			plain = plain || v.Rack == ""
+			if v.Rack == "" {
+				anyWithoutRack = true
+			}
 		}
 	}
 
-	if !plain {
+	if !anyWithoutRack {
 		p.racks = len(racks)
 	}
 
 	p.scans = maxPlanWork / max(1, len(p.free))
 	s.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-		lost := s.sourceObstacle(&b, s.cluster.Lease).final || pinned && b.Ready && s.unreplicated(replicas)
-		displaced := isDisplaced((&catalog.Bucket{BucketState: b, Replicas: replicas}))
+		pinned := anyUnreplicated && b.Ready && s.unreplicated(replicas)
+		lost := s.sourceObstacle(&b, s.cluster.Lease).final || pinned
+		displaced := isDisplaced(&catalog.Bucket{BucketState: b, Replicas: replicas})
 		p.buckets = append(p.buckets, planBucket{ref: ref, from: replicas, lost: lost, displaced: displaced})
 	})
 
@@ -146,10 +156,13 @@ func (p *planner) scattered(f func(*planBucket) bool) {
 	for gcd(step, n) != 1 {
 		step++
 	}
-	for i, at := 0, 0; i < n; i, at = i+1, (at+step)%n {
+
+	at := 0
+	for range n {
 		if !f(&p.buckets[at]) {
 			return
 		}
+		at = (at + step) % n
 	}
 }
 
@@ -171,8 +184,8 @@ func (p *planner) open(b *planBucket) bool {
 		p.more = true
 		return false
 	}
-	p.changed = p.changed + 1
-	p.work = p.work + work
+	p.changed++
+	p.work += work
 	b.to = slices.Clone(b.from)
 	return true
 }
@@ -223,7 +236,8 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 			continue
 		}
 		c := p.rackConflicts(b, slot, l)
-		if out == nil || c < least || c == least && l.replicas < out.replicas {
+		winsTie := out != nil && c == least && l.replicas < out.replicas
+		if out == nil || c < least || winsTie {
 			out = l
 			least = c
 		}
@@ -264,7 +278,11 @@ func (p *planner) drain(lost bool) *catalog.Error {
 		}
 
 		if l, ok := p.servers[b.replicas()[0]]; ok && l.from.Tag != catalog.NoTag {
-			if slot := p.successor(b, func(*serverLoad) bool { return true }); slot > 0 && p.open(b) {
+			slot := p.successor(b, anyServer)
+			if slot == 0 {
+				return true
+			}
+			if p.open(b) {
 				p.prefer(b, slot)
 			}
 		}
@@ -295,7 +313,8 @@ func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
 type share struct{ low, even, high int }
 
 func (p *planner) share(count func(*serverLoad) int) share {
-	n, total := len(p.free), 0
+	n := len(p.free)
+	total := 0
 	for _, l := range p.free {
 		total += count(l)
 	}
@@ -315,7 +334,9 @@ func (p *planner) outside(band share, count func(*serverLoad) int) bool {
 // arguments are the loads of the source and the target. A move is an improvement if it brings one
 // server closer to the acceptable range and pushes neither server out of that range.
 func (b share) improves(from, to int) bool {
-	return from-to >= 2 && (from > b.high && to < b.high || to < b.low && from > b.even)
+	relievesSource := from > b.high && to < b.high
+	fillsTarget := to < b.low && from > b.even
+	return from-to >= 2 && (relievesSource || fillsTarget)
 }
 
 func countReplicas(l *serverLoad) int { return l.replicas }

@@ -269,7 +269,8 @@ func TestPlan_MoveLimit(t *testing.T) {
 	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.PermanentOffline})
 	for left := 30; left > 0; left -= 8 {
 		p := mustPlan(t, h.last, 8)
-		if len(p.Moves) != 8 || left > 8 && !p.More {
+		stopsEarly := left > 8 && !p.More
+		if len(p.Moves) != 8 || stopsEarly {
 			t.Fatalf("plan has %d moves and More = %v, and %d replicas are left to move; "+
 				"want 8 moves, and More = true except in the last plan",
 				len(p.Moves), p.More, left)

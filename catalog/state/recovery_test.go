@@ -431,7 +431,8 @@ func TestAbandon_ServerThatJoinedAfterTheSnapshot(t *testing.T) {
 	for _, id := range ids(0, 1) {
 		h.must(h.restarted(id))
 		moved := h.logOf(ref, id, 5)
-		moved.Logs[0].AssignmentEpoch, moved.Logs[0].Replicas = 4, ids(0, 1, 3) // 3 joined after the snapshot
+		moved.Logs[0].AssignmentEpoch = 4
+		moved.Logs[0].Replicas = ids(0, 1, 3) // 3 joined after the snapshot
 		h.must(moved)
 	}
 	if res, _ := h.try(catalog.UnregisterServer{ID: 3, Abandon: true}); res.Rejection.Code != catalog.Done {

@@ -125,7 +125,10 @@ func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *cata
 	}
 
 	r.Changed = len(edits) > 0
-	return r, tx.putSnapshots(edits)
+	if err := tx.putSnapshots(edits); err != nil {
+		return catalog.Result{}, err
+	}
+	return r, nil
 }
 
 // snapshotEdits collects the snapshot lists that one command changes, so that each row is written
@@ -177,10 +180,14 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	if row, ok := tx.s.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
 		list = row.Snapshots[c.Bucket.Bucket]
 	}
-	if k := len(list); k > 0 && c.Snapshot == list[k-1] {
-		return catalog.Done
-	} else if k > 0 && c.Snapshot.ID <= list[k-1].ID {
-		return catalog.ErrInvalidUpdateVersion
+	if len(list) > 0 {
+		newest := list[len(list)-1]
+		if c.Snapshot == newest {
+			return catalog.Done
+		}
+		if c.Snapshot.ID <= newest.ID {
+			return catalog.ErrInvalidUpdateVersion
+		}
 	}
 
 	t, _ := tree.Get(&tx.s.tableIDs, c.Bucket.Table)
@@ -220,9 +227,10 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 		return catalog.Result{}, err
 	}
 
-	if err := tx.atomically(len(c.Offsets), "partitions", func(i int) {
+	err = tx.atomically(len(c.Offsets), "partitions", func(i int) {
 		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
-	}); err != nil {
+	})
+	if err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -249,7 +257,8 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 		}
 
 		for j, b := range o.Buckets {
-			switch ref := (catalog.BucketRef{Table: t.ID, Partition: o.Partition, Bucket: b.Bucket}); {
+			ref := catalog.BucketRef{Table: t.ID, Partition: o.Partition, Bucket: b.Bucket}
+			switch {
 			case b.Bucket < 0 || int32(b.Bucket) >= counts[i]:
 				return nil, reject(catalog.ErrUnknownTableOrBucket, "%s does not exist: the bucket count is %d", ref, counts[i])
 			case j > 0 && b.Bucket <= o.Buckets[j-1].Bucket:
@@ -269,7 +278,9 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 func (s *State) checkOffsetQuota(t *catalog.Table, offsets []catalog.LakeOffsets, counts []int32) *catalog.Error {
 	var bytes int64
 	for i, o := range offsets {
-		if old, ok := s.RemoteStorage(t.ID, o.Partition); len(o.Buckets) > 0 && (!ok || len(old.Offsets) == 0) {
+		old, ok := s.RemoteStorage(t.ID, o.Partition)
+		allocated := ok && len(old.Offsets) > 0
+		if len(o.Buckets) > 0 && !allocated {
 			bytes += offsetBytes * int64(counts[i])
 		}
 	}

@@ -56,7 +56,7 @@ func (s *State) Restorable() *State {
 	}
 
 	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
-	tx.s.cluster.Import = (znode.Import{})
+	tx.s.cluster.Import = znode.Import{}
 	if s.cluster.Import.Active() {
 		tx.s.cluster.Import = znode.Import{Phase: znode.Mirroring, Source: s.cluster.Import.Source, Digest: tx.s.scanDigest()}
 	}
@@ -109,9 +109,14 @@ func (tx *Txn) beginRestore(BeginRestore) (catalog.Result, *catalog.Error) {
 
 // checkNotRestoring returns ErrBusy if commands of a kind must wait for a restore.
 func (s *State) checkNotRestoring(k catalog.Kind) *catalog.Error {
+	if s.restore == nil {
+		return nil
+	}
+
 	group := kindGroup(k)
-	if s.restore != nil &&
-		(group == opcode.CreateDatabase || group == opcode.RegisterServer && k != opcode.RenewLeases || k == opcode.AllocateIDs) {
+	changesTables := group == opcode.CreateDatabase
+	changesServers := group == opcode.RegisterServer && k != opcode.RenewLeases
+	if changesTables || changesServers || k == opcode.AllocateIDs {
 		return reject(catalog.ErrBusy,
 			"%s must wait for the restore that started at revision %d; retry later", k, s.restore.ID)
 	}
@@ -165,7 +170,8 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 	}
 
 	next := *r
-	next.Received, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
+	next.Received = c.Number
+	next.Pieces = append(slices.Clip(r.Pieces), c.Data)
 	l := loaderOn(r.State)
 	if !c.More {
 		for data := slices.Concat(next.Pieces...); len(data) > 0; next.Rows++ {
@@ -204,11 +210,11 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 type AbortRestore struct{ Restore catalog.Revision }
 
 func (tx *Txn) abortRestore(c AbortRestore) (catalog.Result, *catalog.Error) {
-	_, gone := tx.restoring(c.Restore)
-	if gone == nil {
-		tx.s.restore = nil
+	if r := tx.s.restore; r == nil || r.ID != c.Restore {
+		return catalog.Result{}, nil
 	}
-	return catalog.Result{Changed: gone == nil}, nil
+	tx.s.restore = nil
+	return catalog.Result{Changed: true}, nil
 }
 
 // CommitRestore verifies the restored state and makes it current under a new incarnation. The new
@@ -264,6 +270,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 
 	n.keepRenewals(&tx.s)
 	n.keepPrincipals(&tx.s)
+
 	cl := &n.s.cluster
 	cl.ID = now.ID
 	cl.Incarnation = c.Incarnation
@@ -279,6 +286,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	cl.HeldUntil = now.Lease + AgeHold // suspend age-based deletion, because the restored rows may be old
 	cl.RestoreHold = cl.HeldUntil
 	n.publishMembers() // the snapshot may list the addresses of another cluster
+
 	before := tx.clusterRow()
 	tx.s = n.s
 	tx.rev = n.rev

@@ -18,10 +18,11 @@ import (
 func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	snapshot := tx.Publish()
 	cl := &tx.s.cluster
-	current := replaced
-	if was := &replaced.cluster; was.ID != cl.ID || was.Incarnation.Compare(cl.Incarnation) < 0 ||
-		tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
-		current = New()
+	current := New()
+	servers := snapshot
+	if replaced.isSuccessorOf(snapshot) {
+		current = replaced
+		servers = replaced
 	}
 
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
@@ -29,11 +30,6 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
 	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
 	cl.EpochFloor += int32(by)
-
-	servers := snapshot
-	if current == replaced {
-		servers = current
-	}
 
 	for v := range snapshot.Servers() {
 		tx.deleteServer(v)
@@ -61,13 +57,22 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	r.moves()
 }
 
+// isSuccessorOf reports whether s is a later state of the snapshot's cluster, with the same kind of storage.
+func (s *State) isSuccessorOf(snapshot *State) bool {
+	sameCluster := s.cluster.ID == snapshot.cluster.ID
+	older := s.Incarnation().Compare(snapshot.Incarnation()) < 0
+	storageChanged := tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != s.sharedStorage()
+	return sameCluster && !older && !storageChanged
+}
+
 // keepRenewals updates the restored servers with the renewals since restorePlacements.
 func (tx *Txn) keepRenewals(replaced *State) {
 	for v := range tx.Publish().Servers() {
 		row := *v
 		row.RenewTime = replaced.cluster.Lease
 		now, ok := tree.Get(&replaced.servers, v.ID)
-		if ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered && v.RenewRevision == 0 {
+		renewed := ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered
+		if renewed && v.RenewRevision == 0 {
 			row.Failover.Served = 0
 			row.RenewRevision = now.RenewRevision
 		}
@@ -169,24 +174,25 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 		lost = len(b.Replicas)
 	}
 
-	suspects := filter(b.Replicas, func(id catalog.ServerID) bool {
-		was, known := tree.Get(&r.snapshot.servers, id)
-		now, registered := tree.Get(&r.tx.s.servers, id)
-		// A suspect without a record was adopted after an earlier restore.
-		intact := known && registered && was.DirectoryID == now.DirectoryID || !known && holds(&b.BucketState, id)
-		if !intact && !holds(&b.BucketState, id) {
+	// Replicas that are known to be lost, and were not holders, account for some of the lost holders.
+	var intact []catalog.ServerID
+	for _, id := range b.Replicas {
+		if r.hasDirectory(b, id) {
+			intact = append(intact, id)
+		} else if !holds(&b.BucketState, id) {
 			lost--
 		}
-		return intact
-	})
+	}
 
-	suspects = filter(suspects, func(id catalog.ServerID) bool {
-		if holds(&b.BucketState, id) {
-			return true
+	// Any other replica that is not a holder may be one of the rest.
+	var suspects []catalog.ServerID
+	for _, id := range intact {
+		if lost > 0 && !holds(&b.BucketState, id) {
+			lost--
+			continue
 		}
-		lost--
-		return lost < 0
-	})
+		suspects = append(suspects, id)
+	}
 	if !b.Ready { // the bucket may have restarted on any replica since
 		suspects = b.Replicas
 	}
@@ -195,6 +201,17 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	b.Eligible = nil
 	b.Suspect = suspects
 	b.Recovery = catalog.RecoverRestored
+}
+
+// hasDirectory reports whether a replica's server still has the directory that it had in the snapshot.
+func (r *placementRestorer) hasDirectory(b *catalog.Bucket, id catalog.ServerID) bool {
+	was, known := tree.Get(&r.snapshot.servers, id)
+	if !known {
+		// A suspect without a record was adopted after an earlier restore.
+		return holds(&b.BucketState, id)
+	}
+	now, registered := tree.Get(&r.tx.s.servers, id)
+	return registered && was.DirectoryID == now.DirectoryID
 }
 
 // moves replaces the rebalance and the pending deletions of moved replicas with the current ones.
@@ -221,8 +238,10 @@ func (r *placementRestorer) moves() {
 
 	plan := *from.rebal
 	if plan.Status == catalog.RebalanceRunning {
+		// A move is only valid if its bucket comes from the same state as the plan.
+		planIsCurrent := from == r.current
 		plan.Moves = slices.DeleteFunc(slices.Clone(plan.Moves), func(m catalog.Move) bool {
-			return r.kept(m.Bucket) != (from == r.current)
+			return r.kept(m.Bucket) != planIsCurrent
 		})
 	}
 	tx.putRebalance(&plan)

@@ -48,7 +48,9 @@ func (h *history) sendRestore(commit CommitRestore, backup *State) CommitRestore
 	h.t.Helper()
 	commit.Restore = h.must(BeginRestore{}).Revision
 	from := h.last.PrepareRestore(backup, commit.Incarnation)
-	commit.Revision, commit.Hash, commit.Parts = from.Revision(), from.Hash(), 1
+	commit.Revision = from.Revision()
+	commit.Hash = from.Hash()
+	commit.Parts = 1
 	h.must(h.onePart(commit.Restore, from))
 	return commit
 }
@@ -56,7 +58,8 @@ func (h *history) sendRestore(commit CommitRestore, backup *State) CommitRestore
 func (h *history) commitRestore(commit CommitRestore) {
 	h.t.Helper()
 	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations
-	h.rev, h.last = res.Revision, h.tx.Publish()
+	h.rev = res.Revision
+	h.last = h.tx.Publish()
 	if err := h.last.Check(); err != nil || res.Rejection.Code != catalog.Done {
 		h.t.Fatal(err, res.Err())
 	}
@@ -85,7 +88,9 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 		t.Helper()
 		issued := func(name string, first, count uint64) {
 			t.Helper()
-			if was, ok := highest[name]; ok && first <= was || first >= 1<<53 {
+			was, ok := highest[name]
+			reused := ok && first <= was
+			if reused || first >= 1<<53 {
 				t.Errorf("%s: %s = %d, want a value above %d and below 2^53", when, name, first, was)
 			}
 			highest[name] = first + count - 1

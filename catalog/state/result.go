@@ -24,10 +24,10 @@ const (
 // trimResult truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
 func trimResult(r *catalog.Result) {
 	if len(r.Partitions) > maxRanges {
-		r.Partitions, r.Truncated = slices.Clone(
-			r.Partitions[:maxRanges],
-		), true // a subslice would keep the whole array in memory
+		r.Partitions = slices.Clone(r.Partitions[:maxRanges]) // a subslice would keep the whole array in memory
+		r.Truncated = true
 	}
+
 	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
 	r.Rejection.Message = strings.ToValidUTF8(r.Rejection.Message, "\uFFFD")
 	if len(r.Rejection.Message) > maxMessage {

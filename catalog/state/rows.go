@@ -119,11 +119,9 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 		if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
 			tree.Delete(&tx.s.tables, g, t.Path)
 		}
+		tree.Set(&tx.s.purging, g, t.ID, struct{}{})
 	} else {
 		tree.Set(&tx.s.tables, g, t.Path, t)
-	}
-	if t.Dropped {
-		tree.Set(&tx.s.purging, g, t.ID, struct{}{})
 	}
 	if !t.Partitioned() && t.Placement == nil && !t.Dropped {
 		tree.Set(&tx.s.unplacedTables, g, t.ID, struct{}{})
@@ -175,7 +173,9 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	set := tx.partitions(p.Table)
 	tx.recountPartition(set, old, -1)
 	tx.recountPartition(set, p, 1)
-	if id := partitionBit | objectID(p.ID); old != nil {
+
+	id := partitionBit | objectID(p.ID)
+	if old != nil {
 		tx.rehost(id, old.Placement, p.Placement)
 	} else {
 		tx.rehost(id, nil, p.Placement)
@@ -188,14 +188,16 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 
 	tree.Add(&set.byName, g, p.Name, p)
 	tree.Add(&tx.s.partIDs, g, p.ID, p)
-	switch had := old != nil && old.Placement == nil; {
-	case p.Placement == nil && !had:
+
+	wasUnplaced := old != nil && old.Placement == nil
+	switch {
+	case p.Placement == nil && !wasUnplaced:
 		tree.Set(&set.unplaced, g, p.ID, struct{}{})
 		tx.s.unplacedParts++
 		if tree.Len(&set.unplaced) == 1 {
 			tree.Set(&tx.s.unplacedSets, g, p.Table, struct{}{})
 		}
-	case p.Placement != nil && had:
+	case p.Placement != nil && wasUnplaced:
 		tx.nowPlaced(set, p)
 	}
 }

@@ -67,15 +67,18 @@ func (u *poolUsage) equal(o *poolUsage) bool {
 // These constants give the sizes of the pools that hold bytes, as fractions of the quota with a
 // minimum.
 const (
-	clientFraction, minClientBytes   = 8, 16 << 20
-	reserveFraction, minReserveBytes = 32, 1 << 20
+	clientFraction  = 8
+	minClientBytes  = 16 << 20
+	reserveFraction = 32
+	minReserveBytes = 1 << 20
 )
 
 func reserveFor(quota int64) int64 { return max(quota/reserveFraction, minReserveBytes) }
 
 // free returns the unused capacity of a pool, which may be negative.
 func (s *State) free(p pool) int64 {
-	total, quota := s.usage.pools[p].total, s.Quota()
+	total := s.usage.pools[p].total
+	quota := s.Quota()
 	reserve := reserveFor(quota)
 	switch {
 	case p == sessionPool:
@@ -87,7 +90,9 @@ func (s *State) free(p pool) int64 {
 	case p == ephemeralReserve: // rows use a reserve only to the extent that their quota is exceeded
 		return reserve - min(total, max(0, s.usage.Znodes-s.ZnodeQuota()))
 	case p >= serverReserve:
-		return reserve - min(total, max(0, max(0, -s.room())-s.excessOfOthers(p, quota)))
+		excess := max(0, -s.room())
+		ownExcess := max(0, excess-s.excessOfOthers(p, quota))
+		return reserve - min(total, ownExcess)
 	case quota == 0:
 		return int64(catalog.MaxLimits.Bytes)
 	}
@@ -160,7 +165,10 @@ func (s *State) checkResultBudget(c *Client, sequence uint64) *catalog.Error {
 // checkBulk returns ErrBusy if a large znode write must wait for others. An account's only large
 // write may exceed the pool, so that writes of any size make progress.
 func (s *State) checkBulk(account string, bytes int64) *catalog.Error {
-	if held, _ := s.share(bulkPool, account, 0); bytes <= smallResult || held == 0 && s.free(bulkPool) > 0 {
+	if bytes <= smallResult {
+		return nil
+	}
+	if held, _ := s.share(bulkPool, account, 0); held == 0 && s.free(bulkPool) > 0 {
 		return nil
 	}
 	return s.checkShare(catalog.ErrBusy, bulkPool, account, bytes)

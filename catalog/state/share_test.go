@@ -227,7 +227,8 @@ func TestShortages_ReportTabletServerLimit(t *testing.T) {
 	b := newBulkState(t, 160<<20)
 	for id := range catalog.ServerID(maxServers) {
 		cmd := leaseFor(1_000)
-		cmd.ID, cmd.DirectoryID = id, fmt.Sprint("d", id)
+		cmd.ID = id
+		cmd.DirectoryID = fmt.Sprint("d", id)
 		if res, _ := b.Apply(b.s.revision+1, Envelope{Actor: "hog"}, cmd); res.Rejection.Code != catalog.Done {
 			t.Fatal(res.Err())
 		}

@@ -44,43 +44,33 @@ type State struct {
 
 	znodes znodeTree
 
-	// The following indexes are derived from the rows, and verified by Check:
-	//
-	//   - unplacedTables: unpartitioned tables that have no placement
-	//   - unplacedSets: tables that have partitions without a placement
-	//   - unplacedParts: the number of partitions without a placement
-	//   - purging: dropped tables that still have partitions
-	//   - unhealthy: the bucket counts of all tables that are not dropped
-	//   - expiredServers: the number of tablet servers whose lease has expired
-	//   - hosts: the replicas of each tablet server
-	//   - failing: the servers whose failover is in progress, with their remaining passes
-	unplacedTables tree.Map[catalog.TableID, struct{}]
-	unplacedSets   tree.Map[catalog.TableID, struct{}]
-	unplacedParts  int
-	purging        tree.Map[catalog.TableID, struct{}]
-	unhealthy      UnhealthyBuckets
-	expiredServers int
-	hosts          tree.Map[catalog.ServerID, *hosted]
-	failing        tree.Map[catalog.ServerID, uint8]
+	// The following indexes are derived from the rows, and verified by Check.
+	unplacedTables tree.Map[catalog.TableID, struct{}] // unpartitioned tables that have no placement
+	unplacedSets   tree.Map[catalog.TableID, struct{}] // tables that have partitions without a placement
+	unplacedParts  int                                 // number of partitions without a placement
+	purging        tree.Map[catalog.TableID, struct{}] // dropped tables that still have partitions
+	unhealthy      UnhealthyBuckets                    // bucket counts of all tables that are not dropped
+	expiredServers int                                 // number of tablet servers whose lease has expired
+	hosts          tree.Map[catalog.ServerID, *hosted] // replicas of each tablet server
+	failing        tree.Map[catalog.ServerID, uint8]   // remaining passes of each failover in progress
 }
 
 // partitionSet holds the partitions of one table.
 type partitionSet struct {
 	gen    uint64
 	byName tree.Map[string, *catalog.Partition]
-	// The legacy field is the number of partitions that have no bucket count of their own. perEpoch
-	// is the number of partitions created at each layout epoch.
-	legacy   int
+	// The legacy field is the number of partitions that have no bucket count of their own.
+	legacy int
+	// perEpoch is the number of partitions created at each layout epoch.
 	perEpoch tree.Map[catalog.Epoch, int]
 	unplaced tree.Map[catalog.PartitionID, struct{}]
 	// The unhealthy field counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
 	unhealthy UnhealthyBuckets
-	// The past field holds the bucket counts of dropped partitions, keyed by name; see
-	// PastPartition. pastHash and pastSize are the sums of the hashes and sizes of those records.
+	// The past field holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
 	past     tree.Map[string, int32]
-	pastHash uint64
-	pastSize int64
+	pastHash uint64 // sum of the hashes of those records
+	pastSize int64  // sum of their sizes
 }
 
 // New returns an empty state at revision 0, which has no incarnation and no leader.

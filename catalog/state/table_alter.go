@@ -26,9 +26,9 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
 			"table %s: columns and properties cannot be altered in one request", c.Table)
 	}
-	if slices.ContainsFunc(c.Set, func(p catalog.Property) bool {
-		return p.Key == propBucketNum
-	}) || slices.Contains(c.Reset, propBucketNum) {
+
+	setsBuckets := slices.ContainsFunc(c.Set, func(p catalog.Property) bool { return p.Key == propBucketNum })
+	if setsBuckets || slices.Contains(c.Reset, propBucketNum) {
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
 			"'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
 	}
@@ -51,8 +51,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	if err := checkString("comment", n.Comment, maxComment); err != nil {
 		return catalog.Result{}, err
 	}
-	if len(c.AddColumns) == 0 && n.Comment == t.Comment && slices.EqualFunc(n.Properties, t.Properties, sameProperty) &&
-		slices.Equal(n.CustomProperties, t.CustomProperties) {
+
+	sameProperties := slices.EqualFunc(n.Properties, t.Properties, sameProperty) &&
+		slices.Equal(n.CustomProperties, t.CustomProperties)
+	if len(c.AddColumns) == 0 && n.Comment == t.Comment && sameProperties {
 		return catalog.Result{}, nil
 	}
 

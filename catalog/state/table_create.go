@@ -112,7 +112,10 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 	}
 
 	fillDefaults(t)
-	return t, validateTable(t, limits)
+	if err := validateTable(t, limits); err != nil {
+		return nil, err
+	}
+	return t, nil
 }
 
 // setReplication stores a nonzero replication factor as the property that Fluss reads.
@@ -440,8 +443,9 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 	}
 
 	columns := t.Schema().Columns
-	if columns[columnIndex(columns, t.AutoKey())].Type.Root() == datatype.Date &&
-		(unit != datatype.UnitDay || format != "yyyy-MM-dd") {
+	keyType := columns[columnIndex(columns, t.AutoKey())].Type
+	producesDates := unit == datatype.UnitDay && format == "yyyy-MM-dd"
+	if keyType.Root() == datatype.Date && !producesDates {
 		return reject(catalog.ErrInvalidTable,
 			"auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", t.AutoKey())
 	}

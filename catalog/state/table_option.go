@@ -34,16 +34,16 @@ var routingOptions = map[string]routingOption{
 	"bucket-key":           {remedy: useBucketKey},
 	"primary-key":          {remedy: usePrimaryKey},
 	"partition":            {remedy: usePartitions},
-	"bucket-function.type": {useDefault, "default"},
+	"bucket-function.type": {remedy: useDefault, harmless: "default"},
 
 	"hoodie.bucket.index.num.buckets":             {remedy: useBucketCount},
 	"hoodie.bucket.index.partition.expressions":   {remedy: useBucketCount},
 	"hoodie.bucket.index.hash.field":              {remedy: useBucketKey},
 	"hoodie.datasource.write.partitionpath.field": {remedy: usePartitions},
 	"hoodie.datasource.write.keygenerator.class":  {remedy: useDefault},
-	"hoodie.index.bucket.engine":                  {useDefault, "simple"},
-	"hoodie.index.type":                           {useDefault, "bucket"},
-	"index.type":                                  {useDefault, "bucket"},
+	"hoodie.index.bucket.engine":                  {remedy: useDefault, harmless: "simple"},
+	"hoodie.index.type":                           {remedy: useDefault, harmless: "bucket"},
+	"index.type":                                  {remedy: useDefault, harmless: "bucket"},
 }
 
 // checkRoutingOption rejects a property that is meant to affect routing, but that Stave would ignore.
@@ -53,7 +53,8 @@ func checkRoutingOption(p catalog.Property) *catalog.Error {
 		name = strings.TrimPrefix(name, prefix)
 	}
 	option, ok := routingOptions[strings.ReplaceAll(name, "_", "-")]
-	if !ok || option.harmless != "" && strings.EqualFold(p.Value, option.harmless) {
+	harmless := option.harmless != "" && strings.EqualFold(p.Value, option.harmless)
+	if !ok || harmless {
 		return nil
 	}
 	return reject(catalog.ErrInvalidConfig, "property '%s' would have no effect on routing; %s", p.Key, option.remedy)

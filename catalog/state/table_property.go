@@ -79,7 +79,8 @@ func sameProperty(a, b catalog.Property) bool {
 	}
 	x, errX := propertyDuration(a.Value) // an integer is also a valid duration
 	y, errY := propertyDuration(b.Value)
-	return strings.EqualFold(a.Value, b.Value) || errX == nil && errY == nil && x == y
+	sameDuration := errX == nil && errY == nil && x == y
+	return sameDuration || strings.EqualFold(a.Value, b.Value)
 }
 
 func parseBool(v string) error {
@@ -241,7 +242,8 @@ func validateTTL(t *catalog.Table) *catalog.Error {
 		return nil //nolint:nilerr // the property is not set
 	}
 
-	ttl, text := defaultLogTTL, "7d, the default"
+	ttl := defaultLogTTL
+	text := "7d, the default"
 	if v := t.Property(propLogTTL); v != "" {
 		ttl, _ = propertyDuration(v) // the value has already been validated
 		text = v
@@ -378,8 +380,9 @@ func validateLakeKey(t *catalog.Table) *catalog.Error {
 			catalog.PropLakeFormat, strings.Join(keys, ", "), strings.Join(t.PrimaryKey, ", "))
 	}
 
-	indexed := strings.EqualFold(t.Property(propLogFormat), "indexed") ||
-		len(t.PrimaryKey) > 0 && strings.EqualFold(t.Property(propKVFormat), "indexed")
+	indexedLog := strings.EqualFold(t.Property(propLogFormat), "indexed")
+	indexedKV := len(t.PrimaryKey) > 0 && strings.EqualFold(t.Property(propKVFormat), "indexed")
+	indexed := indexedLog || indexedKV
 	columns := columnsByName(t.Schema().Columns)
 	for _, k := range keys {
 		switch typ := columns[k].Type; {

@@ -14,10 +14,10 @@ import (
 //
 // A rejected command has no partial effect.
 type Txn struct {
-	s   State
-	rev catalog.Revision // revision of the command being applied
-	// These are the principal that sent the command, and its account.
-	actor, account string
+	s       State
+	rev     catalog.Revision // revision of the command being applied
+	actor   string           // principal that sent the command
+	account string           // account that the command's resources count toward
 	// client is the record of the client that sent the command, or nil. The transaction owns this
 	// copy and may modify it in place.
 	client *Client
@@ -89,10 +89,14 @@ func (tx *Txn) View() *State { return &tx.s }
 func (tx *Txn) Apply(
 	rev catalog.Revision, env Envelope, cmd catalog.Command,
 ) (res catalog.Result, event *catalog.Event) {
-	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
+	tx.rev = rev
+	tx.actor = env.Actor
+	tx.account = cmp.Or(env.Account, env.Actor)
+	tx.work = 0
 	tx.changes = nil
 	tx.znodeEvents = nil
 	tx.parent = nil
+
 	tx.s.revision = rev
 	c := &tx.s.cluster
 	c.Clocks = ClocksAfter(c.Clocks, env)
@@ -106,9 +110,8 @@ func (tx *Txn) Apply(
 	}
 
 	tx.client = client
-	if e := tx.fenced(env); e != nil {
-		res = catalog.Result{Rejection: *e}
-	} else if res, err = tx.execute(cmd); err != nil {
+	res, err = tx.executeUnlessFenced(env, cmd)
+	if err != nil {
 		res = catalog.Result{Rejection: *err}
 	}
 
@@ -139,6 +142,13 @@ func (tx *Txn) Apply(
 func (tx *Txn) stamp(r catalog.Result) catalog.Result {
 	r.Revision = tx.rev
 	return r
+}
+
+func (tx *Txn) executeUnlessFenced(env Envelope, cmd catalog.Command) (catalog.Result, *catalog.Error) {
+	if err := tx.fenced(env); err != nil {
+		return catalog.Result{}, err
+	}
+	return tx.execute(cmd)
 }
 
 // fenced rejects a command whose fence does not match the current incarnation and coordinator
@@ -176,4 +186,13 @@ func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
 		return tx.applyMeasured(cmd)
 	}
 	return spec.apply(tx, cmd)
+}
+
+// rollBack returns to a copy of the state from the start of the command. The command must have incremented
+// tx.s.gen after it took the copy, so that its writes did not modify the copy's trees.
+func (tx *Txn) rollBack(before *State) {
+	tx.s = *before
+	tx.changes = nil
+	tx.event = nil
+	tx.poolKnown = false
 }

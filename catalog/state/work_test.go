@@ -267,7 +267,9 @@ func TestNextRack_AgreesWithScan(t *testing.T) {
 			want := slices.IndexFunc(slices.Concat(order[i:], order[:i]), func(c candidate) bool {
 				return !slices.Contains(used, c.Rack)
 			})
-			if got, ok := nextRack(order, i, used); ok != (want >= 0) || ok && got != (i+want)%len(order) {
+			got, ok := nextRack(order, i, used)
+			wrongIndex := ok && got != (i+want)%len(order)
+			if ok != (want >= 0) || wrongIndex {
 				t.Fatalf("nextRack(%v, %d, %v) = %d, %t, want %d places later", order, i, used, got, ok, want)
 			}
 		}

@@ -32,15 +32,23 @@ type Znode struct {
 	Container bool
 	// ACL is the access control list. A nil ACL gives all permissions to everyone.
 	ACL []znode.ACL
-	// Czxid is the zxid at which the znode was created. Mzxid is the zxid of the last data change.
+	// Czxid is the zxid at which the znode was created.
+	Czxid znode.Zxid
+	// Mzxid is the zxid of the last data change.
+	Mzxid znode.Zxid
 	// Pzxid is the zxid at which a child was last created or deleted.
-	Czxid, Mzxid, Pzxid znode.Zxid
-	// CreateTime is when the znode was created, and UpdateTime is when its data last changed.
+	Pzxid znode.Zxid
+	// CreateTime is when the znode was created.
+	CreateTime catalog.Millis
+	// UpdateTime is when its data last changed.
+	UpdateTime catalog.Millis
 	// EmptyTime is when a container's last child was deleted. It is 0 if the container has children
 	// or never had any.
-	CreateTime, UpdateTime, EmptyTime catalog.Millis
-	// Version counts changes to the data, and ACLVersion counts changes to the ACL.
-	Version, ACLVersion int32
+	EmptyTime catalog.Millis
+	// Version counts changes to the data.
+	Version int32
+	// ACLVersion counts changes to the ACL.
+	ACLVersion int32
 	// Sequence counts the children that were ever created. It is the suffix of the next sequential child.
 	Sequence int32
 	Children int32
@@ -74,7 +82,9 @@ func (z *Znode) Access() *znode.Access { return z.access }
 func (z *Znode) emptyContainer() bool { return z.Container && z.Children == 0 && z.EmptyTime > 0 }
 
 func (z *Znode) setData(data []byte, null bool) {
-	z.Data, z.NullData, z.dataHash = data, null && len(data) == 0, xxhash.Sum64(data)
+	z.Data = data
+	z.NullData = null && len(data) == 0
+	z.dataHash = xxhash.Sum64(data)
 }
 
 // systemZnodes returns the znodes that every tree has, parents first. Clients cannot delete them.
@@ -104,14 +114,16 @@ type znodeTree struct {
 	// after their parent.
 	byDepth tree.Map[string, *Znode]
 	// sessions maps each ZooKeeper session to the size of its ephemeral znodes. It includes sessions
-	// that own none. The orphans index is the same for closed sessions whose znodes have not all
-	// been deleted yet.
-	sessions, orphans tree.Map[catalog.ClientID, int64]
+	// that own none.
+	sessions tree.Map[catalog.ClientID, int64]
+	// orphans is like sessions, for closed sessions whose znodes have not all been deleted yet.
+	orphans tree.Map[catalog.ClientID, int64]
 	// ephemerals is keyed by owner and path.
 	ephemerals tree.Map[string, struct{}]
-	// The containers index lists empty containers, ordered by the time at which they became empty.
-	// The timed index lists TTL znodes that have no children, ordered by expiration time.
-	containers, timed tree.Map[string, struct{}]
+	// containers lists empty containers, ordered by the time at which they became empty.
+	containers tree.Map[string, struct{}]
+	// timed lists TTL znodes that have no children, ordered by expiration time.
+	timed tree.Map[string, struct{}]
 }
 
 const depthBytes = 2
@@ -140,6 +152,7 @@ func numberedKey(n uint64, path string) string {
 func (t *znodeTree) index(z *Znode) (*tree.Map[string, struct{}], string) {
 	switch {
 	case z == nil || z.Children > 0:
+		return nil, ""
 	case z.Owner != 0:
 		return &t.ephemerals, numberedKey(uint64(z.Owner), z.Path)
 	case z.TTL > 0:
@@ -182,8 +195,8 @@ func (tx *Txn) putZnode(old, z *Znode) {
 		if z.ACLVersion == old.ACLVersion {
 			shared += min(z.aclSize(), old.aclSize())
 		}
-		tx.replaced = tx.replaced - shared
-		tx.work = tx.work - 2*shared
+		tx.replaced -= shared
+		tx.work -= 2 * shared
 	}
 }
 
@@ -229,7 +242,8 @@ func (s *State) znodesBelow(path string, levels int, from string) iter.Seq[*Znod
 func (s *State) ZnodeSubtree(path, from string) iter.Seq[*Znode] {
 	return func(yield func(*Znode) bool) {
 		start := strings.TrimPrefix(from, strings.TrimSuffix(path, "/")+"/")
-		for level, more := 1+strings.Count(start, "/"), true; more; level++ {
+		more := true
+		for level := 1 + strings.Count(start, "/"); more; level++ {
 			more = start != "" // the skipped znodes on this level may have children
 			for z := range s.znodesBelow(path, level, start) {
 				more = true
@@ -247,8 +261,10 @@ func (s *State) ZnodeDescendants(z *Znode) (total int) {
 	if z.Path == "/" {
 		return tree.Len(&s.znodes.byDepth) - 1
 	}
-	for level, count := 1, int(z.Children); count > 0; level++ {
-		total = total + count
+
+	count := int(z.Children)
+	for level := 1; count > 0; level++ {
+		total += count
 		count = 0
 		for below := range s.znodesBelow(z.Path, level, "") {
 			count += int(below.Children)

@@ -67,7 +67,8 @@ func (c *aclCache) allows(a *znode.Access, permissions znode.Permissions) bool {
 		return true
 	}
 	if c.caller == nil {
-		c.caller, c.granted = znode.NewCaller(c.identities), map[*znode.Access]znode.Permissions{}
+		c.caller = znode.NewCaller(c.identities)
+		c.granted = map[*znode.Access]znode.Permissions{}
 	}
 	granted, ok := c.granted[a]
 	if !ok {
@@ -97,13 +98,16 @@ func (c *aclCache) resolve(requested []znode.ACL) (r resolvedACL, ok bool) {
 
 	list, ok := resolveACL(requested, c.identities)
 	c.size += znode.ACLSize(list)
-	if !ok || c.size > maxExpandedACLs || isOpen(list) {
-		return resolvedACL{}, isOpen(list)
+	if isOpen(list) {
+		return resolvedACL{}, true
+	}
+	if !ok || c.size > maxExpandedACLs {
+		return resolvedACL{}, false
 	}
 	if c.resolved == nil {
 		c.resolved = map[uint64]resolvedACL{}
 	}
 
-	c.resolved[key] = resolvedACL{requested, list, znode.NewAccess(list)}
+	c.resolved[key] = resolvedACL{requested: requested, list: list, access: znode.NewAccess(list)}
 	return c.resolved[key], true
 }

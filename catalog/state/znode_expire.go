@@ -44,9 +44,10 @@ func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Mill
 	if key, _, ok := tree.First(&s.znodes.timed); ok && due(key, now.Wall) {
 		return key[numberBytes:], true
 	}
-	if key, _, ok := tree.First(&s.znodes.containers); ok &&
-		(due(key, now.Wall-containerRetention) || s.hasExcessGarbage()) {
-		return key[numberBytes:], true
+	if key, _, ok := tree.First(&s.znodes.containers); ok {
+		if due(key, now.Wall-containerRetention) || s.hasExcessGarbage() {
+			return key[numberBytes:], true
+		}
 	}
 	return "", false
 }
@@ -56,5 +57,6 @@ func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Mill
 func (s *State) hasExcessGarbage() bool {
 	quota := s.ZnodeQuota()
 	free := quota - s.usage.Znodes
-	return quota > 0 && s.usage.garbage > 0 && free < max(s.usage.garbage, min(maxReserve, quota-quota/8))
+	largestWrite := min(maxReserve, quota-quota/8)
+	return quota > 0 && s.usage.garbage > 0 && free < max(s.usage.garbage, largestWrite)
 }

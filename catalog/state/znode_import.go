@@ -21,14 +21,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 	tx.createSystemZnodes()
 	for i := range c.Znodes {
 		z := &c.Znodes[i]
-		err := asError(z.Validate())
-		if err == nil && (z.Owner != 0 || z.Container || z.TTL != 0) {
-			err = reject(catalog.ErrInvalidArgument, "znode %.128s is not persistent", z.Path)
-		}
-		if err == nil {
-			err = tx.importZnode(z)
-		}
-		if err != nil {
+		if err := tx.importZnode(z); err != nil {
 			err.Row = uint64(i + 1)
 			return catalog.Result{}, err
 		}
@@ -67,13 +60,21 @@ func importedRow(in *catalog.ImportedZnode) *Znode {
 		Container: in.Container, TTL: in.TTL, Owner: in.Owner,
 	}
 	if !isOpen(in.ACL) {
-		z.ACL, z.access = in.ACL, znode.NewAccess(in.ACL)
+		z.ACL = in.ACL
+		z.access = znode.NewAccess(in.ACL)
 	}
 	z.setData(in.Data, in.NullData)
 	return z
 }
 
 func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
+	if err := asError(in.Validate()); err != nil {
+		return err
+	}
+	if in.Owner != 0 || in.Container || in.TTL != 0 {
+		return reject(catalog.ErrInvalidArgument, "znode %.128s is not persistent", in.Path)
+	}
+
 	z := importedRow(in)
 	old, exists := tx.s.Znode(z.Path)
 	switch {
@@ -90,7 +91,8 @@ func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
 	}
 
 	z.Children = old.Children
-	if z.Path != "/" || old.Version != 0 || old.ACLVersion != 0 || len(old.Data) > 0 || in.Offset > 0 {
+	untouchedRoot := z.Path == "/" && old.Version == 0 && old.ACLVersion == 0 && len(old.Data) == 0
+	if !untouchedRoot || in.Offset > 0 {
 		if err := z.resume(old, int(in.Offset)); err != nil {
 			return err
 		}
@@ -103,9 +105,11 @@ func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
 // resume continues an earlier import of z. It checks that the existing row matches z. It then
 // prepends the first offset bytes of the existing row's data to z's data.
 func (z *Znode) resume(old *Znode, offset int) *catalog.Error {
-	if old.Czxid != z.Czxid || old.Mzxid != z.Mzxid || old.CreateTime != z.CreateTime || old.UpdateTime != z.UpdateTime ||
-		old.Version != z.Version || old.ACLVersion != z.ACLVersion || old.NullData != z.NullData ||
-		old.Container || old.TTL != 0 || !slices.Equal(old.ACL, z.ACL) {
+	sameCreation := old.Czxid == z.Czxid && old.CreateTime == z.CreateTime
+	sameUpdate := old.Mzxid == z.Mzxid && old.UpdateTime == z.UpdateTime && old.Version == z.Version
+	sameACL := old.ACLVersion == z.ACLVersion && slices.Equal(old.ACL, z.ACL)
+	expires := old.Container || old.TTL != 0
+	if !sameCreation || !sameUpdate || !sameACL || old.NullData != z.NullData || expires {
 		return differentZnode(z.Path)
 	}
 	if offset > len(old.Data) {
@@ -139,10 +143,10 @@ func (tx *Txn) addImportedZnode(z *Znode, newChild bool) *catalog.Error {
 
 	tx.putZnode(nil, z)
 	p := *parent
-	p.Children = p.Children + 1
+	p.Children++
 	p.EmptyTime = 0
 	if newChild {
-		p.Sequence = p.Sequence + 1
+		p.Sequence++
 		p.Pzxid = max(p.Pzxid, z.Czxid)
 	}
 

@@ -273,7 +273,9 @@ func hashOfPassword(b byte) []byte { return bytes.Repeat([]byte{b}, SessionHashB
 
 // mirror fills in the current token and digest.
 func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.MirrorZnodes {
-	c.Step, c.Token, c.Digest = step, h.last.Cluster().Import.Token, h.last.Cluster().Import.Digest
+	c.Step = step
+	c.Token = h.last.Cluster().Import.Token
+	c.Digest = h.last.Cluster().Import.Digest
 	return c
 }
 

@@ -64,8 +64,13 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 	items := len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
 	znodes := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes()))
 	sessions := tree.Len(&s.znodes.sessions)
+
+	unknownStep := c.Step < znode.StepClaim || c.Step > znode.StepAbort
+	unexpectedChanges := c.Step != znode.StepWrite && items > 0
+	ownsImport := im.Active() && c.Token == im.Token
+	needsEmptyTree := !im.Active() || c.Step == znode.StepAbort
 	switch {
-	case c.Step < znode.StepClaim || c.Step > znode.StepAbort || c.Step != znode.StepWrite && items > 0:
+	case unknownStep || unexpectedChanges:
 		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
 			c.Step, items, znode.StepClaim, znode.StepAbort, znode.StepWrite)
 	case items > catalog.MaxImportZnodes:
@@ -73,9 +78,9 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 			items, catalog.MaxImportZnodes)
 	case c.Zxid < 0 || c.Zxid > maxImportedID:
 		return reject(catalog.ErrInvalidArgument, "zxid is %d, want 0 to %d", c.Zxid, uint64(maxImportedID))
-	case c.Step != znode.StepClaim && (!im.Active() || c.Token != im.Token):
+	case c.Step != znode.StepClaim && !ownsImport:
 		return conflict(0, "the import has ended, or another command has taken it over")
-	case (!im.Active() || c.Step == znode.StepAbort) && znodes+sessions > 0:
+	case needsEmptyTree && znodes+sessions > 0:
 		return reject(catalog.ErrZnodeConflict, "the cluster has %d znodes and %d ZooKeeper sessions, want none: use a new "+
 			"cluster, or stop its clients and recursively delete each child of the root", znodes, sessions)
 	case c.Step == znode.StepStop && c.Digest != im.Digest:
@@ -94,7 +99,8 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 	}
 
 	read := 0
-	existing := func(path string) (*Znode, *catalog.Error) {
+	// removeFromDigest returns the znode that a change replaces or deletes, or nil.
+	removeFromDigest := func(path string) (*Znode, *catalog.Error) {
 		z, ok := tx.s.Znode(path)
 		tx.addWork(znodeOpWork)
 		if !ok {
@@ -114,18 +120,21 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 			return reject(catalog.ErrInvalidArgument, "znode path %.128q is invalid or reserved", path)
 		}
 
-		switch z, err := existing(path); {
-		case err != nil:
+		z, err := removeFromDigest(path)
+		if err != nil {
 			return err
-		case z == nil:
-		case z.Children > 0:
-			return reject(catalog.ErrZnodeConflict, "znode %.128s has %d children; delete them first", path, z.Children)
-		default:
-			tx.putZnode(z, nil)
-			above, _ := znode.Parent(path)
-			parent, _ := tx.s.Znode(above)
-			tx.putMirrored(parent, *parent, parent.Children-1)
 		}
+		if z == nil {
+			continue // it is already deleted
+		}
+		if z.Children > 0 {
+			return reject(catalog.ErrZnodeConflict, "znode %.128s has %d children; delete them first", path, z.Children)
+		}
+
+		tx.putZnode(z, nil)
+		above, _ := znode.Parent(path)
+		parent, _ := tx.s.Znode(above)
+		tx.putMirrored(parent, *parent, parent.Children-1)
 	}
 
 	for i := range c.Znodes {
@@ -133,11 +142,12 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 		if err := asError(in.Validate()); err != nil {
 			return err
 		}
-		old, err := existing(in.Path)
-		if err == nil {
-			err = tx.mirrorZnode(old, in)
-		}
+
+		old, err := removeFromDigest(in.Path)
 		if err != nil {
+			return err
+		}
+		if err := tx.mirrorZnode(old, in); err != nil {
 			return err
 		}
 	}
@@ -153,17 +163,21 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 	id := catalog.ClientID(s.ID)
 	ttl := catalog.Millis(s.TTL)
-	old, exists := tree.Get(&tx.s.clients, id)
-	switch err := checkClient("", ttl); {
-	case err != nil:
+	if err := checkClient("", ttl); err != nil {
 		return err
+	}
+
+	old, exists := tree.Get(&tx.s.clients, id)
+	isNativeClient := exists && !old.ZooKeeper()
+	switch {
 	case id == 0 || len(s.PasswordHash) != SessionHashBytes:
 		return reject(catalog.ErrInvalidArgument, "session %#x has a password hash of %d bytes, want a nonzero ID and %d",
 			id, len(s.PasswordHash), SessionHashBytes)
-	case exists && !old.ZooKeeper() || tree.Has(&tx.s.znodes.orphans, id):
+	case isNativeClient || tree.Has(&tx.s.znodes.orphans, id):
 		return reject(catalog.ErrZnodeConflict, "the ID of session %#x belongs to another client", id)
 	case exists:
-		tx.updateClient(tx.touch(old, Envelope{}), func(c *Client) {
+		session := tx.touch(old, Envelope{})
+		tx.updateClient(session, func(c *Client) {
 			c.TTL = ttl
 			c.PasswordHash = s.PasswordHash
 		})
@@ -189,13 +203,17 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 		}
 		z.setData(slices.Concat(old.Data, in.Data), false)
 	}
-	if c, ok := tree.Get(&tx.s.clients, z.Owner); ok && !c.ZooKeeper() || z.Owner != 0 && old != nil && old.Children > 0 {
+
+	owner, ok := tree.Get(&tx.s.clients, z.Owner)
+	hasNativeOwner := ok && !owner.ZooKeeper()
+	isEphemeralParent := z.Owner != 0 && old != nil && old.Children > 0
+	if hasNativeOwner || isEphemeralParent {
 		return reject(catalog.ErrZnodeConflict, "ephemeral znode %.128s has children, or its owner %#x is not a ZooKeeper "+
 			"session", z.Path, z.Owner)
 	}
 
 	im := &tx.s.cluster.Import
-	im.Digest = im.Digest + z.zooKeeperDigest()
+	im.Digest += z.zooKeeperDigest()
 	im.Zxid = max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
 	if old != nil {
 		tx.putMirrored(old, *z, old.Children)
@@ -226,7 +244,8 @@ func (tx *Txn) putMirrored(old *Znode, z Znode, children int32) {
 
 func (z *Znode) zooKeeperDigest() uint64 {
 	s := z.Stat()
-	s.ChildVersion, s.Owner = z.Sequence, uint64(znode.StoredOwner(int64(z.Owner), z.Container, int64(z.TTL)))
+	s.ChildVersion = z.Sequence
+	s.Owner = uint64(znode.StoredOwner(int64(z.Owner), z.Container, int64(z.TTL)))
 	return znode.Digest(z.Path, z.Data, s)
 }
 

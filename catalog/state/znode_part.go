@@ -58,9 +58,13 @@ const (
 // Decoding 65,536 operations through reflection would take longer than executing them.
 func (c *WriteZnodes) pack() ([]byte, error) {
 	buf, err := codec.Marshal(&c.Identities)
+	if err != nil {
+		return nil, err
+	}
+
 	buf = binary.AppendVarint(buf, int64(len(c.Ops)))
 	var acl []znode.ACL
-	for i := 0; i < len(c.Ops) && err == nil; i++ {
+	for i := range c.Ops {
 		op := &c.Ops[i]
 		flags := int64(0)
 		if !utf8.ValidString(op.Path) {
@@ -84,9 +88,12 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 		if flags&opOwnACL != 0 {
 			acl = op.ACL
 			buf, err = codec.Append(buf, &acl)
+			if err != nil {
+				return nil, err
+			}
 		}
 	}
-	return buf, err
+	return buf, nil
 }
 
 // unpack decodes the output of pack, and reports whether it is valid. The result shares no memory
@@ -94,7 +101,9 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 func (c *WriteZnodes) unpack(data []byte) bool {
 	v := opReader{data: data}
 	v.decode(&c.Identities)
-	c.Ops = make([]znode.Op, v.number(0, int64(min(len(data), znode.MaxOps))))
+	count := v.number(0, int64(min(len(data), znode.MaxOps)))
+	c.Ops = make([]znode.Op, count)
+
 	var acl []znode.ACL
 	for i := 0; i < len(c.Ops) && !v.failed; i++ {
 		op := &c.Ops[i]
@@ -104,8 +113,12 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 		op.Mode = znode.CreateMode(v.number(math.MinInt32, math.MaxInt32))
 		op.TTL = v.number(math.MinInt64, math.MaxInt64)
 		op.NullData = flags&opNullData != 0
-		op.Path, op.Data = string(v.bytes()), append([]byte(nil), v.bytes()...)
-		v.failed = v.failed || !utf8.ValidString(op.Path)
+		op.Path = string(v.bytes())
+		op.Data = append([]byte(nil), v.bytes()...)
+		if !utf8.ValidString(op.Path) {
+			return false
+		}
+
 		if flags&opOwnACL != 0 {
 			acl = nil
 			v.decode(&acl)
@@ -120,8 +133,8 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 // The bytes method reads a length and that many bytes.
 func (v *opReader) bytes() []byte {
 	n := int(v.number(0, math.MaxInt32))
-	v.failed = v.failed || n > len(v.data)-v.at
-	if v.failed {
+	if v.failed || n > len(v.data)-v.at {
+		v.failed = true
 		return nil
 	}
 	v.at += n
@@ -132,7 +145,9 @@ func (v *opReader) bytes() []byte {
 func (v *opReader) decode(into any) {
 	rest, err := codec.Decode(v.data[v.at:], into)
 	v.at = len(v.data) - len(rest)
-	v.failed = v.failed || err != nil
+	if err != nil {
+		v.failed = true
+	}
 }
 
 // maxReserve is enough for the data and the results of the largest request.
@@ -194,7 +209,9 @@ func (c *Client) setParts(parts [][]byte, reserved uint32) {
 }
 
 func (tx *Txn) keepParts(parts [][]byte, reserved uint32) {
-	work, replaced := tx.work, tx.replaced // the parts are not copied, and no event retains them
+	// The parts are not copied, and no event retains them, so the update counts toward neither total.
+	work := tx.work
+	replaced := tx.replaced
 	tx.updateClient(tx.client, func(row *Client) { row.setParts(parts, reserved) })
 	tx.work = work
 	tx.replaced = replaced
@@ -216,8 +233,8 @@ type opReader struct {
 
 func (v *opReader) number(low, high int64) int64 {
 	n, size := binary.Varint(v.data[v.at:])
-	v.failed = v.failed || size <= 0 || n < low || n > high
-	if v.failed {
+	if v.failed || size <= 0 || n < low || n > high {
+		v.failed = true
 		return 0
 	}
 	v.at += size

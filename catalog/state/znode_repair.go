@@ -23,9 +23,12 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 
 	for i, o := range c.Ops {
 		op := &znode.Op{Type: o.Type, Path: o.Path, Data: o.Data, NullData: o.NullData, ACL: o.ACL, Version: o.Version}
-		if _, ok := before.Znode(op.Path); !ok && c.IfExists && op.Type != znode.Create && !znode.IsSystem(op.Path) {
+		_, existed := before.Znode(op.Path)
+		missing := !existed && !znode.IsSystem(op.Path)
+		if missing && c.IfExists && op.Type != znode.Create {
 			continue
 		}
+
 		if _, code := tx.applyZnodeOp(op, acls); code != 0 {
 			err := tx.s.repairError(op, code)
 			tx.s = before
@@ -33,7 +36,9 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 			err.Row = uint64(i + 1)
 			return catalog.Result{}, err
 		}
-		changed = changed || op.Type != znode.Check
+		if op.Type != znode.Check {
+			changed = true
+		}
 	}
 
 	if !changed {

@@ -70,8 +70,13 @@ func (c *Client) Offered(hash []byte) bool {
 }
 
 func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
-	if err := cmp.Or(checkClient(c.Name, c.TTL), checkString("account", c.Account, maxAccountBytes),
-		tx.s.checkNotImporting()); err != nil {
+	if err := checkClient(c.Name, c.TTL); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := checkString("account", c.Account, maxAccountBytes); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.s.checkNotImporting(); err != nil {
 		return catalog.Result{}, err
 	}
 	if len(c.PasswordHash) != SessionHashBytes {
@@ -81,18 +86,30 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 
 	account := cmp.Or(c.Account, ZooKeeperActor)
 	if c.ID == 0 {
-		if err := tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
-			return catalog.Result{}, err
-		}
-		tx.createSystemZnodes()
-		id := tx.addClient(&Client{
-			Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
-		})
-		return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
+		return tx.openSession(c, account)
 	}
+	return tx.resumeSession(c, account)
+}
 
+func (tx *Txn) openSession(c AttachSession, account string) (catalog.Result, *catalog.Error) {
+	if err := tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
+		return catalog.Result{}, err
+	}
+	tx.createSystemZnodes()
+	id := tx.addClient(&Client{
+		Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
+	})
+	return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
+}
+
+// acceptsPassword reports whether hash belongs to the session's password, or to a replacement for it.
+func (c *Client) acceptsPassword(hash []byte) bool {
+	return bytes.Equal(c.PasswordHash, hash) || c.Offered(hash)
+}
+
+func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *catalog.Error) {
 	session, ok := tree.Get(&tx.s.clients, c.ID)
-	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) && !session.Offered(c.PasswordHash) {
+	if !ok || !session.acceptsPassword(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
 	}
 	if session.Offered(c.PasswordHash) {
@@ -108,6 +125,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	}
 
 	owned, _ := tree.Get(&tx.s.znodes.sessions, c.ID)
+	// Acknowledging a whole window fences the commands that the previous connection has in flight.
 	executed := session.Watermark + uint64(tree.Len(&session.results))
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
 	tx.updateClient(session, func(row *Client) {

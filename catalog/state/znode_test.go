@@ -403,8 +403,8 @@ func BenchmarkWriteZnodes_LargeParent(b *testing.B) {
 			s.must(createOp("/a", znode.ModePersistent), setOp("/a", size))
 			write := WriteZnodes{Ops: []znode.Op{createOp("/a/", znode.ModeSequential)}}
 			for b.Loop() {
-				h.rev = h.rev + 1
-				s.next = s.next + 1
+				h.rev++
+				s.next++
 				h.tx.Apply(h.rev, Envelope{Client: s.id, Sequence: s.next - 1, Ack: s.next - 2, Actor: ZooKeeperActor}, write)
 			}
 		})

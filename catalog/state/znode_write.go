@@ -178,7 +178,10 @@ func (tx *Txn) accessZnode(path string, permissions znode.Permissions, acls *acl
 // suffix is appended. It returns false if no suffix can make the path valid.
 func parentPath(path string) (string, bool) {
 	i := strings.LastIndexByte(path, '/')
-	return path[:max(i, min(len(path), 1))], i >= 0 && !strings.Contains(path, "\x00")
+	if i < 0 || strings.Contains(path, "\x00") {
+		return "", false
+	}
+	return path[:max(i, 1)], true // the root keeps its slash
 }
 
 func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
@@ -233,15 +236,19 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 		p = new(*parent)
 	}
 
-	p.Children, p.Sequence, p.Pzxid, p.EmptyTime = p.Children+n, p.Sequence+max(n, 0), tx.s.Zxid(), 0
+	p.Children += n
+	p.Sequence += max(n, 0) // only creations count
+	p.Pzxid = tx.s.Zxid()
+	p.EmptyTime = 0
 	if p.Container && p.Children == 0 {
 		p.EmptyTime = max(tx.s.cluster.Wall, 1)
 	}
 	if p != parent {
 		tx.putZnode(parent, p)
 	} else {
-		hash := tx.hash.row(p)
-		tx.s.hash, *rowhash.Of(p) = tx.s.hash-*rowhash.Of(p)+hash, hash
+		tx.s.hash -= *rowhash.Of(p)
+		*rowhash.Of(p) = tx.hash.row(p)
+		tx.s.hash += *rowhash.Of(p)
 		tx.addWork(znodeOpWork)
 	}
 
@@ -277,12 +284,18 @@ func (s *State) znodeFits(z *Znode, bytes int64) bool {
 	}
 
 	held, ok := s.share(ephemeralReserve, s.accountOf(z.Owner), bytes)
+	if ok {
+		return true
+	}
+
 	// The znode quota shrinks as other rows grow, which looks like use of the reserve. An account that
 	// holds little is therefore only limited by the largest size of the whole state.
 	quota := s.Quota()
 	reserve := reserveFor(quota)
-	return ok || quota > 0 && s.cluster.Limits.ZnodeBytes == 0 && held+bytes <= reserve/smallHolderFraction &&
-		s.usage.Data+bytes <= quota+quota/minTenantFraction+3*reserve
+	quotaCanShrink := quota > 0 && s.cluster.Limits.ZnodeBytes == 0
+	holdsLittle := held+bytes <= reserve/smallHolderFraction
+	largestState := quota + quota/minTenantFraction + 3*reserve
+	return quotaCanShrink && holdsLittle && s.usage.Data+bytes <= largestState
 }
 
 func (tx *Txn) deleteZnode(op *znode.Op, acls *aclCache) znode.Code {
@@ -330,9 +343,12 @@ func (tx *Txn) setZnodeData(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	if code != 0 {
 		return nil, code
 	}
+
 	z := *old
 	z.setData(op.Data, op.NullData)
-	z.Version, z.Mzxid, z.UpdateTime = old.Version+1, tx.s.Zxid(), tx.s.cluster.Wall
+	z.Version++
+	z.Mzxid = tx.s.Zxid()
+	z.UpdateTime = tx.s.cluster.Wall
 	if code := tx.updateZnode(old, &z, expectsVersion(op, old.Version)); code != 0 {
 		return nil, code
 	}
@@ -355,7 +371,8 @@ func (tx *Txn) setZnodeACL(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	z.ACL = acl.list
 	z.access = acl.access
 	z.ACLVersion = old.ACLVersion + 1
-	return &z, tx.updateZnode(old, &z, expectsVersion(op, old.ACLVersion))
+	code = tx.updateZnode(old, &z, expectsVersion(op, old.ACLVersion))
+	return &z, code
 }
 
 // updateZnode replaces a row if the operation's version matched and the new row fits in the quota.

@@ -55,7 +55,7 @@ const (
 type Identity struct{ Scheme, ID string }
 
 // Anyone matches every client.
-var Anyone = Identity{SchemeWorld, "anyone"}
+var Anyone = Identity{Scheme: SchemeWorld, ID: "anyone"}
 
 // Superuser is an additional identity of a client to which ACLs do not apply. It is not valid in an ACL.
 var Superuser = Identity{Scheme: "super"}
@@ -71,7 +71,11 @@ type ACL struct {
 type identityKey [20]byte
 
 func (i Identity) key() identityKey {
-	sum := sha256.Sum256(append(append(append(make([]byte, 0, 128), i.Scheme...), 0), i.ID...))
+	buf := make([]byte, 0, 128)
+	buf = append(buf, i.Scheme...)
+	buf = append(buf, 0)
+	buf = append(buf, i.ID...)
+	sum := sha256.Sum256(buf)
 	return identityKey(sum[:])
 }
 
@@ -110,9 +114,10 @@ func NewAccess(acl []ACL) *Access {
 		case entry.Identity == Anyone:
 			a.anyone |= entry.Permissions
 		case entry.Identity.Scheme == SchemeIP:
-			a.networks = append(a.networks, networkGrant{parseNetwork(entry.Identity.ID), entry.Permissions})
+			grant := networkGrant{network: parseNetwork(entry.Identity.ID), permissions: entry.Permissions}
+			a.networks = append(a.networks, grant)
 		default:
-			a.identities = append(a.identities, identityGrant{entry.Identity.key(), entry.Permissions})
+			a.identities = append(a.identities, identityGrant{key: entry.Identity.key(), permissions: entry.Permissions})
 		}
 	}
 
@@ -205,7 +210,10 @@ func (i Identity) Valid() bool {
 		return parseNetwork(i.ID).IsValid()
 	case SchemeSASL: // a user name, or a Kerberos principal of the form name[/host]@realm
 		name, realm, ok := strings.Cut(i.ID, "@")
-		return !ok || strings.Count(name, "/") < 2 && !strings.ContainsAny(realm, "/@")
+		if !ok {
+			return true
+		}
+		return strings.Count(name, "/") < 2 && !strings.ContainsAny(realm, "/@")
 	case SchemeX509:
 		return i.ID == "" || strings.Contains(i.ID, "=")
 	}

@@ -55,9 +55,17 @@ func ValidPath(path string) bool {
 		}
 	}
 
-	return !strings.ContainsFunc(rest, func(r rune) bool {
-		return r < 0x20 || 0x7f <= r && r <= 0x9f || 0xd800 <= r && r <= 0xf8ff || r >= 0xfff0
-	})
+	return !strings.ContainsFunc(rest, isForbiddenInPath)
+}
+
+// isForbiddenInPath reports whether ZooKeeper rejects a character in a path.
+func isForbiddenInPath(r rune) bool {
+	if r < 0x7f {
+		return r < 0x20
+	}
+	control := r <= 0x9f
+	surrogateOrPrivate := r >= 0xd800 && r <= 0xf8ff
+	return control || surrogateOrPrivate || r >= 0xfff0
 }
 
 // IsSystem reports whether path is the root or one of ZooKeeper's own znodes under /zookeeper.

@@ -30,11 +30,24 @@ func Invalid(name string) string {
 
 func identifierBytes[T string | []byte](name T) bool {
 	for i := range len(name) {
-		if c := name[i]; !(c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_' || c == '-') {
+		if c := name[i]; !IsWordByte(c) && c != '-' {
 			return false
 		}
 	}
 	return true
+}
+
+// IsLetter reports whether c is an ASCII letter.
+func IsLetter(c byte) bool {
+	lower := c >= 'a' && c <= 'z'
+	upper := c >= 'A' && c <= 'Z'
+	return lower || upper
+}
+
+// IsWordByte reports whether c is an ASCII letter, a digit or '_'.
+func IsWordByte(c byte) bool {
+	digit := c >= '0' && c <= '9'
+	return digit || IsLetter(c) || c == '_'
 }
 
 // Valid reports whether name is an identifier.

@@ -71,7 +71,8 @@ func Add[K cmp.Ordered, V any](t *Map[K, V], gen uint64, k K, v V) {
 
 // Delete removes k, if it exists.
 func Delete[K cmp.Ordered, V any](t *Map[K, V], gen uint64, k K) {
-	if t.root != nil && t.gen == gen || Has(t, k) { // a tree is not copied for a missing key
+	owned := t.root != nil && t.gen == gen
+	if owned || Has(t, k) { // a tree is not copied for a missing key
 		own(t, gen).Delete(k)
 	}
 }
