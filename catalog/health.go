@@ -32,7 +32,7 @@ func (p *Placement) Health(bucket int, replication int32) BucketHealth {
 	packed := p.packed(bucket)
 	flags := packed[0]
 	rest := packed[1:]
-	if ServerID(rest.number()) == NoServer {
+	if ServerID(rest.readNumber()) == NoServer {
 		return BucketLeaderless
 	}
 	if flags&flagOwnISR == 0 { // the usual case, which needs no unpacking

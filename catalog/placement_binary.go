@@ -17,7 +17,7 @@ import (
 //
 // A state can have tens of millions of buckets, so they are stored packed, in about 15 bytes each.
 type Placement struct {
-	// The data field starts with an index: for each bucket except the first, the bucket's offset in
+	// data starts with an index: for each bucket except the first, the bucket's offset in
 	// data as a little-endian uint32. The buckets follow, as encoded by Bucket.appendBinary.
 	data              string
 	buckets, replicas int32
@@ -157,8 +157,8 @@ func (p *Placement) Buckets() iter.Seq2[int, Bucket] {
 // allocate.
 func (p *Placement) Leader(i int) (ServerID, LeaderEpoch) {
 	r := p.packed(i)[1:]
-	leader := ServerID(r.number())
-	epoch := LeaderEpoch(r.number())
+	leader := ServerID(r.readNumber())
+	epoch := LeaderEpoch(r.readNumber())
 	return leader, epoch
 }
 
@@ -238,34 +238,34 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	flags := r[0]
 	r = r[1:]
 	b.Ready = flags&flagReady != 0
-	b.Leader = ServerID(r.number())
-	b.LeaderEpoch = LeaderEpoch(r.number())
-	b.BucketEpoch = BucketEpoch(r.number())
-	b.CoordinatorEpoch = CoordinatorEpoch(r.number())
-	b.Replicas, space = r.servers(space)
+	b.Leader = ServerID(r.readNumber())
+	b.LeaderEpoch = LeaderEpoch(r.readNumber())
+	b.BucketEpoch = BucketEpoch(r.readNumber())
+	b.CoordinatorEpoch = CoordinatorEpoch(r.readNumber())
+	b.Replicas, space = r.readServers(space)
 	b.ISR = b.Replicas
 	if flags&flagOwnISR != 0 {
-		b.ISR, space = r.servers(space)
+		b.ISR, space = r.readServers(space)
 	}
 
-	b.Standby, space = r.servers(space)
+	b.Standby, space = r.readServers(space)
 	b.MinISR = int32(majority(len(b.Replicas)))
 	b.Yield = flags&flagYield != 0
 	if flags&flagOwnMin != 0 {
-		b.MinISR = int32(r.number())
+		b.MinISR = int32(r.readNumber())
 	}
 	if flags&flagMoved != 0 {
-		b.AssignmentEpoch = BucketEpoch(r.number())
+		b.AssignmentEpoch = BucketEpoch(r.readNumber())
 	}
 	if flags&flagRecovery != 0 {
-		b.Eligible, space = r.servers(space)
-		b.Suspect, _ = r.servers(space)
-		b.Recovery = Recovery(r.number())
-		for range r.number() {
+		b.Eligible, space = r.readServers(space)
+		b.Suspect, _ = r.readServers(space)
+		b.Recovery = Recovery(r.readNumber())
+		for range r.readNumber() {
 			var end LogEnd
-			end.Server = ServerID(r.number())
-			end.Epoch = LeaderEpoch(r.number())
-			end.Offset = LogOffset(r.number())
+			end.Server = ServerID(r.readNumber())
+			end.Epoch = LeaderEpoch(r.readNumber())
+			end.Offset = LogOffset(r.readNumber())
 			b.Logs = append(b.Logs, end)
 		}
 	}
@@ -340,8 +340,8 @@ func appendServers(buf []byte, ids []ServerID) []byte {
 // varints is the unread part of a packed bucket, which must be valid.
 type varints string
 
-// number reads one varint. It is like [binary.Varint], but reads from a string.
-func (r *varints) number() int64 {
+// readNumber reads one varint. It is like [binary.Varint], but reads from a string.
+func (r *varints) readNumber() int64 {
 	s := *r
 	n := 1
 	u := uint64(s[0] & 0x7f)
@@ -352,10 +352,10 @@ func (r *varints) number() int64 {
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-// servers reads a list of servers, using space as storage. It also returns the unused part of
+// readServers reads a list of servers, using space as storage. It also returns the unused part of
 // space.
-func (r *varints) servers(space []ServerID) (list, rest []ServerID) {
-	n := int(r.number())
+func (r *varints) readServers(space []ServerID) (list, rest []ServerID) {
+	n := int(r.readNumber())
 	if n == 0 {
 		return nil, space
 	}
@@ -364,7 +364,7 @@ func (r *varints) servers(space []ServerID) (list, rest []ServerID) {
 	}
 	list = space[:n:n]
 	for i := range list {
-		list[i] = ServerID(r.number())
+		list[i] = ServerID(r.readNumber())
 	}
 	return list, space[n:n]
 }
@@ -380,18 +380,18 @@ func (p *Placement) MarshalBinary() ([]byte, error) {
 // MarshalBinary.
 func (p *Placement) UnmarshalBinary(data []byte) error {
 	v := validator{data: data, failed: len(data) > math.MaxInt32}
-	n := int(v.number(0, int64(len(data)/minBucketBytes)))
+	n := int(v.readNumber(0, int64(len(data)/minBucketBytes)))
 	replicas := 0
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*indexBytes+len(data)), n)
 	for i := 0; i < n && !v.failed; i++ {
-		start := v.at
-		replicas += v.bucket()
+		start := v.offset
+		replicas += v.skipBucket()
 		startPacked(buf, i)
-		buf = append(buf, data[start:v.at]...)
+		buf = append(buf, data[start:v.offset]...)
 	}
 
-	if v.failed || v.at < len(data) {
-		return fmt.Errorf("%w at offset %d", errInvalidPlacement, v.at)
+	if v.failed || v.offset < len(data) {
+		return fmt.Errorf("%w at offset %d", errInvalidPlacement, v.offset)
 	}
 
 	*p = Placement{data: string(buf), buckets: int32(n), replicas: int32(replicas)}
@@ -401,30 +401,30 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 // validator reads packed values. On an invalid value, it sets the failed field and returns 0.
 type validator struct {
 	data   []byte
-	at     int
+	offset int
 	failed bool
 }
 
-// bucket skips a bucket and returns its number of replicas.
-func (v *validator) bucket() int {
-	if v.at == len(v.data) || v.data[v.at] >= flagsEnd {
+// skipBucket skips a bucket and returns its number of replicas.
+func (v *validator) skipBucket() int {
+	if v.offset == len(v.data) || v.data[v.offset] >= flagsEnd {
 		v.failed = true
 		return 0
 	}
 
-	flags := v.data[v.at]
-	v.at++
-	v.int32s(3) // the leader and two epochs
-	v.number(math.MinInt64, math.MaxInt64)
-	n, replicas := v.servers()
+	flags := v.data[v.offset]
+	v.offset++
+	v.skipInt32s(3) // the leader and two epochs
+	v.readNumber(math.MinInt64, math.MaxInt64)
+	n, replicas := v.skipServers()
 	if flags&flagOwnISR != 0 {
-		_, isr := v.servers()
+		_, isr := v.skipServers()
 		if bytes.Equal(isr, replicas) {
 			v.failed = true
 		}
 	}
 
-	v.servers() // the standby replicas
+	v.skipServers() // the standby replicas
 	canonical := v.skipOptionalFields(flags, n)
 	if !canonical {
 		v.failed = true
@@ -436,62 +436,62 @@ func (v *validator) bucket() int {
 // that its absence stands for.
 func (v *validator) skipOptionalFields(flags byte, replicas int) bool {
 	if flags&flagOwnMin != 0 {
-		minISR := v.number(math.MinInt32, math.MaxInt32)
+		minISR := v.readNumber(math.MinInt32, math.MaxInt32)
 		if minISR == int64(majority(replicas)) {
 			return false
 		}
 	}
 	if flags&flagMoved != 0 {
-		assignmentEpoch := v.number(math.MinInt32, math.MaxInt32)
+		assignmentEpoch := v.readNumber(math.MinInt32, math.MaxInt32)
 		if assignmentEpoch == 0 {
 			return false
 		}
 	}
 	if flags&flagRecovery != 0 {
-		return v.recovery()
+		return v.skipRecovery()
 	}
 	return true
 }
 
-// recovery skips the fields that flagRecovery covers, and reports whether any of them is set.
-func (v *validator) recovery() bool {
-	eligible, _ := v.servers()
-	suspect, _ := v.servers()
-	mode := v.number(0, math.MaxUint8)
-	logs := v.number(0, int64(len(v.data)-v.at))
+// skipRecovery skips the fields that flagRecovery covers, and reports whether any of them is set.
+func (v *validator) skipRecovery() bool {
+	eligible, _ := v.skipServers()
+	suspect, _ := v.skipServers()
+	mode := v.readNumber(0, math.MaxUint8)
+	logs := v.readNumber(0, int64(len(v.data)-v.offset))
 	for i := int64(0); i < logs && !v.failed; i++ {
-		v.int32s(2)
-		v.number(math.MinInt64, math.MaxInt64)
+		v.skipInt32s(2)
+		v.readNumber(math.MinInt64, math.MaxInt64)
 	}
 	return int64(eligible+suspect)+mode+logs > 0
 }
 
-// servers skips a list, and returns its length and its encoded elements.
-func (v *validator) servers() (int, []byte) {
-	n := int(v.number(0, int64(len(v.data)-v.at)))
-	start := v.at
-	v.int32s(n)
-	return n, v.data[start:v.at]
+// skipServers skips a list, and returns its length and its encoded elements.
+func (v *validator) skipServers() (int, []byte) {
+	n := int(v.readNumber(0, int64(len(v.data)-v.offset)))
+	start := v.offset
+	v.skipInt32s(n)
+	return n, v.data[start:v.offset]
 }
 
-func (v *validator) int32s(n int) {
+func (v *validator) skipInt32s(n int) {
 	for ; n > 0 && !v.failed; n-- {
-		if v.at < len(v.data) && v.data[v.at] < 0x80 { // most values take one byte, and are always valid
-			v.at++
+		if v.offset < len(v.data) && v.data[v.offset] < 0x80 { // most values take one byte, and are always valid
+			v.offset++
 		} else {
-			v.number(math.MinInt32, math.MaxInt32)
+			v.readNumber(math.MinInt32, math.MaxInt32)
 		}
 	}
 }
 
-func (v *validator) number(low, high int64) int64 {
-	n, size := binary.Varint(v.data[v.at:])
-	padded := size > 1 && v.data[v.at+size-1] == 0
+func (v *validator) readNumber(low, high int64) int64 {
+	n, size := binary.Varint(v.data[v.offset:])
+	padded := size > 1 && v.data[v.offset+size-1] == 0
 	if size <= 0 || padded || n < low || n > high {
 		v.failed = true
 		return 0
 	}
-	v.at += size
+	v.offset += size
 	return n
 }
 

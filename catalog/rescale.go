@@ -47,7 +47,7 @@ func (t *Table) CheckRescale(buckets int32, limit uint32) error {
 	if !t.Partitioned() {
 		return reject(ErrInvalidAlterTable, "table %s is not partitioned: its bucket count is fixed at creation", t.Path)
 	}
-	if err := mutable(t); err != nil {
+	if err := checkMutable(t); err != nil {
 		return err
 	}
 	if buckets < 1 {

@@ -119,14 +119,14 @@ func Parse(text string) (Type, error) {
 		return "", fmt.Errorf("type has %d bytes, limit %d", len(text), maxTypeBytes)
 	}
 
-	p := typeParser{in: text}
+	p := typeParser{input: text}
 	out, err := p.parse(0)
 	if err != nil {
 		return "", err
 	}
 
 	p.peek() // skips trailing spaces
-	if p.at < len(text) {
+	if p.offset < len(text) {
 		return "", p.errorf("end of the type")
 	}
 
@@ -142,49 +142,49 @@ func Parse(text string) (Type, error) {
 }
 
 type typeParser struct {
-	in       string
-	at       int
+	input    string
+	offset   int
 	suffixed bool // true if the input uses the suffix form "T ARRAY"
 }
 
 func (p *typeParser) errorf(want string) error {
-	return fmt.Errorf("type %q: at byte %d: want %s", p.in, p.at, want)
+	return fmt.Errorf("type %q: at byte %d: want %s", p.input, p.offset, want)
 }
 
 func (p *typeParser) peek() byte {
-	for p.at < len(p.in) && strings.IndexByte(" \t\r\n", p.in[p.at]) >= 0 {
-		p.at++
+	for p.offset < len(p.input) && strings.IndexByte(" \t\r\n", p.input[p.offset]) >= 0 {
+		p.offset++
 	}
-	if p.at == len(p.in) {
+	if p.offset == len(p.input) {
 		return 0
 	}
-	return p.in[p.at]
+	return p.input[p.offset]
 }
 
 func (p *typeParser) accept(c byte) bool {
 	if p.peek() != c {
 		return false
 	}
-	p.at++
+	p.offset++
 	return true
 }
 
-func (p *typeParser) word() string {
+func (p *typeParser) readWord() string {
 	p.peek()
-	from := p.at
-	for p.at < len(p.in) && ident.IsWordByte(p.in[p.at]) {
-		p.at++
+	from := p.offset
+	for p.offset < len(p.input) && ident.IsWordByte(p.input[p.offset]) {
+		p.offset++
 	}
-	return p.in[from:p.at]
+	return p.input[from:p.offset]
 }
 
-// keywords consumes the given words and returns true if they come next. Otherwise, it consumes
+// acceptKeywords consumes the given words and returns true if they come next. Otherwise, it consumes
 // nothing.
-func (p *typeParser) keywords(words ...string) bool {
-	at := p.at
+func (p *typeParser) acceptKeywords(words ...string) bool {
+	at := p.offset
 	for _, w := range words {
-		if !strings.EqualFold(p.word(), w) {
-			p.at = at
+		if !strings.EqualFold(p.readWord(), w) {
+			p.offset = at
 			return false
 		}
 	}
@@ -193,97 +193,97 @@ func (p *typeParser) keywords(words ...string) bool {
 
 func (p *typeParser) parse(depth int) (string, error) {
 	if depth > maxTypeDepth {
-		return "", fmt.Errorf("type %q: nested deeper than %d", p.in, maxTypeDepth)
+		return "", fmt.Errorf("type %q: nested deeper than %d", p.input, maxTypeDepth)
 	}
 
-	root, err := p.root()
+	root, err := p.parseRoot()
 	if err != nil {
 		return "", err
 	}
 
-	args, err := p.args(root, depth)
+	args, err := p.parseArgs(root, depth)
 	if err != nil {
 		return "", err
 	}
 
 	switch {
-	case root == Timestamp && p.keywords("WITH", "LOCAL", "TIME", "ZONE"):
+	case root == Timestamp && p.acceptKeywords("WITH", "LOCAL", "TIME", "ZONE"):
 		root = TimestampLTZ
 	case root == Timestamp, root == Time:
-		p.keywords("WITHOUT", "TIME", "ZONE")
+		p.acceptKeywords("WITHOUT", "TIME", "ZONE")
 	}
 
 	for out := root.String() + args; ; out = "ARRAY<" + out + ">" {
-		if p.keywords("NOT") {
-			if !p.keywords("NULL") {
+		if p.acceptKeywords("NOT") {
+			if !p.acceptKeywords("NULL") {
 				return "", p.errorf("NULL after NOT")
 			}
 			out += notNull
 		} else {
-			p.keywords("NULL")
+			p.acceptKeywords("NULL")
 		}
-		if !p.keywords("ARRAY") {
+		if !p.acceptKeywords("ARRAY") {
 			return out, nil
 		}
 		p.suffixed = true
 	}
 }
 
-// root parses a type name. For a variable-length type, it also skips the maximum length.
-func (p *typeParser) root() (Root, error) {
-	at := p.at
-	name := strings.ToUpper(p.word())
+// parseRoot parses a type name. For a variable-length type, it also skips the maximum length.
+func (p *typeParser) parseRoot() (Root, error) {
+	at := p.offset
+	name := strings.ToUpper(p.readWord())
 	root := rootOf(name)
 	switch {
 	case root == Invalid:
-		p.at = at
+		p.offset = at
 		return root, p.errorf("a type name such as INT, STRING or DECIMAL(10,2)")
 	case root == Double:
-		p.keywords("PRECISION")
+		p.acceptKeywords("PRECISION")
 		return root, nil
-	case root == Char && p.keywords("VARYING"):
+	case root == Char && p.acceptKeywords("VARYING"):
 		root = String
-	case root == Binary && p.keywords("VARYING"):
+	case root == Binary && p.acceptKeywords("VARYING"):
 		root = Bytes
 	case name != "VARCHAR" && name != "VARBINARY":
 		return root, nil
 	}
 
-	_, err := p.number(0, 1, maxLength)
+	_, err := p.parseParameter(0, 1, maxLength)
 	return root, err
 }
 
-func (p *typeParser) args(root Root, depth int) (string, error) {
+func (p *typeParser) parseArgs(root Root, depth int) (string, error) {
 	switch root {
 	case Decimal:
-		return p.decimal()
+		return p.parseDecimal()
 	case Char, Binary:
-		n, err := p.number(1, 1, maxLength)
+		n, err := p.parseParameter(1, 1, maxLength)
 		return fmt.Sprintf("(%d)", n), err
 	case Time:
-		n, err := p.number(0, 0, 9)
+		n, err := p.parseParameter(0, 0, 9)
 		return fmt.Sprintf("(%d)", n), err
 	case Timestamp, TimestampLTZ:
-		n, err := p.number(6, 0, 9)
+		n, err := p.parseParameter(6, 0, 9)
 		return fmt.Sprintf("(%d)", n), err
 	case Array:
-		return p.nested(1, false, depth)
+		return p.parseList(1, false, depth)
 	case Map:
-		return p.nested(2, false, depth)
+		return p.parseList(2, false, depth)
 	case Row:
-		return p.nested(-1, true, depth)
+		return p.parseList(-1, true, depth)
 	default:
 		return "", nil
 	}
 }
 
-// number parses an optional "(n)", where n must be in the given range. If the input has no "(n)",
+// parseParameter parses an optional "(n)", where n must be in the given range. If the input has no "(n)",
 // the result is def.
-func (p *typeParser) number(def, low, high int) (int, error) {
+func (p *typeParser) parseParameter(def, low, high int) (int, error) {
 	if !p.accept('(') {
 		return def, nil
 	}
-	n, err := p.bounded(low, high)
+	n, err := p.parseNumber(low, high)
 	if err != nil {
 		return 0, err
 	}
@@ -293,27 +293,27 @@ func (p *typeParser) number(def, low, high int) (int, error) {
 	return n, nil
 }
 
-func (p *typeParser) bounded(low, high int) (int, error) {
+func (p *typeParser) parseNumber(low, high int) (int, error) {
 	p.peek()
-	at := p.at
-	n, err := strconv.Atoi(p.word())
+	at := p.offset
+	n, err := strconv.Atoi(p.readWord())
 	if err != nil || n < low || n > high {
-		p.at = at
+		p.offset = at
 		return 0, p.errorf(fmt.Sprintf("a number in %d..%d", low, high))
 	}
 	return n, nil
 }
 
-func (p *typeParser) decimal() (string, error) {
+func (p *typeParser) parseDecimal() (string, error) {
 	precision, scale := 10, 0
 	if p.accept('(') {
 		var err error
-		precision, err = p.bounded(1, 38)
+		precision, err = p.parseNumber(1, 38)
 		if err != nil {
 			return "", err
 		}
 		if p.accept(',') {
-			scale, err = p.bounded(0, precision)
+			scale, err = p.parseNumber(0, precision)
 			if err != nil {
 				return "", err
 			}
@@ -325,10 +325,10 @@ func (p *typeParser) decimal() (string, error) {
 	return fmt.Sprintf("(%d,%d)", precision, scale), nil
 }
 
-// The nested method parses a list in angle brackets. If the want argument is negative, the list
+// parseList parses a list in angle brackets. If the want argument is negative, the list
 // consists of any number of "name T" fields, and may be enclosed in parentheses instead. If want is
 // positive, the list must have exactly that many types, as in "<K, V>".
-func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
+func (p *typeParser) parseList(want int, named bool, depth int) (string, error) {
 	end := byte('>')
 	if named && p.accept('(') {
 		end = ')'
@@ -340,7 +340,7 @@ func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	for {
 		name := ""
 		if named {
-			name = p.fieldName()
+			name = p.parseFieldName()
 			if name == "" {
 				return "", p.errorf("a field name")
 			}
@@ -367,21 +367,21 @@ func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	return "<" + strings.Join(parts, ", ") + ">", nil
 }
 
-// fieldName parses the name of a ROW field, and returns "" if there is none. The result is in
+// parseFieldName parses the name of a ROW field, and returns "" if there is none. The result is in
 // backticks only if it needs them.
-func (p *typeParser) fieldName() string {
+func (p *typeParser) parseFieldName() string {
 	if p.peek() != '`' {
-		return p.word()
+		return p.readWord()
 	}
 
-	name, rest, ok := CutQuotedName(p.in[p.at:])
+	name, rest, ok := CutQuotedName(p.input[p.offset:])
 	if !ok || !utf8.ValidString(name) {
 		return ""
 	}
 
-	quoted := p.in[p.at : len(p.in)-len(rest)]
-	p.at += len(quoted)
-	if (&typeParser{in: name}).word() == name {
+	quoted := p.input[p.offset : len(p.input)-len(rest)]
+	p.offset += len(quoted)
+	if (&typeParser{input: name}).readWord() == name {
 		return name
 	}
 	return quoted

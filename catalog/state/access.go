@@ -47,7 +47,7 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	switch {
 	case !tx.s.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
-		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+		return catalog.Result{}, withReason(reject(catalog.ErrInvalidArgument,
 			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
 			tx.actorOr("yourself")), catalog.ReasonOperatorRequired)
 	case !ok && tree.Len(&tx.s.principals) >= maxPrincipals:
@@ -142,8 +142,8 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	if len(p.Permissions) == len(old.Permissions) && len(p.Tokens) == len(old.Tokens) {
 		return catalog.Result{}, nil
 	}
-	if operates(old) && !operates(&p) && !tx.hasOtherOperator(old) {
-		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+	if isOperator(old) && !isOperator(&p) && !tx.hasOtherOperator(old) {
+		return catalog.Result{}, withReason(reject(catalog.ErrInvalidArgument,
 			"%s is the last operator; grant the operator role to another principal first",
 			c.Principal), catalog.ReasonOperatorRequired)
 	}
@@ -159,7 +159,7 @@ func withoutTokens(list []catalog.Token, gone func(catalog.Token) bool) []catalo
 	return slices.DeleteFunc(slices.Clone(list), gone)
 }
 
-func operates(p *catalog.Principal) bool {
+func isOperator(p *catalog.Principal) bool {
 	_, ok := slices.BinarySearchFunc(p.Permissions,
 		catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}, comparePermissions)
 	return ok
@@ -168,7 +168,7 @@ func operates(p *catalog.Principal) bool {
 func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
 	for _, p := range tree.All(&tx.s.principals) {
 		tx.addWork(readRowWork)
-		if p != than && operates(p) {
+		if p != than && isOperator(p) {
 			return true
 		}
 	}
@@ -189,7 +189,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "token TTL %d ms is out of range 1..%d ms", c.TTL,
 			catalog.MaxTokenTTL)
 	case !ok:
-		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+		return catalog.Result{}, withReason(reject(catalog.ErrInvalidArgument,
 			"principal %s has no permissions; grant it a role before creating a token",
 			c.Principal), catalog.ReasonPermissionRequired)
 	}
@@ -205,7 +205,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	}
 
 	if n := len(p.Tokens); n >= maxTokens {
-		return catalog.Result{}, because(rejectLimit(catalog.ErrTooLarge, maxTokens, uint64(n)+1,
+		return catalog.Result{}, withReason(rejectLimit(catalog.ErrTooLarge, maxTokens, uint64(n)+1,
 			"%s already has the maximum of %d tokens: revoke an old token first",
 			c.Principal, n), catalog.ReasonTokenLimit)
 	}

@@ -249,7 +249,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 					"tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
 			case slices.Contains(list[:j], id):
 				return 0, reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for bucket %d", id, i)
-			case assignable(v):
+			case isAssignable(v):
 				live++
 			}
 		}
@@ -275,7 +275,7 @@ func (p *placer) buildSupplied(
 	for i, list := range replicas {
 		isr[i] = filter(list, func(id catalog.ServerID) bool {
 			v, _ := tree.Get(&p.tx.s.servers, id)
-			return assignable(v)
+			return isAssignable(v)
 		})
 	}
 	return p.tx.newPlacement(into, t, replicas, isr)

@@ -41,7 +41,7 @@ func (s *State) serverPool() serverPool {
 	p := serverPool{shared: s.sharedStorage()}
 	for _, v := range tree.All(&s.servers) {
 		switch {
-		case assignable(v):
+		case isAssignable(v):
 			p.live = append(p.live, newCandidate(v.ID, v.Rack))
 		case v.Tag != catalog.PermanentOffline:
 			p.offline = append(p.offline, newCandidate(v.ID, v.Rack))
@@ -93,7 +93,7 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 	if pool.dividedAt != tx.rev {
 		var recent, gone []candidate
 		for _, c := range pool.offline {
-			if tx.s.gone(c.ID, tx.s.cluster.Lease) {
+			if tx.s.isGone(c.ID, tx.s.cluster.Lease) {
 				gone = append(gone, c)
 			} else {
 				recent = append(recent, c)

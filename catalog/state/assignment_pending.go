@@ -18,15 +18,15 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
 	}
 
-	a := assigner{tx: tx, place: tx.placer(limits)}
+	a := assigner{tx: tx, placer: tx.placer(limits)}
 	from := c.From.V
 	if !c.From.Set || !tree.Has(&tx.s.unplacedSets, from) {
-		visitPending(&a, &tx.s.unplacedTables, from, a.table)
+		visitPending(&a, &tx.s.unplacedTables, from, a.assignTable)
 		from = 0
 	}
 
-	visitPending(&a, &tx.s.unplacedSets, from, a.partitions)
-	return catalog.Result{Changed: a.place.replicas > 0, More: a.full}, nil
+	visitPending(&a, &tx.s.unplacedSets, from, a.assignPartitions)
+	return catalog.Result{Changed: a.placer.replicas > 0, More: a.full}, nil
 }
 
 // visitPending visits the IDs of an index in order, until the command is full. Unlike with an
@@ -53,12 +53,12 @@ func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from I
 	}
 }
 
-func (a *assigner) table(id catalog.TableID) {
+func (a *assigner) assignTable(id catalog.TableID) {
 	t, _ := tree.Get(&a.tx.s.tableIDs, id)
-	if !a.tx.s.placeable(t, a.tx.serverPool()) {
+	if !a.tx.s.canPlace(t, a.tx.serverPool()) {
 		return
 	}
-	if p := a.next(uint64(id), t, t.Buckets); p != nil {
+	if p := a.tryPlace(uint64(id), t, t.Buckets); p != nil {
 		n := *t
 		n.Placement = p
 		n.Revision = a.tx.rev
@@ -66,20 +66,20 @@ func (a *assigner) table(id catalog.TableID) {
 	}
 }
 
-func (a *assigner) partitions(table catalog.TableID) {
+func (a *assigner) assignPartitions(table catalog.TableID) {
 	tx := a.tx
 	t, _ := tree.Get(&tx.s.tableIDs, table)
-	if !tx.s.placeable(t, tx.serverPool()) {
+	if !tx.s.canPlace(t, tx.serverPool()) {
 		return
 	}
 
-	visitPending(a, &tx.partitions(table).unplaced, 0, func(id catalog.PartitionID) {
+	visitPending(a, &tx.ownPartitions(table).unplaced, 0, func(id catalog.PartitionID) {
 		p, _ := tree.Get(&tx.s.partIDs, id)
 		count, err := catalog.EffectiveCount(t, p)
 		if err != nil {
 			return
 		}
-		if placement := a.next(uint64(id), t, count); placement != nil {
+		if placement := a.tryPlace(uint64(id), t, count); placement != nil {
 			n := *p
 			n.Placement = placement
 			n.Revision = tx.rev
@@ -90,47 +90,47 @@ func (a *assigner) partitions(table catalog.TableID) {
 
 // assigner tracks the replica limit of one AssignPending.
 type assigner struct {
-	tx    *Txn
-	place placer
-	full  bool
+	tx     *Txn
+	placer placer
+	full   bool
 }
 
-// next returns the placement of a table or partition, or nil if this command skips the object. A
+// tryPlace returns the placement of a table or partition, or nil if this command skips the object. A
 // single object may need more replicas than the command's limit allows, yet be within the
 // database's limit. Such an object is placed only if it is the command's first object, and the
 // command then places nothing else. Without this exception, the object would never be placed.
-func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
+func (a *assigner) tryPlace(id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
 	need := uint64(buckets) * uint64(t.Replication)
-	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
+	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.placementFits(t, buckets) {
 		return nil
 	}
 
-	switch bound := uint64(a.place.limits.Replicas); {
-	case need > bound && a.place.replicas == 0:
+	switch bound := uint64(a.placer.limits.Replicas); {
+	case need > bound && a.placer.replicas == 0:
 		alone := a.tx.placer(catalog.Limits{Replicas: uint32(need)})
 		p, err := alone.place(new(catalog.Placement), id, t, buckets)
 		if err != nil {
 			return nil
 		}
 		a.full = true
-		a.place.replicas = need
+		a.placer.replicas = need
 		return p
-	case a.place.replicas+need > bound:
+	case a.placer.replicas+need > bound:
 		a.full = true
 		return nil
 	}
 
-	p, err := a.place.place(new(catalog.Placement), id, t, buckets)
+	p, err := a.placer.place(new(catalog.Placement), id, t, buckets)
 	if err != nil {
 		return nil
 	}
 	return p
 }
 
-// placeable reports whether replicas can be assigned for a table. The table must not be dropped or
+// canPlace reports whether replicas can be assigned for a table. The table must not be dropped or
 // being imported, the pool must have enough servers for the table's replication factor, and the
 // table's next placement must fit in the quota.
-func (s *State) placeable(t *catalog.Table, pool *serverPool) bool {
+func (s *State) canPlace(t *catalog.Table, pool *serverPool) bool {
 	buckets := t.Buckets
 	if set, ok := tree.Get(&s.parts, t.ID); ok {
 		if id, _, ok := tree.First(&set.unplaced); ok {
@@ -140,10 +140,10 @@ func (s *State) placeable(t *catalog.Table, pool *serverPool) bool {
 	} else if uint64(buckets)*uint64(t.Replication) > uint64(s.Limits(t.Database()).Replicas) {
 		return false
 	}
-	return !t.Importing() && !t.Dropped && pool.covers(t) && s.fits(t, buckets)
+	return !t.Importing() && !t.Dropped && pool.covers(t) && s.placementFits(t, buckets)
 }
 
-func (s *State) fits(t *catalog.Table, buckets int32) bool {
+func (s *State) placementFits(t *catalog.Table, buckets int32) bool {
 	return s.checkQuota(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
 }
 
@@ -156,7 +156,7 @@ func (s *State) Assignable() catalog.Opt[catalog.TableID] {
 	pool := s.serverPool()
 	for _, list := range []*tree.Map[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
 		for id := range tree.All(list) {
-			if t, _ := tree.Get(&s.tableIDs, id); s.placeable(t, &pool) {
+			if t, _ := tree.Get(&s.tableIDs, id); s.canPlace(t, &pool) {
 				return catalog.Some(id)
 			}
 		}

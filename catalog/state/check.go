@@ -17,7 +17,7 @@ func (s *State) Check() error {
 	if err := s.checkLoaded(); err != nil {
 		return err
 	}
-	c := checker{s: s}
+	c := checker{state: s}
 	c.hosts()
 	return errors.Join(c.errs...)
 }
@@ -25,7 +25,7 @@ func (s *State) Check() error {
 // checkLoaded is like Check for a state that was just built from its rows. It skips the index of
 // replicas, which it would only build a second time.
 func (s *State) checkLoaded() error {
-	c := checker{s: s, valid: map[*catalog.Placement]bool{}}
+	c := checker{state: s, checked: map[*catalog.Placement]bool{}}
 	for _, kind := range rowKinds[catalog.ObjectCluster:] {
 		kind.check(&c)
 	}
@@ -40,19 +40,19 @@ func (s *State) checkLoaded() error {
 }
 
 type checker struct {
-	s       *State
-	hasher  hasher
-	hash    uint64
-	errs    []error
-	tablesN int
-	// The valid field contains placements that have been checked. Many partitions may share one.
-	valid   map[*catalog.Placement]bool
+	state      *State
+	hasher     hasher
+	hash       uint64
+	errs       []error
+	liveTables int
+	// checked contains placements that have been checked. Many partitions may share one.
+	checked map[*catalog.Placement]bool
 	servers [stackServers]catalog.ServerID // scratch space
 }
 
 const (
 	maxViolations = 100
-	maxValid      = 16_384 // limits the size of checker.valid
+	maxValid      = 16_384 // limits the size of checker.checked
 )
 
 func (c *checker) failf(format string, args ...any) {
@@ -62,7 +62,7 @@ func (c *checker) failf(format string, args ...any) {
 }
 
 func (c *checker) cluster() {
-	cl := &c.s.cluster
+	cl := &c.state.cluster
 	if cl.Coordinator < catalog.NoCoordinator {
 		c.failf("I9: coordinator epoch %d is below %d", cl.Coordinator, catalog.NoCoordinator)
 	}
@@ -84,13 +84,13 @@ func scan[K, T any, P row[T]](c *checker, key K, v P) {
 }
 
 func (c *checker) tables() {
-	s := c.s
+	s := c.state
 	for id, t := range tree.All(&s.tableIDs) {
 		c.table(id, t)
 	}
 
-	if n := tree.Len(&s.tables); n != c.tablesN {
-		c.failf("I10: %d table names for %d tables that are not dropped", n, c.tablesN)
+	if n := tree.Len(&s.tables); n != c.liveTables {
+		c.failf("I10: %d table names for %d tables that are not dropped", n, c.liveTables)
 	}
 
 	for id := range tree.All(&s.unplacedTables) {
@@ -107,7 +107,7 @@ func (c *checker) tables() {
 }
 
 func (c *checker) table(id catalog.TableID, t *catalog.Table) {
-	s := c.s
+	s := c.state
 	scan(c, id, t)
 	if t.ID != id {
 		c.failf("I10: table %s with ID %d is indexed under %d", t.Path, t.ID, id)
@@ -116,7 +116,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 		c.failf("I6: table %s has ID %d, but the next table ID is %d", t.Path, id, s.cluster.NextTable)
 	}
 	if !t.Dropped {
-		c.tablesN++
+		c.liveTables++
 		if n, ok := tree.Get(&s.tables, t.Path); !ok || n != t {
 			c.failf("I10: table %s is not found by its name", t.Path)
 		}
@@ -167,7 +167,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 }
 
 func (c *checker) partitionSets() {
-	s := c.s
+	s := c.state
 	named := 0
 	pending := 0
 	sets := 0
@@ -230,7 +230,7 @@ func (c *checker) partitionSets() {
 }
 
 func (c *checker) pastPartitions() {
-	for id, set := range tree.All(&c.s.parts) {
+	for id, set := range tree.All(&c.state.parts) {
 		c.past(id, set)
 	}
 }
@@ -249,14 +249,14 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 		c.failf("I11: the past partitions of table %d have the hash %016x, but a scan computed %016x", id, set.pastHash, sum)
 	}
 
-	t, ok := tree.Get(&c.s.tableIDs, id)
+	t, ok := tree.Get(&c.state.tableIDs, id)
 	if ok && !t.Dropped && tree.Len(&set.past) > 0 && !tree.Has(&set.byName, catalog.HistoricalPartition) {
 		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, tree.Len(&set.past))
 	}
 }
 
 func (c *checker) partitions() {
-	s := c.s
+	s := c.state
 	c.partitionSets()
 	for id, p := range tree.All(&s.partIDs) {
 		c.partition(id, p)
@@ -264,7 +264,7 @@ func (c *checker) partitions() {
 }
 
 func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
-	s := c.s
+	s := c.state
 	scan(c, id, p)
 	if id != p.ID || id >= s.cluster.NextPartition {
 		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,

@@ -17,11 +17,11 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 		c.failf("I2: %s %d has %d buckets, but its placement has %d", kind, id, count, p.Len())
 		return
 	}
-	if c.valid[p] {
+	if c.checked[p] {
 		return
 	}
-	if len(c.valid) < maxValid {
-		c.valid[p] = true // if p is invalid, the loop below fails the whole check
+	if len(c.checked) < maxValid {
+		c.checked[p] = true // if p is invalid, the loop below fails the whole check
 	}
 
 	for i := range count {
@@ -30,7 +30,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 		if len(replicas) == 0 {
 			c.failf("I2: bucket %d of %s %d has no replicas", i, kind, id)
 		}
-		if repeated(replicas) {
+		if hasDuplicates(replicas) {
 			c.failf("I8: bucket %d of %s %d has a server twice in %v", i, kind, id, replicas)
 		}
 		if problem := bucketProblem(&b); problem != "" {
@@ -42,7 +42,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 // bucketProblem describes an inconsistency in the state of a bucket, or returns "".
 func bucketProblem(b *catalog.Bucket) string {
 	holders := b.ISR
-	if replicaHolders(&b.BucketState) > len(b.ISR) {
+	if countHolders(&b.BucketState) > len(b.ISR) {
 		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
 	}
 
@@ -54,7 +54,7 @@ func bucketProblem(b *catalog.Bucket) string {
 		return "has a leader that is not in the ISR"
 	case b.Leader == catalog.NoServer && len(b.ISR) > 0:
 		return "has an ISR, but no leader"
-	case !allIn(holders, b.Replicas) || repeated(holders):
+	case !allIn(holders, b.Replicas) || hasDuplicates(holders):
 		return "has an in-sync, eligible or suspect server that is not a replica or is listed twice"
 	case b.MinISR < 1 || b.Recovery > catalog.RecoverRestored:
 		return "has an invalid minimum ISR or recovery condition"
@@ -69,24 +69,24 @@ func bucketProblem(b *catalog.Bucket) string {
 }
 
 func (c *checker) databases() {
-	for n, d := range tree.All(&c.s.databases) {
+	for n, d := range tree.All(&c.state.databases) {
 		scan(c, n, d)
 		c.key(catalog.ObjectDatabase, n, d.Name)
 	}
 }
 
 func (c *checker) tabletServers() {
-	for id, v := range tree.All(&c.s.servers) {
+	for id, v := range tree.All(&c.state.servers) {
 		scan(c, id, v)
 		c.key(catalog.ObjectServer, id, v.ID)
-		if n, _ := tree.Get(&c.s.failing, id); n != v.Failover.Passes || n > leaderPass {
+		if n, _ := tree.Get(&c.state.failing, id); n != v.Failover.Passes || n > leaderPass {
 			c.failf("I10: server %d has %d failover passes left, but is indexed with %d", id, v.Failover.Passes, n)
 		}
 	}
 }
 
 func (c *checker) members() {
-	for id, m := range tree.All(&c.s.members) {
+	for id, m := range tree.All(&c.state.members) {
 		scan(c, id, m)
 		c.key(catalog.ObjectMember, id, m.NodeID)
 	}
@@ -94,7 +94,7 @@ func (c *checker) members() {
 
 func (c *checker) keyValues() {
 	held := map[catalog.ClientID][]string{}
-	for k, v := range tree.All(&c.s.kv) {
+	for k, v := range tree.All(&c.state.kv) {
 		scan(c, k, v)
 		c.key(catalog.ObjectKeyValue, k, v.Key)
 		if v.Session != 0 {
@@ -105,14 +105,14 @@ func (c *checker) keyValues() {
 }
 
 func (c *checker) counters() {
-	for n, v := range tree.All(&c.s.counters) {
+	for n, v := range tree.All(&c.state.counters) {
 		scan(c, n, v)
 		c.key(catalog.ObjectCounter, n, v.Name)
 	}
 }
 
 func (c *checker) rebalance() {
-	if r := c.s.rebal; r != nil {
+	if r := c.state.rebalance; r != nil {
 		scan(c, r.ID, r)
 		c.plan(r)
 	}
@@ -126,7 +126,7 @@ func (c *checker) key(kind catalog.ObjectKind, indexed, own any) {
 }
 
 func (c *checker) imports() {
-	s := c.s
+	s := c.state
 	for n, i := range tree.All(&s.imports) {
 		scan(c, n, i)
 		c.key(catalog.ObjectImport, n, i.ID.String())
@@ -139,8 +139,8 @@ func (c *checker) imports() {
 }
 
 func (c *checker) dropped() {
-	s := c.s
-	c.movedAway()
+	s := c.state
+	c.movedRecords()
 	for id, d := range tree.All(&s.droppedTables) {
 		scan(c, d.Path, d)
 		if d.Partition.Set || d.Bucket.Set || d.Table != id {
@@ -174,7 +174,7 @@ func (c *checker) plan(r *catalog.Rebalance) {
 			c.failf("I12: move of %s from %v to %v changes nothing", m.Bucket, m.From, m.To)
 		}
 
-		_, replicas, ok := c.s.Bucket(m.Bucket)
+		_, replicas, ok := c.state.Bucket(m.Bucket)
 		if r.Status != catalog.RebalanceRunning || !ok || m.Bucket.Compare(r.Rollback.V.Next) < 0 {
 			continue
 		}
@@ -184,9 +184,9 @@ func (c *checker) plan(r *catalog.Rebalance) {
 	}
 }
 
-// movedAway checks the records of replicas that are waiting to be deleted.
-func (c *checker) movedAway() {
-	s := c.s
+// movedRecords checks the records of replicas that are waiting to be deleted.
+func (c *checker) movedRecords() {
+	s := c.state
 	for k, d := range tree.All(&s.droppedBuckets) {
 		ref := droppedBucket(d)
 		scan(c, ref, d)
@@ -206,7 +206,7 @@ func (c *checker) movedAway() {
 
 // sessions compares the index of session keys with the given keys, which come from a full scan.
 func (c *checker) sessions(held map[catalog.ClientID][]string) {
-	s := c.s
+	s := c.state
 	if len(held) != tree.Len(&s.sessions) || len(held) > MaxSessions {
 		c.failf("I17: %d sessions own keys, %d are indexed, limit %d", len(held), tree.Len(&s.sessions), MaxSessions)
 	}
@@ -219,7 +219,7 @@ func (c *checker) sessions(held map[catalog.ClientID][]string) {
 }
 
 func (c *checker) clients() {
-	s := c.s
+	s := c.state
 	for id, v := range tree.All(&s.clients) {
 		scan(c, id, v)
 		unissued := id >= s.cluster.NextClient && !v.ZooKeeper() // an imported session keeps its ID
@@ -247,11 +247,11 @@ func (c *checker) clients() {
 	}
 }
 
-// stored checks the RemoteStorage rows of tables and partitions.
-func (c *checker) stored() {
-	s := c.s
-	for k, r := range tree.All(&s.stored) {
-		c.hash += c.hasher.stored(r)
+// remoteStorage checks the RemoteStorage rows of tables and partitions.
+func (c *checker) remoteStorage() {
+	s := c.state
+	for k, r := range tree.All(&s.remoteStorage) {
+		c.hash += c.hasher.remoteStorage(r)
 		c.key(catalog.ObjectRemoteStorage, k, remoteStorageKey(r))
 		t, ok := tree.Get(&s.tableIDs, r.Table)
 		if !ok {
@@ -295,7 +295,7 @@ func (c *checker) stored() {
 
 // principals checks the access control list.
 func (c *checker) principals() {
-	s := c.s
+	s := c.state
 	for name, p := range tree.All(&s.principals) {
 		scan(c, name, p)
 		c.key(catalog.ObjectPrincipal, name, p.Name)
@@ -320,7 +320,7 @@ func (c *checker) principals() {
 		}
 	}
 
-	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), operates) {
+	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), isOperator) {
 		c.failf("I16: none of the %d principals is an operator", tree.Len(&s.principals))
 	}
 }

@@ -31,8 +31,8 @@ func checkStep(before, after *State) error {
 
 	c.reused()
 	c.newBuckets()
-	tree.Scan(&before.stored, func(k string, r *catalog.RemoteStorage) bool {
-		if n, ok := tree.Get(&after.stored, k); ok && n != r {
+	tree.Scan(&before.remoteStorage, func(k string, r *catalog.RemoteStorage) bool {
+		if n, ok := tree.Get(&after.remoteStorage, k); ok && n != r {
 			c.stored(r, n)
 		}
 		return true
@@ -139,7 +139,7 @@ func (c *stepChecker) newBuckets() {
 
 		for _, id := range replicas {
 			v, ok := c.after.Server(id)
-			if !ok || v.Tag == catalog.PermanentOffline || assignable(v) != slices.Contains(s.ISR, id) {
+			if !ok || v.Tag == catalog.PermanentOffline || isAssignable(v) != slices.Contains(s.ISR, id) {
 				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
 			}
 		}

@@ -129,7 +129,7 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I8 ISR without a leader": {"I8", func(tx *Txn) { editBucket(tx, func(b *catalog.Bucket) { b.Leader = catalog.NoServer }) }},
 		"I8 eligible despite a full ISR": {"I8", func(tx *Txn) {
 			editBucket(tx, func(b *catalog.Bucket) {
-				b.Replicas = with(b.Replicas, 9)
+				b.Replicas = withServer(b.Replicas, 9)
 				b.Eligible = ids(9)
 			})
 		}},
@@ -144,22 +144,22 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I9 coordinator epoch": {"I9", func(tx *Txn) { tx.s.cluster.Coordinator = -2 }},
 		"I10 name index": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.orders")
-			set := tx.partitions(t.ID)
+			set := tx.ownPartitions(t.ID)
 			p, _ := tree.Get(&set.byName, "p1")
 			tree.Delete(&set.byName, tx.s.gen, "p1")
 			tree.Set(&set.byName, tx.s.gen, "p2", p)
 		}},
 		"I10 legacy counter": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.legacy")
-			tx.partitions(t.ID).legacy = 0
+			tx.ownPartitions(t.ID).legacy = 0
 		}},
 		"I10 epoch counter": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.orders")
-			tree.Set(&tx.partitions(t.ID).perEpoch, tx.s.gen, 0, 2)
+			tree.Set(&tx.ownPartitions(t.ID).perEpoch, tx.s.gen, 0, 2)
 		}},
 		"I10 unassigned index": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.legacy")
-			tree.Delete(&tx.partitions(t.ID).unplaced, tx.s.gen, 20)
+			tree.Delete(&tx.ownPartitions(t.ID).unplaced, tx.s.gen, 20)
 		}},
 		"I10 key of a row": {"I10", func(tx *Txn) {
 			v, _ := tree.Get(&tx.s.kv, "k")

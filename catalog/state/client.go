@@ -159,7 +159,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 	c.ActiveTime = tx.s.cluster.Lease
 	c.ActiveRevision = tx.rev
 	if env.Ack > c.Watermark {
-		tx.forget(c, env.Ack)
+		tx.forgetResults(c, env.Ack)
 		c.Watermark = env.Ack
 	}
 
@@ -175,8 +175,8 @@ func (tx *Txn) updateClient(c *Client, modify func(*Client)) {
 	account(tx, &old, c)
 }
 
-// forget deletes the client's stored results up to the given sequence number.
-func (tx *Txn) forget(c *Client, upTo uint64) {
+// forgetResults deletes the client's stored results up to the given sequence number.
+func (tx *Txn) forgetResults(c *Client, upTo uint64) {
 	n := 0
 	for seq, r := range tree.All(&c.results) {
 		if seq > upTo {
@@ -199,8 +199,8 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 	}
 }
 
-// record stores the result of an executed command.
-func (tx *Txn) record(c *Client, seq uint64, r catalog.Result) {
+// storeResult stores the result of an executed command.
+func (tx *Txn) storeResult(c *Client, seq uint64, r catalog.Result) {
 	stored := &storedResult{Result: r}
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
 	tx.s.hash += stored.hash

@@ -26,7 +26,7 @@ func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 	cl.Leader = c.Leader
 	cl.Coordinator++
 	tx.s.restore = nil // a leader change aborts any restore in progress
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true, Coordinator: cl.Coordinator}, nil
 }
 
@@ -65,7 +65,7 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 	}
 
 	cl.Level = max(cl.Level, c.Level)
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -107,6 +107,6 @@ func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (catalog.Result, *catalog.Erro
 
 	before := tx.clusterRow()
 	cl.Level = c.Level
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }

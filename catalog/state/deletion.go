@@ -80,9 +80,9 @@ func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
 	return catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
 }
 
-// movedAway records that the given servers must delete their replicas of a bucket. It skips
+// requestDeletions records that the given servers must delete their replicas of a bucket. It skips
 // unregistered servers, which cannot delete anything.
-func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
+func (tx *Txn) requestDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
 	ids = filter(ids, tx.s.hasServer)
 	if len(ids) == 0 {
 		return
@@ -101,7 +101,7 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 			delete(holders, p.Server)
 		}
 	} else {
-		d = tx.movedRecord(ref)
+		d = tx.newMovedRecord(ref)
 	}
 
 	d.Pending = append(pendingOf(holders), d.Pending...)
@@ -111,7 +111,7 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 	tx.putDropped(old, &d)
 }
 
-func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
+func (tx *Txn) newMovedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 	t, _ := tree.Get(&tx.s.tableIDs, ref.Table)
 	d := catalog.DroppedObject{
 		Table:     t.ID,
@@ -130,9 +130,9 @@ func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 	return d
 }
 
-// The regained method cancels the pending deletions of a bucket's replicas on the given servers. It
+// cancelDeletions cancels the pending deletions of a bucket's replicas on the given servers. It
 // is called when the bucket has been assigned to those servers again.
-func (tx *Txn) regained(ref catalog.BucketRef, ids []catalog.ServerID) {
+func (tx *Txn) cancelDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
 	old, ok := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
 	if !ok {
 		return
@@ -162,10 +162,14 @@ func (s *State) movedRecords(prefix string) iter.Seq[*catalog.DroppedObject] {
 	}
 }
 
-// absorb is called when a partition or an unpartitioned table is removed. It deletes the drop
+// absorbMovedRecords is called when a partition or an unpartitioned table is removed. It deletes the drop
 // records of the object's individual buckets. Each server that still has a pending deletion in those
 // records is added to the holders set, unless the set is nil.
-func (tx *Txn) absorb(holders map[catalog.ServerID]bool, t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
+func (tx *Txn) absorbMovedRecords(
+	holders map[catalog.ServerID]bool,
+	t catalog.TableID,
+	p catalog.Opt[catalog.PartitionID],
+) {
 	if tree.Len(&tx.s.droppedBuckets) == 0 {
 		return
 	}
@@ -177,10 +181,10 @@ func (tx *Txn) absorb(holders map[catalog.ServerID]bool, t catalog.TableID, p ca
 	}
 }
 
-// serverForgotten removes an unregistered server from the records of moved replicas, because that
+// cancelServerDeletions removes an unregistered server from the records of moved replicas, because that
 // server will never delete its replicas. It stops after one step. The remaining records wait for
 // PurgeDropped, like those of tables and partitions.
-func (tx *Txn) serverForgotten(id catalog.ServerID) {
+func (tx *Txn) cancelServerDeletions(id catalog.ServerID) {
 	var records []*catalog.DroppedObject
 	for d := range tx.s.DroppedBuckets() {
 		if tx.stepDone() {

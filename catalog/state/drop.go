@@ -28,7 +28,7 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 		tx.leaveImport(t)
 	}
 
-	holders, size := tx.survey(t)
+	holders, size := tx.surveyTable(t)
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
 		Pending: pendingOf(holders),
@@ -46,17 +46,17 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 	tx.purgeTable(t, math.MaxInt, math.MaxInt64)
 }
 
-// survey returns the servers that must delete replicas of a table, and the size of the rows that
+// surveyTable returns the servers that must delete replicas of a table, and the size of the rows that
 // depend on the table. It does not count far beyond one step.
 //
 // If the table is too large to scan, survey returns all servers. A server that has no replica of the
 // table acknowledges the deletion like any other.
-func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size int64) {
+func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool, size int64) {
 	holders = map[catalog.ServerID]bool{}
 	tx.addHolders(holders, t.Placement)
 	complete := true
 
-	// The visit function counts a row, and reports whether to continue. Once the table is known to be
+	// visit counts a row, and reports whether to continue. Once the table is known to be
 	// large, the only reason to continue is that later rows may add servers.
 	visit := func(row catalog.Object, moreServers bool) bool {
 		size += sizeOf(row)
@@ -119,10 +119,10 @@ func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
 		}
 		set, _ := tree.Get(&tx.s.parts, t.ID)
 		_, p, _ := tree.First(&set.byName)
-		tx.absorb(nil, t.ID, catalog.Some(p.ID))
+		tx.absorbMovedRecords(nil, t.ID, catalog.Some(p.ID))
 		tx.deletePartition(p)
 	}
-	tx.absorb(nil, t.ID, catalog.Opt[catalog.PartitionID]{})
+	tx.absorbMovedRecords(nil, t.ID, catalog.Opt[catalog.PartitionID]{})
 	tx.deleteTable(t)
 	return n
 }
@@ -165,7 +165,7 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if err := tx.mutablePartitioned(t); err != nil {
+	if err := tx.checkMutablePartitioned(t); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -259,7 +259,7 @@ func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
 	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
 	holders := map[catalog.ServerID]bool{}
 	tx.addHolders(holders, p.Placement)
-	tx.absorb(holders, t.ID, catalog.Some(p.ID))
+	tx.absorbMovedRecords(holders, t.ID, catalog.Some(p.ID))
 	tx.deletePartition(p)
 	tx.recordPast(p, count)
 	tx.putDropped(nil, &catalog.DroppedObject{
@@ -300,7 +300,7 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 	}
 
 	var expired []*catalog.DroppedObject
-	forgettable := tx.s.forgettable(c.Before)
+	forgettable := tx.s.forgettableFilter(c.Before)
 	for d := range tx.s.dropRecords(c.From) {
 		if len(expired) == left || tx.stepDone() {
 			break
@@ -345,10 +345,10 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 	}
 }
 
-// forgettable returns a function that reports whether a drop record is old enough and no longer
+// forgettableFilter returns a function that reports whether a drop record is old enough and no longer
 // needed. A record is needed while a registered server has replicas to delete, while its table has
 // partitions, and while a running import could otherwise reuse its ID.
-func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) bool {
+func (s *State) forgettableFilter(before catalog.Millis) func(*catalog.DroppedObject) bool {
 	baseTable := catalog.TableID(math.MaxUint64)
 	basePartition := catalog.PartitionID(math.MaxUint64)
 	for _, i := range tree.All(&s.imports) {
@@ -381,7 +381,7 @@ func (s *State) Purging() bool { return tree.Len(&s.purging) > 0 }
 // Forgettable returns the first drop record that a PurgeDropped command with the given cutoff time
 // can delete, if any. It may scan all drop records, so that the command does not have to.
 func (s *State) Forgettable(before catalog.Millis) catalog.Opt[DropRef] {
-	forgettable := s.forgettable(before)
+	forgettable := s.forgettableFilter(before)
 	for d := range s.dropRecords(catalog.Opt[DropRef]{}) {
 		if before > 0 && forgettable(d) {
 			return catalog.Some(DropRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})

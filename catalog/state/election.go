@@ -25,22 +25,22 @@ import (
 // To settle a bucket is to apply these rules to it. The choice among ISR members follows Apache Fluss, and
 // eligible replicas follow Kafka's KIP-966. See docs/internals/replication.md.
 
-// standing is what has happened to a server since a bucket was last settled, from best to worst.
-type standing uint8
+// serverStatus is what has happened to a server since a bucket was last settled, from best to worst.
+type serverStatus uint8
 
 const (
-	serving   standing = iota // the server is live, and has not restarted
-	draining                  // the server is live, but must not be elected
-	absent                    // the server is down or has restarted, and its data is intact
-	crashed                   // the server restarted uncleanly, but synced all that it acknowledged
-	damaged                   // the server may have lost acknowledged writes
-	wiped                     // the server has another directory
-	abandoned                 // an operator has given up the server's data
+	serving   serverStatus = iota // the server is live, and has not restarted
+	draining                      // the server is live, but must not be elected
+	absent                        // the server is down or has restarted, and its data is intact
+	crashed                       // the server restarted uncleanly, but synced all that it acknowledged
+	damaged                       // the server may have lost acknowledged writes
+	wiped                         // the server has another directory
+	abandoned                     // an operator has given up the server's data
 )
 
-// standing returns the worst that has happened to a server since the given revision, at which a table or
+// statusSince returns the worst that has happened to a server since the given revision, at which a table or
 // partition was last written.
-func (s *State) standing(id catalog.ServerID, since catalog.Revision) standing {
+func (s *State) statusSince(id catalog.ServerID, since catalog.Revision) serverStatus {
 	v, ok := tree.Get(&s.servers, id)
 	if !ok {
 		return absent
@@ -82,28 +82,28 @@ func (s *State) elector(id catalog.TableID) elector {
 // minISR returns the minimum ISR of a bucket with the given number of replicas.
 func (e *elector) minISR(replicas int) int32 { return int32(minISR(e.table, replicas, e.shared)) }
 
-// settled reports whether settle is certain to leave a bucket unchanged. It does not allocate.
-func (e *elector) settled(b *catalog.Bucket, since catalog.Revision) bool {
+// isSettled reports whether settle is certain to leave a bucket unchanged. It does not allocate.
+func (e *elector) isSettled(b *catalog.Bucket, since catalog.Revision) bool {
 	if b.Leader == catalog.NoServer || len(b.Eligible)+len(b.Suspect) > 0 {
 		return false
 	}
 
 	for _, id := range b.Replicas {
 		inISR := slices.Contains(b.ISR, id)
-		mustLeave := inISR && e.standing(id, since) != serving
-		mustJoin := !inISR && e.shared && e.alive(id)
+		mustLeave := inISR && e.statusSince(id, since) != serving
+		mustJoin := !inISR && e.shared && e.isAlive(id)
 		if mustLeave || mustJoin {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(b.Standby, func(id catalog.ServerID) bool { return e.standing(id, since) != serving })
+	return !slices.ContainsFunc(b.Standby, func(id catalog.ServerID) bool { return e.statusSince(id, since) != serving })
 }
 
 // settle applies to a bucket what has happened to its servers since the given revision, and elects
 // a leader if the bucket needs one. It reports whether the bucket changed.
 func (e *elector) settle(old catalog.Bucket, since catalog.Revision) (catalog.Bucket, bool) {
 	if !old.Ready {
-		return e.start(old)
+		return e.restartEmpty(old)
 	}
 
 	b := e.applyFailures(old, since)
@@ -136,8 +136,8 @@ func (e *elector) settle(old catalog.Bucket, since catalog.Revision) (catalog.Bu
 // revision. The result has no leader if the leader has failed.
 func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) catalog.Bucket {
 	b := old
-	demote(&b.BucketState, b.Replicas, func(id catalog.ServerID) standing {
-		status := e.standing(id, since)
+	demote(&b.BucketState, b.Replicas, func(id catalog.ServerID) serverStatus {
+		status := e.statusSince(id, since)
 		if status == draining && id == old.Leader {
 			return serving // it leads until replaceLeader finds a successor
 		}
@@ -147,13 +147,13 @@ func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) cata
 	if e.shared {
 		// There is nothing to copy, so every live replica is in sync.
 		b.MinISR = 1
-		b.ISR = filter(b.Replicas, func(id catalog.ServerID) bool { return e.alive(id) || id == b.Leader })
+		b.ISR = filter(b.Replicas, func(id catalog.ServerID) bool { return e.isAlive(id) || id == b.Leader })
 		return b
 	}
 
-	if replicaHolders(&b.BucketState) == 0 && e.hasAbandonedHolder(&old, since) {
+	if countHolders(&b.BucketState) == 0 && e.hasAbandonedHolder(&old, since) {
 		// The operator has accepted a loss, so the best remaining log wins.
-		b.Suspect = filter(b.Replicas, e.registered)
+		b.Suspect = filter(b.Replicas, e.isRegistered)
 		b.Recovery = catalog.RecoverQuorum
 		b.Ready = len(b.Suspect) > 0
 	}
@@ -163,7 +163,7 @@ func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) cata
 // hasAbandonedHolder reports whether an operator has abandoned a holder since the given revision.
 func (e *elector) hasAbandonedHolder(b *catalog.Bucket, since catalog.Revision) bool {
 	return slices.ContainsFunc(b.Replicas, func(id catalog.ServerID) bool {
-		return holds(&b.BucketState, id) && e.standing(id, since) == abandoned
+		return isHolder(&b.BucketState, id) && e.statusSince(id, since) == abandoned
 	})
 }
 
@@ -171,17 +171,17 @@ func (e *elector) hasAbandonedHolder(b *catalog.Bucket, since catalog.Revision) 
 // epochs. If there is no need or no candidate, it returns the unchanged bucket and false.
 func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
 	hasLeader := old.Leader != catalog.NoServer
-	if hasLeader && e.alive(old.Leader) {
+	if hasLeader && e.isAlive(old.Leader) {
 		return old, false
 	}
 
 	b := old
 	if hasLeader {
-		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) standing { return draining })
+		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) serverStatus { return draining })
 	}
 
 	// First choice: a member of the ISR.
-	if leader, standby, ok := electLeader(b.Replicas, b.ISR, b.Standby, e.standby, e.alive); ok {
+	if leader, standby, ok := chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isAlive); ok {
 		b.Leader = leader
 		b.Standby = standby
 		return b, true
@@ -189,24 +189,24 @@ func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
 
 	// Second choice: an eligible replica, which is just as complete.
 	for _, id := range b.Replicas {
-		if slices.Contains(b.Eligible, id) && e.alive(id) {
+		if slices.Contains(b.Eligible, id) && e.isAlive(id) {
 			promote(&b.BucketState, id)
 			return b, true
 		}
 	}
 
 	// Last choice: no live replica is known to be complete, so their logs decide.
-	if id, ok := e.recovered(&b); ok {
+	if id, ok := e.chooseByLog(&b); ok {
 		promote(&b.BucketState, id)
 		return b, true
 	}
 	return old, false
 }
 
-// start gives a bucket whose replicas were all abandoned a leader. It returns false if no
+// restartEmpty gives a bucket whose replicas were all abandoned a leader. It returns false if no
 // replica is live.
-func (e *elector) start(b catalog.Bucket) (catalog.Bucket, bool) {
-	live := filter(b.Replicas, e.alive)
+func (e *elector) restartEmpty(b catalog.Bucket) (catalog.Bucket, bool) {
+	live := filter(b.Replicas, e.isAlive)
 	if len(live) == 0 {
 		return b, false
 	}
@@ -224,7 +224,7 @@ func (e *elector) start(b catalog.Bucket) (catalog.Bucket, bool) {
 
 // demote calls demoteReplica for each of the given servers that is not serving. The lists may be shared with
 // other buckets, so it copies them before the first change.
-func demote(s *catalog.BucketState, ids []catalog.ServerID, statusOf func(catalog.ServerID) standing) {
+func demote(s *catalog.BucketState, ids []catalog.ServerID, statusOf func(catalog.ServerID) serverStatus) {
 	copied := false
 	for _, id := range ids {
 		status := statusOf(id)
@@ -245,14 +245,14 @@ func demote(s *catalog.BucketState, ids []catalog.ServerID, statusOf func(catalo
 
 // demoteReplica moves the replica of a server that is not serving to the best list that its status allows.
 // It modifies the lists in place.
-func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status standing) {
+func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status serverStatus) {
 	if s.Leader == id {
 		s.Leader = catalog.NoServer
 	}
-	s.Standby = without(s.Standby, id)
+	s.Standby = withoutServer(s.Standby, id)
 
 	// A report makes the replica a candidate, and its log may have changed since.
-	if i := reportedLog(s, id); i >= 0 {
+	if i := indexOfReport(s, id); i >= 0 {
 		s.Logs = slices.Delete(s.Logs, i, i+1)
 	}
 
@@ -286,10 +286,10 @@ func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status standing)
 	}
 }
 
-// standingIf returns a function that gives a status to the servers for which f is true. All others
+// statusIf returns a function that gives a status to the servers for which f is true. All others
 // are serving.
-func standingIf(status standing, f func(catalog.ServerID) bool) func(catalog.ServerID) standing {
-	return func(id catalog.ServerID) standing {
+func statusIf(status serverStatus, f func(catalog.ServerID) bool) func(catalog.ServerID) serverStatus {
+	return func(id catalog.ServerID) serverStatus {
 		if f(id) {
 			return status
 		}
@@ -328,27 +328,27 @@ func isComplete(s *catalog.BucketState, id catalog.ServerID) bool {
 	return slices.Contains(s.ISR, id) || slices.Contains(s.Eligible, id)
 }
 
-// holds reports whether a replica is a holder: one that is complete or suspect.
-func holds(s *catalog.BucketState, id catalog.ServerID) bool {
+// isHolder reports whether a replica is a holder: one that is complete or suspect.
+func isHolder(s *catalog.BucketState, id catalog.ServerID) bool {
 	return isComplete(s, id) || slices.Contains(s.Suspect, id)
 }
 
-func replicaHolders(s *catalog.BucketState) int { return len(s.ISR) + len(s.Eligible) + len(s.Suspect) }
+func countHolders(s *catalog.BucketState) int { return len(s.ISR) + len(s.Eligible) + len(s.Suspect) }
 
 // promote makes a replica the leader, and adds it to the ISR if necessary.
 func promote(s *catalog.BucketState, id catalog.ServerID) {
 	s.Leader = id
 	s.Yield = false
-	s.ISR = with(s.ISR, id)
-	s.Eligible = without(s.Eligible, id)
-	s.Suspect = without(s.Suspect, id)
-	s.Standby = without(s.Standby, id)
+	s.ISR = withServer(s.ISR, id)
+	s.Eligible = withoutServer(s.Eligible, id)
+	s.Suspect = withoutServer(s.Suspect, id)
+	s.Standby = withoutServer(s.Standby, id)
 	normalize(s)
 }
 
-// electLeader chooses the first replica that is live and in the ISR. If the table uses standby
-// replicas, electLeader prefers the current standby, and makes the next candidate the new standby.
-func electLeader(
+// chooseFromISR chooses the first replica that is live and in the ISR. If the table uses standby
+// replicas, it prefers the current standby, and makes the next candidate the new standby.
+func chooseFromISR(
 	replicas, isr, oldStandby []catalog.ServerID, useStandby bool, alive aliveFunc,
 ) (leader catalog.ServerID, newStandby []catalog.ServerID, ok bool) {
 	candidates := filter(replicas, func(id catalog.ServerID) bool { return slices.Contains(isr, id) && alive(id) })
@@ -391,16 +391,16 @@ func filter(ids []catalog.ServerID, f func(catalog.ServerID) bool) []catalog.Ser
 	return ids
 }
 
-// without returns a list that lacks id. It never modifies ids, but may return it.
-func without(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
+// withoutServer returns a list that lacks id. It never modifies ids, but may return it.
+func withoutServer(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
 	if i := slices.Index(ids, id); i >= 0 {
 		return slices.Concat(ids[:i], ids[i+1:])
 	}
 	return ids
 }
 
-// with returns a list that includes id. It never modifies ids, but may return it.
-func with(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
+// withServer returns a list that includes id. It never modifies ids, but may return it.
+func withServer(ids []catalog.ServerID, id catalog.ServerID) []catalog.ServerID {
 	if slices.Contains(ids, id) {
 		return ids
 	}

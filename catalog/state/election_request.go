@@ -89,17 +89,17 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
 	}
 
-	isCandidate := isComplete(&b.BucketState, id) && tx.s.alive(id)
+	isCandidate := isComplete(&b.BucketState, id) && tx.s.isAlive(id)
 	if b.Leader != id && !isCandidate {
 		switch {
-		case !tx.s.alive(id):
+		case !tx.s.isAlive(id):
 			return catalog.Result{}, reject(catalog.ErrIneligibleReplica, "tablet server %d is down or draining; start it first",
 				id)
 		case b.Leader != catalog.NoServer:
 			return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
 				"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)
 		case !c.AcceptDataLoss:
-			return catalog.Result{}, because(reject(catalog.ErrIneligibleReplica,
+			return catalog.Result{}, withReason(reject(catalog.ErrIneligibleReplica,
 				"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.s.leaderlessCause(&b),
 			), catalog.ReasonDataLoss)
 		}
@@ -173,14 +173,14 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 		h := s.hostedBy(id)
 		age := now - v.RegisterTime
 		justRegistered := age >= 0 && age < balanceDelay
-		if h.displaced == 0 || !assignable(v) || justRegistered {
+		if h.displaced == 0 || !isAssignable(v) || justRegistered {
 			continue
 		}
 
 		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced)
 		at, ok := h.objects.next(l.next[id])
 		for ; ok && scan > 0 && len(out) < want; scan-- {
-			ref, p, _ := s.placed(at)
+			ref, p, _ := s.findPlacement(at)
 			for i := 0; i < p.Len() && len(out) < want; i++ {
 				if b := p.Bucket(i); b.Replicas[0] == id && isDisplaced(&b) {
 					ref.Bucket = catalog.BucketID(i)

@@ -77,7 +77,7 @@ func TestElection_Vectors(t *testing.T) {
 		}
 
 		var ok bool
-		got.Leader, got.Standby, ok = electLeader(replicas, got.ISR, standby, r.Standby, alive)
+		got.Leader, got.Standby, ok = chooseFromISR(replicas, got.ISR, standby, r.Standby, alive)
 		got.LeaderEpoch++
 		got.BucketEpoch++
 		if ok != (r.Result != nil) {
@@ -116,7 +116,9 @@ func TestElection_NewBucket(t *testing.T) {
 		h := newHistory(t)
 		h.servers(c.live...)
 		e := elector{State: h.last, table: new(catalog.Table), standby: c.standby}
-		got, ok := e.start(catalog.Bucket{BucketState: catalog.BucketState{Leader: catalog.NoServer}, Replicas: ids(0, 1, 2)})
+		got, ok := e.restartEmpty(
+			catalog.Bucket{BucketState: catalog.BucketState{Leader: catalog.NoServer}, Replicas: ids(0, 1, 2)},
+		)
 		if ok != c.ok || got.Ready != c.want.Ready || got.Leader != c.want.Leader || got.LeaderEpoch != 0 ||
 			got.BucketEpoch != 0 ||
 			!slices.Equal(got.ISR, c.want.ISR) || !slices.Equal(got.Standby, c.want.Standby) {
@@ -163,7 +165,7 @@ func TestElection_PrefersStandby(t *testing.T) {
 		{"no live replica", ids(2, 4), nil, ids(2, 4), nil, false, 4, nil, false},
 		{"outside of the ISR", ids(2, 4), ids(2), ids(4), nil, false, 4, nil, false},
 	} {
-		leader, next, ok := electLeader(c.replicas, c.isr, c.was, c.standby, live(c.live...))
+		leader, next, ok := chooseFromISR(c.replicas, c.isr, c.was, c.standby, live(c.live...))
 		wrongChoice := ok && (leader != c.leader || !slices.Equal(next, c.next))
 		if ok != c.ok || wrongChoice {
 			t.Errorf("%s: leader %d, standby %v, ok %v", c.name, leader, next, ok)

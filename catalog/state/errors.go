@@ -7,8 +7,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The because method sets the Reason field of a newly created error and returns the error.
-func because(e *catalog.Error, r catalog.Reason) *catalog.Error {
+// withReason sets the Reason field of a newly created error and returns the error.
+func withReason(e *catalog.Error, r catalog.Reason) *catalog.Error {
 	e.Reason = r
 	return e
 }
@@ -21,10 +21,10 @@ func rejectLimit(c catalog.Code, limit, size uint64, format string, args ...any)
 	return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
 }
 
-// exists returns the error for an attempt to create an object that already exists. The error
+// rejectExisting returns the error for an attempt to create an object that already exists. The error
 // includes the object's ID, so that a caller who loses a creation race does not need a second
 // request to get the ID.
-func exists(c catalog.Code, id uint64, format string, args ...any) *catalog.Error {
+func rejectExisting(c catalog.Code, id uint64, format string, args ...any) *catalog.Error {
 	return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...), Existing: id}
 }
 

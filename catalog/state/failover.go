@@ -104,7 +104,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 			break
 		}
 
-		ref, p, since := tx.s.placed(at)
+		ref, p, since := tx.s.findPlacement(at)
 		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
 		work -= findRowWork + p.Len()
 		if p == nil {
@@ -115,14 +115,14 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		}
 
 		work -= p.ReplicaCount()
-		written := tx.settle(ref, p, since)
+		written := tx.settleRow(ref, p, since)
 		if written {
 			work -= writeRowWork
 		}
 	}
 
 	if f.Passes == 0 && f.Abandoned > f.Registered {
-		tx.serverForgotten(id)
+		tx.cancelServerDeletions(id)
 		tx.deleteServer(old)
 		return work
 	}
@@ -145,11 +145,11 @@ func needsLeader(p *catalog.Placement, id catalog.ServerID) bool {
 	return false
 }
 
-// settle updates the placement p of a table or partition that was last written at the given
+// settleRow updates the placement p of a table or partition that was last written at the given
 // revision. It reports whether the placement changed.
-func (tx *Txn) settle(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) bool {
+func (tx *Txn) settleRow(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) bool {
 	e := tx.s.elector(ref.Table)
-	q := tx.settled(&e, p, since)
+	q := tx.settlePlacement(&e, p, since)
 	if q != p {
 		tx.setPlacement(ref, q)
 	}
@@ -159,18 +159,18 @@ func (tx *Txn) settle(ref catalog.BucketRef, p *catalog.Placement, since catalog
 // settleObject settles the table or partition that contains a bucket. A command must call it before
 // it changes the placement, because the row's new revision marks the whole row as settled.
 func (tx *Txn) settleObject(ref catalog.BucketRef) {
-	if _, p, since := tx.s.placed(objectOf(ref)); p != nil && tree.Len(&tx.s.failing) > 0 {
-		tx.settle(ref, p, since)
+	if _, p, since := tx.s.findPlacement(objectOf(ref)); p != nil && tree.Len(&tx.s.failing) > 0 {
+		tx.settleRow(ref, p, since)
 	}
 }
 
-// The settled method returns a placement with all buckets settled, or p if none changes.
-func (tx *Txn) settled(e *elector, p *catalog.Placement, since catalog.Revision) *catalog.Placement {
+// settlePlacement returns a placement with all buckets settled, or p if none changes.
+func (tx *Txn) settlePlacement(e *elector, p *catalog.Placement, since catalog.Revision) *catalog.Placement {
 	tx.addWork(settleWork * int64(p.ReplicaCount()))
 	edits := tx.touched[:0]
 	var space [stackServers]catalog.ServerID
 	for i := range p.Len() {
-		if b := p.Unpack(i, space[:0]); e.settled(&b, since) {
+		if b := p.Unpack(i, space[:0]); e.isSettled(&b, since) {
 			continue
 		}
 		if b, changed := e.settle(p.Bucket(i), since); changed {
@@ -194,7 +194,7 @@ func (s *State) settledBucket(ref catalog.BucketRef) (catalog.Bucket, bool) {
 	}
 	b := p.Bucket(int(ref.Bucket))
 	if tree.Len(&s.failing) > 0 {
-		_, _, since := s.placed(objectOf(ref))
+		_, _, since := s.findPlacement(objectOf(ref))
 		e := s.elector(ref.Table)
 		b, _ = e.settle(b, since)
 	}

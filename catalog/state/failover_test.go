@@ -121,7 +121,7 @@ func TestFailover_ServerReturnsHalfway(t *testing.T) {
 
 	h.inSync(last, 0, 1, 2)
 	h.finishFailover()
-	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) }); n != 1 {
+	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }); n != 1 {
 		t.Errorf("server 0 counts in %d buckets, want only the one in which it caught up", n)
 	}
 }
@@ -136,7 +136,7 @@ func TestFailover_SurvivesAlterTable(t *testing.T) {
 	h.must(catalog.AlterTable{Table: "d.plain", Comment: catalog.Some("changed")})
 	h.tx.stepWork = 0
 	h.finishFailover()
-	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) }); n > 0 {
+	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }); n > 0 {
 		t.Errorf("the empty server counts in %d buckets", n)
 	}
 }
@@ -162,7 +162,7 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 
 	h.finishFailover()
 	if n := h.buckets(
-		func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) },
+		func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) },
 	); n > 0 ||
 		tree.Has(&h.last.servers, 0) {
 		t.Errorf("the abandoned server counts in %d buckets, or is still registered", n)
@@ -274,8 +274,8 @@ type disks struct {
 // serving returns the state of a bucket, and reports whether the feed would let its leader serve.
 func (w *disks) serving(ref catalog.BucketRef) (catalog.BucketState, []catalog.ServerID, bool) {
 	s, replicas := w.bucket(ref)
-	_, _, since := w.last.placed(objectOf(ref))
-	return s, replicas, s.Leader != catalog.NoServer && w.last.standing(s.Leader, since) <= draining
+	_, _, since := w.last.findPlacement(objectOf(ref))
+	return s, replicas, s.Leader != catalog.NoServer && w.last.statusSince(s.Leader, since) <= draining
 }
 
 func (w *disks) check() {
@@ -353,7 +353,7 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 			if id == s.Leader {
 				return true
 			}
-			return w.last.alive(id) && w.r.IntN(5) > 0
+			return w.last.isAlive(id) && w.r.IntN(5) > 0
 		})
 		for _, id := range isr {
 			w.rows[replicaKey{ref, id}] = w.rows[replicaKey{ref, s.Leader}]
@@ -601,7 +601,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		case n < 62:
 			h.must(StepFailover{})
 		case s.Leader == catalog.NoServer:
-			for _, id := range filter(replicas, h.last.alive) {
+			for _, id := range filter(replicas, h.last.isAlive) {
 				c := h.logOf(ref, id, catalog.LogOffset(r.IntN(3)))
 				if r.IntN(6) == 0 {
 					c.Logs[0].AssignmentEpoch = s.AssignmentEpoch + 1
@@ -614,7 +614,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				if id == s.Leader {
 					return true
 				}
-				return h.last.alive(id) && r.IntN(5) > 0
+				return h.last.isAlive(id) && r.IntN(5) > 0
 			})
 			h.try(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{{
 				Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...),
@@ -627,13 +627,13 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		}
 
 		h.last.eachBucket(func(ref catalog.BucketRef, s catalog.BucketState, replicas []catalog.ServerID) {
-			_, _, since := h.last.placed(objectOf(ref))
+			_, _, since := h.last.findPlacement(objectOf(ref))
 			e := h.last.elector(ref.Table)
 			if !allIn(s.Standby, replicas) || slices.Contains(s.Standby, s.Leader) || int(s.MinISR) > len(replicas) {
 				t.Fatalf("%s: %+v %v", ref, s, replicas)
 			}
 			// A draining leader that had no successor hands over when it repeats its drain request.
-			leaderDrains := s.Leader != catalog.NoServer && e.standing(s.Leader, since) == draining
+			leaderDrains := s.Leader != catalog.NoServer && e.statusSince(s.Leader, since) == draining
 			if e.shared || leaderDrains {
 				return
 			}

@@ -97,8 +97,8 @@ func placementHash(p *catalog.Placement) uint64 {
 	return xxhash.Sum64String(p.Packed())
 }
 
-// The stored method returns the hash of a RemoteStorage row, including its snapshots.
-func (h *hasher) stored(r *catalog.RemoteStorage) uint64 {
+// remoteStorage returns the hash of a RemoteStorage row, including its snapshots.
+func (h *hasher) remoteStorage(r *catalog.RemoteStorage) uint64 {
 	sum := h.row(r)
 	for i := range r.Snapshots {
 		sum += h.snapshots(r, catalog.BucketID(i))

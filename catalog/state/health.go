@@ -118,7 +118,7 @@ func (tx *Txn) recountServer(old, v *catalog.Server) {
 
 // health compares the counts of unhealthy buckets and expired servers with a scan.
 func (c *checker) health() {
-	s := c.s
+	s := c.state
 	var total UnhealthyBuckets
 	for id, t := range tree.All(&s.tableIDs) {
 		var scanned UnhealthyBuckets

@@ -67,7 +67,7 @@ func (tx *Txn) createHistorical(p *catalog.Partition) {
 // recordPast records the bucket count of a dropped partition if the table has a historical
 // partition. Dropping the historical partition deletes all recorded counts.
 func (tx *Txn) recordPast(p *catalog.Partition, count int32) {
-	set := tx.partitions(p.Table)
+	set := tx.ownPartitions(p.Table)
 	switch {
 	case p.Name == catalog.HistoricalPartition:
 		tx.s.hash -= set.pastHash

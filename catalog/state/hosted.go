@@ -20,9 +20,9 @@ func objectOf(ref catalog.BucketRef) objectID {
 	return objectID(ref.Table)
 }
 
-// placed returns the first bucket, the placement and the revision of a table or partition. The
+// findPlacement returns the first bucket, the placement and the revision of a table or partition. The
 // placement is nil if the object does not exist, or its table was dropped.
-func (s *State) placed(id objectID) (catalog.BucketRef, *catalog.Placement, catalog.Revision) {
+func (s *State) findPlacement(id objectID) (catalog.BucketRef, *catalog.Placement, catalog.Revision) {
 	if id&partitionBit == 0 {
 		if t, ok := tree.Get(&s.tableIDs, catalog.TableID(id)); ok && !t.Dropped {
 			return catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision
@@ -89,8 +89,8 @@ func firstInWord(key objectID, word uint64, from objectID) (objectID, bool) {
 	return key*64 + objectID(bits.TrailingZeros64(word)), true
 }
 
-// hosted is the index of one server's replicas, which lets a failover ignore all other buckets.
-type hosted struct {
+// hostIndex is the index of one server's replicas, which lets a failover ignore all other buckets.
+type hostIndex struct {
 	gen     uint64
 	objects objectSet
 	hostedCounts
@@ -114,15 +114,15 @@ func (c *hostedCounts) count(id catalog.ServerID, b *catalog.Bucket, sign int) {
 	} else if id == b.Replicas[0] && isDisplaced(b) {
 		c.displaced += sign
 	}
-	if replicaHolders(&b.BucketState) == 1 && holds(&b.BucketState, id) {
+	if countHolders(&b.BucketState) == 1 && isHolder(&b.BucketState, id) {
 		c.sole += sign
 	}
 }
 
-var nothingHosted hosted
+var nothingHosted hostIndex
 
 // hostedBy returns the index of a server's replicas. The caller must not modify it.
-func (s *State) hostedBy(id catalog.ServerID) *hosted {
+func (s *State) hostedBy(id catalog.ServerID) *hostIndex {
 	if h, ok := tree.Get(&s.hosts, id); ok {
 		return h
 	}
@@ -130,7 +130,7 @@ func (s *State) hostedBy(id catalog.ServerID) *hosted {
 }
 
 // ownHosted returns a writable index of a server's replicas.
-func (tx *Txn) ownHosted(id catalog.ServerID) *hosted {
+func (tx *Txn) ownHosted(id catalog.ServerID) *hostIndex {
 	h := tx.s.hostedBy(id)
 	if h == &nothingHosted || h.gen != tx.s.gen {
 		h = new(*h)
@@ -200,7 +200,7 @@ func sameReplicas(p *catalog.Placement, q *catalog.Placement) bool {
 
 // hosts compares the index of each server's replicas with a scan.
 func (c *checker) hosts() {
-	s := c.s
+	s := c.state
 	scanned := New().Begin()
 	for id, t := range tree.All(&s.tableIDs) {
 		scanned.rehost(objectID(id), nil, t.Placement)

@@ -24,7 +24,7 @@ func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Erro
 	if c.Import == (catalog.ImportID{}) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "import ID is empty")
 	}
-	im := importer{tx: tx, c: c, finished: map[catalog.TableID]bool{}}
+	im := importer{tx: tx, batch: c, finished: map[catalog.TableID]bool{}}
 	if err := im.run(); err != nil {
 		return catalog.Result{}, err
 	}
@@ -32,10 +32,10 @@ func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Erro
 }
 
 type importer struct {
-	tx  *Txn
-	c   catalog.ImportBatch
-	row *catalog.Import // the record of this import
-	old *catalog.Import
+	tx    *Txn
+	batch catalog.ImportBatch
+	row   *catalog.Import // the record of this import
+	old   *catalog.Import
 	// position is the 1-based number of the current row in the batch.
 	position uint64
 	// These tables were finished by the batch, and must be removed from the record.
@@ -43,9 +43,9 @@ type importer struct {
 }
 
 func (im *importer) run() *catalog.Error {
-	im.old, _ = tree.Get(&im.tx.s.imports, im.c.Import.String())
+	im.old, _ = tree.Get(&im.tx.s.imports, im.batch.Import.String())
 	im.row = &catalog.Import{
-		ID:            im.c.Import,
+		ID:            im.batch.Import,
 		BaseTable:     im.tx.s.cluster.NextTable,
 		BasePartition: im.tx.s.cluster.NextPartition,
 	}
@@ -55,7 +55,13 @@ func (im *importer) run() *catalog.Error {
 		im.tx.addWork(int64(len(im.row.Tables)))
 	}
 
-	steps := []func() *catalog.Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
+	steps := []func() *catalog.Error{
+		im.importDatabases,
+		im.importTables,
+		im.importPartitions,
+		im.importKeyValues,
+		im.importIDCounters,
+	}
 	for _, step := range steps {
 		if err := step(); err != nil {
 			err.Row = im.position
@@ -63,16 +69,16 @@ func (im *importer) run() *catalog.Error {
 		}
 	}
 
-	if err := im.counters(); err != nil {
+	if err := im.raiseCounters(); err != nil {
 		return err
 	}
 	return im.finish()
 }
 
-func (im *importer) databases() *catalog.Error {
-	for i := range im.c.Databases {
+func (im *importer) importDatabases() *catalog.Error {
+	for i := range im.batch.Databases {
 		im.position++
-		d := im.c.Databases[i]
+		d := im.batch.Databases[i]
 		if err := asError(catalog.CheckDatabaseName(d.Name)); err != nil {
 			return err
 		}
@@ -106,18 +112,18 @@ func (im *importer) databases() *catalog.Error {
 	return nil
 }
 
-func (im *importer) tables() *catalog.Error {
-	for i := range im.c.Tables {
+func (im *importer) importTables() *catalog.Error {
+	for i := range im.batch.Tables {
 		im.position++
-		if err := im.table(im.c.Tables[i]); err != nil {
+		if err := im.importTable(im.batch.Tables[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// table creates an imported table, or skips it if it already exists.
-func (im *importer) table(row catalog.ImportTable) *catalog.Error {
+// importTable creates an imported table, or skips it if it already exists.
+func (im *importer) importTable(row catalog.ImportTable) *catalog.Error {
 	t := row.Table
 	database, _, invalid := catalog.SplitPath(t.Path)
 	err := asError(invalid)
@@ -129,9 +135,9 @@ func (im *importer) table(row catalog.ImportTable) *catalog.Error {
 	}
 
 	if have, ok := tree.Get(&im.tx.s.tables, t.Path); ok {
-		return im.sameTable(have, &t, row.Finished)
+		return im.acceptExisting(have, &t, row.Finished)
 	}
-	if err := im.freeTableID(&t); err != nil {
+	if err := im.checkTableIDUnused(&t); err != nil {
 		return err
 	}
 
@@ -149,9 +155,9 @@ func (im *importer) table(row catalog.ImportTable) *catalog.Error {
 	return nil
 }
 
-// freeTableID checks that an imported table's ID is unused. It rejects an ID that this cluster has
+// checkTableIDUnused checks that an imported table's ID is unused. It rejects an ID that this cluster has
 // used before, because rows routed with that ID must never reach the imported table.
-func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
+func (im *importer) checkTableIDUnused(t *catalog.Table) *catalog.Error {
 	if t.ID > maxImportedID {
 		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(t.ID),
 			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
@@ -185,7 +191,7 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	n.UpdateTime = t.UpdateTime
 	n.CreateRevision = im.tx.rev
 	n.Revision = im.tx.rev
-	n.Import = im.c.Import
+	n.Import = im.batch.Import
 	n.History = slices.Clone(t.History)
 	for i := range n.History {
 		n.History[i].Revision = im.tx.rev
@@ -193,18 +199,18 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	return n, nil
 }
 
-// sameTable accepts a table that an earlier run of this import created, provided that the table
+// acceptExisting accepts a table that an earlier run of this import created, provided that the table
 // still equals the imported row. Revisions and placement are not compared.
-func (im *importer) sameTable(have, t *catalog.Table, finished bool) *catalog.Error {
+func (im *importer) acceptExisting(have, t *catalog.Table, finished bool) *catalog.Error {
 	n, err := im.checkTable(t, catalog.MaxLimits)
 	if err != nil {
 		return err
 	}
 	if field := tableDifference(have, n); field != "" {
-		return exists(catalog.ErrTableAlreadyExist, uint64(have.ID),
+		return rejectExisting(catalog.ErrTableAlreadyExist, uint64(have.ID),
 			"table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
 	}
-	if finished && have.Import == im.c.Import {
+	if finished && have.Import == im.batch.Import {
 		im.finishTable(have.ID)
 	}
 	return nil
@@ -223,8 +229,18 @@ func (im *importer) finishTable(id catalog.TableID) {
 
 // finish updates the import record, or deletes it once the last batch has finished all tables.
 func (im *importer) finish() *catalog.Error {
-	n := len(im.c.Databases) + len(im.c.Tables) + len(im.c.Partitions) + len(im.c.KeyValues) + len(im.c.IDCounters)
-	if im.c.Last {
+	n := len(
+		im.batch.Databases,
+	) + len(
+		im.batch.Tables,
+	) + len(
+		im.batch.Partitions,
+	) + len(
+		im.batch.KeyValues,
+	) + len(
+		im.batch.IDCounters,
+	)
+	if im.batch.Last {
 		for _, id := range im.row.Tables {
 			im.finishTable(id)
 			if im.tx.stepDone() { // checked last, so that every batch makes progress
@@ -234,21 +250,27 @@ func (im *importer) finish() *catalog.Error {
 	}
 
 	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id catalog.TableID) bool { return im.finished[id] })
-	if im.c.Last && len(im.row.Tables) == 0 {
+	if im.batch.Last && len(im.row.Tables) == 0 {
 		if im.old != nil {
 			im.tx.deleteImport(im.old)
 		}
 		return nil
 	}
-	if im.c.Skip > maxImportedID {
-		return rejectLimit(catalog.ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip,
-			uint64(maxImportedID))
+	if im.batch.Skip > maxImportedID {
+		return rejectLimit(
+			catalog.ErrTooLarge,
+			maxImportedID,
+			im.batch.Skip,
+			"%d rows to skip exceed the limit of %d",
+			im.batch.Skip,
+			uint64(maxImportedID),
+		)
 	}
 	if len(im.tx.changes) == 0 { // every row in the batch already existed
 		return nil
 	}
 
-	im.row.Rows = max(im.row.Rows, im.c.Skip+uint64(n))
+	im.row.Rows = max(im.row.Rows, im.batch.Skip+uint64(n))
 	im.row.Revision = im.tx.rev
 	im.tx.putImport(im.old, im.row)
 	return nil

@@ -8,23 +8,23 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-func (im *importer) partitions() *catalog.Error {
-	for i := range im.c.Partitions {
+func (im *importer) importPartitions() *catalog.Error {
+	for i := range im.batch.Partitions {
 		im.position++
-		if err := im.partition(&im.c.Partitions[i]); err != nil {
+		if err := im.importPartition(&im.batch.Partitions[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (im *importer) partition(r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
 	t, ok := tree.Get(&im.tx.s.tableIDs, r.Table)
 	if !ok || t.Dropped {
 		return reject(catalog.ErrTableNotExist, "table ID %d of imported partition '%s' does not exist", r.Table, r.Name)
 	}
 	if r.Past {
-		return im.past(t, r)
+		return im.importPast(t, r)
 	}
 	if have, ok := im.tx.s.Partition(t.ID, r.Name); ok {
 		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch ||
@@ -34,7 +34,7 @@ func (im *importer) partition(r *catalog.ImportPartition) *catalog.Error {
 		}
 		return nil
 	}
-	if t.Import != im.c.Import {
+	if t.Import != im.batch.Import {
 		return reject(catalog.ErrInvalidTable,
 			"cannot import partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
@@ -53,12 +53,12 @@ func (im *importer) partition(r *catalog.ImportPartition) *catalog.Error {
 	return nil
 }
 
-// The past method imports the bucket count of a partition that was dropped in the source cluster.
-func (im *importer) past(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+// importPast imports the bucket count of a partition that was dropped in the source cluster.
+func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
 	if n, ok := im.tx.s.PastCount(t.ID, r.Name); ok && n == r.Buckets {
 		return nil
 	}
-	if t.Import != im.c.Import {
+	if t.Import != im.batch.Import {
 		return reject(catalog.ErrInvalidTable,
 			"cannot import past partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
@@ -81,7 +81,7 @@ func (im *importer) past(t *catalog.Table, r *catalog.ImportPartition) *catalog.
 		return err
 	}
 
-	im.tx.putPast(im.tx.partitions(t.ID), catalog.PastPartition{Table: t.ID, Name: r.Name, Buckets: r.Buckets})
+	im.tx.putPast(im.tx.ownPartitions(t.ID), catalog.PastPartition{Table: t.ID, Name: r.Name, Buckets: r.Buckets})
 	return nil
 }
 
@@ -153,8 +153,8 @@ func checkFirstCount(t *catalog.Table, r *catalog.ImportPartition) *catalog.Erro
 	return nil
 }
 
-func (im *importer) keyValues() *catalog.Error {
-	for _, r := range im.c.KeyValues {
+func (im *importer) importKeyValues() *catalog.Error {
+	for _, r := range im.batch.KeyValues {
 		im.position++
 		if err := checkKey(r.Key); err != nil {
 			return err
@@ -182,8 +182,8 @@ func (im *importer) keyValues() *catalog.Error {
 	return nil
 }
 
-func (im *importer) idCounters() *catalog.Error {
-	for _, r := range im.c.IDCounters {
+func (im *importer) importIDCounters() *catalog.Error {
+	for _, r := range im.batch.IDCounters {
 		im.position++
 		if r.Name == "" || r.Next > 1<<63-1 {
 			return reject(catalog.ErrInvalidArgument, "imported counter %q with next ID %d is invalid", r.Name, r.Next)
@@ -203,14 +203,14 @@ func (im *importer) idCounters() *catalog.Error {
 	return nil
 }
 
-// counters raises this cluster's ID counters to the source cluster's values.
-func (im *importer) counters() *catalog.Error {
-	if !im.c.Counters.Set {
+// raiseCounters raises this cluster's ID counters to the source cluster's values.
+func (im *importer) raiseCounters() *catalog.Error {
+	if !im.batch.Counters.Set {
 		return nil
 	}
 
 	const highest = maxImportedID
-	v := im.c.Counters.V
+	v := im.batch.Counters.V
 	cl := &im.tx.s.cluster
 	if v.NextTable > highest || v.NextPartition > highest {
 		return rejectLimit(catalog.ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)),
@@ -221,7 +221,7 @@ func (im *importer) counters() *catalog.Error {
 	cl.NextTable = max(cl.NextTable, v.NextTable)
 	cl.NextPartition = max(cl.NextPartition, v.NextPartition)
 	if *before != *cl {
-		im.tx.change(before, im.tx.clusterRow())
+		im.tx.recordChange(before, im.tx.clusterRow())
 	}
 	return nil
 }

@@ -70,12 +70,12 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrInvalidUpdateVersion
 	case b.Leader != server:
 		return catalog.ErrFencedLeaderEpoch
-	case !slices.Contains(c.ISR, b.Leader) || repeated(c.ISR):
+	case !slices.Contains(c.ISR, b.Leader) || hasDuplicates(c.ISR):
 		return catalog.ErrIneligibleReplica
-	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.s.alive(id) }):
+	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.s.isAlive(id) }):
 		return catalog.ErrIneligibleReplica
 	case !allIn(c.ISR, b.Replicas) || !allIn(c.Standby, b.Replicas) || slices.Contains(c.Standby, b.Leader) ||
-		repeated(c.Standby):
+		hasDuplicates(c.Standby):
 		return catalog.ErrFencedLeaderEpoch
 	case len(c.Added) > len(c.ISR):
 		return catalog.ErrIneligibleReplica
@@ -83,7 +83,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 
 	if c.Resign {
 		successor := b.Replicas[0]
-		if !slices.Contains(c.ISR, successor) || !tx.s.alive(successor) {
+		if !slices.Contains(c.ISR, successor) || !tx.s.isAlive(successor) {
 			return catalog.ErrIneligibleReplica
 		}
 	}
@@ -98,7 +98,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 	return catalog.Done
 }
 
-func repeated(ids []catalog.ServerID) bool {
+func hasDuplicates(ids []catalog.ServerID) bool {
 	if len(ids) > 16 { // the scan below is quadratic
 		sorted := slices.Clone(ids)
 		slices.Sort(sorted)

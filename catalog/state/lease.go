@@ -118,8 +118,8 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 	return r, nil
 }
 
-// alive reports whether a server can be a leader or an ISR member.
-func (s *State) alive(id catalog.ServerID) bool {
+// isAlive reports whether a server can be a leader or an ISR member.
+func (s *State) isAlive(id catalog.ServerID) bool {
 	v, ok := tree.Get(&s.servers, id)
 	return ok && v.Live && !v.ShuttingDown
 }

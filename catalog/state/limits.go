@@ -58,7 +58,7 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 
 	before := tx.clusterRow()
 	tx.s.cluster.Limits = l
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }
 

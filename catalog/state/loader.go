@@ -31,7 +31,7 @@ func (s *State) Rows() iter.Seq[catalog.Object] {
 			rowsOf(&s.droppedBuckets),
 			s.yieldRebalance,
 			rowsOf(&s.imports),
-			rowsOf(&s.stored),
+			rowsOf(&s.remoteStorage),
 			rowsOf(&s.principals),
 			rowsOf(&s.znodes.byDepth),
 		}
@@ -52,10 +52,10 @@ func rowsOf[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O]) rowSection {
 }
 
 func (s *State) yieldRebalance(yield func(catalog.Object) bool) bool {
-	if s.rebal == nil {
+	if s.rebalance == nil {
 		return true
 	}
-	return yield(s.rebal)
+	return yield(s.rebalance)
 }
 
 // tableRows yields each table, followed by its partitions. It returns false if yield returned
@@ -117,7 +117,7 @@ func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) er
 	if !ok {
 		return fmt.Errorf("stored result refers to unknown client %d", id)
 	}
-	l.tx.record(c, seq, r)
+	l.tx.storeResult(c, seq, r)
 	return nil
 }
 

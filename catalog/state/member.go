@@ -152,6 +152,6 @@ func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *
 
 	before := tx.clusterRow()
 	tx.s.cluster.MemberSettings = s
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }

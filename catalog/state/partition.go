@@ -31,7 +31,7 @@ func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *ca
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if err := tx.mutablePartitioned(t); err != nil {
+	if err := tx.checkMutablePartitioned(t); err != nil {
 		return catalog.Result{}, err
 	}
 	if n := len(c.Specs); n < 1 || n > maxSpecs {
@@ -53,16 +53,16 @@ func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *ca
 // partitions for reuse.
 const keptPlan = 1024
 
-// The planned type describes one spec of a CreatePartitions command. It holds either the existing
+// plannedPartition describes one spec of a CreatePartitions command. It holds either the existing
 // partition or the name of the partition to create.
-type planned struct {
+type plannedPartition struct {
 	existing *catalog.Partition
 	name     string
 }
 
 // planPartitions validates a CreatePartitions command. It does not modify the state or build
 // placements, so a rejection is cheap.
-func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]planned, *catalog.Error) {
+func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]plannedPartition, *catalog.Error) {
 	limits := tx.s.Limits(t.Database())
 	plan := tx.plan[:0]
 	var seen map[string]bool
@@ -84,10 +84,10 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		}
 		if p, ok := tx.s.Partition(t.ID, name); ok {
 			if !c.IfNotExists {
-				return nil, exists(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
+				return nil, rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
 					"partition '%s' already exists for table %s with ID %d", qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
 			}
-			plan = append(plan, planned{existing: p})
+			plan = append(plan, plannedPartition{existing: p})
 			continue
 		}
 		if seen != nil {
@@ -117,7 +117,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		}
 
 		fresh++
-		plan = append(plan, planned{name: name})
+		plan = append(plan, plannedPartition{name: name})
 	}
 
 	if cap(plan) <= keptPlan {
@@ -160,7 +160,11 @@ func (tx *Txn) newPartition(t *catalog.Table, name string, assignment [][]catalo
 }
 
 // createPlanned writes the partitions that planPartitions validated.
-func (tx *Txn) createPlanned(t *catalog.Table, plan []planned, assignment [][]catalog.ServerID) catalog.Result {
+func (tx *Txn) createPlanned(
+	t *catalog.Table,
+	plan []plannedPartition,
+	assignment [][]catalog.ServerID,
+) catalog.Result {
 	var r catalog.Result
 	for _, p := range plan {
 		if p.existing != nil {

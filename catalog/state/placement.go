@@ -65,7 +65,7 @@ func (s *State) Bucket(ref catalog.BucketRef) (catalog.BucketState, []catalog.Se
 type bucketEdits struct {
 	tx      *Txn
 	buckets map[catalog.BucketRef]catalog.Bucket
-	// The rows field holds the rows that were read, and is true for those that have edits.
+	// rows holds the rows that were read, and is true for those that have edits.
 	rows     map[objectID]bool
 	settling int   // replicas examined while settling rows; see failoverStepWork
 	writing  int64 // work that write will do, for the old and the new rows
@@ -109,7 +109,7 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 
 // set records the new value of a bucket, and increments its bucket epoch.
 func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
-	e.tx.s.stamp(&b)
+	e.tx.s.finishEdit(&b)
 	e.buckets[ref] = b
 	if id := objectOf(ref); !e.rows[id] {
 		e.rows[id] = true
@@ -122,10 +122,10 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 	}
 }
 
-// stamp completes a change to a settled bucket. A draining server is only in the ISR while it leads.
-func (s *State) stamp(b *catalog.Bucket) {
-	isDrainingFollower := func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }
-	demote(&b.BucketState, b.ISR, standingIf(draining, isDrainingFollower))
+// finishEdit completes a change to a settled bucket. A draining server is only in the ISR while it leads.
+func (s *State) finishEdit(b *catalog.Bucket) {
+	isDrainingFollower := func(id catalog.ServerID) bool { return id != b.Leader && !s.isAlive(id) }
+	demote(&b.BucketState, b.ISR, statusIf(draining, isDrainingFollower))
 	normalize(&b.BucketState)
 	if s.sharedStorage() {
 		clearRecovery(&b.BucketState)

@@ -227,8 +227,8 @@ func (s *State) databaseOf(o catalog.Object) string {
 // that table must be in the state.
 func (tx *Txn) charge(o catalog.Object, bytes int64) {
 	tx.s.usage.add(&tx.s, o, bytes)
-	if tx.grown != nil && bytes > 0 {
-		tx.grown[tx.s.databaseOf(o)] = true
+	if tx.grownDatabases != nil && bytes > 0 {
+		tx.grownDatabases[tx.s.databaseOf(o)] = true
 	}
 }
 
@@ -287,9 +287,9 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 	before := tx.s
 	grown := map[string]bool{}
 	tx.s.gen++
-	tx.grown = grown
+	tx.grownDatabases = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
-	tx.grown = nil
+	tx.grownDatabases = nil
 	if err != nil {
 		tx.rollBack(&before)
 		return catalog.Result{}, err
@@ -328,21 +328,21 @@ func (s *State) checkGrowth(after *usage, databases map[string]bool) *catalog.Er
 // usage compares the incrementally maintained usage with the result of a full scan.
 func (c *checker) usage() {
 	var want usage
-	for o := range c.s.Rows() {
+	for o := range c.state.Rows() {
 		size := sizeOf(o)
-		want.add(c.s, o, size)
-		want.classify(c.s, o, size, 1)
+		want.add(c.state, o, size)
+		want.classify(c.state, o, size, 1)
 		if r, ok := o.(*Client); ok {
 			for _, result := range tree.All(&r.results) {
-				want.addResult(c.s.gen, r, &result.Result, 1)
+				want.addResult(c.state.gen, r, &result.Result, 1)
 			}
-			if tree.Has(&c.s.sessions, r.ID) {
-				want.pools[sessionPool].add(c.s.gen, r.Account, 1)
+			if tree.Has(&c.state.sessions, r.ID) {
+				want.pools[sessionPool].add(c.state.gen, r.Account, 1)
 			}
 		}
 	}
 
-	got := &c.s.usage
+	got := &c.state.usage
 	equal := got.Usage == want.Usage && got.garbage == want.garbage &&
 		maps.Equal(maps.Collect(tree.All(&got.databases)), maps.Collect(tree.All(&want.databases)))
 	for p := range pools {

@@ -8,9 +8,9 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// running returns the running rebalance, or nil.
-func (s *State) running() *catalog.Rebalance {
-	if r := s.rebal; r != nil && r.Status == catalog.RebalanceRunning {
+// runningRebalance returns the running rebalance, or nil.
+func (s *State) runningRebalance() *catalog.Rebalance {
+	if r := s.rebalance; r != nil && r.Status == catalog.RebalanceRunning {
 		return r
 	}
 	return nil
@@ -74,7 +74,7 @@ func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
 			"%d moves in flight exceed the limit of %d", c.InFlight, catalog.MaxInFlight)
 	}
 
-	switch r := tx.s.rebal; {
+	switch r := tx.s.rebalance; {
 	case r == nil:
 		return nil
 	case r.Status == catalog.RebalanceRunning:
@@ -189,7 +189,7 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 				continue // an existing replica may stay even if its server is not registered
 			case !ok:
 				return reject(catalog.ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
-			case !assignable(v):
+			case !isAssignable(v):
 				return reject(catalog.ErrIneligibleReplica,
 					"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
 			}
@@ -220,16 +220,16 @@ func idList(ids []catalog.ServerID) string {
 type StepRebalance struct{ ID string }
 
 func (tx *Txn) stepRebalance(c StepRebalance) (catalog.Result, *catalog.Error) {
-	r := tx.s.running()
+	r := tx.s.runningRebalance()
 	if r == nil || r.ID != c.ID {
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress, "rebalance %q is not running", c.ID)
 	}
 	changed := tx.stepPlan(r)
-	return catalog.Result{Changed: changed, More: tx.work > maxAtomicWork && tx.s.running() != nil}, nil
+	return catalog.Result{Changed: changed, More: tx.work > maxAtomicWork && tx.s.runningRebalance() != nil}, nil
 }
 
 func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *catalog.Error) {
-	r := tx.s.running()
+	r := tx.s.runningRebalance()
 	switch {
 	case r == nil:
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress, "no rebalance is running")
@@ -238,7 +238,7 @@ func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *cata
 			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
 	n := tx.endPlan(r, catalog.RebalanceCanceled)
-	return catalog.Result{Changed: true, Moves: int32(n), More: tx.s.running() != nil}, nil
+	return catalog.Result{Changed: true, Moves: int32(n), More: tx.s.runningRebalance() != nil}, nil
 }
 
 func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
@@ -251,8 +251,8 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 		ID: "reassign-" + utoa(uint64(tx.rev)), Status: catalog.RebalanceRunning, Moves: moves, InFlight: catalog.MaxInFlight,
 		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
-	if old := tx.s.running(); old != nil {
-		r, err = tx.joined(old, moves)
+	if old := tx.s.runningRebalance(); old != nil {
+		r, err = tx.mergeMoves(old, moves)
 		if err != nil {
 			return catalog.Result{}, err
 		}
@@ -277,9 +277,9 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
 }
 
-// The joined method returns a copy of the running rebalance that also contains the given moves. A
+// mergeMoves returns a copy of the running rebalance that also contains the given moves. A
 // new move replaces a completed move of the same bucket.
-func (tx *Txn) joined(old *catalog.Rebalance, moves []catalog.Move) (*catalog.Rebalance, *catalog.Error) {
+func (tx *Txn) mergeMoves(old *catalog.Rebalance, moves []catalog.Move) (*catalog.Rebalance, *catalog.Error) {
 	if old.Rollback.Set {
 		return nil, reject(catalog.ErrRebalanceFailure, "rebalance %s is rolling back its moves; wait for it", old.ID)
 	}
@@ -308,7 +308,7 @@ func (tx *Txn) joined(old *catalog.Rebalance, moves []catalog.Move) (*catalog.Re
 // finishMoves completes the moves that an ISR change has unblocked, and starts the next ones. refs
 // must be sorted.
 func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
-	r := tx.s.running()
+	r := tx.s.runningRebalance()
 	if r == nil {
 		return
 	}
@@ -326,7 +326,7 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 
 		// A move that only adds replicas looks done once they are in sync, but must still set MinISR.
 		unfinished := moveGrows(m) || tx.s.Phase(*m) != catalog.MoveDone
-		if unfinished && tx.s.finishable(*m) {
+		if unfinished && tx.s.canFinish(*m) {
 			done = append(done, *m)
 		}
 	}
@@ -370,7 +370,7 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 		b := f(&e, &moves[i], old)
 		b.LeaderEpoch = old.LeaderEpoch
 		b.BucketEpoch = old.BucketEpoch
-		tx.s.stamp(&b)
+		tx.s.finishEdit(&b)
 		if b.Leader != old.Leader {
 			b.LeaderEpoch++
 		}
@@ -384,8 +384,11 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 	for i, m := range moves {
 		old := p.Bucket(int(m.Bucket.Bucket))
 		now := edits[i].Replicas
-		tx.regained(m.Bucket, now)
-		tx.movedAway(m.Bucket, filter(old.Replicas, func(id catalog.ServerID) bool { return !slices.Contains(now, id) }))
+		tx.cancelDeletions(m.Bucket, now)
+		tx.requestDeletions(
+			m.Bucket,
+			filter(old.Replicas, func(id catalog.ServerID) bool { return !slices.Contains(now, id) }),
+		)
 	}
 }
 
@@ -403,10 +406,11 @@ func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
 	tx.addWork(movesWork(r.Moves))
 	next := tx.s.planStep(r, tx.s.cluster.Lease)
 	tx.moveBuckets(next.due, (*elector).afterStart, maxAtomicWork)
-	if next.left == 0 && len(next.due) > 0 && tx.work <= maxAtomicWork { // moves that copy no data have already completed
+	if next.remaining == 0 && len(next.due) > 0 &&
+		tx.work <= maxAtomicWork { // moves that copy no data have already completed
 		next = tx.s.planStep(r, tx.s.cluster.Lease)
 	}
-	if next.left+len(next.due) > 0 {
+	if next.remaining+len(next.due) > 0 {
 		return len(next.due) > 0
 	}
 
@@ -433,7 +437,7 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 
 	n := *r
 	n.Revision = tx.rev
-	rest := tx.moveBuckets(back, (*elector).rolledBack, maxAtomicWork)
+	rest := tx.moveBuckets(back, (*elector).afterRollback, maxAtomicWork)
 	if len(rest) > 0 {
 		n.Rollback = catalog.Some(catalog.Rollback{Status: status, Next: rest[0].Bucket})
 		tx.putRebalance(&n)
@@ -453,11 +457,11 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 
 // planStep describes which moves of a rebalance can make progress now, and how many cannot.
 type planStep struct {
-	// The due field lists the moves that can start, and the moves that can complete without waiting
+	// due lists the moves that can start, and the moves that can complete without waiting
 	// for an AdjustISR from the bucket's leader. It is sorted by bucket, as moveBuckets requires.
 	due []catalog.Move
-	// left counts the other moves that are copying data or waiting.
-	left int
+	// remaining counts the other moves that are copying data or waiting.
+	remaining int
 	// impossible counts the moves that cannot complete.
 	impossible int
 }
@@ -472,12 +476,12 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 		switch s.Phase(m) {
 		case catalog.MoveCopying:
 			switch o := s.obstacle(m, now); {
-			case s.finishable(m):
+			case s.canFinish(m):
 				next.due = append(next.due, m)
 			case o.final:
 				next.impossible++
 			default:
-				next.left++
+				next.remaining++
 				if o.why == "" {
 					inFlight++
 				}
@@ -494,11 +498,11 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 		case o.final:
 			next.impossible++
 		case o.why != "":
-			next.left++ // it waits for a server
+			next.remaining++ // it waits for a server
 		case copies && inFlight >= r.InFlight:
-			next.left++ // it waits for its turn
-		case moveInProgress(&m, m.From) && !s.finishable(m):
-			next.left++ // starting it would change nothing, and it cannot finish yet
+			next.remaining++ // it waits for its turn
+		case moveInProgress(&m, m.From) && !s.canFinish(m):
+			next.remaining++ // starting it would change nothing, and it cannot finish yet
 		default:
 			next.due = append(next.due, m)
 			if copies {
@@ -511,8 +515,8 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 	return next
 }
 
-// finishable reports whether the next step can complete a move.
-func (s *State) finishable(m catalog.Move) bool {
+// canFinish reports whether the next step can complete a move.
+func (s *State) canFinish(m catalog.Move) bool {
 	b, ok := s.settledBucket(m.Bucket)
 	if !ok || !b.Ready {
 		return ok
@@ -530,10 +534,10 @@ func (s *State) awaitsRestore(ref catalog.BucketRef) bool {
 // RebalanceDue reports whether StepRebalance would change anything at the given lease clock time.
 // It checks every move of the plan.
 func (s *State) RebalanceDue(now catalog.Millis) (id string, due bool) {
-	r := s.running()
+	r := s.runningRebalance()
 	if r == nil {
 		return "", false
 	}
 	next := s.planStep(r, max(now, s.cluster.Lease))
-	return r.ID, r.Rollback.Set || len(next.due) > 0 || next.left == 0
+	return r.ID, r.Rollback.Set || len(next.due) > 0 || next.remaining == 0
 }

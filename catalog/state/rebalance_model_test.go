@@ -118,7 +118,7 @@ func (m *placementModel) command() catalog.Command {
 	if id, due := m.last.RebalanceDue(0); due && m.r.IntN(2) == 0 {
 		return StepRebalance{ID: id}
 	}
-	if r := m.last.running(); r != nil && m.r.IntN(4) > 0 {
+	if r := m.last.runningRebalance(); r != nil && m.r.IntN(4) > 0 {
 		refs = nil
 		for _, mv := range r.Moves {
 			refs = append(refs, mv.Bucket)
@@ -171,7 +171,7 @@ func (m *placementModel) step(cmd catalog.Command) {
 	t.Helper()
 	before := m.last
 	var copying []catalog.Move
-	if r := before.running(); r != nil {
+	if r := before.runningRebalance(); r != nil {
 		for _, mv := range r.Moves {
 			if before.Phase(mv) == catalog.MoveCopying {
 				copying = append(copying, mv)
@@ -238,7 +238,7 @@ func (m *placementModel) compare(
 	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
 	abandonedNow := unregistered && !slices.ContainsFunc(synced, m.last.hasServer)
-	abandonedEarlier := len(old.Suspect) > 0 && replicaHolders(&old) == len(old.Suspect)
+	abandonedEarlier := len(old.Suspect) > 0 && countHolders(&old) == len(old.Suspect)
 	abandoned := abandonedNow || abandonedEarlier
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:

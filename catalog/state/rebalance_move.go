@@ -77,9 +77,9 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	next.Replicas = to
 	next.MinISR = minISR
 	isRemoved := func(id catalog.ServerID) bool { return !slices.Contains(to, id) }
-	demote(&next.BucketState, b.Replicas, standingIf(wiped, isRemoved))
+	demote(&next.BucketState, b.Replicas, statusIf(wiped, isRemoved))
 
-	losesHolder := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState)
+	losesHolder := countHolders(&next.BucketState) < countHolders(&b.BucketState)
 	// While there are suspects, any replica may have the only copy of a record.
 	mayLoseOnlyCopy := len(b.Suspect) > 0 && !allIn(b.Replicas, to)
 	keepsEnoughCopies := e.shared || len(next.ISR)+len(next.Eligible) >= int(next.MinISR)
@@ -87,7 +87,7 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 		return b, false
 	}
 
-	if leader, standby, ok := electLeader(to, next.ISR, nil, e.standby, e.alive); ok {
+	if leader, standby, ok := chooseFromISR(to, next.ISR, nil, e.standby, e.isAlive); ok {
 		next.Leader = leader
 		next.Standby = standby
 	}
@@ -104,7 +104,7 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if !b.Ready { // no replica has data
 		b.Replicas = m.To
 		b.MinISR = e.minISR(len(m.To))
-		b, _ = e.start(b)
+		b, _ = e.restartEmpty(b)
 		return b
 	}
 	if b.Recovery == catalog.RecoverRestored { // a replica that is not a holder would count as a lost directory
@@ -121,7 +121,7 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return next
 	}
 	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
-		if leader, standby, ok := electLeader(m.To, b.ISR, nil, e.standby, e.alive); ok && leader != b.Leader {
+		if leader, standby, ok := chooseFromISR(m.To, b.ISR, nil, e.standby, e.isAlive); ok && leader != b.Leader {
 			b.Leader = leader
 			b.Standby = standby
 		}
@@ -133,7 +133,7 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 // not yet in sync. An existing replica that is down delays the move only if too few complete
 // replicas would remain.
 func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket, bool) {
-	needed := filter(m.To, func(id catalog.ServerID) bool { return e.alive(id) || !slices.Contains(m.From, id) })
+	needed := filter(m.To, func(id catalog.ServerID) bool { return e.isAlive(id) || !slices.Contains(m.From, id) })
 	if moveGrows(m) { // as in State.Phase
 		needed = addedReplicas(m)
 	}
@@ -143,9 +143,9 @@ func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket
 	return e.withReplicas(b, m.To, e.minISR(len(m.To)))
 }
 
-// rolledBack returns a bucket after its move was canceled. The bucket gets its old replicas back.
+// afterRollback returns a bucket after its move was canceled. The bucket gets its old replicas back.
 // It also keeps the new holders if it would otherwise lose its leader or too many copies.
-func (e *elector) rolledBack(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
+func (e *elector) afterRollback(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if awaitsRestore(&b.BucketState) {
 		return b
 	}
@@ -154,7 +154,7 @@ func (e *elector) rolledBack(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return next
 	}
 	rest := filter(b.Replicas, func(id catalog.ServerID) bool {
-		mayBeNeeded := holds(&b.BucketState, id) || len(b.Suspect) > 0
+		mayBeNeeded := isHolder(&b.BucketState, id) || len(b.Suspect) > 0
 		return mayBeNeeded && !slices.Contains(m.From, id)
 	})
 	next, _ := e.withReplicas(b, slices.Concat(m.From, rest), minISR)
@@ -165,8 +165,8 @@ func (e *elector) rolledBack(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 // A rebalance does not wait for a server tagged PermanentOffline.
 const goneAfter catalog.Millis = 300_000
 
-// gone reports whether a server is not expected to come back.
-func (s *State) gone(id catalog.ServerID, now catalog.Millis) bool {
+// isGone reports whether a server is not expected to come back.
+func (s *State) isGone(id catalog.ServerID, now catalog.Millis) bool {
 	v, ok := tree.Get(&s.servers, id)
 	if !ok {
 		return true
@@ -223,7 +223,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 
 	synced := func(id catalog.ServerID) bool { return slices.Contains(state.ISR, id) }
 	needed := addedReplicas(&m)
-	if len(needed) > 0 && state.Ready && s.unreplicated(unionReplicas(&m)) {
+	if len(needed) > 0 && state.Ready && s.anyUnreplicated(unionReplicas(&m)) {
 		return obstacle{why: "its tablet servers do not replicate data", final: true}
 	}
 
@@ -252,7 +252,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 // leavesTooFewCopies reports whether a move removes a holder, and would leave fewer complete replicas than
 // the minimum ISR even after the added ones have caught up.
 func (s *State) leavesTooFewCopies(m *catalog.Move, b *catalog.BucketState, added []catalog.ServerID) bool {
-	removesHolder := slices.ContainsFunc(removedReplicas(m), func(id catalog.ServerID) bool { return holds(b, id) })
+	removesHolder := slices.ContainsFunc(removedReplicas(m), func(id catalog.ServerID) bool { return isHolder(b, id) })
 	if !removesHolder {
 		return false
 	}
@@ -262,8 +262,8 @@ func (s *State) leavesTooFewCopies(m *catalog.Move, b *catalog.BucketState, adde
 	return len(added)+len(kept) < minISR(t, len(m.To), s.sharedStorage())
 }
 
-// unreplicated reports whether one of the given servers cannot copy a bucket.
-func (s *State) unreplicated(ids []catalog.ServerID) bool {
+// anyUnreplicated reports whether one of the given servers cannot copy a bucket.
+func (s *State) anyUnreplicated(ids []catalog.ServerID) bool {
 	return slices.ContainsFunc(ids, func(id catalog.ServerID) bool {
 		v, ok := tree.Get(&s.servers, id)
 		return ok && v.Storage == catalog.StorageUnreplicated
@@ -279,15 +279,15 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 	holders := slices.Concat(b.Eligible, b.Suspect)
 	var away catalog.Opt[catalog.ServerID]
 	for _, id := range holders {
-		if s.gone(id, now) {
+		if s.isGone(id, now) {
 			continue
 		}
-		if !away.Set || !s.alive(id) { // prefer to name a server that is down
+		if !away.Set || !s.isAlive(id) { // prefer to name a server that is down
 			away = catalog.Some(id)
 		}
 	}
 
-	if away.Set && s.alive(away.V) {
+	if away.Set && s.isAlive(away.V) {
 		return obstacle{why: "it has no leader"}
 	}
 	if away.Set {
@@ -314,7 +314,7 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 	switch {
 	case !ok:
 		o = obstacle{why: "no longer registered", final: true}
-	case s.gone(id, now):
+	case s.isGone(id, now):
 		o = obstacle{why: "gone", final: true}
 	case starting && v.Tag == catalog.PermanentOffline:
 		o = obstacle{why: "tagged permanent-offline", final: true}

@@ -13,7 +13,7 @@ type serverLoad struct {
 	replicas int // number of replicas, with the moves so far
 	leaders  int // number of those that are preferred leaders
 	rack     int // index of the server's rack
-	from     *catalog.Server
+	server   *catalog.Server
 }
 
 // PlanRebalance computes moves that achieve these goals:
@@ -33,7 +33,7 @@ type serverLoad struct {
 // error is an *Error with code ErrRebalanceFailure if a rebalance is running, or
 // ErrInvalidReplicationFactor if no server can take the replicas that must move.
 func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
-	if r := s.running(); r != nil {
+	if r := s.runningRebalance(); r != nil {
 		return nil, reject(catalog.ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
 	}
 	if limit < 1 || limit > catalog.MaxMoves {
@@ -98,7 +98,7 @@ func newPlanner(s *State, limit int) *planner {
 	racks := map[string]int{}
 	var anyWithoutRack, anyUnreplicated bool
 	for id, v := range tree.All(&s.servers) {
-		l := &serverLoad{ServerLoad: catalog.ServerLoad{ID: id}, from: v}
+		l := &serverLoad{ServerLoad: catalog.ServerLoad{ID: id}, server: v}
 		p.servers[id] = l
 		p.all = append(p.all, l)
 		if _, ok := racks[v.Rack]; !ok {
@@ -108,7 +108,7 @@ func newPlanner(s *State, limit int) *planner {
 		if v.Storage == catalog.StorageUnreplicated {
 			anyUnreplicated = true
 		}
-		if assignable(v) {
+		if isAssignable(v) {
 			p.free = append(p.free, l)
 			if v.Rack == "" {
 				anyWithoutRack = true
@@ -122,7 +122,7 @@ func newPlanner(s *State, limit int) *planner {
 
 	p.scans = maxPlanWork / max(1, len(p.free))
 	s.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-		pinned := anyUnreplicated && b.Ready && s.unreplicated(replicas)
+		pinned := anyUnreplicated && b.Ready && s.anyUnreplicated(replicas)
 		lost := s.sourceObstacle(&b, s.cluster.Lease).final || pinned
 		displaced := isDisplaced(&catalog.Bucket{BucketState: b, Replicas: replicas})
 		p.buckets = append(p.buckets, planBucket{ref: ref, from: replicas, lost: lost, displaced: displaced})
@@ -148,9 +148,9 @@ func newPlanner(s *State, limit int) *planner {
 	return p
 }
 
-// scattered calls f for each bucket until f returns false. It uses a large stride, so that adjacent
+// visitScattered calls f for each bucket until f returns false. It uses a large stride, so that adjacent
 // buckets are not visited consecutively.
-func (p *planner) scattered(f func(*planBucket) bool) {
+func (p *planner) visitScattered(f func(*planBucket) bool) {
 	n := len(p.buckets)
 	step := max(1, n*618/1000)
 	for gcd(step, n) != 1 {
@@ -173,9 +173,9 @@ func gcd(a, b int) int {
 	return a
 }
 
-// open makes a bucket's replica list writable. It returns false if the plan has reached its move
+// tryEdit makes a bucket's replica list writable. It returns false if the plan has reached its move
 // limit.
-func (p *planner) open(b *planBucket) bool {
+func (p *planner) tryEdit(b *planBucket) bool {
 	if b.to != nil {
 		return true
 	}
@@ -225,10 +225,10 @@ func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
 	return n
 }
 
-// The best method returns the best server to replace the replica at the given index. It considers
+// chooseReplacement returns the best server to replace the replica at the given index. It considers
 // only servers that do not host the bucket yet. It prefers the racks that have the fewest replicas
 // of the bucket, and then the least loaded server.
-func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
+func (p *planner) chooseReplacement(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
 	var out *serverLoad
 	least := 0
 	for _, l := range p.free {
@@ -251,17 +251,17 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 func (p *planner) drain(lost bool) *catalog.Error {
 	anyServer := func(*serverLoad) bool { return true }
 	var failed *catalog.Error
-	p.scattered(func(b *planBucket) bool {
+	p.visitScattered(func(b *planBucket) bool {
 		if b.lost != lost {
 			return true
 		}
 
 		for slot, id := range b.from {
-			if l, ok := p.servers[id]; ok && l.from.Tag != catalog.PermanentOffline {
+			if l, ok := p.servers[id]; ok && l.server.Tag != catalog.PermanentOffline {
 				continue
 			}
 
-			to := p.best(b, slot, anyServer)
+			to := p.chooseReplacement(b, slot, anyServer)
 			if to == nil && failed == nil {
 				failed = rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
 					"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
@@ -271,18 +271,18 @@ func (p *planner) drain(lost bool) *catalog.Error {
 			if to == nil {
 				continue
 			}
-			if !p.open(b) {
+			if !p.tryEdit(b) {
 				return false
 			}
 			p.place(b, slot, to)
 		}
 
-		if l, ok := p.servers[b.replicas()[0]]; ok && l.from.Tag != catalog.NoTag {
+		if l, ok := p.servers[b.replicas()[0]]; ok && l.server.Tag != catalog.NoTag {
 			slot := p.successor(b, anyServer)
 			if slot == 0 {
 				return true
 			}
-			if p.open(b) {
+			if p.tryEdit(b) {
 				p.prefer(b, slot)
 			}
 		}
@@ -298,7 +298,7 @@ func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
 	out := 0
 	for slot, id := range b.replicas() {
 		l, known := p.servers[id]
-		if slot == 0 || !known || !assignable(l.from) || !ok(l) {
+		if slot == 0 || !known || !isAssignable(l.server) || !ok(l) {
 			continue
 		}
 		if out == 0 || l.leaders < p.servers[b.replicas()[out]].leaders {
@@ -325,8 +325,8 @@ func (p *planner) share(count func(*serverLoad) int) share {
 	}
 }
 
-// outside reports whether the load of any eligible server is outside the accepted range.
-func (p *planner) outside(band share, count func(*serverLoad) int) bool {
+// anyOutside reports whether the load of any eligible server is outside the accepted range.
+func (p *planner) anyOutside(band share, count func(*serverLoad) int) bool {
 	return slices.ContainsFunc(p.free, func(l *serverLoad) bool { return count(l) < band.low || count(l) > band.high })
 }
 
@@ -349,29 +349,29 @@ func (p *planner) evenReplicas() {
 
 	band := p.share(countReplicas)
 	least := p.leastReplicas()
-	p.scattered(func(b *planBucket) bool {
+	p.visitScattered(func(b *planBucket) bool {
 		for slot, id := range b.replicas() {
 			l, ok := p.servers[id]
-			if !ok || b.lost || !assignable(l.from) || !band.improves(l.replicas, least) {
+			if !ok || b.lost || !isAssignable(l.server) || !band.improves(l.replicas, least) {
 				continue
 			}
 
 			p.scans--
 			clash := p.rackConflicts(b, slot, l)
-			to := p.best(b, slot, func(o *serverLoad) bool {
+			to := p.chooseReplacement(b, slot, func(o *serverLoad) bool {
 				return band.improves(l.replicas, o.replicas) && p.rackConflicts(b, slot, o) <= clash
 			})
 			if to == nil {
 				continue
 			}
-			if !p.open(b) {
+			if !p.tryEdit(b) {
 				return false
 			}
 
 			p.place(b, slot, to)
 			least = p.leastReplicas()
 		}
-		return p.scans > 0 && p.outside(band, countReplicas)
+		return p.scans > 0 && p.anyOutside(band, countReplicas)
 	})
 }
 
@@ -392,17 +392,17 @@ func (p *planner) evenLeaders() {
 
 	band := p.share(countLeaders)
 	for range 3 {
-		if !p.outside(band, countLeaders) {
+		if !p.anyOutside(band, countLeaders) {
 			return
 		}
 
-		p.scattered(func(b *planBucket) bool {
+		p.visitScattered(func(b *planBucket) bool {
 			l, ok := p.servers[b.replicas()[0]]
-			if !ok || b.lost || !assignable(l.from) || l.leaders <= band.even {
+			if !ok || b.lost || !isAssignable(l.server) || l.leaders <= band.even {
 				return true
 			}
 			if slot := p.successor(b, func(o *serverLoad) bool { return band.improves(l.leaders, o.leaders) }); slot > 0 {
-				if !p.open(b) {
+				if !p.tryEdit(b) {
 					return false
 				}
 				p.prefer(b, slot)
@@ -417,7 +417,7 @@ func (p *planner) plan() *catalog.RebalancePlan {
 	for i := range p.buckets {
 		b := &p.buckets[i]
 		if b.to == nil || slices.Equal(b.from, b.to) {
-			if l := p.servers[b.from[0]]; b.displaced && l != nil && assignable(l.from) {
+			if l := p.servers[b.from[0]]; b.displaced && l != nil && isAssignable(l.server) {
 				if len(out.Elections) < catalog.MaxMoves {
 					out.Elections = append(out.Elections, b.ref)
 				} else {

@@ -14,19 +14,19 @@ import (
 
 // chooseByLog returns the leader for a bucket that has no live complete replica. It returns false if the
 // bucket must wait for more reports, for a server or for an operator.
-func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
+func (e *elector) chooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
 	// In these cases, nothing shows that any of the logs was ever complete.
-	if len(b.Suspect) == 0 || lostAfterRestore(b) {
+	if len(b.Suspect) == 0 || mayHaveLostISR(b) {
 		return catalog.NoServer, false
 	}
 
 	// A lone suspect has no log to be compared with. After a restore, it must report anyway, because the
 	// report may show that the bucket has moved.
 	suspect := b.Suspect[0]
-	registered := filter(b.Replicas, e.registered)
+	registered := filter(b.Replicas, e.isRegistered)
 	alone := len(registered) == 1 && registered[0] == suspect
 	if alone && b.Recovery != catalog.RecoverRestored {
-		return suspect, e.alive(suspect)
+		return suspect, e.isAlive(suspect)
 	}
 
 	if !e.hasEnoughReports(b) {
@@ -38,7 +38,7 @@ func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
 // hasEnoughReports reports whether the reported logs satisfy the bucket's Recovery condition.
 func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
 	// Only the suspects had every committed record.
-	hasReported := func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 }
+	hasReported := func(id catalog.ServerID) bool { return indexOfReport(&b.BucketState, id) >= 0 }
 	if !slices.ContainsFunc(b.Suspect, hasReported) {
 		return false
 	}
@@ -50,7 +50,7 @@ func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
 	}
 
 	// Otherwise, any replica may have the only copy of a record.
-	return len(e.unreported(b)) == 0
+	return len(e.missingReports(b)) == 0
 }
 
 // mostRecentLog returns the reported log with the highest last epoch, and then the highest end offset.
@@ -97,7 +97,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		}
 
 		// The adopted list may no longer include the reporting server.
-		isFirstReport := reportedLog(&b.BucketState, c.Server) < 0
+		isFirstReport := indexOfReport(&b.BucketState, c.Server) < 0
 		if isFirstReport && slices.Contains(b.Replicas, c.Server) {
 			b.Logs = append(slices.Clip(b.Logs), catalog.LogEnd{Server: c.Server, Epoch: l.LastEpoch, Offset: l.End})
 		}
@@ -142,7 +142,7 @@ func isValidReplicaList(ids []catalog.ServerID) bool {
 	if len(ids) < 1 || len(ids) > 2*maxReplication {
 		return false
 	}
-	return !repeated(ids) && slices.Min(ids) >= 0
+	return !hasDuplicates(ids) && slices.Min(ids) >= 0
 }
 
 // adoptReplicas handles a report which shows that a bucket was moved after the snapshot that was restored.
@@ -166,7 +166,7 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:
 		return catalog.ErrInvalidCoordinator // this cluster has not issued that epoch
-	case !b.Ready || !tx.s.alive(server):
+	case !b.Ready || !tx.s.isAlive(server):
 		return catalog.ErrIneligibleReplica
 	}
 	return catalog.Done
@@ -177,9 +177,9 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 func (tx *Txn) forgetMoves(refs []catalog.BucketRef) {
 	for _, ref := range refs {
 		_, replicas, _ := tx.s.Bucket(ref)
-		tx.regained(ref, replicas)
+		tx.cancelDeletions(ref, replicas)
 	}
-	if old := tx.s.running(); old != nil && len(refs) > 0 {
+	if old := tx.s.runningRebalance(); old != nil && len(refs) > 0 {
 		r := *old
 		r.Revision = tx.rev
 		r.Moves = slices.DeleteFunc(slices.Clone(old.Moves), func(m catalog.Move) bool {
@@ -189,15 +189,15 @@ func (tx *Txn) forgetMoves(refs []catalog.BucketRef) {
 	}
 }
 
-// reportedLog returns the index of a server's entry in Logs, or -1.
-func reportedLog(s *catalog.BucketState, id catalog.ServerID) int {
+// indexOfReport returns the index of a server's entry in Logs, or -1.
+func indexOfReport(s *catalog.BucketState, id catalog.ServerID) int {
 	return slices.IndexFunc(s.Logs, func(l catalog.LogEnd) bool { return l.Server == id })
 }
 
 // mayHaveLostISR reports whether a restored bucket has lost so many directories that they could have been
 // its whole ISR.
-func lostAfterRestore(b *catalog.Bucket) bool {
-	lost := len(b.Replicas) - replicaHolders(&b.BucketState)
+func mayHaveLostISR(b *catalog.Bucket) bool {
+	lost := len(b.Replicas) - countHolders(&b.BucketState)
 	return b.Recovery == catalog.RecoverRestored && lost >= int(b.MinISR)
 }
 
@@ -206,19 +206,19 @@ func awaitsRestore(s *catalog.BucketState) bool {
 	return s.Recovery == catalog.RecoverRestored && s.Leader == catalog.NoServer
 }
 
-// unreported returns the replicas that are expected to report their logs and have not done so. A
+// missingReports returns the replicas that are expected to report their logs and have not done so. A
 // suspect may be unregistered if it joined the cluster after the snapshot that was restored.
-func (s *State) unreported(b *catalog.Bucket) []catalog.ServerID {
+func (s *State) missingReports(b *catalog.Bucket) []catalog.ServerID {
 	return filter(b.Replicas, func(id catalog.ServerID) bool {
-		if reportedLog(&b.BucketState, id) >= 0 {
+		if indexOfReport(&b.BucketState, id) >= 0 {
 			return false
 		}
-		return s.registered(id) || slices.Contains(b.Suspect, id)
+		return s.isRegistered(id) || slices.Contains(b.Suspect, id)
 	})
 }
 
-// registered reports whether a server has a record that is not about to be deleted.
-func (s *State) registered(id catalog.ServerID) bool {
+// isRegistered reports whether a server has a record that is not about to be deleted.
+func (s *State) isRegistered(id catalog.ServerID) bool {
 	v, ok := tree.Get(&s.servers, id)
 	return ok && v.Failover.Abandoned <= v.Failover.Registered
 }
@@ -232,8 +232,8 @@ func (s *State) leaderlessCause(b *catalog.Bucket) string {
 		return "it waits for tablet server " + itoa(int64(b.Eligible[0])) + ", which has all rows, to start"
 	case len(b.Eligible) > 0:
 		return "it waits for one of tablet servers " + idList(b.Eligible) + ", which have all rows, to start"
-	case len(b.Suspect) == 0 || lostAfterRestore(b):
+	case len(b.Suspect) == 0 || mayHaveLostISR(b):
 		return "the directories that had all rows may be lost, so only an operator can elect a leader"
 	}
-	return "it waits for tablet servers " + idList(s.unreported(b)) + " to start and report their logs"
+	return "it waits for tablet servers " + idList(s.missingReports(b)) + " to start and report their logs"
 }

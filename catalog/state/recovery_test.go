@@ -474,7 +474,7 @@ func TestMinISR_GrowsWithTheBucket(t *testing.T) {
 
 	h.inSync(ref, a, b, c)
 	if s, replicas := h.bucket(ref); s.MinISR != 2 {
-		t.Errorf("MinISR = %d with replicas %v and rebalance status %d, want 2", s.MinISR, replicas, h.last.rebal.Status)
+		t.Errorf("MinISR = %d with replicas %v and rebalance status %d, want 2", s.MinISR, replicas, h.last.rebalance.Status)
 	}
 }
 

@@ -22,14 +22,14 @@ func snapshotsKept(t *catalog.Table) int { return t.IntProperty(propSnapshots, d
 
 // RemoteStorage returns the remote storage row of a table or of one of its partitions.
 func (s *State) RemoteStorage(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) (*catalog.RemoteStorage, bool) {
-	return tree.Get(&s.stored, string(objectKey(t, p)))
+	return tree.Get(&s.remoteStorage, string(objectKey(t, p)))
 }
 
 // RemoteStorageOf returns an iterator over the remote storage rows of a table. It yields the
 // table's own row first, and then the rows of the table's partitions in ID order.
 func (s *State) RemoteStorageOf(t catalog.TableID) iter.Seq[*catalog.RemoteStorage] {
 	return func(yield func(*catalog.RemoteStorage) bool) {
-		tree.Ascend(&s.stored, tablePrefix(t), func(_ string, r *catalog.RemoteStorage) bool {
+		tree.Ascend(&s.remoteStorage, tablePrefix(t), func(_ string, r *catalog.RemoteStorage) bool {
 			return r.Table == t && yield(r)
 		})
 	}
@@ -81,17 +81,17 @@ func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.Bucke
 	}
 
 	tx.charge(r, bytes)
-	tree.Set(&tx.s.stored, tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r), r)
 }
 
 // deleteStored deletes the RemoteStorage row of a dropped table or partition.
 func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
 	if r, ok := tx.s.RemoteStorage(t, p); ok {
-		tx.s.hash -= tx.hash.stored(r)
+		tx.s.hash -= tx.hash.remoteStorage(r)
 		size := sizeOf(r)
 		tx.charge(r, -size)
 		tx.addWork(size)
-		tree.Delete(&tx.s.stored, tx.s.gen, remoteStorageKey(r))
+		tree.Delete(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r))
 	}
 }
 
@@ -201,7 +201,7 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if err := mutable(t); err != nil {
+	if err := checkMutable(t); err != nil {
 		return catalog.Result{}, err
 	}
 

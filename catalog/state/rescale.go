@@ -23,7 +23,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 		return catalog.Result{}, asError(err)
 	}
 	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
-		return catalog.Result{}, because(reject(catalog.ErrInvalidAlterTable,
+		return catalog.Result{}, withReason(reject(catalog.ErrInvalidAlterTable,
 			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}

@@ -47,7 +47,7 @@ func (s *State) Restorable() *State {
 		tx.deleteClient(c)
 	}
 
-	for path, ok := tx.s.orphan(); ok; path, ok = tx.s.orphan() {
+	for path, ok := tx.s.firstOrphan(); ok; path, ok = tx.s.firstOrphan() {
 		tx.removeZnode(path)
 	}
 
@@ -139,9 +139,9 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	return tx.Publish()
 }
 
-// The restoring method returns the restore in progress. It returns an error unless that restore has
+// findRestore returns the restore in progress. It returns an error unless that restore has
 // the given ID.
-func (tx *Txn) restoring(id catalog.Revision) (*Restore, *catalog.Error) {
+func (tx *Txn) findRestore(id catalog.Revision) (*Restore, *catalog.Error) {
 	if r := tx.s.restore; r != nil && r.ID == id {
 		return r, nil
 	}
@@ -160,7 +160,7 @@ type RestorePart struct {
 }
 
 func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
-	r, e := tx.restoring(c.Restore)
+	r, e := tx.findRestore(c.Restore)
 	if e != nil {
 		return catalog.Result{}, e
 	}
@@ -235,7 +235,7 @@ type CommitRestore struct {
 // ID, feature level, members, member settings, term, clocks and client ID range. All sessions and
 // leases are revoked (see Grace).
 func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
-	r, e := tx.restoring(c.Restore)
+	r, e := tx.findRestore(c.Restore)
 	if e != nil {
 		return catalog.Result{}, e
 	}
@@ -291,6 +291,6 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	tx.s = n.s
 	tx.rev = n.rev
 	tx.poolKnown = false
-	tx.change(before, tx.clusterRow())
+	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true, Coordinator: max(cl.Coordinator, 0)}, nil
 }

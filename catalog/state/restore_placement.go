@@ -36,7 +36,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	}
 
 	for v := range servers.Servers() {
-		if servers.registered(v.ID) { // settling the buckets completes the removal of an abandoned server
+		if servers.isRegistered(v.ID) { // settling the buckets completes the removal of an abandoned server
 			row := *v
 			row.Live = false
 			row.ShuttingDown = false
@@ -50,11 +50,11 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		}
 	}
 
-	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, by: int32(by)}
+	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, epochBump: int32(by)}
 	for t := range snapshot.TablesByID() {
-		r.table(t)
+		r.restoreTable(t)
 	}
-	r.moves()
+	r.restoreMoves()
 }
 
 // isSuccessorOf reports whether s is a later state of the snapshot's cluster, with the same kind of storage.
@@ -93,19 +93,19 @@ func (s *State) highestEpoch() int64 {
 type placementRestorer struct {
 	tx                *Txn
 	snapshot, current *State
-	by                int32 // added to the epochs of the snapshot
+	epochBump         int32 // added to the epochs of the snapshot
 }
 
-// table rewrites a table and its partitions.
-func (r *placementRestorer) table(t *catalog.Table) {
+// restoreTable rewrites a table and its partitions.
+func (r *placementRestorer) restoreTable(t *catalog.Table) {
 	restore := func(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) {
 		from := r.snapshot
-		if r.kept(ref) {
+		if r.keepsPlacement(ref) {
 			from = r.current
-			_, p, since = from.placed(objectOf(ref))
+			_, p, since = from.findPlacement(objectOf(ref))
 		}
 		if p != nil {
-			r.tx.setPlacement(ref, r.placement(from, t.ID, p, since))
+			r.tx.setPlacement(ref, r.restorePlacement(from, t.ID, p, since))
 		}
 	}
 
@@ -115,10 +115,10 @@ func (r *placementRestorer) table(t *catalog.Table) {
 	}
 }
 
-// kept reports whether a bucket's table or partition exists in both states, and keeps its current
+// keepsPlacement reports whether a bucket's table or partition exists in both states, and keeps its current
 // placement. An import can give the same ID to different objects in two incarnations.
-func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
-	if _, p, _ := r.current.placed(objectOf(ref)); p == nil {
+func (r *placementRestorer) keepsPlacement(ref catalog.BucketRef) bool {
+	if _, p, _ := r.current.findPlacement(objectOf(ref)); p == nil {
 		return false
 	}
 	if ref.Partition.Set {
@@ -131,28 +131,28 @@ func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
 	return ok && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets && !was.Partitioned()
 }
 
-// placement returns the restored form of a placement of the given state.
-func (r *placementRestorer) placement(
+// restorePlacement returns the restored form of a placement of the given state.
+func (r *placementRestorer) restorePlacement(
 	from *State, table catalog.TableID, p *catalog.Placement, since catalog.Revision,
 ) *catalog.Placement {
 	e := from.elector(table)
 	cl := &r.tx.s.cluster
 	if from.FailingOver() {
-		p = r.tx.settled(&e, p, since)
+		p = r.tx.settlePlacement(&e, p, since)
 	}
 
 	q := new(catalog.Placement)
 	q.Pack(p.Len(), func(i int) catalog.Bucket {
 		b := p.Bucket(i)
-		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) standing { return absent })
+		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) serverStatus { return absent })
 		b.Yield = false
 		b.CoordinatorEpoch = cl.Coordinator
 		if from == r.current {
 			b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
 			b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
 		} else {
-			b.LeaderEpoch += catalog.LeaderEpoch(r.by)
-			b.BucketEpoch += catalog.BucketEpoch(r.by)
+			b.LeaderEpoch += catalog.LeaderEpoch(r.epochBump)
+			b.BucketEpoch += catalog.BucketEpoch(r.epochBump)
 			if !e.shared {
 				r.distrust(&b)
 			}
@@ -169,7 +169,7 @@ func (r *placementRestorer) placement(
 // as lost: servers that were abandoned or have another directory by now, and as many others as the
 // bucket had lost holders.
 func (r *placementRestorer) distrust(b *catalog.Bucket) {
-	lost := int(b.MinISR) - replicaHolders(&b.BucketState)
+	lost := int(b.MinISR) - countHolders(&b.BucketState)
 	if b.Recovery == catalog.RecoverRestored {
 		lost = len(b.Replicas)
 	}
@@ -179,7 +179,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	for _, id := range b.Replicas {
 		if r.hasDirectory(b, id) {
 			intact = append(intact, id)
-		} else if !holds(&b.BucketState, id) {
+		} else if !isHolder(&b.BucketState, id) {
 			lost--
 		}
 	}
@@ -187,7 +187,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	// Any other replica that is not a holder may be one of the rest.
 	var suspects []catalog.ServerID
 	for _, id := range intact {
-		if lost > 0 && !holds(&b.BucketState, id) {
+		if lost > 0 && !isHolder(&b.BucketState, id) {
 			lost--
 			continue
 		}
@@ -208,40 +208,40 @@ func (r *placementRestorer) hasDirectory(b *catalog.Bucket, id catalog.ServerID)
 	was, known := tree.Get(&r.snapshot.servers, id)
 	if !known {
 		// A suspect without a record was adopted after an earlier restore.
-		return holds(&b.BucketState, id)
+		return isHolder(&b.BucketState, id)
 	}
 	now, registered := tree.Get(&r.tx.s.servers, id)
 	return registered && was.DirectoryID == now.DirectoryID
 }
 
-// moves replaces the rebalance and the pending deletions of moved replicas with the current ones.
+// restoreMoves replaces the rebalance and the pending deletions of moved replicas with the current ones.
 // A deletion from the snapshot is never kept, because the replica may have been moved back.
-func (r *placementRestorer) moves() {
+func (r *placementRestorer) restoreMoves() {
 	tx := r.tx
 	for d := range r.snapshot.DroppedBuckets() {
 		tx.deleteDropped(d)
 	}
 
 	for d := range r.current.DroppedBuckets() {
-		if _, ok := tx.s.bucket(droppedBucket(d)); ok && r.kept(droppedBucket(d)) {
+		if _, ok := tx.s.bucket(droppedBucket(d)); ok && r.keepsPlacement(droppedBucket(d)) {
 			tx.putDropped(nil, new(*d))
 		}
 	}
 
 	from := r.snapshot
-	if r.current.rebal != nil {
+	if r.current.rebalance != nil {
 		from = r.current
 	}
-	if from.rebal == nil {
+	if from.rebalance == nil {
 		return
 	}
 
-	plan := *from.rebal
+	plan := *from.rebalance
 	if plan.Status == catalog.RebalanceRunning {
 		// A move is only valid if its bucket comes from the same state as the plan.
 		planIsCurrent := from == r.current
 		plan.Moves = slices.DeleteFunc(slices.Clone(plan.Moves), func(m catalog.Move) bool {
-			return r.kept(m.Bucket) != planIsCurrent
+			return r.keepsPlacement(m.Bucket) != planIsCurrent
 		})
 	}
 	tx.putRebalance(&plan)

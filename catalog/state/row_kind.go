@@ -9,11 +9,11 @@ import (
 // rowKind describes one kind of row.
 type rowKind struct {
 	make func() catalog.Object
-	// The size function returns the memory that a row retains; see size.go.
+	// size returns the memory that a row retains; see size.go.
 	size func(catalog.Object) int64
-	// The load function adds a row from a snapshot to a state.
+	// load adds a row from a snapshot to a state.
 	load func(*Txn, catalog.Object)
-	// The check function verifies all rows of the kind, and their indexes.
+	// check verifies all rows of the kind, and their indexes.
 	check func(*checker)
 }
 
@@ -53,21 +53,21 @@ func init() {
 	defineRow(rebalanceSize, (*Txn).loadRebalance, (*checker).rebalance)
 	defineRow(importSize, loadWith((*Txn).putImport), (*checker).imports)
 	defineRow(clientSize, (*Txn).putClient, (*checker).clients)
-	defineRow(storedSize, (*Txn).loadStored, (*checker).stored)
+	defineRow(storedSize, (*Txn).loadStored, (*checker).remoteStorage)
 	defineRow(principalSize, (*Txn).loadPrincipal, (*checker).principals)
 	defineRow(pastSize, (*Txn).loadPast, (*checker).pastPartitions)
 	defineRow(znodeSize, (*Txn).loadZnode, (*checker).znodes)
 }
 
 func (tx *Txn) loadStored(r *catalog.RemoteStorage) {
-	tx.s.hash += tx.hash.stored(r)
+	tx.s.hash += tx.hash.remoteStorage(r)
 	tx.charge(r, sizeOf(r))
-	tree.Set(&tx.s.stored, tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r), r)
 }
 
 func (tx *Txn) loadRebalance(r *catalog.Rebalance) {
 	account(tx, nil, r)
-	tx.s.rebal = r
+	tx.s.rebalance = r
 }
 
 func (tx *Txn) loadPrincipal(r *catalog.Principal) {
@@ -76,7 +76,7 @@ func (tx *Txn) loadPrincipal(r *catalog.Principal) {
 }
 
 func (tx *Txn) loadPast(r *catalog.PastPartition) {
-	set := tx.partitions(r.Table)
+	set := tx.ownPartitions(r.Table)
 	// Delete any existing entry first. Otherwise, putPast would treat a duplicate row as an update,
 	// and Check would not detect the duplicate.
 	tree.Delete(&set.past, tx.s.gen, r.Name)

@@ -22,7 +22,7 @@ type smallEvent struct {
 	one [1]catalog.Change
 }
 
-func (tx *Txn) change(before, after catalog.Object) {
+func (tx *Txn) recordChange(before, after catalog.Object) {
 	if tx.event == nil {
 		tx.event = new(smallEvent)
 	}
@@ -72,11 +72,11 @@ func replace[T any, P row[T]](tx *Txn, old, v P) {
 	account(tx, old, v)
 	switch {
 	case old == nil:
-		tx.change(nil, v)
+		tx.recordChange(nil, v)
 	case v == nil:
-		tx.change(old, nil)
+		tx.recordChange(old, nil)
 	default:
-		tx.change(old, v)
+		tx.recordChange(old, v)
 	}
 }
 
@@ -107,7 +107,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	}
 	if was != nil && was == t.Placement && tree.Len(&tx.s.failing) > 0 { // the new revision marks it as settled
 		e := tx.s.elector(t.ID)
-		t.Placement = tx.settled(&e, was, old.Revision)
+		t.Placement = tx.settlePlacement(&e, was, old.Revision)
 	}
 
 	tx.rehost(objectID(t.ID), was, t.Placement)
@@ -152,8 +152,8 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 	tree.Delete(&tx.s.purging, g, t.ID)
 }
 
-// partitions returns a writable copy of a table's partition set, which the transaction owns.
-func (tx *Txn) partitions(id catalog.TableID) *partitionSet {
+// ownPartitions returns a writable copy of a table's partition set, which the transaction owns.
+func (tx *Txn) ownPartitions(id catalog.TableID) *partitionSet {
 	set, ok := tree.Get(&tx.s.parts, id)
 	if ok && set.gen == tx.s.gen {
 		return set
@@ -170,7 +170,7 @@ func (tx *Txn) partitions(id catalog.TableID) *partitionSet {
 func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	g := tx.s.gen
 	replace(tx, old, p)
-	set := tx.partitions(p.Table)
+	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, old, -1)
 	tx.recountPartition(set, p, 1)
 
@@ -198,12 +198,12 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 			tree.Set(&tx.s.unplacedSets, g, p.Table, struct{}{})
 		}
 	case p.Placement != nil && wasUnplaced:
-		tx.nowPlaced(set, p)
+		tx.unindexUnplaced(set, p)
 	}
 }
 
-// nowPlaced removes a partition from the index of unassigned partitions.
-func (tx *Txn) nowPlaced(set *partitionSet, p *catalog.Partition) {
+// unindexUnplaced removes a partition from the index of unassigned partitions.
+func (tx *Txn) unindexUnplaced(set *partitionSet, p *catalog.Partition) {
 	tree.Delete(&set.unplaced, tx.s.gen, p.ID)
 	tx.s.unplacedParts--
 	if tree.Len(&set.unplaced) == 0 {
@@ -214,7 +214,7 @@ func (tx *Txn) nowPlaced(set *partitionSet, p *catalog.Partition) {
 func (tx *Txn) deletePartition(p *catalog.Partition) {
 	g := tx.s.gen
 	replace(tx, p, nil)
-	set := tx.partitions(p.Table)
+	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, p, -1)
 	tx.rehost(partitionBit|objectID(p.ID), p.Placement, nil)
 	tree.Delete(&set.byName, g, p.Name)
@@ -230,7 +230,7 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 
 	tree.Delete(&tx.s.partIDs, g, p.ID)
 	if p.Placement == nil {
-		tx.nowPlaced(set, p)
+		tx.unindexUnplaced(set, p)
 	}
 	tx.deleteStored(p.Table, catalog.Some(p.ID))
 }
@@ -307,8 +307,8 @@ func (tx *Txn) moveKey(old, v *catalog.KeyValue) {
 }
 
 func (tx *Txn) putRebalance(r *catalog.Rebalance) {
-	replace(tx, tx.s.rebal, r)
-	tx.s.rebal = r
+	replace(tx, tx.s.rebalance, r)
+	tx.s.rebalance = r
 }
 
 // putDropped writes the record of a dropped table or partition.

@@ -14,8 +14,8 @@ func (s *State) sharedStorage() bool {
 	return ok && v.Storage == catalog.StorageShared
 }
 
-// assignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
-func assignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
+// isAssignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
+func isAssignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
 
 // Limits of a tablet server registration.
 const minServerTTL catalog.Millis = 1_000
@@ -49,9 +49,19 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	}
 
 	v := &catalog.Server{
-		ID: c.ID, Incarnation: serverAt(cl.Incarnation, tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners,
-		Rack: c.Rack, TTL: c.TTL, Storage: c.Storage,
-		RenewTime: cl.Lease, RenewRevision: tx.rev, Live: true, RegisterTime: cl.Wall, Owner: tx.actor, Revision: tx.rev,
+		ID:            c.ID,
+		Incarnation:   serverIncarnationAt(cl.Incarnation, tx.rev),
+		DirectoryID:   c.DirectoryID,
+		Listeners:     c.Listeners,
+		Rack:          c.Rack,
+		TTL:           c.TTL,
+		Storage:       c.Storage,
+		RenewTime:     cl.Lease,
+		RenewRevision: tx.rev,
+		Live:          true,
+		RegisterTime:  cl.Wall,
+		Owner:         tx.actor,
+		Revision:      tx.rev,
 	}
 	growth := sizeOf(v)
 	if old != nil {
@@ -113,7 +123,8 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 
 	// Only a restore lets a cluster inherit directories. Another cluster uses the same table IDs for
 	// different tables.
-	issuedHere := c.Previous >= serverAt(cl.Incarnation, 0) && c.Previous <= serverAt(cl.Incarnation, s.revision)
+	issuedHere := c.Previous >= serverIncarnationAt(cl.Incarnation, 0) &&
+		c.Previous <= serverIncarnationAt(cl.Incarnation, s.revision)
 	if c.Previous != 0 && !issuedHere && !cl.Restored() {
 		return reject(catalog.ErrInvalidArgument,
 			"directory %s of tablet server %d belongs to another cluster; "+
@@ -131,7 +142,7 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 		return err
 	}
 	if n := s.soleCopies(c.ID); n > 0 {
-		return because(rejectLimit(catalog.ErrServerIDInUse, 0, uint64(n),
+		return withReason(rejectLimit(catalog.ErrServerIDInUse, 0, uint64(n),
 			"directory %s of tablet server %d has the only copy of %d buckets: "+
 				"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID,
 			n), catalog.ReasonAbandonRequired)

@@ -75,8 +75,8 @@ const (
 
 func reserveFor(quota int64) int64 { return max(quota/reserveFraction, minReserveBytes) }
 
-// free returns the unused capacity of a pool, which may be negative.
-func (s *State) free(p pool) int64 {
+// freeCapacity returns the unused capacity of a pool, which may be negative.
+func (s *State) freeCapacity(p pool) int64 {
 	total := s.usage.pools[p].total
 	quota := s.Quota()
 	reserve := reserveFor(quota)
@@ -109,7 +109,7 @@ func (s *State) excessOfOthers(p pool, quota int64) int64 {
 // share returns how much of a pool an account holds, and whether it may take n more.
 func (s *State) share(p pool, account string, n int64) (held int64, ok bool) {
 	held, _ = tree.Get(&s.usage.pools[p].accounts, account)
-	return held, held+n <= shareFactor*(s.free(p)-n)
+	return held, held+n <= shareFactor*(s.freeCapacity(p)-n)
 }
 
 // checkShare returns an error with the given code unless an account may take n more of a pool.
@@ -118,7 +118,7 @@ func (s *State) checkShare(code catalog.Code, p pool, account string, n int64) *
 	if ok {
 		return nil
 	}
-	free := s.free(p)
+	free := s.freeCapacity(p)
 	limit := max(0, free+held) * shareFactor / (shareFactor + 1)
 	return rejectLimit(code, uint64(limit), uint64(held+n),
 		"account %q holds %d of %d %s and needs %d more, but its share is %d",
@@ -168,7 +168,7 @@ func (s *State) checkBulk(account string, bytes int64) *catalog.Error {
 	if bytes <= smallResult {
 		return nil
 	}
-	if held, _ := s.share(bulkPool, account, 0); held == 0 && s.free(bulkPool) > 0 {
+	if held, _ := s.share(bulkPool, account, 0); held == 0 && s.freeCapacity(bulkPool) > 0 {
 		return nil
 	}
 	return s.checkShare(catalog.ErrBusy, bulkPool, account, bytes)
@@ -179,7 +179,7 @@ func (s *State) checkBulk(account string, bytes int64) *catalog.Error {
 func (s *State) Shortages() (out []string) {
 	for p, what := range poolNames {
 		u := &s.usage.pools[p]
-		free := s.free(pool(p))
+		free := s.freeCapacity(pool(p))
 		if u.total <= 3*free {
 			continue
 		}

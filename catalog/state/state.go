@@ -12,13 +12,13 @@ import (
 // State is the complete replicated state at one revision. It is immutable, so it is safe for
 // concurrent use and can be retained. Callers must not modify the rows that it returns.
 type State struct {
-	gen      uint64
-	revision catalog.Revision
-	cluster  catalog.Cluster
-	rebal    *catalog.Rebalance
-	restore  *Restore // not part of the hash
-	hash     uint64   // sum of the hashes of all rows except the cluster row
-	usage    usage
+	gen       uint64
+	revision  catalog.Revision
+	cluster   catalog.Cluster
+	rebalance *catalog.Rebalance
+	restore   *Restore // not part of the hash
+	hash      uint64   // sum of the hashes of all rows except the cluster row
+	usage     usage
 
 	databases tree.Map[string, *catalog.Database]
 	tables    tree.Map[string, *catalog.Table] // tables that are not dropped, keyed by path
@@ -38,36 +38,36 @@ type State struct {
 	// droppedBuckets holds the drop records of replicas that were moved to other servers.
 	droppedBuckets tree.Map[string, *catalog.DroppedObject]
 
-	stored tree.Map[string, *catalog.RemoteStorage] // keyed by objectKey
+	remoteStorage tree.Map[string, *catalog.RemoteStorage] // keyed by objectKey
 
 	principals tree.Map[string, *catalog.Principal]
 
 	znodes znodeTree
 
 	// The following indexes are derived from the rows, and verified by Check.
-	unplacedTables tree.Map[catalog.TableID, struct{}] // unpartitioned tables that have no placement
-	unplacedSets   tree.Map[catalog.TableID, struct{}] // tables that have partitions without a placement
-	unplacedParts  int                                 // number of partitions without a placement
-	purging        tree.Map[catalog.TableID, struct{}] // dropped tables that still have partitions
-	unhealthy      UnhealthyBuckets                    // bucket counts of all tables that are not dropped
-	expiredServers int                                 // number of tablet servers whose lease has expired
-	hosts          tree.Map[catalog.ServerID, *hosted] // replicas of each tablet server
-	failing        tree.Map[catalog.ServerID, uint8]   // remaining passes of each failover in progress
+	unplacedTables tree.Map[catalog.TableID, struct{}]    // unpartitioned tables that have no placement
+	unplacedSets   tree.Map[catalog.TableID, struct{}]    // tables that have partitions without a placement
+	unplacedParts  int                                    // number of partitions without a placement
+	purging        tree.Map[catalog.TableID, struct{}]    // dropped tables that still have partitions
+	unhealthy      UnhealthyBuckets                       // bucket counts of all tables that are not dropped
+	expiredServers int                                    // number of tablet servers whose lease has expired
+	hosts          tree.Map[catalog.ServerID, *hostIndex] // replicas of each tablet server
+	failing        tree.Map[catalog.ServerID, uint8]      // remaining passes of each failover in progress
 }
 
 // partitionSet holds the partitions of one table.
 type partitionSet struct {
 	gen    uint64
 	byName tree.Map[string, *catalog.Partition]
-	// The legacy field is the number of partitions that have no bucket count of their own.
+	// legacy is the number of partitions that have no bucket count of their own.
 	legacy int
 	// perEpoch is the number of partitions created at each layout epoch.
 	perEpoch tree.Map[catalog.Epoch, int]
 	unplaced tree.Map[catalog.PartitionID, struct{}]
-	// The unhealthy field counts the unhealthy buckets of these partitions, even if the table is
+	// unhealthy counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
 	unhealthy UnhealthyBuckets
-	// The past field holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
+	// past holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
 	past     tree.Map[string, int32]
 	pastHash uint64 // sum of the hashes of those records
 	pastSize int64  // sum of their sizes
@@ -271,14 +271,14 @@ func (s *State) DroppedBuckets() iter.Seq[*catalog.DroppedObject] {
 }
 
 // Rebalance returns the last rebalance plan, or nil.
-func (s *State) Rebalance() *catalog.Rebalance { return s.rebal }
+func (s *State) Rebalance() *catalog.Rebalance { return s.rebalance }
 
 // Counts returns the number of rows of each kind and of unhealthy buckets, in constant time.
 func (s *State) Counts() Counts {
 	return Counts{
 		Databases: tree.Len(&s.databases), Tables: tree.Len(&s.tables), Partitions: tree.Len(&s.partIDs),
 		Servers: tree.Len(&s.servers), Clients: tree.Len(&s.clients), Keys: tree.Len(&s.kv),
-		RemoteStorage: tree.Len(&s.stored), Principals: tree.Len(&s.principals),
+		RemoteStorage: tree.Len(&s.remoteStorage), Principals: tree.Len(&s.principals),
 		Unassigned: tree.Len(&s.unplacedTables) + s.unplacedParts,
 		Unhealthy:  s.unhealthy, ExpiredServers: s.expiredServers, FailingServers: tree.Len(&s.failing),
 		Znodes: tree.Len(&s.znodes.byDepth), ZooKeeperSessions: tree.Len(&s.znodes.sessions),

@@ -22,7 +22,7 @@ func (tx *Txn) findTable(path string, id catalog.Opt[catalog.TableID]) (*catalog
 	return t, nil
 }
 
-func mutable(t *catalog.Table) *catalog.Error {
+func checkMutable(t *catalog.Table) *catalog.Error {
 	if t.Importing() {
 		return reject(catalog.ErrTableImporting,
 			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
@@ -30,11 +30,11 @@ func mutable(t *catalog.Table) *catalog.Error {
 	return nil
 }
 
-// mutablePartitioned rejects a table that is not partitioned or is being imported.
-func (tx *Txn) mutablePartitioned(t *catalog.Table) *catalog.Error {
+// checkMutablePartitioned rejects a table that is not partitioned or is being imported.
+func (tx *Txn) checkMutablePartitioned(t *catalog.Table) *catalog.Error {
 	if !t.Partitioned() {
 		return reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	tx.addWork(int64(stringsSize(t.PartitionKeys))) // an error message may list the keys
-	return mutable(t)
+	return checkMutable(t)
 }

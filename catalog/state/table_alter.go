@@ -15,7 +15,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		}
 		return catalog.Result{}, err
 	}
-	if err := mutable(t); err != nil {
+	if err := checkMutable(t); err != nil {
 		return catalog.Result{}, err
 	}
 	if c.ExpectedRevision.Set && c.ExpectedRevision.V != t.Revision {
@@ -163,13 +163,13 @@ func alterTableProperties(t *catalog.Table, set []catalog.Property, reset []stri
 	}
 
 	for _, p := range own {
-		if err := alterable(t, p.Key, props); err != nil {
+		if err := checkAlterable(t, p.Key, props); err != nil {
 			return err
 		}
 	}
 
 	for _, k := range ownReset {
-		if err := alterable(t, k, props); err != nil {
+		if err := checkAlterable(t, k, props); err != nil {
 			return err
 		}
 	}
@@ -179,9 +179,9 @@ func alterTableProperties(t *catalog.Table, set []catalog.Property, reset []stri
 	return err
 }
 
-// The alterable method returns an error if a command changes a property that is fixed when the
+// checkAlterable returns an error if a command changes a property that is fixed when the
 // table is created.
-func alterable(t *catalog.Table, key string, after []catalog.Property) *catalog.Error {
+func checkAlterable(t *catalog.Table, key string, after []catalog.Property) *catalog.Error {
 	was, had := catalog.PropertyValue(t.Properties, key)
 	is, has := catalog.PropertyValue(after, key)
 	if had == has && sameProperty(catalog.Property{Key: key, Value: was}, catalog.Property{Key: key, Value: is}) {

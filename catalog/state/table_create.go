@@ -28,8 +28,13 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 				LayoutEpoch: t.Epoch,
 			}, nil
 		}
-		return catalog.Result{}, exists(catalog.ErrTableAlreadyExist, uint64(t.ID), "table %s already exists with ID %d",
-			c.Table, t.ID)
+		return catalog.Result{}, rejectExisting(
+			catalog.ErrTableAlreadyExist,
+			uint64(t.ID),
+			"table %s already exists with ID %d",
+			c.Table,
+			t.ID,
+		)
 	}
 
 	limits := tx.s.Limits(database)

@@ -31,12 +31,12 @@ type Txn struct {
 	hash        hasher
 	touched     []catalog.BucketEdit // scratch space for the buckets that a command changed in one row
 	assigned    assignment           // scratch space for new placements
-	plan        []planned            // scratch space for createPartitions
-	// grown is the set of databases whose usage the current command has increased. It is nil
+	plan        []plannedPartition   // scratch space for createPartitions
+	// grownDatabases is the set of databases whose usage the current command has increased. It is nil
 	// outside of applyMeasured.
-	grown    map[string]bool
-	replaced int64 // see Replaced
-	work     int64 // see Work
+	grownDatabases map[string]bool
+	replaced       int64 // see Replaced
+	work           int64 // see Work
 	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
 	// is written.
 	pool      serverPool
@@ -103,7 +103,7 @@ func (tx *Txn) Apply(
 
 	client, known, err := tx.admit(env)
 	if err != nil {
-		return tx.stamp(catalog.Result{Rejection: *err}), nil
+		return tx.withRevision(catalog.Result{Rejection: *err}), nil
 	}
 	if known != nil {
 		return *known, nil
@@ -116,11 +116,11 @@ func (tx *Txn) Apply(
 	}
 
 	trimResult(&res)
-	res = tx.stamp(res)
+	res = tx.withRevision(res)
 	// After ErrBusy, the command is retried with the same sequence number. The client's record is
 	// missing if the command removed it.
 	if client != nil && res.Rejection.Code != catalog.ErrBusy && tree.Has(&tx.s.clients, client.ID) {
-		tx.record(client, env.Sequence, res)
+		tx.storeResult(client, env.Sequence, res)
 	}
 
 	switch {
@@ -139,21 +139,21 @@ func (tx *Txn) Apply(
 	return res, event
 }
 
-func (tx *Txn) stamp(r catalog.Result) catalog.Result {
+func (tx *Txn) withRevision(r catalog.Result) catalog.Result {
 	r.Revision = tx.rev
 	return r
 }
 
 func (tx *Txn) executeUnlessFenced(env Envelope, cmd catalog.Command) (catalog.Result, *catalog.Error) {
-	if err := tx.fenced(env); err != nil {
+	if err := tx.checkFence(env); err != nil {
 		return catalog.Result{}, err
 	}
 	return tx.execute(cmd)
 }
 
-// fenced rejects a command whose fence does not match the current incarnation and coordinator
+// checkFence rejects a command whose fence does not match the current incarnation and coordinator
 // epoch.
-func (tx *Txn) fenced(env Envelope) *catalog.Error {
+func (tx *Txn) checkFence(env Envelope) *catalog.Error {
 	if !env.Fence.Set {
 		return nil
 	}

@@ -101,7 +101,7 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 	h.must(
 		catalog.CreatePartitions{Table: "d.t", Specs: dt("z"), Assignment: slices.Repeat([][]catalog.ServerID{{16}}, 4096)},
 	)
-	h.tx.movedAway(partitionRef(h, "z", 0), ids(17))
+	h.tx.requestDeletions(partitionRef(h, "z", 0), ids(17))
 	h.must(catalog.DropTable{Table: "d.t"})
 	if work := h.tx.Work(); work > stepBytes*9/8 {
 		t.Errorf("the drop did %d units of work, want about one step", work)

@@ -293,7 +293,7 @@ func (tx *Txn) notify(t znode.EventType, z *Znode) {
 
 // znodes checks the znode tree and its indexes.
 func (c *checker) znodes() {
-	t := &c.s.znodes
+	t := &c.state.znodes
 	indexed := 0
 	children := map[string]int32{}
 	owned := map[catalog.ClientID]int64{}
@@ -328,8 +328,8 @@ func (c *checker) znodes() {
 		delete(children, z.Path)
 	}
 
-	if im := c.s.cluster.Import; im.Active() && im.Digest != c.s.scanDigest() {
-		c.failf("I11: the digest of the import is %#x, but a scan computed %#x", im.Digest, c.s.scanDigest())
+	if im := c.state.cluster.Import; im.Active() && im.Digest != c.state.scanDigest() {
+		c.failf("I11: the digest of the import is %#x, but a scan computed %#x", im.Digest, c.state.scanDigest())
 	}
 	if len(children) > 0 {
 		c.failf("I19: %d parent znodes are missing, although their children exist", len(children))
@@ -339,7 +339,7 @@ func (c *checker) znodes() {
 	}
 
 	for id, n := range tree.All(&t.sessions) {
-		if session, ok := tree.Get(&c.s.clients, id); !ok || !session.ZooKeeper() || n != owned[id] {
+		if session, ok := tree.Get(&c.state.clients, id); !ok || !session.ZooKeeper() || n != owned[id] {
 			c.failf("I19: session %d is not a ZooKeeper session, or does not own %d bytes of znodes", id, n)
 		}
 		delete(owned, id)

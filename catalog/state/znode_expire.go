@@ -34,7 +34,7 @@ func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Mill
 	if s.cluster.Import.Active() {
 		return "", false
 	}
-	if path, ok := s.orphan(); ok {
+	if path, ok := s.firstOrphan(); ok {
 		return path, true
 	}
 

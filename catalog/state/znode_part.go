@@ -101,20 +101,20 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 func (c *WriteZnodes) unpack(data []byte) bool {
 	v := opReader{data: data}
 	v.decode(&c.Identities)
-	count := v.number(0, int64(min(len(data), znode.MaxOps)))
+	count := v.readNumber(0, int64(min(len(data), znode.MaxOps)))
 	c.Ops = make([]znode.Op, count)
 
 	var acl []znode.ACL
 	for i := 0; i < len(c.Ops) && !v.failed; i++ {
 		op := &c.Ops[i]
-		flags := v.number(0, opSameACL|opNullData)
-		op.Type = znode.OpType(v.number(0, math.MaxUint8))
-		op.Version = int32(v.number(math.MinInt32, math.MaxInt32))
-		op.Mode = znode.CreateMode(v.number(math.MinInt32, math.MaxInt32))
-		op.TTL = v.number(math.MinInt64, math.MaxInt64)
+		flags := v.readNumber(0, opSameACL|opNullData)
+		op.Type = znode.OpType(v.readNumber(0, math.MaxUint8))
+		op.Version = int32(v.readNumber(math.MinInt32, math.MaxInt32))
+		op.Mode = znode.CreateMode(v.readNumber(math.MinInt32, math.MaxInt32))
+		op.TTL = v.readNumber(math.MinInt64, math.MaxInt64)
 		op.NullData = flags&opNullData != 0
-		op.Path = string(v.bytes())
-		op.Data = append([]byte(nil), v.bytes()...)
+		op.Path = string(v.readBytes())
+		op.Data = append([]byte(nil), v.readBytes()...)
 		if !utf8.ValidString(op.Path) {
 			return false
 		}
@@ -127,24 +127,24 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 			op.ACL = acl
 		}
 	}
-	return !v.failed && v.at == len(data)
+	return !v.failed && v.offset == len(data)
 }
 
-// The bytes method reads a length and that many bytes.
-func (v *opReader) bytes() []byte {
-	n := int(v.number(0, math.MaxInt32))
-	if v.failed || n > len(v.data)-v.at {
+// readBytes reads a length and that many bytes.
+func (v *opReader) readBytes() []byte {
+	n := int(v.readNumber(0, math.MaxInt32))
+	if v.failed || n > len(v.data)-v.offset {
 		v.failed = true
 		return nil
 	}
-	v.at += n
-	return v.data[v.at-n : v.at]
+	v.offset += n
+	return v.data[v.offset-n : v.offset]
 }
 
 // decode reads a MessagePack value.
 func (v *opReader) decode(into any) {
-	rest, err := codec.Decode(v.data[v.at:], into)
-	v.at = len(v.data) - len(rest)
+	rest, err := codec.Decode(v.data[v.offset:], into)
+	v.offset = len(v.data) - len(rest)
 	if err != nil {
 		v.failed = true
 	}
@@ -227,16 +227,16 @@ func (tx *Txn) discardParts() {
 // opReader reads packed operations. On an invalid value, it sets the failed field and returns 0.
 type opReader struct {
 	data   []byte
-	at     int
+	offset int
 	failed bool
 }
 
-func (v *opReader) number(low, high int64) int64 {
-	n, size := binary.Varint(v.data[v.at:])
+func (v *opReader) readNumber(low, high int64) int64 {
+	n, size := binary.Varint(v.data[v.offset:])
 	if v.failed || size <= 0 || n < low || n > high {
 		v.failed = true
 		return 0
 	}
-	v.at += size
+	v.offset += size
 	return n
 }

@@ -204,8 +204,8 @@ func (s *State) firstEphemeral(session catalog.ClientID) (path string, ok bool) 
 	return "", false
 }
 
-// orphan returns an ephemeral znode whose session was closed, if there is one.
-func (s *State) orphan() (path string, ok bool) {
+// firstOrphan returns an ephemeral znode whose session was closed, if there is one.
+func (s *State) firstOrphan() (path string, ok bool) {
 	if id, _, ok := tree.First(&s.znodes.orphans); ok {
 		return s.firstEphemeral(id)
 	}
