@@ -1,7 +1,10 @@
 //nolint:revive // the Object methods are documented on the interface
 package catalog
 
-import "github.com/stavedb/stave/catalog/znode"
+import (
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/znode"
+)
 
 // ObjectKind identifies the type of a row.
 type ObjectKind uint8
@@ -98,3 +101,6 @@ type Event struct {
 	// Znodes lists the znode events in order. They are not part of the watch history.
 	Znodes []znode.Event `codec:"-"`
 }
+
+// hashed is embedded in a row to cache its hash.
+type hashed = rowhash.Cache

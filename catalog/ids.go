@@ -3,6 +3,7 @@ package catalog
 import (
 	"cmp"
 	"fmt"
+	"strconv"
 )
 
 // Identifiers and counters are named types, so that they cannot be mixed up.
@@ -98,3 +99,6 @@ func (o Opt[T]) Or(def T) T {
 	}
 	return def
 }
+
+func utoa(v uint64) string { return strconv.FormatUint(v, 10) }
+func itoa(v int64) string  { return strconv.FormatInt(v, 10) }

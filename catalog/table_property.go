@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -64,3 +65,19 @@ func (t *Table) AutoPrecreate() int {
 // AutoRetention returns the number of past partitions to keep. It defaults to 7. A negative number
 // keeps all of them.
 func (t *Table) AutoRetention() int { return t.IntProperty(PropAutoRetention, 7) }
+
+// Property is a key with a value. Property lists in rows are sorted by key and have no duplicate
+// keys.
+type Property struct{ Key, Value string }
+
+func findProperty(list []Property, key string) (int, bool) {
+	return slices.BinarySearchFunc(list, key, func(p Property, k string) int { return strings.Compare(p.Key, k) })
+}
+
+// PropertyValue returns the value of a key in a sorted list.
+func PropertyValue(list []Property, key string) (string, bool) {
+	if i, ok := findProperty(list, key); ok {
+		return list[i].Value, true
+	}
+	return "", false
+}

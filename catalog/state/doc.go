@@ -1,6 +1,6 @@
 // Package state is Stave's state machine: an immutable state, and the rules by which the commands
 // of package catalog change it. It is deterministic. It does no I/O, reads no clock and uses no
-// randomness. A feature's rules are in the file that has the same name as its types in package catalog.
+// randomness. Each file has the rules of one feature.
 //
 // One goroutine applies commands through a [Txn]. Any number of goroutines can read the published
 // states without locks:

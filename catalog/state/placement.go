@@ -206,3 +206,6 @@ func (s *State) eachBucket(f func(catalog.BucketRef, catalog.BucketState, []cata
 		}
 	}
 }
+
+// stackServers is the number of server IDs for which a caller of Placement.Unpack reserves stack space.
+const stackServers = 16

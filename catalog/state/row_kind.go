@@ -89,3 +89,17 @@ func (tx *Txn) loadZnode(r *Znode) {
 	r.key = ""
 	tx.putZnode(nil, r)
 }
+
+// NewObject returns a pointer to an empty row of the given kind, or nil if the kind is unknown.
+func NewObject(k catalog.ObjectKind) catalog.Object {
+	if 0 < k && int(k) < len(rowKinds) {
+		return rowKinds[k].make()
+	}
+	return nil
+}
+
+// Object implements catalog.Object.
+func (*Client) Object() catalog.ObjectKind { return catalog.ObjectClient }
+
+// Object implements catalog.Object.
+func (*Znode) Object() catalog.ObjectKind { return catalog.ObjectZnode }

@@ -1,7 +1,0 @@
-package catalog
-
-// Lease identifies the lease of a tablet server incarnation.
-type Lease struct {
-	ID          ServerID
-	Incarnation ServerIncarnation
-}
