@@ -64,6 +64,8 @@ func NewPlacement(buckets []Bucket) *Placement {
 }
 
 // Pack initializes p with n buckets. It must not be called on a placement that is in use.
+//
+// Unstable: only Stave's own packages may use this method.
 func (p *Placement) Pack(n int, bucket func(i int) Bucket) {
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n)
 	replicas := 0
@@ -192,9 +194,13 @@ func (p *Placement) Equal(q *Placement) bool {
 }
 
 // SameBucket reports whether bucket i is equal in both placements, without unpacking it.
+//
+// Unstable: only Stave's own packages may use this method.
 func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) == q.packed(i) }
 
 // Packed returns the in-memory form of the buckets, for hashing and accounting.
+//
+// Unstable: only Stave's own packages may use this method.
 func (p *Placement) Packed() string { return p.data }
 
 // Servers is an iterator over the replicas of all buckets. p may be nil.
@@ -233,6 +239,8 @@ func (p *Placement) offset(i int) int {
 
 // Unpack returns bucket i. Its server lists are stored in space, which must be empty, if they fit
 // its capacity.
+//
+// Unstable: only Stave's own packages may use this method.
 func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	r := p.packed(i)
 	flags := r[0]

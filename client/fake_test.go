@@ -192,11 +192,12 @@ func (f *fake) client(opts ...Option) *Client {
 func (f *fake) counter(name string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c, ok := f.state.Counter(name)
-	if !ok {
-		return 0
+	for c := range f.state.Counters() {
+		if c.Name == name {
+			return c.Next
+		}
 	}
-	return c.Next
+	return 0
 }
 
 // locked calls the given function with mu held.

@@ -109,8 +109,12 @@ func TestRestoreCommands(t *testing.T) {
 			c.NextPartition, from.NextTable, from.NextPartition)
 	}
 
+	counters := map[string]*catalog.Counter{}
+	for counter := range st.Counters() {
+		counters[counter.Name] = counter
+	}
 	for name, want := range map[string]uint64{"both": 3 * state.RestoreGap, "own": 2} {
-		if n, ok := st.Counter(name); !ok || n.Next < want {
+		if n, ok := counters[name]; !ok || n.Next < want {
 			t.Errorf("counter %s = %+v, want Next to be at least %d", name, n, want)
 		}
 	}

@@ -117,7 +117,11 @@ func TestNode_PartitionRaces(t *testing.T) {
 
 			st := n.fsm.State()
 			current, _ := st.Table("d.t")
-			for q := range st.PartitionsByID(0) {
+			for id := range st.Cluster().NextPartition {
+				q, exists := st.PartitionByID(id)
+				if !exists {
+					continue
+				}
 				if current == nil || q.Table != current.ID {
 					t.Errorf("partition %d (%s) belongs to table %d, but d.t is %+v", q.ID, q.Name, q.Table, current)
 				}

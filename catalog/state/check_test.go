@@ -240,7 +240,7 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 		"I3 epoch without count": {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *catalog.Table) { t.Epoch = 2 }) }},
 		"I6 counter back":        {"I6", func(tx *Txn) { tx.s.cluster.NextPartition-- }},
 		"I6 named counter back": {"I6", func(tx *Txn) {
-			c, _ := tx.s.Counter("n")
+			c, _ := tree.Get(&tx.s.counters, "n")
 			tx.putCounter(c, &catalog.Counter{Name: "n", Next: 2})
 		}},
 		"I6 partition ID again": {"I6", func(tx *Txn) {

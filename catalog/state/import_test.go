@@ -6,6 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 var importID = catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}
@@ -117,7 +118,7 @@ func TestImport_Batches(t *testing.T) {
 		t.Errorf("imported key = %+v, want version 9 at the current revision", v)
 	}
 
-	if n, _ := h.last.Counter("n"); n.Next != 50 {
+	if n, _ := tree.Get(&h.last.counters, "n"); n.Next != 50 {
 		t.Errorf("imported counter = %+v, want Next = 50", n)
 	}
 	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.CreateTime != 5 ||

@@ -148,14 +148,6 @@ func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog
 	}
 }
 
-// PartitionsByID returns an iterator over the partitions in ID order. It starts at the given ID, or
-// at the next higher ID.
-func (s *State) PartitionsByID(from catalog.PartitionID) iter.Seq[*catalog.Partition] {
-	return func(yield func(*catalog.Partition) bool) {
-		tree.Ascend(&s.partIDs, from, func(_ catalog.PartitionID, p *catalog.Partition) bool { return yield(p) })
-	}
-}
-
 // PartitionCount returns how many partitions a table has.
 func (s *State) PartitionCount(table catalog.TableID) int {
 	if set, ok := tree.Get(&s.parts, table); ok {
@@ -237,9 +229,6 @@ func (s *State) KeyValues(from string) iter.Seq[*catalog.KeyValue] {
 		tree.Ascend(&s.kv, from, func(_ string, v *catalog.KeyValue) bool { return yield(v) })
 	}
 }
-
-// Counter returns a named ID counter.
-func (s *State) Counter(name string) (*catalog.Counter, bool) { return tree.Get(&s.counters, name) }
 
 // Counters returns an iterator over the ID counters in name order.
 func (s *State) Counters() iter.Seq[*catalog.Counter] {

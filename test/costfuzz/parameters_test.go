@@ -225,7 +225,13 @@ func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
 		}
 	}
 
-	for p := range g.s.PartitionsByID(0) {
+	var partitions []*catalog.Partition
+	for t := range g.s.TablesByID() {
+		partitions = slices.AppendSeq(partitions, g.s.Partitions(t.ID, ""))
+	}
+	slices.SortFunc(partitions, func(a, b *catalog.Partition) int { return cmp.Compare(a.ID, b.ID) })
+
+	for _, p := range partitions {
 		if !visit(catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement) {
 			break
 		}
