@@ -37,7 +37,7 @@ func (e *elector) chooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
 
 // hasEnoughReports reports whether the reported logs satisfy the bucket's Recovery condition.
 func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
-	// Only the suspects had every committed record.
+	// A replica that is not a suspect may have been behind all along.
 	hasReported := func(id catalog.ServerID) bool { return indexOfReport(&b.BucketState, id) >= 0 }
 	if !slices.ContainsFunc(b.Suspect, hasReported) {
 		return false

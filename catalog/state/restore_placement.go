@@ -175,7 +175,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	}
 
 	// Replicas that are known to be lost, and were not holders, account for some of the lost holders.
-	var intact []catalog.ServerID
+	intact := make([]catalog.ServerID, 0, stackServers)
 	for _, id := range b.Replicas {
 		if r.hasDirectory(b, id) {
 			intact = append(intact, id)
@@ -185,7 +185,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	}
 
 	// Any other replica that is not a holder may be one of the rest.
-	var suspects []catalog.ServerID
+	suspects := make([]catalog.ServerID, 0, len(intact))
 	for _, id := range intact {
 		if lost > 0 && !isHolder(&b.BucketState, id) {
 			lost--
