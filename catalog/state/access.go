@@ -44,13 +44,13 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	old, ok := tree.Get(&tx.s.principals, c.Principal)
+	old, ok := tree.Get(&tx.state.principals, c.Principal)
 	switch {
-	case !tx.s.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
+	case !tx.state.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
 		return catalog.Result{}, withReason(reject(catalog.ErrInvalidArgument,
 			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
 			tx.actorOr("yourself")), catalog.ReasonOperatorRequired)
-	case !ok && tree.Len(&tx.s.principals) >= maxPrincipals:
+	case !ok && tree.Len(&tx.state.principals) >= maxPrincipals:
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPrincipals, maxPrincipals+1,
 			"too many principals, limit %d", maxPrincipals)
 	case !ok:
@@ -116,7 +116,7 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	old, ok := tree.Get(&tx.s.principals, c.Principal)
+	old, ok := tree.Get(&tx.state.principals, c.Principal)
 	if !ok {
 		return catalog.Result{}, nil
 	}
@@ -126,7 +126,7 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	switch {
 	case c.Token != "":
 		p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool {
-			return t.ID() == c.Token || t.ExpireTime <= tx.s.cluster.Wall
+			return t.ID() == c.Token || t.ExpireTime <= tx.state.cluster.Wall
 		})
 	case c.Permission.Set:
 		if err := checkPermission(c.Principal, c.Permission.V); err != nil {
@@ -166,7 +166,7 @@ func isOperator(p *catalog.Principal) bool {
 }
 
 func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
-	for _, p := range tree.All(&tx.s.principals) {
+	for _, p := range tree.All(&tx.state.principals) {
 		tx.addWork(readRowWork)
 		if p != than && isOperator(p) {
 			return true
@@ -180,7 +180,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	old, ok := tree.Get(&tx.s.principals, c.Principal)
+	old, ok := tree.Get(&tx.state.principals, c.Principal)
 	switch {
 	case len(c.Hash) != catalog.TokenHashBytes:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "token hash has %d bytes, want %d (SHA-256)", len(c.Hash),
@@ -194,7 +194,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 			c.Principal), catalog.ReasonPermissionRequired)
 	}
 
-	now := tx.s.cluster.Wall
+	now := tx.state.cluster.Wall
 	p := *old
 	p.Revision = tx.rev
 	p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool { return t.ExpireTime <= now })
@@ -218,14 +218,14 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 // putPrincipal writes a principal. Changes to principals produce no watch events; authorized
 // callers list them instead.
 func (tx *Txn) putPrincipal(p *catalog.Principal) {
-	old, _ := tree.Get(&tx.s.principals, p.Name)
+	old, _ := tree.Get(&tx.state.principals, p.Name)
 	account(tx, old, p)
-	tree.Set(&tx.s.principals, tx.s.gen, p.Name, p)
+	tree.Set(&tx.state.principals, tx.state.gen, p.Name, p)
 }
 
 func (tx *Txn) deletePrincipal(p *catalog.Principal) {
 	account(tx, p, nil)
-	tree.Delete(&tx.s.principals, tx.s.gen, p.Name)
+	tree.Delete(&tx.state.principals, tx.state.gen, p.Name)
 }
 
 // keepPrincipals copies the current access control list into a restored state, so that a restore
@@ -237,7 +237,7 @@ func (tx *Txn) keepPrincipals(now *State) {
 	}
 
 	var restored []*catalog.Principal
-	for p := range tx.s.Principals() {
+	for p := range tx.state.Principals() {
 		restored = append(restored, p)
 	}
 

@@ -153,14 +153,14 @@ type placer struct {
 
 // placer charges for the server pool even if it is cached, because nodes batch commands differently.
 func (tx *Txn) placer(limits catalog.Limits) placer {
-	tx.addWork(readRowWork * int64(tree.Len(&tx.s.servers)))
+	tx.addWork(readRowWork * int64(tree.Len(&tx.state.servers)))
 	return placer{tx: tx, limits: limits}
 }
 
 // serverPool is like State.serverPool, but caches the result in the transaction.
 func (tx *Txn) serverPool() *serverPool {
 	if !tx.poolKnown {
-		tx.pool = tx.s.serverPool()
+		tx.pool = tx.state.serverPool()
 		tx.poolKnown = true
 	}
 	return &tx.pool
@@ -180,11 +180,11 @@ func (p *placer) place(
 // reserve validates a placement without building it, and returns the placement's size in bytes.
 func (p *placer) reserve(t *catalog.Table, buckets int32) (int64, *catalog.Error) {
 	replicas := uint64(buckets) * uint64(t.Replication)
-	if tree.Len(&p.tx.s.servers) == 0 {
+	if tree.Len(&p.tx.state.servers) == 0 {
 		return 0, p.count(replicas)
 	}
 	if pool := p.tx.serverPool(); !pool.covers(t) {
-		return 0, pool.shortage(t, tree.Len(&p.tx.s.servers))
+		return 0, pool.shortage(t, tree.Len(&p.tx.state.servers))
 	}
 	// Count the replicas last, so that an object that cannot be placed does not consume the
 	// command's replica limit.
@@ -194,7 +194,7 @@ func (p *placer) reserve(t *catalog.Table, buckets int32) (int64, *catalog.Error
 
 // build creates a placement. The caller must have validated it with placer.reserve.
 func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
-	if tree.Len(&p.tx.s.servers) == 0 {
+	if tree.Len(&p.tx.state.servers) == 0 {
 		return nil
 	}
 
@@ -240,7 +240,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 
 		live := 0
 		for j, id := range list {
-			v, ok := tree.Get(&p.tx.s.servers, id)
+			v, ok := tree.Get(&p.tx.state.servers, id)
 			switch {
 			case !ok:
 				return 0, reject(catalog.ErrServerNotExist, "tablet server %d, assigned to bucket %d, is not registered", id, i)
@@ -254,7 +254,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 			}
 		}
 
-		if need := minISR(t, len(list), p.tx.s.sharedStorage()); live < need {
+		if need := minISR(t, len(list), p.tx.state.sharedStorage()); live < need {
 			return 0, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
 				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
 					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live,
@@ -274,7 +274,7 @@ func (p *placer) buildSupplied(
 	isr := make([][]catalog.ServerID, len(replicas))
 	for i, list := range replicas {
 		isr[i] = filter(list, func(id catalog.ServerID) bool {
-			v, _ := tree.Get(&p.tx.s.servers, id)
+			v, _ := tree.Get(&p.tx.state.servers, id)
 			return isAssignable(v)
 		})
 	}
@@ -288,8 +288,8 @@ func (tx *Txn) newPlacement(
 	replicas, isr [][]catalog.ServerID,
 ) *catalog.Placement {
 	standby := hasStandby(t)
-	shared := tx.s.sharedStorage()
-	cluster := &tx.s.cluster
+	shared := tx.state.sharedStorage()
+	cluster := &tx.state.cluster
 	p.Pack(len(replicas), func(i int) catalog.Bucket {
 		s := catalog.BucketState{
 			Ready: true, Leader: isr[i][0], ISR: isr[i], CoordinatorEpoch: cluster.Coordinator,

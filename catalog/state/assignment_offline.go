@@ -93,7 +93,7 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 	if pool.dividedAt != tx.rev {
 		var recent, gone []candidate
 		for _, c := range pool.offline {
-			if tx.s.isGone(c.ID, tx.s.cluster.Lease) {
+			if tx.state.isGone(c.ID, tx.state.cluster.Lease) {
 				gone = append(gone, c)
 			} else {
 				recent = append(recent, c)

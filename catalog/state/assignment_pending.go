@@ -9,23 +9,23 @@ import (
 // few live servers for it, if it would exceed a quota, or if it is being dropped or imported. Such an
 // object therefore does not block the others.
 func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.Error) {
-	if tree.Len(&tx.s.servers) == 0 {
+	if tree.Len(&tx.state.servers) == 0 {
 		return catalog.Result{}, nil
 	}
 
-	limits := tx.s.Limits("")
+	limits := tx.state.Limits("")
 	if c.MaxReplicas > 0 {
 		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
 	}
 
 	a := assigner{tx: tx, placer: tx.placer(limits)}
 	from := c.From.V
-	if !c.From.Set || !tree.Has(&tx.s.unplacedSets, from) {
-		visitPending(&a, &tx.s.unplacedTables, from, a.assignTable)
+	if !c.From.Set || !tree.Has(&tx.state.unplacedSets, from) {
+		visitPending(&a, &tx.state.unplacedTables, from, a.assignTable)
 		from = 0
 	}
 
-	visitPending(&a, &tx.s.unplacedSets, from, a.assignPartitions)
+	visitPending(&a, &tx.state.unplacedSets, from, a.assignPartitions)
 	return catalog.Result{Changed: a.placer.replicas > 0, More: a.full}, nil
 }
 
@@ -54,8 +54,8 @@ func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from I
 }
 
 func (a *assigner) assignTable(id catalog.TableID) {
-	t, _ := tree.Get(&a.tx.s.tableIDs, id)
-	if !a.tx.s.canPlace(t, a.tx.serverPool()) {
+	t, _ := tree.Get(&a.tx.state.tableIDs, id)
+	if !a.tx.state.canPlace(t, a.tx.serverPool()) {
 		return
 	}
 	if p := a.tryPlace(uint64(id), t, t.Buckets); p != nil {
@@ -68,13 +68,13 @@ func (a *assigner) assignTable(id catalog.TableID) {
 
 func (a *assigner) assignPartitions(table catalog.TableID) {
 	tx := a.tx
-	t, _ := tree.Get(&tx.s.tableIDs, table)
-	if !tx.s.canPlace(t, tx.serverPool()) {
+	t, _ := tree.Get(&tx.state.tableIDs, table)
+	if !tx.state.canPlace(t, tx.serverPool()) {
 		return
 	}
 
 	visitPending(a, &tx.ownPartitions(table).unplaced, 0, func(id catalog.PartitionID) {
-		p, _ := tree.Get(&tx.s.partIDs, id)
+		p, _ := tree.Get(&tx.state.partIDs, id)
 		count, err := catalog.EffectiveCount(t, p)
 		if err != nil {
 			return
@@ -101,7 +101,7 @@ type assigner struct {
 // command then places nothing else. Without this exception, the object would never be placed.
 func (a *assigner) tryPlace(id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
 	need := uint64(buckets) * uint64(t.Replication)
-	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.placementFits(t, buckets) {
+	if need > uint64(a.tx.state.Limits(t.Database()).Replicas) || !a.tx.state.placementFits(t, buckets) {
 		return nil
 	}
 

@@ -48,8 +48,8 @@ func corruptibleState(t *testing.T) (*State, *Txn) {
 // editPartition replaces a partition with a modified copy, keeping the indexes and the hash
 // consistent.
 func editPartition(tx *Txn, table, name string, change func(*catalog.Partition)) {
-	t, _ := tx.s.Table(table)
-	p, _ := tx.s.Partition(t.ID, name)
+	t, _ := tx.state.Table(table)
+	p, _ := tx.state.Partition(t.ID, name)
 	n := *p
 	tx.deletePartition(p)
 	change(&n)
@@ -66,7 +66,7 @@ func editBucket(tx *Txn, change func(*catalog.Bucket)) {
 }
 
 func editTable(tx *Txn, path string, change func(*catalog.Table)) {
-	t, _ := tx.s.Table(path)
+	t, _ := tx.state.Table(path)
 	n := *t
 	n.History = slices.Clone(t.History)
 	change(&n)
@@ -103,20 +103,20 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I5 count and legacy": {"I5", func(tx *Txn) {
 			editPartition(tx, "shop.legacy", "l", func(p *catalog.Partition) { p.Buckets = 3 })
 		}},
-		"I6 table counter":     {"I6", func(tx *Txn) { tx.s.cluster.NextTable = 5 }},
-		"I6 partition counter": {"I6", func(tx *Txn) { tx.s.cluster.NextPartition = 20 }},
-		"I6 client counter":    {"I6", func(tx *Txn) { tx.s.cluster.NextClient = 1 }},
+		"I6 table counter":     {"I6", func(tx *Txn) { tx.state.cluster.NextTable = 5 }},
+		"I6 partition counter": {"I6", func(tx *Txn) { tx.state.cluster.NextPartition = 20 }},
+		"I6 client counter":    {"I6", func(tx *Txn) { tx.state.cluster.NextClient = 1 }},
 		"I6 ID of a dropped partition": {"I6", func(tx *Txn) {
 			editPartition(tx, "shop.orders", "p1", func(p *catalog.Partition) { p.ID = 2 })
 		}},
 		"I7 table gone": {"I7", func(tx *Txn) {
-			t, _ := tx.s.Table("shop.legacy")
-			set, _ := tree.Get(&tx.s.parts, t.ID)
+			t, _ := tx.state.Table("shop.legacy")
+			set, _ := tree.Get(&tx.state.parts, t.ID)
 			tx.deleteTable(t)
-			tree.Set(&tx.s.parts, tx.s.gen, t.ID, set)
+			tree.Set(&tx.state.parts, tx.state.gen, t.ID, set)
 		}},
 		"I7 database gone": {"I7", func(tx *Txn) {
-			d, _ := tx.s.Database("shop")
+			d, _ := tx.state.Database("shop")
 			tx.deleteDatabase(d)
 		}},
 		"I8 leader not in ISR": {"I8", func(tx *Txn) { editBucket(tx, func(b *catalog.Bucket) { b.Leader = 77 }) }},
@@ -134,53 +134,53 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			})
 		}},
 		"I10 hosted objects": {"I10", func(tx *Txn) {
-			id, _, _ := tree.First(&tx.s.hosts)
-			*tx.ownHosted(id).objects.word(tx.s.gen, 640) |= 1
+			id, _, _ := tree.First(&tx.state.hosts)
+			*tx.ownHosted(id).objects.word(tx.state.gen, 640) |= 1
 		}},
 		"I10 hosted counts": {"I10", func(tx *Txn) {
-			id, _, _ := tree.First(&tx.s.hosts)
+			id, _, _ := tree.First(&tx.state.hosts)
 			tx.ownHosted(id).leaders++
 		}},
-		"I9 coordinator epoch": {"I9", func(tx *Txn) { tx.s.cluster.Coordinator = -2 }},
+		"I9 coordinator epoch": {"I9", func(tx *Txn) { tx.state.cluster.Coordinator = -2 }},
 		"I10 name index": {"I10", func(tx *Txn) {
-			t, _ := tx.s.Table("shop.orders")
+			t, _ := tx.state.Table("shop.orders")
 			set := tx.ownPartitions(t.ID)
 			p, _ := tree.Get(&set.byName, "p1")
-			tree.Delete(&set.byName, tx.s.gen, "p1")
-			tree.Set(&set.byName, tx.s.gen, "p2", p)
+			tree.Delete(&set.byName, tx.state.gen, "p1")
+			tree.Set(&set.byName, tx.state.gen, "p2", p)
 		}},
 		"I10 legacy counter": {"I10", func(tx *Txn) {
-			t, _ := tx.s.Table("shop.legacy")
+			t, _ := tx.state.Table("shop.legacy")
 			tx.ownPartitions(t.ID).legacy = 0
 		}},
 		"I10 epoch counter": {"I10", func(tx *Txn) {
-			t, _ := tx.s.Table("shop.orders")
-			tree.Set(&tx.ownPartitions(t.ID).perEpoch, tx.s.gen, 0, 2)
+			t, _ := tx.state.Table("shop.orders")
+			tree.Set(&tx.ownPartitions(t.ID).perEpoch, tx.state.gen, 0, 2)
 		}},
 		"I10 unassigned index": {"I10", func(tx *Txn) {
-			t, _ := tx.s.Table("shop.legacy")
-			tree.Delete(&tx.ownPartitions(t.ID).unplaced, tx.s.gen, 20)
+			t, _ := tx.state.Table("shop.legacy")
+			tree.Delete(&tx.ownPartitions(t.ID).unplaced, tx.state.gen, 20)
 		}},
 		"I10 key of a row": {"I10", func(tx *Txn) {
-			v, _ := tree.Get(&tx.s.kv, "k")
-			tree.Delete(&tx.s.kv, tx.s.gen, "k")
-			tree.Set(&tx.s.kv, tx.s.gen, "kk", v)
+			v, _ := tree.Get(&tx.state.kv, "k")
+			tree.Delete(&tx.state.kv, tx.state.gen, "k")
+			tree.Set(&tx.state.kv, tx.state.gen, "kk", v)
 		}},
 		"I10 client window": {"I10", func(tx *Txn) {
-			c, _ := tree.Get(&tx.s.clients, 1)
+			c, _ := tree.Get(&tx.state.clients, 1)
 			tx.touch(c, Envelope{})
-			c, _ = tree.Get(&tx.s.clients, 1)
-			tx.s.hash -= *rowhash.Of(c)
+			c, _ = tree.Get(&tx.state.clients, 1)
+			tx.state.hash -= *rowhash.Of(c)
 			c.Watermark = 1
 			*rowhash.Of(c) = tx.hash.row(c)
-			tx.s.hash += *rowhash.Of(c)
+			tx.state.hash += *rowhash.Of(c)
 		}},
-		"I11 sum": {"I11", func(tx *Txn) { tx.s.hash++ }},
+		"I11 sum": {"I11", func(tx *Txn) { tx.state.hash++ }},
 		"I11 row": {"I11", func(tx *Txn) {
-			v, _ := tree.Get(&tx.s.kv, "k")
+			v, _ := tree.Get(&tx.state.kv, "k")
 			n := *v
 			n.Value = []byte("w")
-			tree.Set(&tx.s.kv, tx.s.gen, "k", &n)
+			tree.Set(&tx.state.kv, tx.state.gen, "k", &n)
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -238,9 +238,9 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 			})
 		}},
 		"I3 epoch without count": {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *catalog.Table) { t.Epoch = 2 }) }},
-		"I6 counter back":        {"I6", func(tx *Txn) { tx.s.cluster.NextPartition-- }},
+		"I6 counter back":        {"I6", func(tx *Txn) { tx.state.cluster.NextPartition-- }},
 		"I6 named counter back": {"I6", func(tx *Txn) {
-			c, _ := tree.Get(&tx.s.counters, "n")
+			c, _ := tree.Get(&tx.state.counters, "n")
 			tx.putCounter(c, &catalog.Counter{Name: "n", Next: 2})
 		}},
 		"I6 partition ID again": {"I6", func(tx *Txn) {
@@ -249,13 +249,13 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 		"I6 table ID again": {"I6", func(tx *Txn) {
 			tx.putTable(nil, &catalog.Table{ID: 2, Path: "shop.x", Buckets: 1, Schemas: []catalog.Schema{{}}})
 		}},
-		"I9 epoch without a term":  {"I9", func(tx *Txn) { tx.s.cluster.Coordinator++ }},
-		"I9 term without an epoch": {"I9", func(tx *Txn) { tx.s.cluster.Term++ }},
+		"I9 epoch without a term":  {"I9", func(tx *Txn) { tx.state.cluster.Coordinator++ }},
+		"I9 term without an epoch": {"I9", func(tx *Txn) { tx.state.cluster.Term++ }},
 		"I9 epoch by two": {"I9", func(tx *Txn) {
-			tx.s.cluster.Term++
-			tx.s.cluster.Coordinator += 2
+			tx.state.cluster.Term++
+			tx.state.cluster.Coordinator += 2
 		}},
-		"I9 clock back": {"I9", func(tx *Txn) { tx.s.cluster.Wall-- }},
+		"I9 clock back": {"I9", func(tx *Txn) { tx.state.cluster.Wall-- }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			healthy, b := corruptibleState(t)

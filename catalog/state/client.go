@@ -127,7 +127,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 	if err := c.checkOrder(env.Sequence); err != nil {
 		return nil, nil, err
 	}
-	if err := tx.s.checkResultBudget(c, env.Sequence); err != nil {
+	if err := tx.state.checkResultBudget(c, env.Sequence); err != nil {
 		return nil, nil, err
 	}
 	return c, nil, nil
@@ -137,26 +137,26 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 // record belongs to another principal and the sender is not an operator. The ownership check is
 // needed because client IDs are sequential and easy to guess.
 func (tx *Txn) ownClient(id catalog.ClientID) (*Client, bool) {
-	c, ok := tree.Get(&tx.s.clients, id)
-	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.AuthorizationEnabled() {
+	c, ok := tree.Get(&tx.state.clients, id)
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.state.AuthorizationEnabled() {
 		return c, ok
 	}
-	p, _ := tree.Get(&tx.s.principals, tx.actor)
+	p, _ := tree.Get(&tx.state.principals, tx.actor)
 	return c, p.Allows(catalog.Operator, catalog.AllDatabases)
 }
 
 // touch updates a client's activity and watermark. It returns the transaction's own copy of the
 // record.
 func (tx *Txn) touch(c *Client, env Envelope) *Client {
-	if c.gen != tx.s.gen {
+	if c.gen != tx.state.gen {
 		own := *c
-		own.gen = tx.s.gen
+		own.gen = tx.state.gen
 		c = &own
-		tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
+		tree.Set(&tx.state.clients, tx.state.gen, c.ID, c)
 	}
 
-	tx.s.hash -= *rowhash.Of(c)
-	c.ActiveTime = tx.s.cluster.Lease
+	tx.state.hash -= *rowhash.Of(c)
+	c.ActiveTime = tx.state.cluster.Lease
 	c.ActiveRevision = tx.rev
 	if env.Ack > c.Watermark {
 		tx.forgetResults(c, env.Ack)
@@ -164,7 +164,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 	}
 
 	*rowhash.Of(c) = tx.hash.row(c)
-	tx.s.hash += *rowhash.Of(c)
+	tx.state.hash += *rowhash.Of(c)
 	return c
 }
 
@@ -182,9 +182,9 @@ func (tx *Txn) forgetResults(c *Client, upTo uint64) {
 		if seq > upTo {
 			break
 		}
-		tx.s.hash -= r.hash
+		tx.state.hash -= r.hash
 		n++
-		size := tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1)
+		size := tx.state.usage.addResult(tx.state.gen, c, &r.Result, -1)
 		tx.addWork(size)
 	}
 
@@ -195,7 +195,7 @@ func (tx *Txn) forgetResults(c *Client, upTo uint64) {
 
 	for range n {
 		seq, _, _ := tree.First(&c.results)
-		tree.Delete(&c.results, tx.s.gen, seq)
+		tree.Delete(&c.results, tx.state.gen, seq)
 	}
 }
 
@@ -203,9 +203,9 @@ func (tx *Txn) forgetResults(c *Client, upTo uint64) {
 func (tx *Txn) storeResult(c *Client, seq uint64, r catalog.Result) {
 	stored := &storedResult{Result: r}
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
-	tx.s.hash += stored.hash
-	tx.s.usage.addResult(tx.s.gen, c, &stored.Result, 1)
-	tree.Set(&c.results, tx.s.gen, seq, stored)
+	tx.state.hash += stored.hash
+	tx.state.usage.addResult(tx.state.gen, c, &stored.Result, 1)
+	tree.Set(&c.results, tx.state.gen, seq, stored)
 }
 
 func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalog.Error) {
@@ -213,7 +213,7 @@ func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalo
 	if err := checkClient(c.Name, c.TTL); err != nil {
 		return catalog.Result{}, err
 	}
-	if tree.Len(&tx.s.clients)-tree.Len(&tx.s.znodes.sessions) >= MaxClients {
+	if tree.Len(&tx.state.clients)-tree.Len(&tx.state.znodes.sessions) >= MaxClients {
 		tx.evictClients(MaxClients / 100)
 	}
 	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor, Account: tx.account})
@@ -230,26 +230,26 @@ func checkClient(name string, ttl catalog.Millis) *catalog.Error {
 
 // addClient assigns the next ID to a new record, marks the record as active, and stores it.
 func (tx *Txn) addClient(c *Client) catalog.ClientID {
-	next := &tx.s.cluster.NextClient
-	for tree.Has(&tx.s.clients, *next) || tree.Has(&tx.s.znodes.orphans, *next) {
+	next := &tx.state.cluster.NextClient
+	for tree.Has(&tx.state.clients, *next) || tree.Has(&tx.state.znodes.orphans, *next) {
 		*next++ // an imported session has this ID
 	}
 
-	c.ID = tx.s.cluster.NextClient
-	c.ActiveTime = tx.s.cluster.Lease
+	c.ID = tx.state.cluster.NextClient
+	c.ActiveTime = tx.state.cluster.Lease
 	c.ActiveRevision = tx.rev
-	tx.s.cluster.NextClient++
+	tx.state.cluster.NextClient++
 	tx.putClient(c)
 	return c.ID
 }
 
 func (tx *Txn) putClient(c *Client) {
-	c.gen = tx.s.gen
+	c.gen = tx.state.gen
 	c.setParts(c.Parts, c.Reserved)
 	account(tx, nil, c)
-	tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
+	tree.Set(&tx.state.clients, tx.state.gen, c.ID, c)
 	if c.ZooKeeper() {
-		tree.Set(&tx.s.znodes.sessions, tx.s.gen, c.ID, 0)
+		tree.Set(&tx.state.znodes.sessions, tx.state.gen, c.ID, 0)
 	}
 }
 
@@ -258,10 +258,10 @@ func (tx *Txn) putClient(c *Client) {
 // others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
 // kept; MaxSessions guarantees that there are enough other clients to evict.
 func (tx *Txn) evictClients(n int) {
-	all := make([]*Client, 0, tree.Len(&tx.s.clients))
+	all := make([]*Client, 0, tree.Len(&tx.state.clients))
 	count := map[string]int{}
-	for _, c := range tree.All(&tx.s.clients) {
-		if !tree.Has(&tx.s.sessions, c.ID) && !c.ZooKeeper() {
+	for _, c := range tree.All(&tx.state.clients) {
+		if !tree.Has(&tx.state.sessions, c.ID) && !c.ZooKeeper() {
 			all = append(all, c)
 			count[c.Account]++
 		}
@@ -272,7 +272,7 @@ func (tx *Txn) evictClients(n int) {
 			cmp.Compare(a.ID, b.ID))
 	})
 
-	tx.addWork(int64(tree.Len(&tx.s.clients)) * 256)
+	tx.addWork(int64(tree.Len(&tx.state.clients)) * 256)
 	for _, c := range all[:n] {
 		tx.deleteClient(c)
 	}
@@ -281,8 +281,8 @@ func (tx *Txn) evictClients(n int) {
 func (tx *Txn) unregisterClient(c catalog.UnregisterClient) (catalog.Result, *catalog.Error) {
 	row, ok := tx.ownClient(c.ID)
 	switch {
-	case ok && row.ZooKeeper() && tx.s.cluster.Import.Active():
-		return catalog.Result{}, tx.s.checkNotImporting()
+	case ok && row.ZooKeeper() && tx.state.cluster.Import.Active():
+		return catalog.Result{}, tx.state.checkNotImporting()
 	case ok:
 		tx.deleteClient(row)
 	case row != nil:
@@ -304,8 +304,8 @@ type ExpireClients struct{ Clients []ClientActivity }
 func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	for _, a := range c.Clients {
-		row, ok := tree.Get(&tx.s.clients, a.ID)
-		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.Remaining(row, tx.s.cluster.Lease) > 0 {
+		row, ok := tree.Get(&tx.state.clients, a.ID)
+		if !ok || row.ActiveRevision != a.ActiveRevision || tx.state.Remaining(row, tx.state.cluster.Lease) > 0 {
 			continue
 		}
 		r.Changed = true
@@ -324,20 +324,20 @@ func (tx *Txn) deleteClient(c *Client) {
 		tx.closeZooKeeperSession(c)
 	}
 
-	keys, _ := tree.Get(&tx.s.sessions, c.ID)
+	keys, _ := tree.Get(&tx.state.sessions, c.ID)
 	for _, k := range keys {
-		v, _ := tree.Get(&tx.s.kv, k)
+		v, _ := tree.Get(&tx.state.kv, k)
 		tx.deleteKeyValue(v)
 	}
 
 	for _, r := range tree.All(&c.results) {
-		tx.s.hash -= r.hash
-		size := tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1)
+		tx.state.hash -= r.hash
+		size := tx.state.usage.addResult(tx.state.gen, c, &r.Result, -1)
 		tx.addWork(size)
 	}
 
 	account(tx, c, nil)
-	tree.Delete(&tx.s.clients, tx.s.gen, c.ID)
+	tree.Delete(&tx.state.clients, tx.state.gen, c.ID)
 }
 
 func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Error) {

@@ -13,7 +13,7 @@ type NewTerm struct {
 }
 
 func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	if c.Term <= cl.Term {
 		return catalog.Result{Coordinator: max(cl.Coordinator, 0)}, nil
 	}
@@ -25,7 +25,7 @@ func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 	cl.Term = c.Term
 	cl.Leader = c.Leader
 	cl.Coordinator++
-	tx.s.restore = nil // a leader change aborts any restore in progress
+	tx.state.restore = nil // a leader change aborts any restore in progress
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true, Coordinator: cl.Coordinator}, nil
 }
@@ -40,7 +40,7 @@ type ActivateIncarnation struct {
 }
 
 func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *catalog.Error) {
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	if c.Incarnation == cl.Incarnation && !c.Incarnation.IsZero() {
 		return catalog.Result{}, nil
 	}
@@ -93,12 +93,12 @@ func (*Txn) checksum(Checksum) (catalog.Result, *catalog.Error) { return catalog
 type SetFeatureLevel struct{ Level catalog.FeatureLevel }
 
 func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (catalog.Result, *catalog.Error) {
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	if c.Level <= cl.Level {
 		return catalog.Result{}, nil
 	}
 
-	for _, m := range tree.All(&tx.s.members) {
+	for _, m := range tree.All(&tx.state.members) {
 		if m.Level < c.Level {
 			return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 				"member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)

@@ -22,8 +22,8 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 			"count %d is out of range 1..%d", c.Count, uint64(maxAllocate))
 	}
 
-	old, _ := tree.Get(&tx.s.counters, c.Counter)
-	n := &catalog.Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}
+	old, _ := tree.Get(&tx.state.counters, c.Counter)
+	n := &catalog.Counter{Name: c.Counter, Next: tx.state.cluster.CounterFloor, Revision: tx.rev}
 	if old != nil {
 		n.Next = old.Next
 	}

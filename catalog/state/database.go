@@ -11,7 +11,7 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 	if err := asError(catalog.CheckDatabaseName(c.Name)); err != nil {
 		return catalog.Result{}, err
 	}
-	if tree.Has(&tx.s.databases, c.Name) {
+	if tree.Has(&tx.state.databases, c.Name) {
 		if c.IfNotExists {
 			return catalog.Result{}, nil
 		}
@@ -27,7 +27,7 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
-	now := tx.s.cluster.Wall
+	now := tx.state.cluster.Wall
 	tx.putDatabase(nil, &catalog.Database{
 		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now,
 		CreateRevision: tx.rev, Revision: tx.rev,
@@ -36,7 +36,7 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 }
 
 func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.Error) {
-	d, ok := tree.Get(&tx.s.databases, c.Name)
+	d, ok := tree.Get(&tx.state.databases, c.Name)
 	if !ok {
 		if c.IfExists {
 			return catalog.Result{}, nil
@@ -65,14 +65,14 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 	n := *d
 	n.Comment = comment
 	n.Properties = props
-	n.UpdateTime = tx.s.cluster.Wall
+	n.UpdateTime = tx.state.cluster.Wall
 	n.Revision = tx.rev
 	tx.putDatabase(d, &n)
 	return catalog.Result{Changed: true}, nil
 }
 
 func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Error) {
-	d, ok := tree.Get(&tx.s.databases, c.Name)
+	d, ok := tree.Get(&tx.state.databases, c.Name)
 	if !ok {
 		if c.IfExists {
 			return catalog.Result{}, nil
@@ -82,7 +82,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 
 	var tables []*catalog.Table
 	count := ""
-	for t := range tx.s.Tables(c.Name) {
+	for t := range tx.state.Tables(c.Name) {
 		tx.addWork(readRowWork)
 		if tx.stepDone() {
 			count = "more than " // these tables already exceed maxAtomicWork

@@ -24,7 +24,7 @@ func (tx *Txn) ackDeletion(c catalog.AckDeletion) (catalog.Result, *catalog.Erro
 // acknowledge removes a server from the pending list of a drop record. If the server reports a
 // failed deletion, it stays in the list until it has reported maxDeletionTries failures.
 func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
-	d, ok := tx.s.droppedRecord(o)
+	d, ok := tx.state.droppedRecord(o)
 	if !ok || d.Table != o.Table {
 		return
 	}
@@ -83,12 +83,12 @@ func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
 // requestDeletions records that the given servers must delete their replicas of a bucket. It skips
 // unregistered servers, which cannot delete anything.
 func (tx *Txn) requestDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
-	ids = filter(ids, tx.s.hasServer)
+	ids = filter(ids, tx.state.hasServer)
 	if len(ids) == 0 {
 		return
 	}
 
-	old, _ := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
+	old, _ := tree.Get(&tx.state.droppedBuckets, bucketKey(ref))
 	holders := make(map[catalog.ServerID]bool, len(ids))
 	for _, id := range ids {
 		holders[id] = true
@@ -106,13 +106,13 @@ func (tx *Txn) requestDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
 
 	d.Pending = append(pendingOf(holders), d.Pending...)
 	slices.SortFunc(d.Pending, func(a, b catalog.PendingDeletion) int { return int(a.Server) - int(b.Server) })
-	d.DropTime = tx.s.cluster.Wall
+	d.DropTime = tx.state.cluster.Wall
 	d.Revision = tx.rev
 	tx.putDropped(old, &d)
 }
 
 func (tx *Txn) newMovedRecord(ref catalog.BucketRef) catalog.DroppedObject {
-	t, _ := tree.Get(&tx.s.tableIDs, ref.Table)
+	t, _ := tree.Get(&tx.state.tableIDs, ref.Table)
 	d := catalog.DroppedObject{
 		Table:     t.ID,
 		Partition: ref.Partition,
@@ -122,7 +122,7 @@ func (tx *Txn) newMovedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 		Epoch:     t.Epoch,
 	}
 	if ref.Partition.Set {
-		p, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
+		p, _ := tree.Get(&tx.state.partIDs, ref.Partition.V)
 		d.Name = p.Name
 		d.Epoch = p.Epoch
 		d.Buckets, _ = catalog.EffectiveCount(t, p) // a placed partition always has a count
@@ -133,7 +133,7 @@ func (tx *Txn) newMovedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 // cancelDeletions cancels the pending deletions of a bucket's replicas on the given servers. It
 // is called when the bucket has been assigned to those servers again.
 func (tx *Txn) cancelDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
-	old, ok := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
+	old, ok := tree.Get(&tx.state.droppedBuckets, bucketKey(ref))
 	if !ok {
 		return
 	}
@@ -170,10 +170,10 @@ func (tx *Txn) absorbMovedRecords(
 	t catalog.TableID,
 	p catalog.Opt[catalog.PartitionID],
 ) {
-	if tree.Len(&tx.s.droppedBuckets) == 0 {
+	if tree.Len(&tx.state.droppedBuckets) == 0 {
 		return
 	}
-	for _, d := range slices.Collect(tx.s.movedRecords(string(objectKey(t, p)))) {
+	for _, d := range slices.Collect(tx.state.movedRecords(string(objectKey(t, p)))) {
 		if holders != nil {
 			tx.addPending(holders, d)
 		}
@@ -186,7 +186,7 @@ func (tx *Txn) absorbMovedRecords(
 // PurgeDropped, like those of tables and partitions.
 func (tx *Txn) cancelServerDeletions(id catalog.ServerID) {
 	var records []*catalog.DroppedObject
-	for d := range tx.s.DroppedBuckets() {
+	for d := range tx.state.DroppedBuckets() {
 		if tx.stepDone() {
 			break
 		}

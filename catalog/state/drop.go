@@ -30,16 +30,16 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 
 	holders, size := tx.surveyTable(t)
 	tx.putDropped(nil, &catalog.DroppedObject{
-		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
+		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.state.cluster.Wall, Revision: tx.rev,
 		Pending: pendingOf(holders),
 	})
 
-	if tx.s.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
+	if tx.state.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
 		n := *t
 		n.Dropped = true
 		n.Import = catalog.ImportID{}
 		n.Revision = tx.rev
-		n.UpdateTime = tx.s.cluster.Wall
+		n.UpdateTime = tx.state.cluster.Wall
 		tx.putTable(t, &n)
 		return
 	}
@@ -70,10 +70,10 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 		return complete
 	}
 
-	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
+	if set, ok := tree.Get(&tx.state.parts, t.ID); ok {
 		for _, p := range tree.All(&set.byName) {
 			tx.addHolders(holders, p.Placement)
-			serversMissing := len(holders) < tree.Len(&tx.s.servers)
+			serversMissing := len(holders) < tree.Len(&tx.state.servers)
 			if serversMissing {
 				tx.addWork(readBucketWork * int64(p.Placement.Len()))
 			}
@@ -85,14 +85,14 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 		}
 	}
 
-	for d := range tx.s.movedRecords(tablePrefix(t.ID)) {
+	for d := range tx.state.movedRecords(tablePrefix(t.ID)) {
 		tx.addPending(holders, d)
-		if !visit(d, len(holders) < tree.Len(&tx.s.servers)) {
+		if !visit(d, len(holders) < tree.Len(&tx.state.servers)) {
 			break
 		}
 	}
 
-	for r := range tx.s.RemoteStorageOf(t.ID) {
+	for r := range tx.state.RemoteStorageOf(t.ID) {
 		tx.addWork(int64(len(r.Snapshots)))
 		if !visit(r, false) {
 			break
@@ -100,7 +100,7 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 	}
 
 	if !complete {
-		for id := range tree.All(&tx.s.servers) {
+		for id := range tree.All(&tx.state.servers) {
 			holders[id] = true
 		}
 	}
@@ -113,11 +113,11 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 // number or the command has done the given work. It removes the table with its last partition, and
 // returns the number of partitions that it removed.
 func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
-	for ; tx.s.PartitionCount(t.ID) > 0; n++ {
+	for ; tx.state.PartitionCount(t.ID) > 0; n++ {
 		if n == count || tx.work >= work {
 			return n
 		}
-		set, _ := tree.Get(&tx.s.parts, t.ID)
+		set, _ := tree.Get(&tx.state.parts, t.ID)
 		_, p, _ := tree.First(&set.byName)
 		tx.absorbMovedRecords(nil, t.ID, catalog.Some(p.ID))
 		tx.deletePartition(p)
@@ -130,12 +130,12 @@ func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
 // addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
 // cannot delete their replicas.
 func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placement) {
-	if len(holders) == tree.Len(&tx.s.servers) {
+	if len(holders) == tree.Len(&tx.state.servers) {
 		return
 	}
 	tx.addWork(readReplicaWork * int64(p.ReplicaCount()))
 	for s := range p.Servers {
-		if !holders[s] && tree.Has(&tx.s.servers, s) {
+		if !holders[s] && tree.Has(&tx.state.servers, s) {
 			holders[s] = true
 		}
 	}
@@ -145,7 +145,7 @@ func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placemen
 func (tx *Txn) addPending(holders map[catalog.ServerID]bool, d *catalog.DroppedObject) {
 	tx.addWork(readReplicaWork * int64(len(d.Pending)))
 	for _, p := range d.Pending {
-		if !holders[p.Server] && tree.Has(&tx.s.servers, p.Server) {
+		if !holders[p.Server] && tree.Has(&tx.state.servers, p.Server) {
 			holders[p.Server] = true
 		}
 	}
@@ -231,10 +231,10 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 			return nil, err
 		}
 		what = qualifiedName(t.PartitionKeys, name)
-		p, _ = tx.s.Partition(t.ID, name)
+		p, _ = tx.state.Partition(t.ID, name)
 	}
 	if len(c.IDs) > 0 {
-		byID, _ := tree.Get(&tx.s.partIDs, c.IDs[i])
+		byID, _ := tree.Get(&tx.state.partIDs, c.IDs[i])
 		inOtherTable := byID != nil && byID.Table != t.ID
 		contradictsSpec := len(c.Specs) > 0 && byID != p
 		if inOtherTable || contradictsSpec {
@@ -264,7 +264,7 @@ func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
 	tx.recordPast(p, count)
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Partition: catalog.Some(p.ID), Path: t.Path, Name: p.Name, Buckets: count, Epoch: p.Epoch,
-		DropTime: tx.s.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
+		DropTime: tx.state.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
 	})
 }
 
@@ -288,20 +288,20 @@ type DropRef struct {
 func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	left := int(min(c.Max, math.MaxInt32))
-	for left > 0 && tx.s.Purging() && !tx.stepDone() {
-		id, _, _ := tree.First(&tx.s.purging)
-		t, _ := tree.Get(&tx.s.tableIDs, id)
+	for left > 0 && tx.state.Purging() && !tx.stepDone() {
+		id, _, _ := tree.First(&tx.state.purging)
+		t, _ := tree.Get(&tx.state.tableIDs, id)
 		left -= tx.purgeTable(t, left, stepBytes)
 		r.Changed = true
 	}
 
-	if c.Before <= 0 || tx.s.Purging() {
+	if c.Before <= 0 || tx.state.Purging() {
 		return r, nil
 	}
 
 	var expired []*catalog.DroppedObject
-	forgettable := tx.s.forgettableFilter(c.Before)
-	for d := range tx.s.dropRecords(c.From) {
+	forgettable := tx.state.forgettableFilter(c.Before)
+	for d := range tx.state.dropRecords(c.From) {
 		if len(expired) == left || tx.stepDone() {
 			break
 		}

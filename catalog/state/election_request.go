@@ -60,7 +60,7 @@ func (tx *Txn) electPreferred(edits *bucketEdits, ref catalog.BucketRef, c catal
 		return catalog.ErrIneligibleReplica
 	}
 
-	if c.Reason == catalog.ElectBalance && tx.s.sharedStorage() {
+	if c.Reason == catalog.ElectBalance && tx.state.sharedStorage() {
 		b.Yield = true // the leader stops first, so that two servers never write at once
 	} else {
 		promote(&b.BucketState, preferred)
@@ -79,8 +79,8 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 
 	ref := c.Buckets[0]
 	id := c.Server.V
-	b, ok := tx.s.settledBucket(ref)
-	name := tx.s.bucketName(ref)
+	b, ok := tx.state.settledBucket(ref)
+	name := tx.state.bucketName(ref)
 	switch {
 	case !ok:
 		return catalog.Result{}, reject(catalog.ErrUnknownTableOrBucket, "%s does not exist or has no replicas yet", name)
@@ -89,10 +89,10 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
 	}
 
-	isCandidate := isComplete(&b.BucketState, id) && tx.s.isAlive(id)
+	isCandidate := isComplete(&b.BucketState, id) && tx.state.isAlive(id)
 	if b.Leader != id && !isCandidate {
 		switch {
-		case !tx.s.isAlive(id):
+		case !tx.state.isAlive(id):
 			return catalog.Result{}, reject(catalog.ErrIneligibleReplica, "tablet server %d is down or draining; start it first",
 				id)
 		case b.Leader != catalog.NoServer:
@@ -100,7 +100,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 				"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)
 		case !c.AcceptDataLoss:
 			return catalog.Result{}, withReason(reject(catalog.ErrIneligibleReplica,
-				"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.s.leaderlessCause(&b),
+				"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.state.leaderlessCause(&b),
 			), catalog.ReasonDataLoss)
 		}
 
@@ -123,7 +123,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 // shutDownServer starts to move leadership away from a server and to remove the server from the
 // ISRs. The server remains the leader of any bucket that no other server can lead.
 func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
-	old, ok := tree.Get(&tx.s.servers, c.Server.V)
+	old, ok := tree.Get(&tx.state.servers, c.Server.V)
 	if !c.Server.Set || !ok {
 		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
 	}
@@ -141,7 +141,11 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	tx.putServer(old, &v, old.ShuttingDown)
 	tx.failOver(v.ID)
 	return catalog.Result{
-		Changed: len(tx.changes) > 0, LedBuckets: int32(tx.s.hostedBy(v.ID).leaders), More: tree.Has(&tx.s.failing, v.ID),
+		Changed: len(
+			tx.changes,
+		) > 0,
+		LedBuckets: int32(tx.state.hostedBy(v.ID).leaders),
+		More:       tree.Has(&tx.state.failing, v.ID),
 	}, nil
 }
 

@@ -58,7 +58,7 @@ type StepFailover struct{}
 func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
 	var due []catalog.ServerID
 	var passes uint8
-	for id, n := range tree.All(&tx.s.failing) {
+	for id, n := range tree.All(&tx.state.failing) {
 		if n > passes {
 			due = due[:0]
 			passes = n
@@ -85,7 +85,7 @@ func (tx *Txn) failOver(ids ...catalog.ServerID) {
 	work := cmp.Or(tx.stepWork, failoverStepWork)
 	for pass := uint8(leaderPass); pass > 0; pass-- {
 		for _, id := range ids {
-			if n, _ := tree.Get(&tx.s.failing, id); n == pass && work > 0 {
+			if n, _ := tree.Get(&tx.state.failing, id); n == pass && work > 0 {
 				work = tx.runPass(id, work-writeRowWork)
 			}
 		}
@@ -95,16 +95,16 @@ func (tx *Txn) failOver(ids ...catalog.ServerID) {
 // runPass continues a server's current pass until it ends or the given amount of work is done. It
 // returns the remaining amount.
 func (tx *Txn) runPass(id catalog.ServerID, work int) int {
-	old, _ := tree.Get(&tx.s.servers, id)
+	old, _ := tree.Get(&tx.state.servers, id)
 	v := *old
 	f := &v.Failover
 	for work > 0 {
-		at, ok := nextFailover(f, &tx.s.hostedBy(id).objects)
+		at, ok := nextFailover(f, &tx.state.hostedBy(id).objects)
 		if !ok {
 			break
 		}
 
-		ref, p, since := tx.s.findPlacement(at)
+		ref, p, since := tx.state.findPlacement(at)
 		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
 		work -= findRowWork + p.Len()
 		if p == nil {
@@ -148,7 +148,7 @@ func needsLeader(p *catalog.Placement, id catalog.ServerID) bool {
 // settleRow updates the placement p of a table or partition that was last written at the given
 // revision. It reports whether the placement changed.
 func (tx *Txn) settleRow(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) bool {
-	e := tx.s.elector(ref.Table)
+	e := tx.state.elector(ref.Table)
 	q := tx.settlePlacement(&e, p, since)
 	if q != p {
 		tx.setPlacement(ref, q)
@@ -159,7 +159,7 @@ func (tx *Txn) settleRow(ref catalog.BucketRef, p *catalog.Placement, since cata
 // settleObject settles the table or partition that contains a bucket. A command must call it before
 // it changes the placement, because the row's new revision marks the whole row as settled.
 func (tx *Txn) settleObject(ref catalog.BucketRef) {
-	if _, p, since := tx.s.findPlacement(objectOf(ref)); p != nil && tree.Len(&tx.s.failing) > 0 {
+	if _, p, since := tx.state.findPlacement(objectOf(ref)); p != nil && tree.Len(&tx.state.failing) > 0 {
 		tx.settleRow(ref, p, since)
 	}
 }
@@ -174,7 +174,7 @@ func (tx *Txn) settlePlacement(e *elector, p *catalog.Placement, since catalog.R
 			continue
 		}
 		if b, changed := e.settle(p.Bucket(i), since); changed {
-			b.CoordinatorEpoch = tx.s.cluster.Coordinator
+			b.CoordinatorEpoch = tx.state.cluster.Coordinator
 			edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: b})
 		}
 	}

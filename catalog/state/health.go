@@ -80,10 +80,10 @@ func (s *State) UnhealthyBuckets(t *catalog.Table) UnhealthyBuckets {
 // recountTable updates the bucket counts when a table row is replaced. Either row may be nil.
 func (tx *Txn) recountTable(old, t *catalog.Table) {
 	if old != nil {
-		tx.s.unhealthy.add(tx.s.UnhealthyBuckets(old), -1)
+		tx.state.unhealthy.add(tx.state.UnhealthyBuckets(old), -1)
 	}
 	if t != nil {
-		tx.s.unhealthy.add(tx.s.UnhealthyBuckets(t), 1)
+		tx.state.unhealthy.add(tx.state.UnhealthyBuckets(t), 1)
 	}
 }
 
@@ -94,14 +94,14 @@ func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign in
 	if p == nil || p.Placement == nil {
 		return
 	}
-	t, ok := tree.Get(&tx.s.tableIDs, p.Table)
+	t, ok := tree.Get(&tx.state.tableIDs, p.Table)
 	if !ok {
 		return // the snapshot being loaded is invalid, which Check reports
 	}
 	u := countUnhealthy(p.Placement, t.Replication)
 	set.unhealthy.add(u, sign)
 	if !t.Dropped {
-		tx.s.unhealthy.add(u, sign)
+		tx.state.unhealthy.add(u, sign)
 	}
 }
 
@@ -109,10 +109,10 @@ func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign in
 // be nil.
 func (tx *Txn) recountServer(old, v *catalog.Server) {
 	if old != nil && !old.Live {
-		tx.s.expiredServers--
+		tx.state.expiredServers--
 	}
 	if v != nil && !v.Live {
-		tx.s.expiredServers++
+		tx.state.expiredServers++
 	}
 }
 

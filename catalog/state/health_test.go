@@ -97,9 +97,9 @@ func TestPlacement_Health(t *testing.T) {
 func TestCheck_ReportsWrongHealthCounts(t *testing.T) {
 	h := outageHistory(t)
 	for name, spoil := range map[string]func(*Txn){
-		"buckets": func(tx *Txn) { tx.s.unhealthy.Leaderless++ },
+		"buckets": func(tx *Txn) { tx.state.unhealthy.Leaderless++ },
 		"table":   func(tx *Txn) { tx.ownPartitions(h.table("shop.orders").ID).unhealthy.BelowMinISR++ },
-		"servers": func(tx *Txn) { tx.s.expiredServers++ },
+		"servers": func(tx *Txn) { tx.state.expiredServers++ },
 	} {
 		tx := h.last.Begin()
 		spoil(tx)

@@ -36,12 +36,12 @@ func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Err
 	if !t.BoolProperty(catalog.PropHistorical) {
 		return nil, nil
 	}
-	if _, ok := tx.s.Partition(t.ID, catalog.HistoricalPartition); ok {
+	if _, ok := tx.state.Partition(t.ID, catalog.HistoricalPartition); ok {
 		return nil, nil
 	}
 
-	limits := tx.s.Limits(t.Database())
-	if err := checkPartitionLimits(t, tx.s.PartitionCount(t.ID)+1, limits); err != nil {
+	limits := tx.state.Limits(t.Database())
+	if err := checkPartitionLimits(t, tx.state.PartitionCount(t.ID)+1, limits); err != nil {
 		return nil, err
 	}
 
@@ -50,7 +50,7 @@ func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Err
 	if err != nil {
 		return nil, err
 	}
-	if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
+	if err := tx.state.checkQuota(t.Database(), bytes); err != nil {
 		return nil, err
 	}
 	return tx.newPartition(t, catalog.HistoricalPartition, nil), nil
@@ -59,7 +59,7 @@ func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Err
 // createHistorical writes the row that historicalRow returned.
 func (tx *Txn) createHistorical(p *catalog.Partition) {
 	if p != nil {
-		tx.s.cluster.NextPartition++
+		tx.state.cluster.NextPartition++
 		tx.putPartition(nil, p)
 	}
 }
@@ -70,7 +70,7 @@ func (tx *Txn) recordPast(p *catalog.Partition, count int32) {
 	set := tx.ownPartitions(p.Table)
 	switch {
 	case p.Name == catalog.HistoricalPartition:
-		tx.s.hash -= set.pastHash
+		tx.state.hash -= set.pastHash
 		tx.charge(p, -set.pastSize)
 		set.past = tree.Map[string, int32]{}
 		set.pastHash = 0
@@ -89,6 +89,6 @@ func (tx *Txn) putPast(set *partitionSet, p catalog.PastPartition) {
 		tx.charge(&p, sizeOf(&p))
 	}
 	set.pastHash += change
-	tx.s.hash += change
-	tree.Set(&set.past, tx.s.gen, p.Name, p.Buckets)
+	tx.state.hash += change
+	tree.Set(&set.past, tx.state.gen, p.Name, p.Buckets)
 }

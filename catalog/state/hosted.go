@@ -131,11 +131,11 @@ func (s *State) hostedBy(id catalog.ServerID) *hostIndex {
 
 // ownHosted returns a writable index of a server's replicas.
 func (tx *Txn) ownHosted(id catalog.ServerID) *hostIndex {
-	h := tx.s.hostedBy(id)
-	if h == &nothingHosted || h.gen != tx.s.gen {
+	h := tx.state.hostedBy(id)
+	if h == &nothingHosted || h.gen != tx.state.gen {
 		h = new(*h)
-		h.gen = tx.s.gen
-		tree.Set(&tx.s.hosts, tx.s.gen, id, h)
+		h.gen = tx.state.gen
+		tree.Set(&tx.state.hosts, tx.state.gen, id, h)
 	}
 	return h
 }
@@ -169,10 +169,10 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 		b := old.Unpack(i, before[:0])
 		for _, server := range b.Replicas {
 			h := tx.ownHosted(server)
-			*h.objects.word(tx.s.gen, id) &^= 1 << (id % 64)
+			*h.objects.word(tx.state.gen, id) &^= 1 << (id % 64)
 			h.count(server, &b, -1)
 			if h.replicas == 0 {
-				tree.Delete(&tx.s.hosts, tx.s.gen, server)
+				tree.Delete(&tx.state.hosts, tx.state.gen, server)
 			}
 		}
 	}
@@ -181,7 +181,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 		b := p.Unpack(i, after[:0])
 		for _, server := range b.Replicas {
 			h := tx.ownHosted(server)
-			*h.objects.word(tx.s.gen, id) |= 1 << (id % 64)
+			*h.objects.word(tx.state.gen, id) |= 1 << (id % 64)
 			h.count(server, &b, 1)
 		}
 	}
@@ -210,11 +210,11 @@ func (c *checker) hosts() {
 		scanned.rehost(partitionBit|objectID(id), nil, p.Placement)
 	}
 
-	if got, want := tree.Len(&s.hosts), tree.Len(&scanned.s.hosts); got != want {
+	if got, want := tree.Len(&s.hosts), tree.Len(&scanned.state.hosts); got != want {
 		c.failf("I10: %d servers are indexed as hosting replicas, but a scan found %d", got, want)
 	}
 
-	for id, want := range tree.All(&scanned.s.hosts) {
+	for id, want := range tree.All(&scanned.state.hosts) {
 		got := s.hostedBy(id)
 		if got.hostedCounts != want.hostedCounts {
 			c.failf("I10: server %d has the cached counts %+v, but a scan found %+v", id, got.hostedCounts, want.hostedCounts)

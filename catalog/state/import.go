@@ -43,11 +43,11 @@ type importer struct {
 }
 
 func (im *importer) run() *catalog.Error {
-	im.old, _ = tree.Get(&im.tx.s.imports, im.batch.Import.String())
+	im.old, _ = tree.Get(&im.tx.state.imports, im.batch.Import.String())
 	im.row = &catalog.Import{
 		ID:            im.batch.Import,
-		BaseTable:     im.tx.s.cluster.NextTable,
-		BasePartition: im.tx.s.cluster.NextPartition,
+		BaseTable:     im.tx.state.cluster.NextTable,
+		BasePartition: im.tx.state.cluster.NextPartition,
 	}
 	if im.old != nil {
 		*im.row = *im.old
@@ -89,7 +89,7 @@ func (im *importer) importDatabases() *catalog.Error {
 		}
 
 		d.Properties = props
-		if have, ok := tree.Get(&im.tx.s.databases, d.Name); ok {
+		if have, ok := tree.Get(&im.tx.state.databases, d.Name); ok {
 			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits ||
 				have.CreateTime != d.CreateTime {
 				return reject(catalog.ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
@@ -130,24 +130,24 @@ func (im *importer) importTable(row catalog.ImportTable) *catalog.Error {
 	if err != nil {
 		return err
 	}
-	if !tree.Has(&im.tx.s.databases, database) {
+	if !tree.Has(&im.tx.state.databases, database) {
 		return reject(catalog.ErrDatabaseNotExist, "database %s of imported table %s does not exist", database, t.Path)
 	}
 
-	if have, ok := tree.Get(&im.tx.s.tables, t.Path); ok {
+	if have, ok := tree.Get(&im.tx.state.tables, t.Path); ok {
 		return im.acceptExisting(have, &t, row.Finished)
 	}
 	if err := im.checkTableIDUnused(&t); err != nil {
 		return err
 	}
 
-	n, err := im.checkTable(&t, im.tx.s.Limits(database))
+	n, err := im.checkTable(&t, im.tx.state.Limits(database))
 	if err != nil {
 		return err
 	}
 
 	im.tx.putTable(nil, n)
-	im.tx.s.cluster.NextTable = max(im.tx.s.cluster.NextTable, n.ID+1)
+	im.tx.state.cluster.NextTable = max(im.tx.state.cluster.NextTable, n.ID+1)
 	im.row.Tables = append(im.row.Tables, n.ID)
 	if row.Finished {
 		im.finishTable(n.ID)
@@ -162,12 +162,12 @@ func (im *importer) checkTableIDUnused(t *catalog.Table) *catalog.Error {
 		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(t.ID),
 			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
 	}
-	if other, ok := tree.Get(&im.tx.s.tableIDs, t.ID); ok {
+	if other, ok := tree.Get(&im.tx.state.tableIDs, t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path,
 			other.Path)
 	}
 
-	if d, ok := tree.Get(&im.tx.s.droppedTables, t.ID); ok {
+	if d, ok := tree.Get(&im.tx.state.droppedTables, t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist,
 			"ID %d of imported table %s belonged to table %s, which was dropped at revision %d; "+
 				"to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
@@ -219,7 +219,7 @@ func (im *importer) acceptExisting(have, t *catalog.Table, finished bool) *catal
 // finishTable completes the import of one table and makes it usable.
 func (im *importer) finishTable(id catalog.TableID) {
 	im.finished[id] = true
-	if t, ok := tree.Get(&im.tx.s.tableIDs, id); ok && t.Importing() {
+	if t, ok := tree.Get(&im.tx.state.tableIDs, id); ok && t.Importing() {
 		n := *t
 		n.Import = catalog.ImportID{}
 		n.Revision = im.tx.rev // UpdateTime keeps the source's value
@@ -280,7 +280,7 @@ func (im *importer) finish() *catalog.Error {
 // considered abandoned and its record is deleted. A leftover import record would prevent all later
 // drop records from being purged.
 func (tx *Txn) leaveImport(t *catalog.Table) {
-	old, ok := tree.Get(&tx.s.imports, t.Import.String())
+	old, ok := tree.Get(&tx.state.imports, t.Import.String())
 	if !ok {
 		return
 	}

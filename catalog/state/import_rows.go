@@ -19,14 +19,14 @@ func (im *importer) importPartitions() *catalog.Error {
 }
 
 func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
-	t, ok := tree.Get(&im.tx.s.tableIDs, r.Table)
+	t, ok := tree.Get(&im.tx.state.tableIDs, r.Table)
 	if !ok || t.Dropped {
 		return reject(catalog.ErrTableNotExist, "table ID %d of imported partition '%s' does not exist", r.Table, r.Name)
 	}
 	if r.Past {
 		return im.importPast(t, r)
 	}
-	if have, ok := im.tx.s.Partition(t.ID, r.Name); ok {
+	if have, ok := im.tx.state.Partition(t.ID, r.Name); ok {
 		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch ||
 			have.CreateTime != r.CreateTime {
 			return reject(catalog.ErrPartitionAlreadyExists,
@@ -49,20 +49,20 @@ func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
 		CreateRevision: im.tx.rev, Revision: im.tx.rev,
 	}
 	im.tx.putPartition(nil, p)
-	im.tx.s.cluster.NextPartition = max(im.tx.s.cluster.NextPartition, p.ID+1)
+	im.tx.state.cluster.NextPartition = max(im.tx.state.cluster.NextPartition, p.ID+1)
 	return nil
 }
 
 // importPast imports the bucket count of a partition that was dropped in the source cluster.
 func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
-	if n, ok := im.tx.s.PastCount(t.ID, r.Name); ok && n == r.Buckets {
+	if n, ok := im.tx.state.PastCount(t.ID, r.Name); ok && n == r.Buckets {
 		return nil
 	}
 	if t.Import != im.batch.Import {
 		return reject(catalog.ErrInvalidTable,
 			"cannot import past partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
-	if _, ok := im.tx.s.Partition(t.ID, catalog.HistoricalPartition); !ok {
+	if _, ok := im.tx.state.Partition(t.ID, catalog.HistoricalPartition); !ok {
 		return reject(catalog.ErrPartitionNotExists,
 			"cannot import past partition '%s' into table %s, which has no historical partition", r.Name, t.Path)
 	}
@@ -96,7 +96,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return reject(catalog.ErrPartitionSpecInvalid,
 			"name '%s' of an imported partition is not valid for table %s", r.Name, t.Path)
 	}
-	if other, ok := tree.Get(&im.tx.s.partIDs, r.ID); ok {
+	if other, ok := tree.Get(&im.tx.state.partIDs, r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belongs to partition '%s'", r.ID, r.Name, other.Name)
 	}
@@ -105,7 +105,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 			"ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
 	}
 
-	if d, ok := tree.Get(&im.tx.s.droppedParts, r.ID); ok {
+	if d, ok := tree.Get(&im.tx.state.droppedParts, r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID,
 			r.Name, d.Name, d.Revision)
@@ -115,8 +115,8 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 			"ID %d of imported partition '%s' was already used in this cluster", r.ID, r.Name)
 	}
 
-	limits := im.tx.s.Limits(t.Database())
-	if n := im.tx.s.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
+	limits := im.tx.state.Limits(t.Database())
+	if n := im.tx.state.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(catalog.ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
 			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
@@ -167,7 +167,7 @@ func (im *importer) importKeyValues() *catalog.Error {
 				"version %d of imported key %q is out of range 1..%d", r.Version, r.Key, uint64(maxImportedID))
 		}
 
-		if have, ok := tree.Get(&im.tx.s.kv, r.Key); ok {
+		if have, ok := tree.Get(&im.tx.state.kv, r.Key); ok {
 			if have.Version != r.Version || !bytes.Equal(have.Value, r.Value) || have.Session != 0 {
 				return conflict(have.Version, "key %q already exists and differs from the import", r.Key)
 			}
@@ -176,7 +176,7 @@ func (im *importer) importKeyValues() *catalog.Error {
 
 		im.tx.putKeyValue(nil, &catalog.KeyValue{
 			Key: r.Key, Value: r.Value, Version: r.Version, CreateRevision: im.tx.rev, Revision: im.tx.rev,
-			UpdateTime: im.tx.s.cluster.Wall,
+			UpdateTime: im.tx.state.cluster.Wall,
 		})
 	}
 	return nil
@@ -192,13 +192,13 @@ func (im *importer) importIDCounters() *catalog.Error {
 			return err
 		}
 
-		old, ok := tree.Get(&im.tx.s.counters, r.Name)
+		old, ok := tree.Get(&im.tx.state.counters, r.Name)
 		if ok && old.Next >= r.Next {
 			continue
 		}
 
 		im.tx.putCounter(old,
-			&catalog.Counter{Name: r.Name, Next: max(r.Next, im.tx.s.cluster.CounterFloor), Revision: im.tx.rev})
+			&catalog.Counter{Name: r.Name, Next: max(r.Next, im.tx.state.cluster.CounterFloor), Revision: im.tx.rev})
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (im *importer) raiseCounters() *catalog.Error {
 
 	const highest = maxImportedID
 	v := im.batch.Counters.V
-	cl := &im.tx.s.cluster
+	cl := &im.tx.state.cluster
 	if v.NextTable > highest || v.NextPartition > highest {
 		return rejectLimit(catalog.ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)),
 			"imported ID counters exceed the limit of %d", uint64(highest))

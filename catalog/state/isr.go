@@ -62,7 +62,7 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 // the ISR and take over from that leader.
 func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalog.Bucket) catalog.Code {
 	switch {
-	case c.LeaderEpoch > b.LeaderEpoch || c.BucketEpoch > b.BucketEpoch || c.Coordinator > tx.s.cluster.Coordinator:
+	case c.LeaderEpoch > b.LeaderEpoch || c.BucketEpoch > b.BucketEpoch || c.Coordinator > tx.state.cluster.Coordinator:
 		return catalog.ErrInvalidCoordinator
 	case c.LeaderEpoch < b.LeaderEpoch:
 		return catalog.ErrFencedLeaderEpoch
@@ -72,7 +72,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrFencedLeaderEpoch
 	case !slices.Contains(c.ISR, b.Leader) || hasDuplicates(c.ISR):
 		return catalog.ErrIneligibleReplica
-	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.s.isAlive(id) }):
+	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.state.isAlive(id) }):
 		return catalog.ErrIneligibleReplica
 	case !allIn(c.ISR, b.Replicas) || !allIn(c.Standby, b.Replicas) || slices.Contains(c.Standby, b.Leader) ||
 		hasDuplicates(c.Standby):
@@ -83,14 +83,14 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 
 	if c.Resign {
 		successor := b.Replicas[0]
-		if !slices.Contains(c.ISR, successor) || !tx.s.isAlive(successor) {
+		if !slices.Contains(c.ISR, successor) || !tx.state.isAlive(successor) {
 			return catalog.ErrIneligibleReplica
 		}
 	}
 
 	// A follower that has registered again since it caught up may have lost its records (KIP-903).
 	for _, id := range c.ISR {
-		v, _ := tree.Get(&tx.s.servers, id)
+		v, _ := tree.Get(&tx.state.servers, id)
 		if !slices.Contains(b.ISR, id) && !slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {
 			return catalog.ErrIneligibleReplica
 		}

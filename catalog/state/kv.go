@@ -43,7 +43,7 @@ func expectVersion(key string, row *catalog.KeyValue, want catalog.Opt[uint64]) 
 func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session catalog.ClientID) uint64 {
 	v := &catalog.KeyValue{
 		Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev,
-		UpdateTime: tx.s.cluster.Wall, Session: session,
+		UpdateTime: tx.state.cluster.Wall, Session: session,
 	}
 	if old != nil {
 		v.Key = old.Key
@@ -53,8 +53,8 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 
 	tx.putKeyValue(old, v)
 	if session != 0 {
-		c, _ := tree.Get(&tx.s.clients, session)
-		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
+		c, _ := tree.Get(&tx.state.clients, session)
+		recordGrant(&tx.state.cluster.SessionGrace, c.TTL)
 	}
 	return v.Version
 }
@@ -72,16 +72,17 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		if _, ok := tx.ownClient(o.Session); !ok {
 			return catalog.SessionExpired(o.Session)
 		}
-		if err := checkGrace(&tx.s.cluster.SessionGrace, tx.s.cluster.Lease, "locks and other session keys"); err != nil {
+		cluster := &tx.state.cluster
+		if err := checkGrace(&cluster.SessionGrace, cluster.Lease, "locks and other session keys"); err != nil {
 			return err
 		}
 
-		if old, ok := tree.Get(&tx.s.kv, o.Key); ok && old.Session == o.Session {
+		if old, ok := tree.Get(&tx.state.kv, o.Key); ok && old.Session == o.Session {
 			continue
 		}
 
 		more[o.Session]++
-		keys, _ := tree.Get(&tx.s.sessions, o.Session)
+		keys, _ := tree.Get(&tx.state.sessions, o.Session)
 		if len(keys)+more[o.Session] > maxSessionKeys && released == nil {
 			released = tx.releasedKeys(ops)
 		}
@@ -94,7 +95,7 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		}
 
 		sessions++
-		if err := tx.s.checkShare(catalog.ErrTooLarge, sessionPool, tx.s.accountOf(o.Session), sessions); err != nil {
+		if err := tx.state.checkShare(catalog.ErrTooLarge, sessionPool, tx.state.accountOf(o.Session), sessions); err != nil {
 			return err
 		}
 	}
@@ -105,7 +106,7 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 func (tx *Txn) releasedKeys(ops []catalog.Op) map[catalog.ClientID]int {
 	released := map[catalog.ClientID]int{}
 	for _, o := range ops {
-		if old, ok := tree.Get(&tx.s.kv, o.Key); ok && old.Session != o.Session {
+		if old, ok := tree.Get(&tx.state.kv, o.Key); ok && old.Session != o.Session {
 			released[old.Session]++
 		}
 	}
@@ -161,7 +162,7 @@ func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	old, _ := tree.Get(&tx.s.kv, c.Key)
+	old, _ := tree.Get(&tx.state.kv, c.Key)
 	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
@@ -180,7 +181,7 @@ func (tx *Txn) checkKeyWrites(ops []catalog.Op) *catalog.Error {
 	if err := tx.checkSessions(ops); err != nil {
 		return err
 	}
-	return tx.s.checkKeyQuota(ops)
+	return tx.state.checkKeyQuota(ops)
 }
 
 func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
@@ -191,7 +192,7 @@ func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
 		return tx.deletePrefix(c)
 	}
 
-	v, ok := tree.Get(&tx.s.kv, c.Key)
+	v, ok := tree.Get(&tx.state.kv, c.Key)
 	if err := expectVersion(c.Key, v, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
@@ -213,7 +214,7 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 	}
 
 	var rows []*catalog.KeyValue
-	for row := range tx.s.KeyValues(c.Key) {
+	for row := range tx.state.KeyValues(c.Key) {
 		if !strings.HasPrefix(row.Key, c.Key) {
 			break
 		}
@@ -262,7 +263,7 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	}
 
 	for _, o := range ops {
-		old, ok := tree.Get(&tx.s.kv, o.Key)
+		old, ok := tree.Get(&tx.state.kv, o.Key)
 		if !o.Delete {
 			r.Version = tx.writeKV(old, o.Key, o.Value, o.Session)
 			r.Changed = true
@@ -278,8 +279,8 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 // executeBeforeKeys executes the table command of a transaction, and then checks the transaction's key
 // writes, which must fit in the space that the command leaves. If they do not, it rolls the command back.
 func (tx *Txn) executeBeforeKeys(cmd catalog.Command, ops []catalog.Op) (catalog.Result, *catalog.Error) {
-	before := tx.s
-	tx.s.gen++
+	before := tx.state
+	tx.state.gen++
 	keysWork := tx.work
 	r, err := tx.execute(cmd)
 	if err != nil {
@@ -357,7 +358,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 		}
 
 		last = prefix
-		for row := range tx.s.KeyValues(prefix) {
+		for row := range tx.state.KeyValues(prefix) {
 			if !strings.HasPrefix(row.Key, prefix) {
 				break
 			}
@@ -379,7 +380,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 	tx.addWork(keyLookupWork * int64(len(compares)))
 	for i := range compares {
-		row, _ := tree.Get(&tx.s.kv, compares[i].Key)
+		row, _ := tree.Get(&tx.state.kv, compares[i].Key)
 		if err := compareKey(&compares[i], row); err != nil {
 			err.Row = uint64(i + 1)
 			if row != nil && err.Code == catalog.ErrVersionConflict {

@@ -17,12 +17,12 @@ type RenewLeases struct {
 func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	for _, l := range c.Leases {
-		old, ok := tree.Get(&tx.s.servers, l.ID)
+		old, ok := tree.Get(&tx.state.servers, l.ID)
 		if !ok || !old.Live || old.Incarnation != l.Incarnation {
 			continue
 		}
 		v := *old
-		v.RenewTime = tx.s.cluster.Lease
+		v.RenewTime = tx.state.cluster.Lease
 		v.RenewRevision = tx.rev
 		known := tx.poolKnown
 		tx.putServer(old, &v, true)
@@ -31,7 +31,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 	}
 
 	for _, id := range c.Clients {
-		if row, ok := tree.Get(&tx.s.clients, id); ok {
+		if row, ok := tree.Get(&tx.state.clients, id); ok {
 			tx.touch(row, Envelope{})
 			r.Changed = true
 		}
@@ -93,13 +93,13 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 			break
 		}
 
-		old, ok := tree.Get(&tx.s.servers, e.ID)
+		old, ok := tree.Get(&tx.state.servers, e.ID)
 		if !ok || !old.Live || old.Incarnation != e.Incarnation {
 			continue
 		}
 
 		renewed := old.RenewRevision != e.RenewRevision
-		elapsed := tx.s.cluster.Lease - old.RenewTime
+		elapsed := tx.state.cluster.Lease - old.RenewTime
 		if renewed || elapsed < old.TTL {
 			continue
 		}

@@ -43,7 +43,7 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	quota := cmp.Or(c.Limits.Bytes, uint64(tx.s.Quota()), catalog.MaxLimits.Bytes)
+	quota := cmp.Or(c.Limits.Bytes, uint64(tx.state.Quota()), catalog.MaxLimits.Bytes)
 	if n := c.Limits.ZnodeBytes; n >= quota {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
 			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
@@ -52,13 +52,13 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 		return tx.setDatabaseLimits(c)
 	}
 
-	l := mergeLimits(tx.s.cluster.Limits, c.Limits)
-	if l == tx.s.cluster.Limits {
+	l := mergeLimits(tx.state.cluster.Limits, c.Limits)
+	if l == tx.state.cluster.Limits {
 		return catalog.Result{}, nil
 	}
 
 	before := tx.clusterRow()
-	tx.s.cluster.Limits = l
+	tx.state.cluster.Limits = l
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }
@@ -69,7 +69,7 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 			c.Database)
 	}
 
-	d, ok := tree.Get(&tx.s.databases, c.Database)
+	d, ok := tree.Get(&tx.state.databases, c.Database)
 	if !ok {
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
 	}
@@ -82,7 +82,7 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 	n := *d
 	n.Limits = l
 	n.Revision = tx.rev
-	n.UpdateTime = tx.s.cluster.Wall
+	n.UpdateTime = tx.state.cluster.Wall
 	tx.putDatabase(d, &n)
 	return catalog.Result{Changed: true}, nil
 }

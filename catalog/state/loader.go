@@ -98,7 +98,7 @@ func NewLoader() *Loader { return loaderOn(New()) }
 func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
 
 // Restore records that the state being loaded has a restore in progress.
-func (l *Loader) Restore(r *Restore) { l.tx.s.restore = r }
+func (l *Loader) Restore(r *Restore) { l.tx.state.restore = r }
 
 // Built returns a state that contains the rows added so far, for use as Restore.State. The state
 // has not been verified.
@@ -113,7 +113,7 @@ func (l *Loader) Add(o catalog.Object) {
 
 // AddResult adds a stored result to a client that has already been added.
 func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) error {
-	c, ok := tree.Get(&l.tx.s.clients, id)
+	c, ok := tree.Get(&l.tx.state.clients, id)
 	if !ok {
 		return fmt.Errorf("stored result refers to unknown client %d", id)
 	}
@@ -123,7 +123,7 @@ func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) er
 
 // Finish sets the revision and returns the state, or an error if Check finds a violation.
 func (l *Loader) Finish(rev catalog.Revision) (*State, error) {
-	l.tx.s.revision = rev
+	l.tx.state.revision = rev
 	l.tx.changes = nil
 	s := l.tx.Publish()
 	if err := s.checkLoaded(); err != nil {

@@ -45,16 +45,16 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 	if c.NodeID == "" {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "node ID is empty")
 	}
-	if c.Level < tx.s.cluster.Level {
+	if c.Level < tx.state.cluster.Level {
 		return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
-			"member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.s.cluster.Level)
+			"member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.state.cluster.Level)
 	}
 
 	m := &catalog.Member{
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
 		Level: c.Level, Build: c.Build, Quota: c.Quota, ZooKeeperAddr: c.ZooKeeperAddr,
 	}
-	old, ok := tree.Get(&tx.s.members, c.NodeID)
+	old, ok := tree.Get(&tx.state.members, c.NodeID)
 	if ok {
 		// Only the announced fields may make the rows differ.
 		m.Revision = old.Revision
@@ -74,7 +74,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 type ForgetMember struct{ NodeID string }
 
 func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
-	m, ok := tree.Get(&tx.s.members, c.NodeID)
+	m, ok := tree.Get(&tx.state.members, c.NodeID)
 	if !ok {
 		return catalog.Result{}, nil
 	}
@@ -88,7 +88,7 @@ func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
 func (tx *Txn) publishMembers() {
 	var servers []byte
 	n := 0
-	for _, m := range tree.All(&tx.s.members) {
+	for _, m := range tree.All(&tx.state.members) {
 		port := strings.LastIndexByte(m.ZooKeeperAddr, ':')
 		if port < 0 {
 			servers = nil
@@ -107,7 +107,7 @@ func (tx *Txn) publishMembers() {
 		tx.createSystemZnodes()
 	}
 
-	old, ok := tx.s.Znode("/zookeeper/config")
+	old, ok := tx.state.Znode("/zookeeper/config")
 	if !ok {
 		return
 	}
@@ -115,20 +115,20 @@ func (tx *Txn) publishMembers() {
 		return
 	}
 	if len(servers) > 0 {
-		servers = fmt.Appendf(servers, "version=%x", tx.s.Zxid())
+		servers = fmt.Appendf(servers, "version=%x", tx.state.Zxid())
 	}
 
 	z := *old
 	z.setData(servers, false)
 	z.Version++
-	z.Mzxid = tx.s.Zxid()
-	z.UpdateTime = tx.s.cluster.Wall
+	z.Mzxid = tx.state.Zxid()
+	z.UpdateTime = tx.state.cluster.Wall
 	tx.putZnode(old, &z)
 	tx.notify(znode.DataChanged, &z)
 }
 
 func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *catalog.Error) {
-	s := tx.s.cluster.MemberSettings
+	s := tx.state.cluster.MemberSettings
 	if c.Voters.Set {
 		s.Voters = c.Voters.V
 	}
@@ -146,12 +146,12 @@ func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *
 			"invalid removal delay %s: want %s to %s, or 0 for the default of %s", duration(s.RemoveAfter),
 			duration(catalog.MinRemoveAfter), duration(maxRemoveAfter), duration(catalog.DefaultRemoveAfter))
 	}
-	if s == tx.s.cluster.MemberSettings {
+	if s == tx.state.cluster.MemberSettings {
 		return catalog.Result{}, nil
 	}
 
 	before := tx.clusterRow()
-	tx.s.cluster.MemberSettings = s
+	tx.state.cluster.MemberSettings = s
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }

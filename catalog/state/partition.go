@@ -63,7 +63,7 @@ type plannedPartition struct {
 // planPartitions validates a CreatePartitions command. It does not modify the state or build
 // placements, so a rejection is cheap.
 func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]plannedPartition, *catalog.Error) {
-	limits := tx.s.Limits(t.Database())
+	limits := tx.state.Limits(t.Database())
 	plan := tx.plan[:0]
 	var seen map[string]bool
 	if len(c.Specs) > 1 {
@@ -71,7 +71,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	}
 
 	place := tx.placer(limits)
-	have := tx.s.PartitionCount(t.ID)
+	have := tx.state.PartitionCount(t.ID)
 	fresh := 0
 	bytes := int64(0)
 	names := catalog.Namer{Table: t, Create: true}
@@ -82,7 +82,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		if err != nil {
 			return nil, err
 		}
-		if p, ok := tx.s.Partition(t.ID, name); ok {
+		if p, ok := tx.state.Partition(t.ID, name); ok {
 			if !c.IfNotExists {
 				return nil, rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
 					"partition '%s' already exists for table %s with ID %d", qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
@@ -112,7 +112,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		}
 
 		bytes += partitionSize(name) + placed
-		if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
+		if err := tx.state.checkQuota(t.Database(), bytes); err != nil {
 			return nil, err
 		}
 
@@ -145,8 +145,8 @@ func (tx *Txn) newPartition(t *catalog.Table, name string, assignment [][]catalo
 		row       catalog.Partition
 		placement catalog.Placement
 	}{row: catalog.Partition{
-		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
-		CreateTime: tx.s.cluster.Wall, CreateRevision: tx.rev, Revision: tx.rev,
+		ID: tx.state.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
+		CreateTime: tx.state.cluster.Wall, CreateRevision: tx.rev, Revision: tx.rev,
 	}}
 
 	row := &made.row
@@ -176,7 +176,7 @@ func (tx *Txn) createPlanned(
 		}
 
 		row := tx.newPartition(t, p.name, assignment)
-		tx.s.cluster.NextPartition++
+		tx.state.cluster.NextPartition++
 		tx.putPartition(nil, row)
 		addID(&r, uint64(row.ID))
 		r.BucketCount = row.Buckets

@@ -84,7 +84,7 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 		return b, catalog.Done
 	}
 
-	p, ok := e.tx.s.bucket(ref)
+	p, ok := e.tx.state.bucket(ref)
 	if !ok {
 		return catalog.Bucket{}, catalog.ErrUnknownTableOrBucket
 	}
@@ -95,10 +95,10 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 	if tooMuchWriting || tooMuchSettling {
 		return catalog.Bucket{}, catalog.ErrBusy
 	}
-	if !read && e.tx.s.FailingOver() {
+	if !read && e.tx.state.FailingOver() {
 		e.settling += p.ReplicaCount()
 		e.tx.settleObject(ref)
-		p, _ = e.tx.s.bucket(ref)
+		p, _ = e.tx.state.bucket(ref)
 	}
 
 	e.rows[objectOf(ref)] = edited
@@ -109,14 +109,14 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 
 // set records the new value of a bucket, and increments its bucket epoch.
 func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
-	e.tx.s.finishEdit(&b)
+	e.tx.state.finishEdit(&b)
 	e.buckets[ref] = b
 	if id := objectOf(ref); !e.rows[id] {
 		e.rows[id] = true
-		if p, ok := tree.Get(&e.tx.s.partIDs, ref.Partition.V); ok && ref.Partition.Set {
+		if p, ok := tree.Get(&e.tx.state.partIDs, ref.Partition.V); ok && ref.Partition.Set {
 			e.writing += 2 * sizeOf(p)
 		} else {
-			t, _ := tree.Get(&e.tx.s.tableIDs, ref.Table)
+			t, _ := tree.Get(&e.tx.state.tableIDs, ref.Table)
 			e.writing += 2 * sizeOf(t)
 		}
 	}
@@ -139,7 +139,7 @@ func (e *bucketEdits) write() []catalog.BucketRef {
 	refs := slices.SortedFunc(maps.Keys(e.buckets), catalog.BucketRef.Compare)
 	for i := 0; i < len(refs); {
 		first := refs[i]
-		p, _ := e.tx.s.bucket(first)
+		p, _ := e.tx.state.bucket(first)
 		var changed []catalog.BucketEdit
 		for ; i < len(refs) && sameObject(refs[i], first); i++ {
 			changed = append(changed, catalog.BucketEdit{ID: refs[i].Bucket, Bucket: e.buckets[refs[i]]})
@@ -152,7 +152,7 @@ func (e *bucketEdits) write() []catalog.BucketRef {
 // setPlacement replaces the placement of the table or partition that contains the given bucket.
 func (tx *Txn) setPlacement(ref catalog.BucketRef, q *catalog.Placement) {
 	if ref.Partition.Set {
-		old, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
+		old, _ := tree.Get(&tx.state.partIDs, ref.Partition.V)
 		n := *old
 		n.Placement = q
 		n.Revision = tx.rev
@@ -160,7 +160,7 @@ func (tx *Txn) setPlacement(ref catalog.BucketRef, q *catalog.Placement) {
 		return
 	}
 
-	old, _ := tree.Get(&tx.s.tableIDs, ref.Table)
+	old, _ := tree.Get(&tx.state.tableIDs, ref.Table)
 	n := *old
 	n.Placement = q
 	n.Revision = tx.rev

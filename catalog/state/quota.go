@@ -226,9 +226,9 @@ func (s *State) databaseOf(o catalog.Object) string {
 // charge adds bytes to the usage totals that row o counts toward. If the row belongs to a table,
 // that table must be in the state.
 func (tx *Txn) charge(o catalog.Object, bytes int64) {
-	tx.s.usage.add(&tx.s, o, bytes)
+	tx.state.usage.add(&tx.state, o, bytes)
 	if tx.grownDatabases != nil && bytes > 0 {
-		tx.grownDatabases[tx.s.databaseOf(o)] = true
+		tx.grownDatabases[tx.state.databaseOf(o)] = true
 	}
 }
 
@@ -284,9 +284,9 @@ func noSpace(scope string, quota, used, bytes int64) *catalog.Error {
 // applyMeasured applies a command to a new generation of the state, and discards that generation if
 // the command fails or exceeds a quota.
 func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Error) {
-	before := tx.s
+	before := tx.state
 	grown := map[string]bool{}
-	tx.s.gen++
+	tx.state.gen++
 	tx.grownDatabases = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
 	tx.grownDatabases = nil
@@ -295,7 +295,7 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, err
 	}
 
-	if err := before.checkGrowth(&tx.s.usage, grown); err != nil {
+	if err := before.checkGrowth(&tx.state.usage, grown); err != nil {
 		tx.rollBack(&before)
 		return catalog.Result{}, err
 	}

@@ -46,11 +46,11 @@ func (tx *Txn) startRebalance(c catalog.StartRebalance) (catalog.Result, *catalo
 		Status:    catalog.RebalanceRunning,
 		Moves:     moves,
 		InFlight:  inFlight,
-		StartTime: tx.s.cluster.Wall,
+		StartTime: tx.state.cluster.Wall,
 		Revision:  tx.rev,
 	}
 
-	if err := tx.s.checkPlanSize(r); err != nil {
+	if err := tx.state.checkPlanSize(r); err != nil {
 		return catalog.Result{}, err
 	}
 	if err := tx.checkTargets(moves); err != nil {
@@ -74,7 +74,7 @@ func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
 			"%d moves in flight exceed the limit of %d", c.InFlight, catalog.MaxInFlight)
 	}
 
-	switch r := tx.s.rebalance; {
+	switch r := tx.state.rebalance; {
 	case r == nil:
 		return nil
 	case r.Status == catalog.RebalanceRunning:
@@ -154,11 +154,11 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 
 // checkMove validates one move, except for its target servers, and returns the replicas of its bucket.
 func (tx *Txn) checkMove(m catalog.Move, lax bool) ([]catalog.ServerID, *catalog.Error) {
-	_, replicas, ok := tx.s.Bucket(m.Bucket)
+	_, replicas, ok := tx.state.Bucket(m.Bucket)
 	if !ok {
 		return nil, reject(catalog.ErrUnknownTableOrBucket, "%s does not exist or has no replicas yet", m.Bucket)
 	}
-	if t, _ := tree.Get(&tx.s.tableIDs, m.Bucket.Table); t.Importing() || t.Dropped {
+	if t, _ := tree.Get(&tx.state.tableIDs, m.Bucket.Table); t.Importing() || t.Dropped {
 		return nil, reject(catalog.ErrTableImporting, "table %s of %s is being imported or dropped", t.Path, m.Bucket)
 	}
 
@@ -181,7 +181,7 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 	tx.addWork(movesWork(moves))
 	for _, m := range moves {
 		for i, id := range m.To {
-			v, ok := tree.Get(&tx.s.servers, id)
+			v, ok := tree.Get(&tx.state.servers, id)
 			switch {
 			case slices.Contains(m.To[:i], id):
 				return reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)
@@ -220,16 +220,16 @@ func idList(ids []catalog.ServerID) string {
 type StepRebalance struct{ ID string }
 
 func (tx *Txn) stepRebalance(c StepRebalance) (catalog.Result, *catalog.Error) {
-	r := tx.s.runningRebalance()
+	r := tx.state.runningRebalance()
 	if r == nil || r.ID != c.ID {
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress, "rebalance %q is not running", c.ID)
 	}
 	changed := tx.stepPlan(r)
-	return catalog.Result{Changed: changed, More: tx.work > maxAtomicWork && tx.s.runningRebalance() != nil}, nil
+	return catalog.Result{Changed: changed, More: tx.work > maxAtomicWork && tx.state.runningRebalance() != nil}, nil
 }
 
 func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *catalog.Error) {
-	r := tx.s.runningRebalance()
+	r := tx.state.runningRebalance()
 	switch {
 	case r == nil:
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress, "no rebalance is running")
@@ -238,7 +238,7 @@ func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *cata
 			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
 	n := tx.endPlan(r, catalog.RebalanceCanceled)
-	return catalog.Result{Changed: true, Moves: int32(n), More: tx.s.runningRebalance() != nil}, nil
+	return catalog.Result{Changed: true, Moves: int32(n), More: tx.state.runningRebalance() != nil}, nil
 }
 
 func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
@@ -249,16 +249,16 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 
 	r := &catalog.Rebalance{
 		ID: "reassign-" + utoa(uint64(tx.rev)), Status: catalog.RebalanceRunning, Moves: moves, InFlight: catalog.MaxInFlight,
-		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
+		StartTime: tx.state.cluster.Wall, Revision: tx.rev,
 	}
-	if old := tx.s.runningRebalance(); old != nil {
+	if old := tx.state.runningRebalance(); old != nil {
 		r, err = tx.mergeMoves(old, moves)
 		if err != nil {
 			return catalog.Result{}, err
 		}
 	}
 
-	if err := tx.s.checkPlanSize(r); err != nil {
+	if err := tx.state.checkPlanSize(r); err != nil {
 		return catalog.Result{}, err
 	}
 	if err := tx.checkTargets(moves); err != nil {
@@ -266,7 +266,7 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 	}
 
 	for _, m := range moves {
-		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final || tx.s.awaitsRestore(m.Bucket) {
+		if o := tx.state.obstacle(m, tx.state.cluster.Lease); o.final || tx.state.awaitsRestore(m.Bucket) {
 			return catalog.Result{}, reject(catalog.ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
 		}
 	}
@@ -295,7 +295,7 @@ func (tx *Txn) mergeMoves(old *catalog.Rebalance, moves []catalog.Move) (*catalo
 		switch {
 		case !found:
 			r.Moves = slices.Insert(r.Moves, i, m)
-		case tx.s.Phase(r.Moves[i]) != catalog.MoveDone:
+		case tx.state.Phase(r.Moves[i]) != catalog.MoveDone:
 			return nil, reject(catalog.ErrRebalanceFailure,
 				"%s is being moved to %s by rebalance %s; wait for it or cancel it", m.Bucket, idList(r.Moves[i].To), old.ID)
 		default:
@@ -308,7 +308,7 @@ func (tx *Txn) mergeMoves(old *catalog.Rebalance, moves []catalog.Move) (*catalo
 // finishMoves completes the moves that an ISR change has unblocked, and starts the next ones. refs
 // must be sorted.
 func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
-	r := tx.s.runningRebalance()
+	r := tx.state.runningRebalance()
 	if r == nil {
 		return
 	}
@@ -319,14 +319,14 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 		if !ok || ref.Compare(r.Rollback.V.Next) < 0 {
 			continue
 		}
-		_, replicas, _ := tx.s.Bucket(ref)
+		_, replicas, _ := tx.state.Bucket(ref)
 		if !moveInProgress(m, replicas) {
 			continue
 		}
 
 		// A move that only adds replicas looks done once they are in sync, but must still set MinISR.
-		unfinished := moveGrows(m) || tx.s.Phase(*m) != catalog.MoveDone
-		if unfinished && tx.s.canFinish(*m) {
+		unfinished := moveGrows(m) || tx.state.Phase(*m) != catalog.MoveDone
+		if unfinished && tx.state.canFinish(*m) {
 			done = append(done, *m)
 		}
 	}
@@ -361,8 +361,8 @@ func (tx *Txn) moveBuckets(
 func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket) {
 	tx.addWork(2 * movesWork(moves))
 	tx.settleObject(moves[0].Bucket)
-	p, _ := tx.s.bucket(moves[0].Bucket)
-	e := tx.s.elector(moves[0].Bucket.Table)
+	p, _ := tx.state.bucket(moves[0].Bucket)
+	e := tx.state.elector(moves[0].Bucket.Table)
 	edits := make([]catalog.BucketEdit, len(moves))
 	for i := range moves {
 		at := moves[i].Bucket.Bucket
@@ -370,7 +370,7 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 		b := f(&e, &moves[i], old)
 		b.LeaderEpoch = old.LeaderEpoch
 		b.BucketEpoch = old.BucketEpoch
-		tx.s.finishEdit(&b)
+		tx.state.finishEdit(&b)
 		if b.Leader != old.Leader {
 			b.LeaderEpoch++
 		}
@@ -404,11 +404,11 @@ func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
 	}
 
 	tx.addWork(movesWork(r.Moves))
-	next := tx.s.planStep(r, tx.s.cluster.Lease)
+	next := tx.state.planStep(r, tx.state.cluster.Lease)
 	tx.moveBuckets(next.due, (*elector).afterStart, maxAtomicWork)
 	if next.remaining == 0 && len(next.due) > 0 &&
 		tx.work <= maxAtomicWork { // moves that copy no data have already completed
-		next = tx.s.planStep(r, tx.s.cluster.Lease)
+		next = tx.state.planStep(r, tx.state.cluster.Lease)
 	}
 	if next.remaining+len(next.due) > 0 {
 		return len(next.due) > 0
@@ -430,7 +430,7 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 	tx.addWork(movesWork(r.Moves))
 	var back []catalog.Move
 	for _, m := range r.Moves {
-		if m.Bucket.Compare(r.Rollback.V.Next) >= 0 && tx.s.Phase(m) == catalog.MoveCopying {
+		if m.Bucket.Compare(r.Rollback.V.Next) >= 0 && tx.state.Phase(m) == catalog.MoveCopying {
 			back = append(back, m)
 		}
 	}
@@ -448,7 +448,7 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 	n.Rollback = catalog.Opt[catalog.Rollback]{}
 	n.Moves = slices.Clone(r.Moves)
 	for i := range n.Moves {
-		n.Moves[i].Done = tx.s.Phase(n.Moves[i]) == catalog.MoveDone
+		n.Moves[i].Done = tx.state.Phase(n.Moves[i]) == catalog.MoveDone
 	}
 
 	tx.putRebalance(&n)

@@ -90,7 +90,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 			continue
 		}
 
-		e := tx.s.elector(l.Bucket.Table)
+		e := tx.state.elector(l.Bucket.Table)
 		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
 			e.adoptReplicas(&b, &l)
 			adopted = append(adopted, l.Bucket)
@@ -166,7 +166,7 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:
 		return catalog.ErrInvalidCoordinator // this cluster has not issued that epoch
-	case !b.Ready || !tx.s.isAlive(server):
+	case !b.Ready || !tx.state.isAlive(server):
 		return catalog.ErrIneligibleReplica
 	}
 	return catalog.Done
@@ -176,10 +176,10 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 // and pending deletions that were based on their previous lists.
 func (tx *Txn) forgetMoves(refs []catalog.BucketRef) {
 	for _, ref := range refs {
-		_, replicas, _ := tx.s.Bucket(ref)
+		_, replicas, _ := tx.state.Bucket(ref)
 		tx.cancelDeletions(ref, replicas)
 	}
-	if old := tx.s.runningRebalance(); old != nil && len(refs) > 0 {
+	if old := tx.state.runningRebalance(); old != nil && len(refs) > 0 {
 		r := *old
 		r.Revision = tx.rev
 		r.Moves = slices.DeleteFunc(slices.Clone(old.Moves), func(m catalog.Move) bool {

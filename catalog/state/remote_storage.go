@@ -63,35 +63,35 @@ func (s *State) editStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]
 // readers query the rows that they need. The buckets argument lists the buckets whose snapshots
 // differ between the old row and r.
 func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.BucketID) {
-	tx.s.hash += tx.hash.row(r)
+	tx.state.hash += tx.hash.row(r)
 	bytes := storedListsSize(r)
 	tx.addWork(bytes)
 	if old != nil {
-		tx.s.hash -= tx.hash.row(old)
+		tx.state.hash -= tx.hash.row(old)
 		bytes -= storedListsSize(old)
 	}
 
 	for _, i := range buckets {
-		tx.s.hash += tx.hash.snapshots(r, i)
+		tx.state.hash += tx.hash.snapshots(r, i)
 		bytes += snapshotsSize(r, i)
 		if old != nil {
-			tx.s.hash -= tx.hash.snapshots(old, i)
+			tx.state.hash -= tx.hash.snapshots(old, i)
 			bytes -= snapshotsSize(old, i)
 		}
 	}
 
 	tx.charge(r, bytes)
-	tree.Set(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r), r)
 }
 
 // deleteStored deletes the RemoteStorage row of a dropped table or partition.
 func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
-	if r, ok := tx.s.RemoteStorage(t, p); ok {
-		tx.s.hash -= tx.hash.remoteStorage(r)
+	if r, ok := tx.state.RemoteStorage(t, p); ok {
+		tx.state.hash -= tx.hash.remoteStorage(r)
 		size := sizeOf(r)
 		tx.charge(r, -size)
 		tx.addWork(size)
-		tree.Delete(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r))
+		tree.Delete(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r))
 	}
 }
 
@@ -141,11 +141,11 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *catalog.Error {
 	refs := slices.SortedFunc(maps.Keys(edits), catalog.BucketRef.Compare)
 	for i := 0; i < len(refs); {
 		first := refs[i]
-		old, n := tx.s.editStored(first.Table, first.Partition)
+		old, n := tx.state.editStored(first.Table, first.Partition)
 		n.Snapshots = slices.Clone(n.Snapshots)
 		if n.Snapshots == nil {
-			p, _ := tx.s.bucket(first)
-			if err := tx.s.checkQuota(tx.s.databaseOf(n), sliceBytes*int64(p.Len())); err != nil {
+			p, _ := tx.state.bucket(first)
+			if err := tx.state.checkQuota(tx.state.databaseOf(n), sliceBytes*int64(p.Len())); err != nil {
 				return err
 			}
 			n.Snapshots = make([][]catalog.BucketSnapshot, p.Len())
@@ -164,7 +164,7 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *catalog.Error {
 // commitSnapshot validates one snapshot and adds it to the pending edits. Resending the newest
 // snapshot has no effect.
 func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit, edits snapshotEdits) catalog.Code {
-	p, ok := tx.s.bucket(c.Bucket)
+	p, ok := tx.state.bucket(c.Bucket)
 	if !ok {
 		return catalog.ErrUnknownTableOrBucket
 	}
@@ -177,7 +177,7 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	}
 
 	list, edited := edits[c.Bucket]
-	if row, ok := tx.s.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
+	if row, ok := tx.state.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
 		list = row.Snapshots[c.Bucket.Bucket]
 	}
 	if len(list) > 0 {
@@ -190,7 +190,7 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 		}
 	}
 
-	t, _ := tree.Get(&tx.s.tableIDs, c.Bucket.Table)
+	t, _ := tree.Get(&tx.state.tableIDs, c.Bucket.Table)
 	first := max(0, len(list)+1-snapshotsKept(t))
 	edits[c.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
 	return catalog.Done
@@ -205,7 +205,7 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 		return catalog.Result{}, err
 	}
 
-	newest := tx.s.LakeSnapshot(t.ID).ID
+	newest := tx.state.LakeSnapshot(t.ID).ID
 	switch {
 	case c.ID == 0:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "lake snapshot ID of table %s is 0, want at least 1",
@@ -219,11 +219,11 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	}
 
 	tx.addWork(readRowWork * int64(len(c.Offsets)))
-	counts, err := tx.s.checkLakeOffsets(t, c.Offsets)
+	counts, err := tx.state.checkLakeOffsets(t, c.Offsets)
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if err := tx.s.checkOffsetQuota(t, c.Offsets, counts); err != nil {
+	if err := tx.state.checkOffsetQuota(t, c.Offsets, counts); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -234,8 +234,8 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 		return catalog.Result{}, err
 	}
 
-	old, n := tx.s.editStored(t.ID, catalog.Opt[catalog.PartitionID]{})
-	n.Lake = catalog.LakeSnapshot{ID: c.ID, CommitTime: tx.s.cluster.Wall, Revision: tx.rev}
+	old, n := tx.state.editStored(t.ID, catalog.Opt[catalog.PartitionID]{})
+	n.Lake = catalog.LakeSnapshot{ID: c.ID, CommitTime: tx.state.cluster.Wall, Revision: tx.rev}
 	tx.putStored(old, n)
 	return catalog.Result{Changed: true}, nil
 }
@@ -318,7 +318,7 @@ func (tx *Txn) putLakeOffsets(t *catalog.Table, o *catalog.LakeOffsets, count in
 	if len(o.Buckets) == 0 {
 		return
 	}
-	old, n := tx.s.editStored(t.ID, o.Partition)
+	old, n := tx.state.editStored(t.ID, o.Partition)
 	n.Offsets = make([]catalog.LogOffset, count)
 	if old != nil {
 		copy(n.Offsets, old.Offsets)

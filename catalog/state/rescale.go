@@ -19,7 +19,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
 	}
 
-	if err := t.CheckRescale(c.Buckets, tx.s.Limits(t.Database()).Buckets); err != nil {
+	if err := t.CheckRescale(c.Buckets, tx.state.Limits(t.Database()).Buckets); err != nil {
 		return catalog.Result{}, asError(err)
 	}
 	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
@@ -41,7 +41,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 	n.Epoch++
 	n.Buckets = c.Buckets
 	n.Revision = tx.rev
-	n.UpdateTime = tx.s.cluster.Wall
+	n.UpdateTime = tx.state.cluster.Wall
 	n.History = tx.appendHistory(t, catalog.LayoutEntry{
 		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
 	})
@@ -59,7 +59,7 @@ func (tx *Txn) appendHistory(t *catalog.Table, e catalog.LayoutEntry) []catalog.
 	if len(t.History) < maxHistory {
 		return append(append(h, t.History...), e)
 	}
-	set, _ := tree.Get(&tx.s.parts, t.ID)
+	set, _ := tree.Get(&tx.state.parts, t.ID)
 	for _, old := range t.History {
 		if set != nil && tree.Has(&set.perEpoch, old.Epoch) {
 			h = append(h, old)

@@ -47,7 +47,7 @@ func (s *State) Restorable() *State {
 		tx.deleteClient(c)
 	}
 
-	for path, ok := tx.s.firstOrphan(); ok; path, ok = tx.s.firstOrphan() {
+	for path, ok := tx.state.firstOrphan(); ok; path, ok = tx.state.firstOrphan() {
 		tx.removeZnode(path)
 	}
 
@@ -56,9 +56,13 @@ func (s *State) Restorable() *State {
 	}
 
 	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
-	tx.s.cluster.Import = znode.Import{}
+	tx.state.cluster.Import = znode.Import{}
 	if s.cluster.Import.Active() {
-		tx.s.cluster.Import = znode.Import{Phase: znode.Mirroring, Source: s.cluster.Import.Source, Digest: tx.s.scanDigest()}
+		tx.state.cluster.Import = znode.Import{
+			Phase:  znode.Mirroring,
+			Source: s.cluster.Import.Source,
+			Digest: tx.state.scanDigest(),
+		}
 	}
 	return tx.Publish()
 }
@@ -103,7 +107,7 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 type BeginRestore struct{}
 
 func (tx *Txn) beginRestore(BeginRestore) (catalog.Result, *catalog.Error) {
-	tx.s.restore = &Restore{ID: tx.rev, State: New()}
+	tx.state.restore = &Restore{ID: tx.rev, State: New()}
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -133,7 +137,7 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx := snapshot.Restorable().Begin()
 	b := bumpBetween(snapshot.Incarnation(), to)
 	tx.rev = max(s.revision+1, snapshot.revision+catalog.Revision(b.ids))
-	tx.s.revision = tx.rev
+	tx.state.revision = tx.rev
 	tx.bumpCounters(s, b)
 	tx.restorePlacements(s, b)
 	return tx.Publish()
@@ -142,7 +146,7 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 // findRestore returns the restore in progress. It returns an error unless that restore has
 // the given ID.
 func (tx *Txn) findRestore(id catalog.Revision) (*Restore, *catalog.Error) {
-	if r := tx.s.restore; r != nil && r.ID == id {
+	if r := tx.state.restore; r != nil && r.ID == id {
 		return r, nil
 	}
 	return nil, conflict(0, "the restore that started at revision %d is no longer in progress", id)
@@ -192,8 +196,8 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 	}
 
 	// Tablet servers and some znodes may exceed the quota, so a backup of a full cluster contains them.
-	u := &l.tx.s.usage
-	quota := tx.s.Quota()
+	u := &l.tx.state.usage
+	quota := tx.state.Quota()
 	excess := min(u.pools[serverReserve].total, reserveFor(quota)) + min(u.Znodes, quota/minTenantFraction)
 	if size := u.Data; quota > 0 && size-excess > quota {
 		return catalog.Result{}, rejectLimit(catalog.ErrNoSpace, uint64(quota), uint64(size),
@@ -202,7 +206,7 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 
 	next.State = l.tx.Publish()
 	tx.addWork(l.tx.work)
-	tx.s.restore = &next
+	tx.state.restore = &next
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -210,10 +214,10 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 type AbortRestore struct{ Restore catalog.Revision }
 
 func (tx *Txn) abortRestore(c AbortRestore) (catalog.Result, *catalog.Error) {
-	if r := tx.s.restore; r == nil || r.ID != c.Restore {
+	if r := tx.state.restore; r == nil || r.ID != c.Restore {
 		return catalog.Result{}, nil
 	}
-	tx.s.restore = nil
+	tx.state.restore = nil
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -240,7 +244,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, e
 	}
 
-	now := &tx.s.cluster
+	now := &tx.state.cluster
 	from := &r.State.cluster
 	switch number := max(now.Incarnation.Number, from.Incarnation.Number); {
 	case r.Received != c.Parts:
@@ -261,17 +265,17 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 
 	n := r.State.Begin()
 	n.rev = max(tx.rev, c.Revision)
-	n.s.revision = n.rev
-	for _, m := range tree.All(&tx.s.members) {
+	n.state.revision = n.rev
+	for _, m := range tree.All(&tx.state.members) {
 		row := *m
 		row.Revision = n.rev
 		n.putMember(nil, &row)
 	}
 
-	n.keepRenewals(&tx.s)
-	n.keepPrincipals(&tx.s)
+	n.keepRenewals(&tx.state)
+	n.keepPrincipals(&tx.state)
 
-	cl := &n.s.cluster
+	cl := &n.state.cluster
 	cl.ID = now.ID
 	cl.Incarnation = c.Incarnation
 	cl.Level = now.Level
@@ -280,7 +284,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	cl.Leader = now.Leader
 	cl.NextClient = now.NextClient
 	cl.ZxidOffset = max(from.ZxidOffset, now.ZxidOffset)
-	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)
+	cl.SessionGrace, cl.ServerGrace = tx.state.graceAfterRestore(from, c.Grace)
 	cl.Clocks = now.Clocks
 	cl.Limits.Bytes = now.Limits.Bytes // keep the quota, which depends on the memory of this cluster's nodes
 	cl.HeldUntil = now.Lease + AgeHold // suspend age-based deletion, because the restored rows may be old
@@ -288,7 +292,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	n.publishMembers() // the snapshot may list the addresses of another cluster
 
 	before := tx.clusterRow()
-	tx.s = n.s
+	tx.state = n.state
 	tx.rev = n.rev
 	tx.poolKnown = false
 	tx.recordChange(before, tx.clusterRow())

@@ -51,14 +51,14 @@ func bumpBetween(from, to catalog.Incarnation) restoreBump {
 // bumpCounters raises the restored ID counters by the amounts in b. No counter ends up lower than
 // it was in the replaced state.
 func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
-	to := &tx.s.cluster
+	to := &tx.state.cluster
 	was := &replaced.cluster
 	to.NextTable = max(to.NextTable+catalog.TableID(b.ids), was.NextTable)
 	to.NextPartition = max(to.NextPartition+catalog.PartitionID(b.ids), was.NextPartition)
 	to.CounterFloor = max(to.CounterFloor+b.counters, was.CounterFloor)
 	raise := func(name string, next uint64) {
 		next = min(max(next, to.CounterFloor), math.MaxInt64)
-		if old, ok := tree.Get(&tx.s.counters, name); !ok || old.Next < next {
+		if old, ok := tree.Get(&tx.state.counters, name); !ok || old.Next < next {
 			tx.putCounter(old, &catalog.Counter{Name: name, Next: next, Revision: tx.rev})
 		}
 	}

@@ -17,7 +17,7 @@ import (
 // before.
 func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	snapshot := tx.Publish()
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	current := New()
 	servers := snapshot
 	if replaced.isSuccessorOf(snapshot) {
@@ -136,7 +136,7 @@ func (r *placementRestorer) restorePlacement(
 	from *State, table catalog.TableID, p *catalog.Placement, since catalog.Revision,
 ) *catalog.Placement {
 	e := from.elector(table)
-	cl := &r.tx.s.cluster
+	cl := &r.tx.state.cluster
 	if from.FailingOver() {
 		p = r.tx.settlePlacement(&e, p, since)
 	}
@@ -210,7 +210,7 @@ func (r *placementRestorer) hasDirectory(b *catalog.Bucket, id catalog.ServerID)
 		// A suspect without a record was adopted after an earlier restore.
 		return isHolder(&b.BucketState, id)
 	}
-	now, registered := tree.Get(&r.tx.s.servers, id)
+	now, registered := tree.Get(&r.tx.state.servers, id)
 	return registered && was.DirectoryID == now.DirectoryID
 }
 
@@ -223,7 +223,7 @@ func (r *placementRestorer) restoreMoves() {
 	}
 
 	for d := range r.current.DroppedBuckets() {
-		if _, ok := tx.s.bucket(droppedBucket(d)); ok && r.keepsPlacement(droppedBucket(d)) {
+		if _, ok := tx.state.bucket(droppedBucket(d)); ok && r.keepsPlacement(droppedBucket(d)) {
 			tx.putDropped(nil, new(*d))
 		}
 	}

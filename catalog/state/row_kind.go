@@ -41,7 +41,7 @@ func loadWith[T any](put func(tx *Txn, old, row *T)) func(*Txn, *T) {
 
 // The table cannot be built in a variable initializer, because its functions refer to it.
 func init() {
-	defineRow(clusterSize, func(tx *Txn, r *catalog.Cluster) { tx.s.cluster = *r }, (*checker).cluster)
+	defineRow(clusterSize, func(tx *Txn, r *catalog.Cluster) { tx.state.cluster = *r }, (*checker).cluster)
 	defineRow(databaseSize, loadWith((*Txn).putDatabase), (*checker).databases)
 	defineRow(placedTableSize, loadWith((*Txn).putTable), (*checker).tables)
 	defineRow(placedPartitionSize, loadWith((*Txn).putPartition), (*checker).partitions)
@@ -60,26 +60,26 @@ func init() {
 }
 
 func (tx *Txn) loadStored(r *catalog.RemoteStorage) {
-	tx.s.hash += tx.hash.remoteStorage(r)
+	tx.state.hash += tx.hash.remoteStorage(r)
 	tx.charge(r, sizeOf(r))
-	tree.Set(&tx.s.remoteStorage, tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r), r)
 }
 
 func (tx *Txn) loadRebalance(r *catalog.Rebalance) {
 	account(tx, nil, r)
-	tx.s.rebalance = r
+	tx.state.rebalance = r
 }
 
 func (tx *Txn) loadPrincipal(r *catalog.Principal) {
 	account(tx, nil, r)
-	tree.Set(&tx.s.principals, tx.s.gen, r.Name, r)
+	tree.Set(&tx.state.principals, tx.state.gen, r.Name, r)
 }
 
 func (tx *Txn) loadPast(r *catalog.PastPartition) {
 	set := tx.ownPartitions(r.Table)
 	// Delete any existing entry first. Otherwise, putPast would treat a duplicate row as an update,
 	// and Check would not detect the duplicate.
-	tree.Delete(&set.past, tx.s.gen, r.Name)
+	tree.Delete(&set.past, tx.state.gen, r.Name)
 	tx.putPast(set, *r)
 }
 

@@ -34,7 +34,7 @@ func (tx *Txn) recordChange(before, after catalog.Object) {
 
 // clusterRow returns a copy of the cluster row for use in a Change.
 func (tx *Txn) clusterRow() *catalog.Cluster {
-	c := tx.s.cluster
+	c := tx.state.cluster
 	return &c
 }
 
@@ -53,13 +53,13 @@ func account[T any, P row[T]](tx *Txn, old, v P) {
 		size = sizeOf(v)
 		h := tx.hash.row(v)
 		*rowhash.Of(v) = h
-		tx.s.hash += h
-		tx.s.usage.classify(&tx.s, v, size, 1)
+		tx.state.hash += h
+		tx.state.usage.classify(&tx.state, v, size, 1)
 	}
 	if old != nil {
 		oldSize = sizeOf(old)
-		tx.s.hash -= *rowhash.Of(old)
-		tx.s.usage.classify(&tx.s, old, oldSize, -1)
+		tx.state.hash -= *rowhash.Of(old)
+		tx.state.usage.classify(&tx.state, old, oldSize, -1)
 	}
 
 	tx.replaced += oldSize
@@ -83,21 +83,22 @@ func replace[T any, P row[T]](tx *Txn, old, v P) {
 // put writes a row to a tree that has no secondary indexes.
 func put[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree.Map[K, P], k K, old, v P) {
 	replace(tx, old, v)
-	tree.Set(t, tx.s.gen, k, v)
+	tree.Set(t, tx.state.gen, k, v)
 }
 
 func remove[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree.Map[K, P], k K, v P) {
 	replace(tx, v, nil)
-	tree.Delete(t, tx.s.gen, k)
+	tree.Delete(t, tx.state.gen, k)
 }
 
-func (tx *Txn) putDatabase(old, d *catalog.Database) { put(tx, &tx.s.databases, d.Name, old, d) }
-func (tx *Txn) deleteDatabase(d *catalog.Database)   { remove(tx, &tx.s.databases, d.Name, d) }
-func (tx *Txn) putMember(old, m *catalog.Member)     { put(tx, &tx.s.members, m.NodeID, old, m) }
-func (tx *Txn) deleteMember(m *catalog.Member)       { remove(tx, &tx.s.members, m.NodeID, m) }
-func (tx *Txn) putCounter(old, c *catalog.Counter)   { put(tx, &tx.s.counters, c.Name, old, c) }
-func (tx *Txn) putImport(old, i *catalog.Import)     { put(tx, &tx.s.imports, i.ID.String(), old, i) }
-func (tx *Txn) deleteImport(i *catalog.Import)       { remove(tx, &tx.s.imports, i.ID.String(), i) }
+func (tx *Txn) putDatabase(old, d *catalog.Database) { put(tx, &tx.state.databases, d.Name, old, d) }
+func (tx *Txn) deleteDatabase(d *catalog.Database)   { remove(tx, &tx.state.databases, d.Name, d) }
+func (tx *Txn) putMember(old, m *catalog.Member)     { put(tx, &tx.state.members, m.NodeID, old, m) }
+func (tx *Txn) deleteMember(m *catalog.Member)       { remove(tx, &tx.state.members, m.NodeID, m) }
+func (tx *Txn) putCounter(old, c *catalog.Counter)   { put(tx, &tx.state.counters, c.Name, old, c) }
+func (tx *Txn) putImport(old, i *catalog.Import)     { put(tx, &tx.state.imports, i.ID.String(), old, i) }
+
+func (tx *Txn) deleteImport(i *catalog.Import) { remove(tx, &tx.state.imports, i.ID.String(), i) }
 
 // putTable writes a table row. A dropped table is removed from the name index.
 func (tx *Txn) putTable(old, t *catalog.Table) {
@@ -105,70 +106,70 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	if old != nil {
 		was = old.Placement
 	}
-	if was != nil && was == t.Placement && tree.Len(&tx.s.failing) > 0 { // the new revision marks it as settled
-		e := tx.s.elector(t.ID)
+	if was != nil && was == t.Placement && tree.Len(&tx.state.failing) > 0 { // the new revision marks it as settled
+		e := tx.state.elector(t.ID)
 		t.Placement = tx.settlePlacement(&e, was, old.Revision)
 	}
 
 	tx.rehost(objectID(t.ID), was, t.Placement)
 	replace(tx, old, t)
 	tx.recountTable(old, t)
-	g := tx.s.gen
-	tree.Set(&tx.s.tableIDs, g, t.ID, t)
+	g := tx.state.gen
+	tree.Set(&tx.state.tableIDs, g, t.ID, t)
 	if t.Dropped {
-		if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
-			tree.Delete(&tx.s.tables, g, t.Path)
+		if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
+			tree.Delete(&tx.state.tables, g, t.Path)
 		}
-		tree.Set(&tx.s.purging, g, t.ID, struct{}{})
+		tree.Set(&tx.state.purging, g, t.ID, struct{}{})
 	} else {
-		tree.Set(&tx.s.tables, g, t.Path, t)
+		tree.Set(&tx.state.tables, g, t.Path, t)
 	}
 	if !t.Partitioned() && t.Placement == nil && !t.Dropped {
-		tree.Set(&tx.s.unplacedTables, g, t.ID, struct{}{})
+		tree.Set(&tx.state.unplacedTables, g, t.ID, struct{}{})
 	} else {
-		tree.Delete(&tx.s.unplacedTables, g, t.ID)
+		tree.Delete(&tx.state.unplacedTables, g, t.ID)
 	}
 }
 
 // deleteTable removes a table row. The caller must already have removed the table's partitions.
 func (tx *Txn) deleteTable(t *catalog.Table) {
-	g := tx.s.gen
+	g := tx.state.gen
 	replace(tx, t, nil)
 	tx.recountTable(t, nil)
 	tx.rehost(objectID(t.ID), t.Placement, nil)
-	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
-		tx.s.hash -= set.pastHash
+	if set, ok := tree.Get(&tx.state.parts, t.ID); ok {
+		tx.state.hash -= set.pastHash
 		tx.charge(t, -set.pastSize)
 	}
 
 	tx.deleteStored(t.ID, catalog.Opt[catalog.PartitionID]{})
-	tree.Delete(&tx.s.tableIDs, g, t.ID)
-	if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
-		tree.Delete(&tx.s.tables, g, t.Path)
+	tree.Delete(&tx.state.tableIDs, g, t.ID)
+	if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
+		tree.Delete(&tx.state.tables, g, t.Path)
 	}
 
-	tree.Delete(&tx.s.parts, g, t.ID)
-	tree.Delete(&tx.s.unplacedTables, g, t.ID)
-	tree.Delete(&tx.s.purging, g, t.ID)
+	tree.Delete(&tx.state.parts, g, t.ID)
+	tree.Delete(&tx.state.unplacedTables, g, t.ID)
+	tree.Delete(&tx.state.purging, g, t.ID)
 }
 
 // ownPartitions returns a writable copy of a table's partition set, which the transaction owns.
 func (tx *Txn) ownPartitions(id catalog.TableID) *partitionSet {
-	set, ok := tree.Get(&tx.s.parts, id)
-	if ok && set.gen == tx.s.gen {
+	set, ok := tree.Get(&tx.state.parts, id)
+	if ok && set.gen == tx.state.gen {
 		return set
 	}
 	own := &partitionSet{}
 	if ok {
 		*own = *set
 	}
-	own.gen = tx.s.gen
-	tree.Set(&tx.s.parts, tx.s.gen, id, own)
+	own.gen = tx.state.gen
+	tree.Set(&tx.state.parts, tx.state.gen, id, own)
 	return own
 }
 
 func (tx *Txn) putPartition(old, p *catalog.Partition) {
-	g := tx.s.gen
+	g := tx.state.gen
 	replace(tx, old, p)
 	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, old, -1)
@@ -187,15 +188,15 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	}
 
 	tree.Add(&set.byName, g, p.Name, p)
-	tree.Add(&tx.s.partIDs, g, p.ID, p)
+	tree.Add(&tx.state.partIDs, g, p.ID, p)
 
 	wasUnplaced := old != nil && old.Placement == nil
 	switch {
 	case p.Placement == nil && !wasUnplaced:
 		tree.Set(&set.unplaced, g, p.ID, struct{}{})
-		tx.s.unplacedParts++
+		tx.state.unplacedParts++
 		if tree.Len(&set.unplaced) == 1 {
-			tree.Set(&tx.s.unplacedSets, g, p.Table, struct{}{})
+			tree.Set(&tx.state.unplacedSets, g, p.Table, struct{}{})
 		}
 	case p.Placement != nil && wasUnplaced:
 		tx.unindexUnplaced(set, p)
@@ -204,15 +205,15 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 
 // unindexUnplaced removes a partition from the index of unassigned partitions.
 func (tx *Txn) unindexUnplaced(set *partitionSet, p *catalog.Partition) {
-	tree.Delete(&set.unplaced, tx.s.gen, p.ID)
-	tx.s.unplacedParts--
+	tree.Delete(&set.unplaced, tx.state.gen, p.ID)
+	tx.state.unplacedParts--
 	if tree.Len(&set.unplaced) == 0 {
-		tree.Delete(&tx.s.unplacedSets, tx.s.gen, p.Table)
+		tree.Delete(&tx.state.unplacedSets, tx.state.gen, p.Table)
 	}
 }
 
 func (tx *Txn) deletePartition(p *catalog.Partition) {
-	g := tx.s.gen
+	g := tx.state.gen
 	replace(tx, p, nil)
 	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, p, -1)
@@ -228,7 +229,7 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 		tree.Delete(&set.perEpoch, g, p.Epoch)
 	}
 
-	tree.Delete(&tx.s.partIDs, g, p.ID)
+	tree.Delete(&tx.state.partIDs, g, p.ID)
 	if p.Placement == nil {
 		tx.unindexUnplaced(set, p)
 	}
@@ -243,11 +244,11 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 	}
 
 	tx.recountServer(old, v)
-	tree.Set(&tx.s.servers, tx.s.gen, v.ID, v)
+	tree.Set(&tx.state.servers, tx.state.gen, v.ID, v)
 	if v.Failover.Passes > 0 {
-		tree.Set(&tx.s.failing, tx.s.gen, v.ID, v.Failover.Passes)
+		tree.Set(&tx.state.failing, tx.state.gen, v.ID, v.Failover.Passes)
 	} else {
-		tree.Delete(&tx.s.failing, tx.s.gen, v.ID)
+		tree.Delete(&tx.state.failing, tx.state.gen, v.ID)
 	}
 	tx.poolKnown = false
 }
@@ -255,20 +256,20 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 func (tx *Txn) deleteServer(v *catalog.Server) {
 	replace(tx, v, nil)
 	tx.recountServer(v, nil)
-	tree.Delete(&tx.s.servers, tx.s.gen, v.ID)
-	tree.Delete(&tx.s.failing, tx.s.gen, v.ID)
+	tree.Delete(&tx.state.servers, tx.state.gen, v.ID)
+	tree.Delete(&tx.state.failing, tx.state.gen, v.ID)
 	tx.poolKnown = false
 }
 
 func (tx *Txn) putKeyValue(old, v *catalog.KeyValue) {
 	replace(tx, old, v)
-	tree.Set(&tx.s.kv, tx.s.gen, v.Key, v)
+	tree.Set(&tx.state.kv, tx.state.gen, v.Key, v)
 	tx.moveKey(old, v)
 }
 
 func (tx *Txn) deleteKeyValue(v *catalog.KeyValue) {
 	replace(tx, v, nil)
-	tree.Delete(&tx.s.kv, tx.s.gen, v.Key)
+	tree.Delete(&tx.state.kv, tx.state.gen, v.Key)
 	tx.moveKey(v, nil)
 }
 
@@ -287,28 +288,28 @@ func (tx *Txn) moveKey(old, v *catalog.KeyValue) {
 		return
 	}
 	if from != 0 {
-		keys, _ := tree.Get(&tx.s.sessions, from)
+		keys, _ := tree.Get(&tx.state.sessions, from)
 		if len(keys) == 1 {
-			tree.Delete(&tx.s.sessions, tx.s.gen, from)
-			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(from), -1)
+			tree.Delete(&tx.state.sessions, tx.state.gen, from)
+			tx.state.usage.pools[sessionPool].add(tx.state.gen, tx.state.accountOf(from), -1)
 		} else {
 			i, _ := slices.BinarySearch(keys, old.Key)
-			tree.Set(&tx.s.sessions, tx.s.gen, from, slices.Concat(keys[:i], keys[i+1:]))
+			tree.Set(&tx.state.sessions, tx.state.gen, from, slices.Concat(keys[:i], keys[i+1:]))
 		}
 	}
 	if to != 0 {
-		keys, _ := tree.Get(&tx.s.sessions, to)
+		keys, _ := tree.Get(&tx.state.sessions, to)
 		if len(keys) == 0 {
-			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(to), 1)
+			tx.state.usage.pools[sessionPool].add(tx.state.gen, tx.state.accountOf(to), 1)
 		}
 		i, _ := slices.BinarySearch(keys, v.Key)
-		tree.Set(&tx.s.sessions, tx.s.gen, to, slices.Concat(keys[:i], []string{v.Key}, keys[i:]))
+		tree.Set(&tx.state.sessions, tx.state.gen, to, slices.Concat(keys[:i], []string{v.Key}, keys[i:]))
 	}
 }
 
 func (tx *Txn) putRebalance(r *catalog.Rebalance) {
-	replace(tx, tx.s.rebalance, r)
-	tx.s.rebalance = r
+	replace(tx, tx.state.rebalance, r)
+	tx.state.rebalance = r
 }
 
 // putDropped writes the record of a dropped table or partition.
@@ -316,11 +317,11 @@ func (tx *Txn) putDropped(old, d *catalog.DroppedObject) {
 	replace(tx, old, d)
 	switch {
 	case d.Bucket.Set:
-		tree.Set(&tx.s.droppedBuckets, tx.s.gen, bucketKey(droppedBucket(d)), d)
+		tree.Set(&tx.state.droppedBuckets, tx.state.gen, bucketKey(droppedBucket(d)), d)
 	case d.Partition.Set:
-		tree.Set(&tx.s.droppedParts, tx.s.gen, d.Partition.V, d)
+		tree.Set(&tx.state.droppedParts, tx.state.gen, d.Partition.V, d)
 	default:
-		tree.Set(&tx.s.droppedTables, tx.s.gen, d.Table, d)
+		tree.Set(&tx.state.droppedTables, tx.state.gen, d.Table, d)
 	}
 }
 
@@ -328,10 +329,10 @@ func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
 	replace(tx, d, nil)
 	switch {
 	case d.Bucket.Set:
-		tree.Delete(&tx.s.droppedBuckets, tx.s.gen, bucketKey(droppedBucket(d)))
+		tree.Delete(&tx.state.droppedBuckets, tx.state.gen, bucketKey(droppedBucket(d)))
 	case d.Partition.Set:
-		tree.Delete(&tx.s.droppedParts, tx.s.gen, d.Partition.V)
+		tree.Delete(&tx.state.droppedParts, tx.state.gen, d.Partition.V)
 	default:
-		tree.Delete(&tx.s.droppedTables, tx.s.gen, d.Table)
+		tree.Delete(&tx.state.droppedTables, tx.state.gen, d.Table)
 	}
 }

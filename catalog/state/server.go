@@ -34,13 +34,13 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
 		return catalog.Result{}, err
 	}
 
-	old, _ := tree.Get(&tx.s.servers, c.ID)
-	if n := tree.Len(&tx.s.servers); old == nil && n >= maxServers {
+	old, _ := tree.Get(&tx.state.servers, c.ID)
+	if n := tree.Len(&tx.state.servers); old == nil && n >= maxServers {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxServers, uint64(n+1),
 			"the cluster has reached its limit of %d tablet servers; unregister those that are gone", maxServers)
 	}
@@ -70,7 +70,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		growth -= max(sizeOf(old), ordinaryServerBytes)
 	}
 
-	if err := tx.s.orReserve(tx.s.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
+	if err := tx.state.orReserve(tx.state.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -108,7 +108,7 @@ func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *catalo
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
 // server's current record, or nil.
 func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
-	s := &tx.s
+	s := &tx.state
 	cl := &s.cluster
 	shared := c.Storage == catalog.StorageShared
 	isOnlyServer := old != nil && tree.Len(&s.servers) == 1
@@ -206,12 +206,12 @@ func checkListener(l string) *catalog.Error {
 }
 
 func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *catalog.Error) {
-	old, ok := tree.Get(&tx.s.servers, c.ID)
+	old, ok := tree.Get(&tx.state.servers, c.ID)
 	v := old
 	if !ok {
 		// After a restore, a bucket can wait for a server that joined after the snapshot.
-		awaited := tx.s.hostedBy(c.ID).replicas > 0
-		_, other, hasOther := tree.First(&tx.s.servers)
+		awaited := tx.state.hostedBy(c.ID).replicas > 0
+		_, other, hasOther := tree.First(&tx.state.servers)
 		if !c.Abandon || !awaited || !hasOther {
 			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.ID)
 		}
@@ -221,11 +221,11 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 		return catalog.Result{}, replacedBy(v, c.Incarnation.V)
 	}
 
-	n := tx.s.hostedBy(c.ID).replicas
+	n := tx.state.hostedBy(c.ID).replicas
 	mayAbandon := c.Abandon && !v.Live
 	if n > 0 && !mayAbandon {
 		err := rejectLimit(catalog.ErrInvalidArgument, 0, uint64(n),
-			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.state.removalAdvice(v))
 		if !v.Live {
 			err.Reason = catalog.ReasonAbandonRequired
 		}
@@ -236,13 +236,13 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 		return catalog.Result{}, err
 	}
 
-	lost := tx.s.soleCopies(c.ID)
+	lost := tx.state.soleCopies(c.ID)
 	row := *v
 	row.Failover.Abandoned = tx.rev
 	restartFailover(&row.Failover)
 	tx.putServer(old, &row, ok)
 	tx.failOver(c.ID)
-	return catalog.Result{Changed: true, LostBuckets: int32(lost), More: tree.Has(&tx.s.failing, c.ID)}, nil
+	return catalog.Result{Changed: true, LostBuckets: int32(lost), More: tree.Has(&tx.state.failing, c.ID)}, nil
 }
 
 // soleCopies returns the number of buckets whose data only the given server has.
@@ -256,7 +256,7 @@ func (s *State) soleCopies(id catalog.ServerID) int {
 // checkCopiesKnown returns an error if soleCopies may be too low for the given server, because
 // some buckets still list another server whose data is gone.
 func (tx *Txn) checkCopiesKnown(id catalog.ServerID) *catalog.Error {
-	s := &tx.s
+	s := &tx.state
 	if s.sharedStorage() || s.hostedBy(id).replicas == 0 {
 		return nil
 	}
@@ -303,7 +303,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 	}
 
 	for _, id := range c.IDs {
-		v, ok := tree.Get(&tx.s.servers, id)
+		v, ok := tree.Get(&tx.state.servers, id)
 		switch {
 		case !ok:
 			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", id)
@@ -316,7 +316,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 
 	var r catalog.Result
 	for _, id := range c.IDs {
-		old, _ := tree.Get(&tx.s.servers, id)
+		old, _ := tree.Get(&tx.state.servers, id)
 		v := *old
 		v.Tag = c.Tag
 		if c.Remove {
@@ -334,7 +334,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 // checkCaller rejects a tablet server that is not registered, or whose lease or incarnation is no
 // longer valid.
 func (tx *Txn) checkCaller(id catalog.ServerID, incarnation catalog.ServerIncarnation) *catalog.Error {
-	v, ok := tree.Get(&tx.s.servers, id)
+	v, ok := tree.Get(&tx.state.servers, id)
 	switch {
 	case !ok:
 		return noLease(id, incarnation, "is not registered")

@@ -30,7 +30,7 @@ func newBulkState(t *testing.T, quota uint64) *bulkState {
 }
 
 func (b *bulkState) do(account string, cmd catalog.Command) catalog.Result {
-	res, _ := b.Apply(b.s.revision+1, Envelope{Account: account, Wall: 1}, cmd)
+	res, _ := b.Apply(b.state.revision+1, Envelope{Account: account, Wall: 1}, cmd)
 	return res
 }
 
@@ -49,7 +49,7 @@ func (b *bulkState) session(account string) catalog.ClientID {
 // send applies the next command of a ZooKeeper session, and acknowledges the earlier ones.
 func (b *bulkState) send(id catalog.ClientID, cmd catalog.Command) catalog.Result {
 	env := Envelope{Client: id, Sequence: b.next[id] + 1, Ack: b.next[id], Actor: ZooKeeperActor}
-	res, _ := b.Apply(b.s.revision+1, env, cmd)
+	res, _ := b.Apply(b.state.revision+1, env, cmd)
 	if res.Rejection.Code != catalog.ErrBusy {
 		b.next[id]++
 	}
@@ -128,7 +128,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 				catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Rejection.Code == catalog.Done) {
 				t.Errorf("an ordinary key got the error %v", res.Err())
 			}
-			if used := b.s.usage.Data; used > quota+quota/16+2*minReserveBytes {
+			if used := b.state.usage.Data; used > quota+quota/16+2*minReserveBytes {
 				t.Errorf("the state has %d bytes, which exceeds the quota and the reserves", used)
 			}
 		})
@@ -139,7 +139,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 // for locks, however many session keys are within the quota.
 func TestQuota_ZnodesDoNotUseUpTheLockReserve(t *testing.T) {
 	b := newBulkState(t, 32<<20)
-	for i := 0; b.s.usage.pools[lockReserve].total < 2<<20; i++ {
+	for i := 0; b.state.usage.pools[lockReserve].total < 2<<20; i++ {
 		b.do("app", catalog.PutKV{Key: fmt.Sprint("s/", i), Value: make([]byte, 8<<10), Session: b.client("app")})
 	}
 	b.fillKeys("k/", 0)
@@ -174,10 +174,10 @@ func TestQuota_FixedZnodeQuotaIsSetAside(t *testing.T) {
 	b.do("", catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: 3 << 20}})
 	b.fillKeys("k/", 0)
 	b.fillZnodes(b.session("zk"), "/a", znode.ModePersistent)
-	if u := b.s.Usage(); u.Znodes < 3<<20-1000 || u.Znodes > 3<<20 || u.Data > 4<<20 {
+	if u := b.state.Usage(); u.Znodes < 3<<20-1000 || u.Znodes > 3<<20 || u.Data > 4<<20 {
 		t.Errorf("usage = %+v, want 3 MiB of znodes in 4 MiB", u)
 	}
-	if c, z := b.s.LargestConsumer(), b.s.LargestZnodes(); c.Name != "znodes" || z.Name != `subtree "/a"` {
+	if c, z := b.state.LargestConsumer(), b.state.LargestZnodes(); c.Name != "znodes" || z.Name != `subtree "/a"` {
 		t.Errorf("the largest consumers are %v and %v", c, z)
 	}
 
@@ -193,7 +193,7 @@ func TestLargestConsumer_NamesKeyPrefix(t *testing.T) {
 	for _, key := range []string{"a", "/jobs/1", "/jobs/2", "/jobs/3", "b/1", "b/2", "c"} {
 		b.do("", catalog.PutKV{Key: key})
 	}
-	if got, want := b.s.LargestConsumer().Name, `keys with the prefix "/jobs/"`; got != want {
+	if got, want := b.state.LargestConsumer().Name, `keys with the prefix "/jobs/"`; got != want {
 		t.Errorf("largest consumer = %s, want %s", got, want)
 	}
 }
@@ -218,7 +218,7 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 	if b.do("", resume).Rejection.Code != catalog.Done {
 		t.Error("a host at its limit cannot resume a session")
 	}
-	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
+	if got := b.state.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
 		t.Errorf("shortages = %q, want one that names the host", got)
 	}
 }
@@ -229,11 +229,11 @@ func TestShortages_ReportTabletServerLimit(t *testing.T) {
 		cmd := leaseFor(1_000)
 		cmd.ID = id
 		cmd.DirectoryID = fmt.Sprint("d", id)
-		if res, _ := b.Apply(b.s.revision+1, Envelope{Actor: "hog"}, cmd); res.Rejection.Code != catalog.Done {
+		if res, _ := b.Apply(b.state.revision+1, Envelope{Actor: "hog"}, cmd); res.Rejection.Code != catalog.Done {
 			t.Fatal(res.Err())
 		}
 	}
-	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "20000 of them by hog") {
+	if got := b.state.Shortages(); len(got) != 1 || !strings.Contains(got[0], "20000 of them by hog") {
 		t.Errorf("shortages = %q, want one that names the principal", got)
 	}
 }
@@ -262,13 +262,13 @@ func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
 			} else if res.Rejection.Code != catalog.ErrBusy {
 				t.Fatalf("part %d of host %d: %+v", parts[0].Number, i, res)
 			}
-			if used := b.s.usage.Clients; used > minClientBytes+5<<20 {
+			if used := b.state.usage.Clients; used > minClientBytes+5<<20 {
 				t.Fatalf("client records use %d bytes", used)
 			}
 		}
 	}
 
-	if root, _ := b.s.Znode("/"); root.Children != 21 {
+	if root, _ := b.state.Znode("/"); root.Children != 21 {
 		t.Errorf("%d of 20 writes completed", root.Children-1)
 	}
 }
@@ -284,7 +284,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 			res = b.send(b.session("hog"), cmd)
 		}
 
-		if used := b.s.usage.Clients; res.Rejection.Code != catalog.ErrBusy || used > minClientBytes {
+		if used := b.state.usage.Clients; res.Rejection.Code != catalog.ErrBusy || used > minClientBytes {
 			t.Errorf("%s: %v with %d bytes used, want BUSY within the budget", cmd.Kind(), res.Err(), used)
 		}
 
@@ -294,7 +294,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 			b.send(id+1, catalog.CancelWrite{})
 		}
 
-		if used := b.s.usage.pools[bulkPool].total; used != 0 {
+		if used := b.state.usage.pools[bulkPool].total; used != 0 {
 			t.Errorf("%s: %d bytes are held after all sessions have acknowledged", cmd.Kind(), used)
 		}
 	}
@@ -324,8 +324,8 @@ func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
 	}
 
 	b.do("", expire)
-	_, oldest := b.s.Znode(name(0))
-	_, recent := b.s.Znode(name(cycles - 1000))
+	_, oldest := b.state.Znode(name(0))
+	_, recent := b.state.Znode(name(cycles - 1000))
 	if oldest || !recent {
 		t.Errorf("oldest container kept: %t, recent container kept: %t; want only the recent one", oldest, recent)
 	}
@@ -361,7 +361,7 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 		}
 	}
 
-	if n := b.s.Counts().Ephemerals; n != 0 {
+	if n := b.state.Counts().Ephemerals; n != 0 {
 		t.Errorf("%d ephemeral znodes remain", n)
 	}
 }
@@ -388,7 +388,7 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 		t.Errorf("a write that expands to 60 MB returned %+v, want ZnodeInvalidACL", res.Znodes[0])
 	}
 
-	res, event := b.Apply(b.s.revision+1, Envelope{Client: id, Sequence: 2, Ack: 1, Actor: ZooKeeperActor}, same)
+	res, event := b.Apply(b.state.revision+1, Envelope{Client: id, Sequence: 2, Ack: 1, Actor: ZooKeeperActor}, same)
 	if res.FailedOp != 0 || EventSize(event) > 100*int64(len(event.Znodes)) {
 		t.Errorf("operation %d failed, or %d events retain %d bytes", res.FailedOp, len(event.Znodes), EventSize(event))
 	}
@@ -415,5 +415,5 @@ func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
 	}
 
 	t.Errorf("2 MiB do not fit in a quota of %d bytes, of which %d are in use and not garbage",
-		b.s.ZnodeQuota(), b.s.usage.Znodes-b.s.usage.garbage)
+		b.state.ZnodeQuota(), b.state.usage.Znodes-b.state.usage.garbage)
 }

@@ -8,7 +8,7 @@ import (
 // findTable looks up a table by path. If id is set, a table with a different ID is treated as
 // missing.
 func (tx *Txn) findTable(path string, id catalog.Opt[catalog.TableID]) (*catalog.Table, *catalog.Error) {
-	t, ok := tree.Get(&tx.s.tables, path)
+	t, ok := tree.Get(&tx.state.tables, path)
 	if !ok {
 		if _, _, err := catalog.SplitPath(path); err != nil {
 			return nil, asError(err)

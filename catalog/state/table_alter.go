@@ -58,7 +58,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, nil
 	}
 
-	limits := tx.s.Limits(t.Database())
+	limits := tx.state.Limits(t.Database())
 	// This command does not change the bucket count, so allow the current count even if the limit
 	// has since been lowered.
 	limits.Buckets = max(limits.Buckets, uint32(t.Buckets))
@@ -72,7 +72,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	}
 
 	n.Revision = tx.rev
-	n.UpdateTime = tx.s.cluster.Wall
+	n.UpdateTime = tx.state.cluster.Wall
 	tx.putTable(t, &n)
 	tx.createHistorical(historical)
 	return catalog.Result{

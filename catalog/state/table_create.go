@@ -16,11 +16,11 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if !tree.Has(&tx.s.databases, database) {
+	if !tree.Has(&tx.state.databases, database) {
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", database)
 	}
 
-	if t, ok := tree.Get(&tx.s.tables, c.Table); ok {
+	if t, ok := tree.Get(&tx.state.tables, c.Table); ok {
 		if c.IfNotExists {
 			return catalog.Result{
 				Table:       catalog.Some(t.ID),
@@ -37,13 +37,13 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 		)
 	}
 
-	limits := tx.s.Limits(database)
+	limits := tx.state.Limits(database)
 	t, err := newTable(c, limits)
 	if err != nil {
 		return catalog.Result{}, err
 	}
 
-	cl := &tx.s.cluster
+	cl := &tx.state.cluster
 	t.ID = cl.NextTable
 	t.CreateTime = cl.Wall
 	t.UpdateTime = cl.Wall
@@ -57,7 +57,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 			return catalog.Result{}, err
 		}
 		// applyMeasured would reject the table too, but only after its placement is built.
-		if err := tx.s.checkQuota(database, tableSize(t)+bytes); err != nil {
+		if err := tx.state.checkQuota(database, tableSize(t)+bytes); err != nil {
 			return catalog.Result{}, err
 		}
 		t.Placement = p.build(new(catalog.Placement), uint64(t.ID), t, t.Buckets)

@@ -14,7 +14,7 @@ import (
 //
 // A rejected command has no partial effect.
 type Txn struct {
-	s       State
+	state   State
 	rev     catalog.Revision // revision of the command being applied
 	actor   string           // principal that sent the command
 	account string           // account that the command's resources count toward
@@ -47,16 +47,16 @@ type Txn struct {
 
 // Begin starts a transaction based on s.
 func (s *State) Begin() *Txn {
-	tx := &Txn{s: *s}
-	tx.s.gen++
+	tx := &Txn{state: *s}
+	tx.state.gen++
 	return tx
 }
 
 // Publish returns a state that includes all commands applied so far. The transaction can continue;
 // later changes do not affect the published state.
 func (tx *Txn) Publish() *State {
-	s := tx.s
-	tx.s.gen++
+	s := tx.state
+	tx.state.gen++
 	tx.replaced = 0
 	return &s
 }
@@ -81,7 +81,7 @@ func (tx *Txn) stepDone() bool { return tx.work >= stepBytes }
 
 // View returns the transaction's working state. It is valid until the next call to Apply, and must
 // not be shared with other goroutines.
-func (tx *Txn) View() *State { return &tx.s }
+func (tx *Txn) View() *State { return &tx.state }
 
 // Apply executes a command at revision rev, which must be higher than the state's revision. The
 // result is deterministic. The event is nil if no watched row changed. The command and its slices
@@ -97,8 +97,8 @@ func (tx *Txn) Apply(
 	tx.znodeEvents = nil
 	tx.parent = nil
 
-	tx.s.revision = rev
-	c := &tx.s.cluster
+	tx.state.revision = rev
+	c := &tx.state.cluster
 	c.Clocks = ClocksAfter(c.Clocks, env)
 
 	client, known, err := tx.admit(env)
@@ -119,7 +119,7 @@ func (tx *Txn) Apply(
 	res = tx.withRevision(res)
 	// After ErrBusy, the command is retried with the same sequence number. The client's record is
 	// missing if the command removed it.
-	if client != nil && res.Rejection.Code != catalog.ErrBusy && tree.Has(&tx.s.clients, client.ID) {
+	if client != nil && res.Rejection.Code != catalog.ErrBusy && tree.Has(&tx.state.clients, client.ID) {
 		tx.storeResult(client, env.Sequence, res)
 	}
 
@@ -159,7 +159,7 @@ func (tx *Txn) checkFence(env Envelope) *catalog.Error {
 	}
 
 	f := env.Fence.V
-	c := &tx.s.cluster
+	c := &tx.state.cluster
 	if f.Incarnation == c.Incarnation.Number && f.Coordinator == c.Coordinator {
 		return nil
 	}
@@ -175,10 +175,10 @@ func (tx *Txn) checkFence(env Envelope) *catalog.Error {
 
 // execute runs one command. If it returns an error, nothing was changed.
 func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
-	if err := tx.s.Allows(cmd); err != nil {
+	if err := tx.state.Allows(cmd); err != nil {
 		return catalog.Result{}, err
 	}
-	if err := tx.s.checkNotRestoring(cmd.Kind()); err != nil {
+	if err := tx.state.checkNotRestoring(cmd.Kind()); err != nil {
 		return catalog.Result{}, err
 	}
 	spec := &commands[cmd.Kind()]
@@ -189,9 +189,9 @@ func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
 }
 
 // rollBack returns to a copy of the state from the start of the command. The command must have incremented
-// tx.s.gen after it took the copy, so that its writes did not modify the copy's trees.
+// tx.state.gen after it took the copy, so that its writes did not modify the copy's trees.
 func (tx *Txn) rollBack(before *State) {
-	tx.s = *before
+	tx.state = *before
 	tx.changes = nil
 	tx.event = nil
 	tx.poolKnown = false

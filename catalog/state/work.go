@@ -20,13 +20,13 @@ const (
 func (tx *Txn) atomically(n int, what string, apply func(i int)) *catalog.Error {
 	var before *State
 	if n > 1 {
-		before = new(tx.s)
-		tx.s.gen++
+		before = new(tx.state)
+		tx.state.gen++
 	}
 
 	for i := range n {
 		if i > 0 && tx.work > maxAtomicWork {
-			tx.s = *before
+			tx.state = *before
 			tx.changes = nil
 			tx.event = nil
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(n),

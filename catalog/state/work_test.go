@@ -127,7 +127,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}})
 	}
 
-	h.tx.s.cluster.NextPartition = needed
+	h.tx.state.cluster.NextPartition = needed
 	h.create("d.t", "p")
 	h.tx.putDropped(nil, &catalog.DroppedObject{ // as if its server had been unregistered late in a step
 		Partition: catalog.Some[catalog.PartitionID](

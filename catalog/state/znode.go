@@ -100,7 +100,7 @@ func systemZnodes() []Znode {
 // createSystemZnodes creates the system znodes if the tree is empty. A cluster that does not use znodes
 // therefore has none.
 func (tx *Txn) createSystemZnodes() {
-	if tree.Len(&tx.s.znodes.byDepth) > 0 {
+	if tree.Len(&tx.state.znodes.byDepth) > 0 {
 		return
 	}
 	for _, z := range systemZnodes() {
@@ -166,8 +166,8 @@ func (t *znodeTree) index(z *Znode) (*tree.Map[string, struct{}], string) {
 // putZnode replaces the old row with z, and updates the hash, the usage and the indexes. Either row may
 // be nil. It does not update the parent.
 func (tx *Txn) putZnode(old, z *Znode) {
-	t := &tx.s.znodes
-	gen := tx.s.gen
+	t := &tx.state.znodes
+	gen := tx.state.gen
 	if index, key := t.index(old); index != nil {
 		tree.Delete(index, gen, key)
 	}
@@ -288,7 +288,7 @@ func (tx *Txn) notify(t znode.EventType, z *Znode) {
 	if n := len(tx.znodeEvents); n == cap(tx.znodeEvents) { // append would copy a long list five times
 		tx.znodeEvents = slices.Grow(tx.znodeEvents, max(2, n))
 	}
-	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: t, Path: z.Path, Access: z.access, Zxid: tx.s.Zxid()})
+	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: t, Path: z.Path, Access: z.access, Zxid: tx.state.Zxid()})
 }
 
 // znodes checks the znode tree and its indexes.

@@ -19,7 +19,7 @@ type ExpireZnodes struct{ ContainerRetention catalog.Millis }
 
 func (tx *Txn) expireZnodes(c ExpireZnodes) (res catalog.Result, _ *catalog.Error) {
 	for !tx.stepDone() {
-		path, ok := tx.s.ExpiredZnode(tx.s.cluster.Clocks, c.ContainerRetention)
+		path, ok := tx.state.ExpiredZnode(tx.state.cluster.Clocks, c.ContainerRetention)
 		if !ok {
 			break
 		}

@@ -16,7 +16,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 		return catalog.Result{}, err
 	}
 
-	before := tx.s.Hash()
+	before := tx.state.Hash()
 	highest := c.Zxid
 	tx.createSystemZnodes()
 	for i := range c.Znodes {
@@ -28,12 +28,12 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 		highest = max(highest, z.Czxid, z.Mzxid, z.Pzxid)
 	}
 
-	tx.s.cluster.ZxidOffset += max(0, highest-tx.s.Zxid())
-	return catalog.Result{Changed: tx.s.Hash() != before}, nil
+	tx.state.cluster.ZxidOffset += max(0, highest-tx.state.Zxid())
+	return catalog.Result{Changed: tx.state.Hash() != before}, nil
 }
 
 func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
-	switch sessions := tree.Len(&tx.s.znodes.sessions); {
+	switch sessions := tree.Len(&tx.state.znodes.sessions); {
 	case len(c.Znodes) > catalog.MaxImportZnodes:
 		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Znodes)),
 			"import of %d znodes, limit %d", len(c.Znodes), catalog.MaxImportZnodes)
@@ -47,7 +47,7 @@ func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
 			"cannot import znodes while ZooKeeper sessions are open (%d): stop the clients, and wait until their "+
 				"sessions expire", sessions)
 	}
-	return tx.s.checkNotImporting()
+	return tx.state.checkNotImporting()
 }
 
 // ImportedSize returns the number of bytes that a znode would count toward the quota.
@@ -76,7 +76,7 @@ func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
 	}
 
 	z := importedRow(in)
-	old, exists := tx.s.Znode(z.Path)
+	old, exists := tx.state.Znode(z.Path)
 	switch {
 	case !exists && in.Offset > 0:
 		return reject(catalog.ErrZnodeNotExist, "znode %.128s does not exist, so data cannot be added at offset %d",
@@ -136,7 +136,7 @@ func differentZnode(path string) *catalog.Error {
 // addImportedZnode stores a znode that does not exist yet, and updates its parent.
 func (tx *Txn) addImportedZnode(z *Znode, newChild bool) *catalog.Error {
 	above, _ := znode.Parent(z.Path)
-	parent, ok := tx.s.Znode(above)
+	parent, ok := tx.state.Znode(above)
 	if !ok {
 		return reject(catalog.ErrZnodeNotExist, "the parent of imported znode %.128s does not exist", z.Path)
 	}

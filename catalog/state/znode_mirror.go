@@ -24,14 +24,14 @@ func (s *State) checkNotImporting() *catalog.Error {
 
 // mirrorZnodes writes as it validates. After an error, applyMeasured rolls back.
 func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Error) {
-	if err := tx.s.checkMirrorStep(c); err != nil {
+	if err := tx.state.checkMirrorStep(c); err != nil {
 		return catalog.Result{}, err
 	}
 
-	im := &tx.s.cluster.Import
+	im := &tx.state.cluster.Import
 	if !im.Active() {
 		tx.createSystemZnodes()
-		*im = znode.Import{Digest: tx.s.scanDigest()}
+		*im = znode.Import{Digest: tx.state.scanDigest()}
 	}
 
 	im.Phase = znode.Mirroring
@@ -47,15 +47,15 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 		}
 	case znode.StepStop:
 		im.Phase = znode.Stopped
-		im.StopTime = int64(tx.s.cluster.Wall)
+		im.StopTime = int64(tx.state.cluster.Wall)
 	case znode.StepFinish:
 		im.Phase = znode.Finished
-		im.FinishTime = int64(tx.s.cluster.Lease)
+		im.FinishTime = int64(tx.state.cluster.Lease)
 	case znode.StepAbort:
 		*im = znode.Import{}
 	}
 
-	tx.s.cluster.ZxidOffset += max(0, im.Zxid-tx.s.Zxid())
+	tx.state.cluster.ZxidOffset += max(0, im.Zxid-tx.state.Zxid())
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -101,7 +101,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 	read := 0
 	// removeFromDigest returns the znode that a change replaces or deletes, or nil.
 	removeFromDigest := func(path string) (*Znode, *catalog.Error) {
-		z, ok := tx.s.Znode(path)
+		z, ok := tx.state.Znode(path)
 		tx.addWork(znodeOpWork)
 		if !ok {
 			return nil, nil
@@ -111,7 +111,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 			return nil, rejectLimit(catalog.ErrTooLarge, maxMirroredBytes, uint64(read),
 				"the step replaces at least %d bytes of data, limit %d", read, maxMirroredBytes)
 		}
-		tx.s.cluster.Import.Digest -= z.zooKeeperDigest()
+		tx.state.cluster.Import.Digest -= z.zooKeeperDigest()
 		return z, nil
 	}
 
@@ -133,7 +133,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 
 		tx.putZnode(z, nil)
 		above, _ := znode.Parent(path)
-		parent, _ := tx.s.Znode(above)
+		parent, _ := tx.state.Znode(above)
 		tx.putMirrored(parent, *parent, parent.Children-1)
 	}
 
@@ -153,7 +153,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 	}
 
 	for _, id := range c.Closed {
-		if session, ok := tree.Get(&tx.s.clients, id); ok && session.ZooKeeper() {
+		if session, ok := tree.Get(&tx.state.clients, id); ok && session.ZooKeeper() {
 			tx.deleteClient(session)
 		}
 	}
@@ -167,13 +167,13 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 		return err
 	}
 
-	old, exists := tree.Get(&tx.s.clients, id)
+	old, exists := tree.Get(&tx.state.clients, id)
 	isNativeClient := exists && !old.ZooKeeper()
 	switch {
 	case id == 0 || len(s.PasswordHash) != SessionHashBytes:
 		return reject(catalog.ErrInvalidArgument, "session %#x has a password hash of %d bytes, want a nonzero ID and %d",
 			id, len(s.PasswordHash), SessionHashBytes)
-	case isNativeClient || tree.Has(&tx.s.znodes.orphans, id):
+	case isNativeClient || tree.Has(&tx.state.znodes.orphans, id):
 		return reject(catalog.ErrZnodeConflict, "the ID of session %#x belongs to another client", id)
 	case exists:
 		session := tx.touch(old, Envelope{})
@@ -181,16 +181,16 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 			c.TTL = ttl
 			c.PasswordHash = s.PasswordHash
 		})
-	case tree.Len(&tx.s.znodes.sessions) >= MaxZooKeeperSessions:
+	case tree.Len(&tx.state.znodes.sessions) >= MaxZooKeeperSessions:
 		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)
 	default:
 		tx.putClient(&Client{
 			ID: id, Name: "zookeeper (imported)", TTL: ttl, Owner: ZooKeeperActor, Account: ZooKeeperActor,
-			PasswordHash: s.PasswordHash, Imported: true, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev,
+			PasswordHash: s.PasswordHash, Imported: true, ActiveTime: tx.state.cluster.Lease, ActiveRevision: tx.rev,
 		})
 	}
 
-	recordGrant(&tx.s.cluster.SessionGrace, ttl)
+	recordGrant(&tx.state.cluster.SessionGrace, ttl)
 	return nil
 }
 
@@ -204,7 +204,7 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 		z.setData(slices.Concat(old.Data, in.Data), false)
 	}
 
-	owner, ok := tree.Get(&tx.s.clients, z.Owner)
+	owner, ok := tree.Get(&tx.state.clients, z.Owner)
 	hasNativeOwner := ok && !owner.ZooKeeper()
 	isEphemeralParent := z.Owner != 0 && old != nil && old.Children > 0
 	if hasNativeOwner || isEphemeralParent {
@@ -212,7 +212,7 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 			"session", z.Path, z.Owner)
 	}
 
-	im := &tx.s.cluster.Import
+	im := &tx.state.cluster.Import
 	im.Digest += z.zooKeeperDigest()
 	im.Zxid = max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
 	if old != nil {
@@ -221,7 +221,7 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 	}
 
 	above, _ := znode.Parent(z.Path)
-	parent, ok := tx.s.Znode(above)
+	parent, ok := tx.state.Znode(above)
 	if !ok || parent.Owner != 0 {
 		return reject(catalog.ErrZnodeNotExist, "the parent of imported znode %.128s is missing or ephemeral", z.Path)
 	}
@@ -237,7 +237,7 @@ func (tx *Txn) putMirrored(old *Znode, z Znode, children int32) {
 	z.Children = children
 	z.EmptyTime = 0
 	if z.Container && children == 0 && z.Sequence > 0 {
-		z.EmptyTime = max(tx.s.cluster.Wall, 1)
+		z.EmptyTime = max(tx.state.cluster.Wall, 1)
 	}
 	tx.putZnode(old, &z)
 }

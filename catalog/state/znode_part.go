@@ -175,7 +175,7 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxReserve, uint64(reserved),
 			"a znode write has reserved %d bytes, want %d to %d", reserved, size, maxReserve)
 	case c.Number == 0:
-		if err := tx.s.checkBulk(tx.client.Account, int64(reserved)); err != nil {
+		if err := tx.state.checkBulk(tx.client.Account, int64(reserved)); err != nil {
 			return catalog.Result{}, err
 		}
 	}

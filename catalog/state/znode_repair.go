@@ -10,12 +10,12 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Ops)),
 			"%d znode operations, limit %d", len(c.Ops), catalog.MaxImportZnodes)
 	}
-	if err := tx.s.checkNotImporting(); err != nil {
+	if err := tx.state.checkNotImporting(); err != nil {
 		return catalog.Result{}, err
 	}
 
-	before := tx.s
-	tx.s.gen++
+	before := tx.state
+	tx.state.gen++
 	tx.createSystemZnodes()
 	acls := &aclCache{identities: []znode.Identity{znode.Superuser}}
 	changed := false
@@ -30,8 +30,8 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		}
 
 		if _, code := tx.applyZnodeOp(op, acls); code != 0 {
-			err := tx.s.repairError(op, code)
-			tx.s = before
+			err := tx.state.repairError(op, code)
+			tx.state = before
 			tx.znodeEvents = nil
 			err.Row = uint64(i + 1)
 			return catalog.Result{}, err
@@ -42,7 +42,7 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 	}
 
 	if !changed {
-		tx.s = before
+		tx.state = before
 	}
 	return catalog.Result{Changed: changed}, nil
 }

@@ -76,7 +76,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	if err := checkString("account", c.Account, maxAccountBytes); err != nil {
 		return catalog.Result{}, err
 	}
-	if err := tx.s.checkNotImporting(); err != nil {
+	if err := tx.state.checkNotImporting(); err != nil {
 		return catalog.Result{}, err
 	}
 	if len(c.PasswordHash) != SessionHashBytes {
@@ -92,7 +92,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 }
 
 func (tx *Txn) openSession(c AttachSession, account string) (catalog.Result, *catalog.Error) {
-	if err := tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
+	if err := tx.state.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
 		return catalog.Result{}, err
 	}
 	tx.createSystemZnodes()
@@ -108,7 +108,7 @@ func (c *Client) acceptsPassword(hash []byte) bool {
 }
 
 func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *catalog.Error) {
-	session, ok := tree.Get(&tx.s.clients, c.ID)
+	session, ok := tree.Get(&tx.state.clients, c.ID)
 	if !ok || !session.acceptsPassword(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
 	}
@@ -124,7 +124,7 @@ func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *
 		return catalog.Result{Changed: true, Client: c.ID}, nil
 	}
 
-	owned, _ := tree.Get(&tx.s.znodes.sessions, c.ID)
+	owned, _ := tree.Get(&tx.state.znodes.sessions, c.ID)
 	// Acknowledging a whole window fences the commands that the previous connection has in flight.
 	executed := session.Watermark + uint64(tree.Len(&session.results))
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
@@ -137,8 +137,8 @@ func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *
 		}
 
 		// The source did not record accounts. The session has no stored results at this point.
-		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, row.Account, -owned)
-		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, account, owned)
+		tx.state.usage.pools[ephemeralReserve].add(tx.state.gen, row.Account, -owned)
+		tx.state.usage.pools[ephemeralReserve].add(tx.state.gen, account, owned)
 		row.Account = account
 		if len(c.Replacement) == SessionHashBytes && len(row.Replacements) < maxReplacements*SessionHashBytes {
 			row.Replacements = slices.Concat(row.Replacements, c.Replacement)
@@ -146,7 +146,7 @@ func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *
 	})
 
 	if owned > 0 {
-		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
+		recordGrant(&tx.state.cluster.SessionGrace, c.TTL)
 	}
 
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
@@ -177,13 +177,13 @@ func (tx *Txn) checkZooKeeperSession() *catalog.Error {
 // closeZooKeeperSession deletes the ephemeral znodes of a session that is about to be removed. If
 // they take more than one step, the rest become orphans, which ExpireZnodes deletes.
 func (tx *Txn) closeZooKeeperSession(c *Client) {
-	t := &tx.s.znodes
-	gen := tx.s.gen
+	t := &tx.state.znodes
+	gen := tx.state.gen
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
-	for start := tx.work; tx.work-start < stepBytes && !tx.s.cluster.Import.Active(); {
-		path, ok := tx.s.firstEphemeral(c.ID)
+	for start := tx.work; tx.work-start < stepBytes && !tx.state.cluster.Import.Active(); {
+		path, ok := tx.state.firstEphemeral(c.ID)
 		if !ok {
 			break
 		}
@@ -193,8 +193,8 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 	left, _ := tree.Get(&t.sessions, c.ID)
 	tree.Delete(&t.sessions, gen, c.ID)
 	addTo(&t.orphans, gen, c.ID, left)
-	tx.s.usage.pools[ephemeralReserve].add(gen, c.Account, -left)
-	tx.s.usage.pools[ephemeralReserve].add(gen, "", left)
+	tx.state.usage.pools[ephemeralReserve].add(gen, c.Account, -left)
+	tx.state.usage.pools[ephemeralReserve].add(gen, "", left)
 }
 
 func (s *State) firstEphemeral(session catalog.ClientID) (path string, ok bool) {

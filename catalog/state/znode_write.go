@@ -59,7 +59,7 @@ func (tx *Txn) writeZnodes(c WriteZnodes) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 	tx.discardParts()
-	if err := tx.s.checkBulk(tx.client.Account, c.resultSize()); err != nil {
+	if err := tx.state.checkBulk(tx.client.Account, c.resultSize()); err != nil {
 		return catalog.Result{}, err
 	}
 	return tx.applyZnodeOps(c)
@@ -76,8 +76,8 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 
 	var before *State
 	if len(c.Ops) > 1 { // a single operation is validated before it writes, and needs no rollback
-		before = new(tx.s)
-		tx.s.gen++
+		before = new(tx.state)
+		tx.state.gen++
 	}
 
 	results := make([]znode.Result, len(c.Ops))
@@ -85,10 +85,10 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 		z, code := tx.applyZnodeOp(&c.Ops[i], acls)
 		if code != 0 {
 			if before != nil {
-				tx.s = *before
+				tx.state = *before
 				tx.znodeEvents = nil
 			}
-			if code == znode.QuotaExceeded && tx.s.hasExcessGarbage() {
+			if code == znode.QuotaExceeded && tx.state.hasExcessGarbage() {
 				return catalog.Result{}, reject(catalog.ErrBusy, "the znode quota is full until empty containers have been deleted")
 			}
 			return catalog.Result{FailedOp: int32(i + 1), Znodes: []znode.Result{{Code: code}}}, nil
@@ -114,7 +114,7 @@ func (tx *Txn) checkZnodeWrite(c WriteZnodes) *catalog.Error {
 			len(c.Identities), znode.MaxIdentities)
 	}
 	if slices.ContainsFunc(c.Ops, func(op znode.Op) bool { return op.Mode.Ephemeral() }) {
-		return checkGrace(&tx.s.cluster.SessionGrace, tx.s.cluster.Lease, "ephemeral znodes")
+		return checkGrace(&tx.state.cluster.SessionGrace, tx.state.cluster.Lease, "ephemeral znodes")
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func (s *State) AccessZnode(path string, permissions znode.Permissions, caller *
 
 // accessZnode is like AccessZnode, for the caller of a command.
 func (tx *Txn) accessZnode(path string, permissions znode.Permissions, acls *aclCache) (*Znode, znode.Code) {
-	z, ok := tx.s.Znode(path)
+	z, ok := tx.state.Znode(path)
 	switch {
 	case !ok:
 		return nil, znode.NoNode
@@ -200,8 +200,8 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 		return nil, code
 	}
 
-	zxid := tx.s.Zxid()
-	now := tx.s.cluster.Wall
+	zxid := tx.state.Zxid()
+	now := tx.state.cluster.Wall
 	z := &Znode{
 		Path: op.Path, ACL: acl.list, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
 		Container: op.Mode == znode.ModeContainer, TTL: catalog.Millis(op.TTL), access: acl.access,
@@ -218,7 +218,7 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 		return nil, code
 	}
 	if z.Owner != 0 {
-		recordGrant(&tx.s.cluster.SessionGrace, tx.client.TTL)
+		recordGrant(&tx.state.cluster.SessionGrace, tx.client.TTL)
 	}
 
 	tx.putZnode(nil, z)
@@ -238,17 +238,17 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 
 	p.Children += n
 	p.Sequence += max(n, 0) // only creations count
-	p.Pzxid = tx.s.Zxid()
+	p.Pzxid = tx.state.Zxid()
 	p.EmptyTime = 0
 	if p.Container && p.Children == 0 {
-		p.EmptyTime = max(tx.s.cluster.Wall, 1)
+		p.EmptyTime = max(tx.state.cluster.Wall, 1)
 	}
 	if p != parent {
 		tx.putZnode(parent, p)
 	} else {
-		tx.s.hash -= *rowhash.Of(p)
+		tx.state.hash -= *rowhash.Of(p)
 		*rowhash.Of(p) = tx.hash.row(p)
-		tx.s.hash += *rowhash.Of(p)
+		tx.state.hash += *rowhash.Of(p)
 		tx.addWork(znodeOpWork)
 	}
 
@@ -257,7 +257,7 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 }
 
 func (tx *Txn) checkNewZnode(z, parent *Znode) znode.Code {
-	_, exists := tx.s.Znode(z.Path)
+	_, exists := tx.state.Znode(z.Path)
 	switch {
 	case !znode.ValidPath(z.Path):
 		return znode.BadArguments
@@ -265,7 +265,7 @@ func (tx *Txn) checkNewZnode(z, parent *Znode) znode.Code {
 		return znode.NodeExists
 	case parent.Owner != 0:
 		return znode.NoChildrenForEphemerals
-	case !tx.s.znodeFits(z, sizeOf(z)):
+	case !tx.state.znodeFits(z, sizeOf(z)):
 		return znode.QuotaExceeded
 	}
 	return 0
@@ -309,7 +309,7 @@ func (tx *Txn) deleteZnode(op *znode.Op, acls *aclCache) znode.Code {
 		return code
 	}
 
-	z, ok := tx.s.Znode(op.Path)
+	z, ok := tx.state.Znode(op.Path)
 	switch {
 	case !ok:
 		return znode.NoNode
@@ -325,9 +325,9 @@ func (tx *Txn) deleteZnode(op *znode.Op, acls *aclCache) znode.Code {
 
 // removeZnode deletes a znode that exists and has no children, and updates its parent.
 func (tx *Txn) removeZnode(path string) {
-	z, _ := tx.s.Znode(path)
+	z, _ := tx.state.Znode(path)
 	above, _ := znode.Parent(path)
-	parent, _ := tx.s.Znode(above)
+	parent, _ := tx.state.Znode(above)
 	tx.unlinkZnode(z, parent)
 }
 
@@ -347,8 +347,8 @@ func (tx *Txn) setZnodeData(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	z := *old
 	z.setData(op.Data, op.NullData)
 	z.Version++
-	z.Mzxid = tx.s.Zxid()
-	z.UpdateTime = tx.s.cluster.Wall
+	z.Mzxid = tx.state.Zxid()
+	z.UpdateTime = tx.state.cluster.Wall
 	if code := tx.updateZnode(old, &z, expectsVersion(op, old.Version)); code != 0 {
 		return nil, code
 	}
@@ -380,7 +380,7 @@ func (tx *Txn) updateZnode(old, z *Znode, versionMatches bool) znode.Code {
 	if !versionMatches {
 		return znode.BadVersion
 	}
-	if !tx.s.znodeFits(z, sizeOf(z)-sizeOf(old)) {
+	if !tx.state.znodeFits(z, sizeOf(z)-sizeOf(old)) {
 		return znode.QuotaExceeded
 	}
 	tx.putZnode(old, z)
