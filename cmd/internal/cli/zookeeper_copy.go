@@ -22,19 +22,18 @@ func (a *app) zookeeperCopy() *cobra.Command {
 	var o zkmigrate.Options
 	var files copyCredentialFiles
 	c := &cobra.Command{
-		Use: "copy FROM TO", Short: "Copy znodes from ZooKeeper to Stave, or back",
-		Long: `Copy znodes from ZooKeeper to Stave, or back. One argument is zk://HOST:PORT[,HOST:PORT...]
-and the other is stave://[HOST:PORT,...] with gRPC endpoints, which default to --endpoints.
+		Use: "copy FROM TO", Short: "Copy znodes from ZooKeeper to Stave",
+		Long: `Copy znodes from ZooKeeper to Stave. FROM is zk://HOST:PORT[,HOST:PORT...],
+and TO is stave://[HOST:PORT,...] with gRPC endpoints, which default to --endpoints.
 Append a path to FROM to copy only that subtree. It keeps its path in the target.
 
 Stop all clients first. The command fails if the source changes or has ephemeral znodes, if
-the target has other znodes in the subtree, or if a Stave target has ZooKeeper sessions. It
+the target has other znodes in the subtree, or if it has ZooKeeper sessions. It
 verifies the result, and prints what it could not preserve. To resume an interrupted copy,
 run the same command again. Do not start clients until it has succeeded.
 
-A copy into Stave preserves versions, sequence counters, times and zxids. A copy into
-ZooKeeper restores versions and sequence counters by replaying up to --max-replay changes
-for each of them, and cannot preserve times and zxids.
+The copy preserves versions, sequence counters, times and zxids. To return to ZooKeeper, use
+'stave zookeeper export'.
 
 The command also fails, before it writes anything, if no client of the target can satisfy an
 ACL entry, such as a sasl entry for a user that Stave does not have.
@@ -43,14 +42,11 @@ The command requires the operator role. --digest-file, --jaas-file and the --zk-
 to ZooKeeper, and the other certificate flags to Stave. Unusable ZooKeeper addresses are
 skipped. --timeout applies to connecting and to each request to Stave.`,
 		Example: `  stave zookeeper copy zk://zk1:2181,zk2:2181/fluss stave://stave1:7401
-  stave zookeeper copy stave:///fluss zk://zk1:2181 --digest-file credentials.txt`,
+  stave zookeeper copy zk://zk1:2181 stave:// --digest-file credentials.txt`,
 		RunE: func(c *cobra.Command, args []string) error {
 			from, to, err := parseCopyArgs(args[0], args[1])
-			switch {
-			case err != nil:
+			if err != nil {
 				return err
-			case o.MaxReplay < 0:
-				return usagef("invalid --max-replay %d: must not be negative", o.MaxReplay)
 			}
 
 			credentials, err := files.read()
@@ -68,8 +64,6 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 		"copy ACL entries that no client of the target can satisfy, and list them")
 	c.Flags().DurationVar(&o.Settle, "settle", 3*time.Second,
 		"time for which the source must stay unchanged before anything is written")
-	c.Flags().Int32Var(&o.MaxReplay, "max-replay", 1_000_000,
-		"highest value to which a version or sequence counter is raised in ZooKeeper")
 	return c
 }
 
@@ -90,8 +84,10 @@ func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
 	to, err = parseCopyLocation("TO", target)
 	switch {
 	case err != nil:
+	case !from.zookeeper && to.zookeeper:
+		err = usagef("copying from Stave to ZooKeeper is not supported: roll back with 'stave zookeeper export'")
 	case from.zookeeper == to.zookeeper:
-		err = usagef("one of FROM and TO must start with zk:// and the other with stave://")
+		err = usagef("FROM must start with zk:// and TO with stave://")
 	case to.path != "" && to.path != cmp.Or(from.path, "/"):
 		err = usagef("TO has the path %s, but a subtree keeps its path: append the path to FROM", to.path)
 	}
@@ -199,31 +195,21 @@ func readDigestFile(name string) (credentials []string, err error) {
 func (a *app) copyZnodes(
 	ctx context.Context, from, to copyLocation, credentials zkmigrate.Credentials, o zkmigrate.Options,
 ) error {
-	zookeeperSide, staveSide := from, to
-	if to.zookeeper {
-		zookeeperSide = to
-		staveSide = from
-	}
-	if len(staveSide.hosts) > 0 {
-		a.endpoints = staveSide.hosts
+	if len(to.hosts) > 0 {
+		a.endpoints = to.hosts
 	}
 
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		connecting, cancel := a.withTimeout(ctx)
 		defer cancel()
 
-		zookeeper, err := zkmigrate.DialZooKeeper(connecting, zookeeperSide.hosts, credentials)
+		zookeeper, err := zkmigrate.DialZooKeeper(connecting, from.hosts, credentials)
 		if err != nil {
 			return err
 		}
 		defer zookeeper.Close()
 
-		var report *zkmigrate.Report
-		if stave := (&zkmigrate.Stave{Client: s.Client}); from.zookeeper {
-			report, err = zkmigrate.ToStave(ctx, zookeeper, stave, o)
-		} else {
-			report, err = zkmigrate.ToZooKeeper(ctx, stave, zookeeper, o)
-		}
+		report, err := zkmigrate.ToStave(ctx, zookeeper, &zkmigrate.Stave{Client: s.Client}, o)
 		if err != nil {
 			return err
 		}

@@ -42,7 +42,6 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
 	source, sourceAddr := newZooKeeperDev(t)
-	back, backAddr := newZooKeeperDev(t)
 	target, _ := newDev(t, 1)
 	conn, _, err := zk.Connect([]string{sourceAddr}, time.Minute, zk.WithLogInfo(false))
 	if err != nil {
@@ -96,13 +95,9 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("--raw printed %d bytes and JSON has %d, want %d", len(raw), len(z.GetData()), len(large))
 	}
 
-	report := decode[zkmigrate.Report](t, target.must(t, "zookeeper", "copy", "stave://", "zk://"+backAddr,
-		"--settle", "0", "--digest-file", digests, "-o", "json"))
-	if report.Znodes != 5 || len(report.NotPreserved) != 2 {
-		t.Errorf("report = %+v, want 5 znodes, with zxids and times reported as not preserved", report)
-	}
-	if want, got := target.must(t, "zookeeper", "ls", "-R"), back.must(t, "zookeeper", "ls", "-R"); got != want {
-		t.Errorf("znodes after copying back to the source:\n%swant:\n%s", got, want)
+	report := decode[zkmigrate.Report](t, runner{}.must(t, append(args, "--digest-file", digests, "-o", "json")...))
+	if report.Znodes != 4 || len(report.NotPreserved) != 1 {
+		t.Errorf("report = %+v, want 4 znodes, with modes reported as not preserved", report)
 	}
 
 	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},

@@ -2,13 +2,9 @@ package zkmigrate
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
-
-	"github.com/go-zookeeper/zk"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -28,10 +24,10 @@ type verdict struct {
 // checkACLs fails if no client of the target can satisfy an ACL entry. One such entry is enough, because
 // the other entries usually grant less, or belong to other applications. It adds the entries that it
 // allows or cannot check to the report.
-func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
-	check, err := to.identityChecker(ctx)
+func (j *job) checkACLs(ctx context.Context, to *Stave, r *Report) error {
+	status, err := pb.NewClusterClient(to.Client).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
-		return fmt.Errorf("read the target: %w", err)
+		return fmt.Errorf("read the target: %w", withoutCode(err))
 	}
 
 	verdicts := map[znode.Identity]verdict{znode.Anyone: {}}
@@ -45,10 +41,7 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 
 			v, ok := verdicts[id]
 			if !ok {
-				v, err = check(id)
-				if err != nil {
-					return err
-				}
+				v = staveVerdict(status.GetZookeeperIdentities(), id)
 				verdicts[id] = v
 			}
 
@@ -75,16 +68,6 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 	return nil
 }
 
-func (s *Stave) identityChecker(ctx context.Context) (func(znode.Identity) (verdict, error), error) {
-	status, err := pb.NewClusterClient(s.Client).Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return nil, withoutCode(err)
-	}
-	return func(id znode.Identity) (verdict, error) {
-		return staveVerdict(status.GetZookeeperIdentities(), id), nil
-	}, nil
-}
-
 // staveVerdict checks an identity against those that Stave's status lists as available.
 func staveVerdict(available []string, id znode.Identity) (v verdict) {
 	switch {
@@ -103,27 +86,4 @@ func staveVerdict(available []string, id znode.Identity) (v verdict) {
 		v.problem += "; add the user to its --zookeeper-jaas-file"
 	}
 	return v
-}
-
-// ZooKeeper does not reveal its users or CAs. The only evidence that a scheme works is that this session
-// has authenticated with it.
-func (k *ZooKeeper) identityChecker(context.Context) (func(znode.Identity) (verdict, error), error) {
-	return func(id znode.Identity) (v verdict, _ error) {
-		// Like the write in probe, this one always fails. ZooKeeper validates the ACL first.
-		_, err := k.conn.SetACL(probePath, []zk.ACL{{Perms: zk.PermRead, Scheme: id.Scheme, ID: id.ID}}, math.MinInt32)
-		switch {
-		case errors.Is(err, zk.ErrInvalidACL):
-			v.invalid = true
-			v.problem = "ZooKeeper rejects it; enable an authentication provider that accepts it"
-		case err != nil && !probeWasRejected(err):
-			return v, explain("set the ACL of", probePath, err)
-		case id.Scheme == znode.SchemeSASL && !k.dialer.hasScheme(id.Scheme):
-			v.problem = "ZooKeeper may have no SASL users; authenticate as one with --jaas-file"
-		case id.Scheme == znode.SchemeX509 && !k.dialer.hasScheme(id.Scheme):
-			v.problem = "ZooKeeper may not verify client certificates; authenticate with --zk-tls-cert"
-		default:
-			v.unknown = !slices.Contains(k.dialer.identities(), id)
-		}
-		return v, nil
-	}, nil
 }

@@ -18,9 +18,6 @@ type Options struct {
 	Root string
 	// Settle is how long the source must stay unchanged before anything is written.
 	Settle time.Duration
-	// MaxReplay is the highest value to which the copy raises a version or sequence counter in a
-	// ZooKeeper target. Each increment costs one write.
-	MaxReplay int32
 	// AllowUnusableACLs copies ACL entries that no client can satisfy on the target, and lists them in
 	// the report. By default, such an entry fails the copy before anything is written.
 	AllowUnusableACLs bool
@@ -55,38 +52,6 @@ func (r *Report) lose(message string, znodes []string) {
 	}
 }
 
-// store is the source or the target of a copy.
-type store interface {
-	// read returns the subtree at root. The result is empty if root does not exist. If the content
-	// argument is false, the result may omit data and ACLs.
-	read(ctx context.Context, root string, content bool, p *progress) (*tree, error)
-	// get returns one znode, or nil if it does not exist. If the content argument is false, the
-	// result may omit the data and ACL.
-	get(ctx context.Context, path string, content bool) (*record, error)
-}
-
-// target is a writable store.
-type target interface {
-	store
-	// identityChecker returns a function that finds out whether a client of the target can have an identity.
-	identityChecker(ctx context.Context) (func(znode.Identity) (verdict, error), error)
-	// prepare checks that the whole source can be written to the target. It does not modify the
-	// target.
-	prepare(ctx context.Context, j *job) error
-	// resumable checks whether an existing target znode (have) could be a partial copy of a source
-	// znode (want). If so, it returns "". Otherwise, it returns the name of the first conflicting
-	// property.
-	resumable(want, have *record) string
-	// write writes everything that is missing from the target, and returns the number of znodes
-	// that it changed.
-	write(ctx context.Context, j *job) (int, error)
-	// difference compares a copied znode (have) with its source znode (want). It returns the name
-	// of the first property that differs, or "" if the copy is complete.
-	difference(j *job, want, have *record) string
-	// losses adds a Loss to r for each property that the verified copy did not preserve.
-	losses(j *job, copied *tree, r *Report)
-}
-
 // job is the state of one copy.
 type job struct {
 	Options
@@ -106,16 +71,7 @@ func (j *job) step(name string, total int) *progress {
 // ToStave copies a subtree from ZooKeeper to Stave, including its versions, times and zxids. It fails with
 // catalog.ErrZnodeConflict if the source is in use or the target has unrelated znodes.
 func ToStave(ctx context.Context, from *ZooKeeper, to *Stave, o Options) (*Report, error) {
-	return run(ctx, from, to, &job{Options: o})
-}
-
-// ToZooKeeper is like ToStave, but copies from Stave to ZooKeeper. It cannot preserve times and
-// zxids.
-func ToZooKeeper(ctx context.Context, from *Stave, to *ZooKeeper, o Options) (*Report, error) {
-	return run(ctx, from, to, &job{Options: o})
-}
-
-func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
+	j := &job{Options: o}
 	if err := j.readSource(ctx, from); err != nil {
 		return nil, err
 	}
@@ -137,7 +93,7 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := j.checkACLs(ctx, to, r); err != nil {
 		return nil, err
 	}
-	if err := to.prepare(ctx, j); err != nil {
+	if err := j.validateRows(); err != nil {
 		return nil, err
 	}
 
@@ -147,8 +103,7 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 		return nil, fmt.Errorf("the copy did not finish; run it again to continue: %w", err)
 	}
 
-	copied, err := j.verify(ctx, to)
-	if err != nil {
+	if err := j.verify(ctx, to); err != nil {
 		return nil, err
 	}
 	if err := j.checkSource(ctx, from, "recheck source", "delete the outdated copy from the target"); err != nil {
@@ -159,12 +114,15 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 		r.Bytes += int64(len(z.data))
 	}
 
-	to.losses(j, copied, r)
+	r.NotPreserved = append(r.NotPreserved, Loss{
+		Message: "any container and TTL znodes are now persistent, because ZooKeeper's client protocol hides these modes",
+		Znodes:  []string{},
+	})
 	r.lose("znodes below /zookeeper, such as quotas, were not copied", j.source.skipped)
 	return r, nil
 }
 
-func (j *job) readSource(ctx context.Context, from store) (err error) {
+func (j *job) readSource(ctx context.Context, from *ZooKeeper) (err error) {
 	j.source, err = from.read(ctx, j.Root, true, j.step("read source", 1))
 	if err != nil {
 		return fmt.Errorf("read the source: %w", err)
@@ -186,8 +144,8 @@ func (j *job) readSource(ctx context.Context, from store) (err error) {
 
 // readTarget reads the target subtree and finds its missing ancestors. It fails if the target
 // contains znodes that cannot have come from an earlier attempt at the same copy.
-func (j *job) readTarget(ctx context.Context, from store, to target) (err error) {
-	j.existing, err = to.read(ctx, j.Root, true, j.step("read target", 1))
+func (j *job) readTarget(ctx context.Context, from *ZooKeeper, to *Stave) (err error) {
+	j.existing, err = to.read(ctx, j.Root, j.step("read target", 1))
 	if err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
@@ -195,7 +153,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 	for _, have := range j.existing.list {
 		problem := "is not in the source"
 		if want := j.source.byPath[have.path]; want != nil {
-			property := to.resumable(want, have)
+			property := findConflict(want, have)
 			if property == "" {
 				continue
 			}
@@ -212,7 +170,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 		}
 
 		missing := have == nil && path != "/" // Stave creates its root on first use
-		z, err := from.get(ctx, path, missing)
+		z, err := from.get(path, missing)
 		if err != nil {
 			return fmt.Errorf("read the source: %w", err)
 		}
@@ -230,7 +188,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 
 // checkSource reads the source again and fails if it has changed. Versions and zxids only increase,
 // so the check also detects a change that was undone between the two reads.
-func (j *job) checkSource(ctx context.Context, from store, step, advice string) error {
+func (j *job) checkSource(ctx context.Context, from *ZooKeeper, step, advice string) error {
 	now, err := from.read(ctx, j.Root, false, j.step(step, 1))
 	if err != nil {
 		return fmt.Errorf("read the source: %w", err)
@@ -249,24 +207,24 @@ func changed(path, advice string) error {
 }
 
 // verify reads the target again, and compares it with the source.
-func (j *job) verify(ctx context.Context, to target) (*tree, error) {
-	copied, err := to.read(ctx, j.Root, true, j.step("verify", 1))
+func (j *job) verify(ctx context.Context, to *Stave) error {
+	copied, err := to.read(ctx, j.Root, j.step("verify", 1))
 	if err != nil {
-		return nil, fmt.Errorf("verify the target: %w", err)
+		return fmt.Errorf("verify the target: %w", err)
 	}
 
 	for _, want := range j.source.list {
 		property := "existence"
 		if have := copied.byPath[want.path]; have != nil {
-			property = to.difference(j, want, have)
+			property = findDifference(want, have)
 		}
 		if property != "" {
-			return nil, rejectf(catalog.ErrZnodeConflict,
+			return rejectf(catalog.ErrZnodeConflict,
 				"verification failed: znode %s differs from the source in its %s; is a client using the target?",
 				want.path, property)
 		}
 	}
-	return copied, nil
+	return nil
 }
 
 // rejection is an error with an API error code. Unlike catalog.Error, it omits the code from its

@@ -2,13 +2,9 @@ package zkmigrate
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/go-zookeeper/zk"
 	"github.com/google/go-cmp/cmp"
@@ -18,49 +14,49 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-func wantCopy(t *testing.T, from, to *node, path string, exact bool) {
+func wantCopy(t *testing.T, from, to *node, path string) {
 	t.Helper()
-	if diff := cmp.Diff(from.dump(path, exact), to.dump(path, exact)); diff != "" {
+	if diff := cmp.Diff(from.dump(path), to.dump(path)); diff != "" {
 		t.Errorf("znodes (-source +target):\n%s", diff)
 	}
 }
 
 func TestCopy_PreservesTree(t *testing.T) {
-	inBothDirections(t, func(t *testing.T, run direction, from, to *node, exact bool) {
-		from.fill(znode.MaxDataBytes)
-		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
-			t.Errorf("report = %+v, want 10 znodes, all written", r)
-		}
+	t.Parallel()
+	from, to := newNodes(t)
+	from.fill(znode.MaxDataBytes)
+	if r := testkit.Must(toStave(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
+		t.Errorf("report = %+v, want 10 znodes, all written", r)
+	}
 
-		wantCopy(t, from, to, "/", exact)
-		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Written != 0 {
-			t.Errorf("the second copy wrote %d znodes, want 0", r.Written)
-		}
+	wantCopy(t, from, to, "/")
+	if r := testkit.Must(toStave(t.Context(), from, to, options("/")))(t); r.Written != 0 {
+		t.Errorf("the second copy wrote %d znodes, want 0", r.Written)
+	}
 
-		to.edit(func(c *zk.Conn) {
-			if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
-				t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
-			}
-		})
+	to.edit(func(c *zk.Conn) {
+		if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
+			t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
+		}
 	})
 }
 
 // Copying a subtree also creates its missing ancestors in the target, and leaves the target's other
 // znodes unchanged.
 func TestCopy_Subtree(t *testing.T) {
-	inBothDirections(t, func(t *testing.T, run direction, from, to *node, exact bool) {
-		from.fill(1)
-		to.create("/unrelated")
-		testkit.Must(run(t.Context(), from, to, options("/app/queue")))(t)
-		testkit.Must(run(t.Context(), from, to, options("/app/private")))(t)
-		wantCopy(t, from, to, "/app/queue", exact)
-		wantCopy(t, from, to, "/app/private", exact)
-		if got := to.dump("/", false); len(got) != 7 {
-			t.Errorf("the target has %q, want the root, /unrelated, /app and the two subtrees", got)
-		}
-		_, err := run(t.Context(), from, to, options("/missing"))
-		wantError(t, err, catalog.ErrZnodeNotExist, "/missing")
-	})
+	t.Parallel()
+	from, to := newNodes(t)
+	from.fill(1)
+	to.create("/unrelated")
+	testkit.Must(toStave(t.Context(), from, to, options("/app/queue")))(t)
+	testkit.Must(toStave(t.Context(), from, to, options("/app/private")))(t)
+	wantCopy(t, from, to, "/app/queue")
+	wantCopy(t, from, to, "/app/private")
+	if got := to.dump("/"); len(got) != 7 {
+		t.Errorf("the target has %q, want the root, /unrelated, /app and the two subtrees", got)
+	}
+	_, err := toStave(t.Context(), from, to, options("/missing"))
+	wantError(t, err, catalog.ErrZnodeNotExist, "/missing")
 }
 
 // New zxids after a copy are higher than every earlier fencing token, even a token from a znode
@@ -102,101 +98,74 @@ func TestToStave_ResumesAfterEveryCommand(t *testing.T) {
 			t.Fatalf("attempt %d returned %v, want success after 6 to 19 attempts", attempt, err)
 		}
 	}
-	wantCopy(t, from, to, "/", true)
-}
-
-// Each attempt loses its connection after one write.
-func TestToZooKeeper_ResumesAfterEveryWrite(t *testing.T) {
-	t.Parallel()
-	from, to := newNodes(t)
-	from.fill(100)
-	var writes atomic.Int32
-	addr := proxy(t, to.addr, func(request []byte) bool {
-		const create, setData, setACL, multi = 1, 5, 7, 14
-		write := slices.Contains([]uint32{create, setData, setACL, multi}, binary.BigEndian.Uint32(request[4:]))
-		return !write || strings.Contains(string(request), probePath) || writes.Add(1) == 1
-	})
-
-	for attempt := 1; ; attempt++ {
-		writes.Store(0)
-		// List the address twice, so that the client reconnects without pausing.
-		k := testkit.Must(DialZooKeeper(t.Context(), []string{addr, addr}, Credentials{Digests: []string{credentials}}))(t)
-		_, err := ToZooKeeper(t.Context(), from.stave, k, options("/"))
-		k.Close()
-		if err == nil && attempt > 15 {
-			break
-		} else if err == nil || attempt == 100 {
-			t.Fatalf("attempt %d returned %v, want success after 16 to 99 attempts", attempt, err)
-		}
-	}
-	wantCopy(t, from, to, "/", false)
+	wantCopy(t, from, to, "/")
 }
 
 func TestCopy_RejectsSourceInUse(t *testing.T) {
-	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
-		from.create("/app", "/app/a")
-		from.edit(func(c *zk.Conn) {
-			testkit.Must(c.Create("/app/leader", nil, zk.FlagEphemeral, open))(t)
-			_, err := run(t.Context(), from, to, options("/app"))
-			wantError(t, err, catalog.ErrZnodeConflict, "ephemeral znode /app/leader")
-		})
-
-		c := from.dial().conn
-		for _, change := range []func(){
-			func() { testkit.Must(c.Set("/app/a", []byte{}, -1))(t) },
-			func() { testkit.Must(c.SetACL("/app/a", open, -1))(t) },
-			func() { testkit.Must(c.Create("/app/a/b", nil, 0, open))(t) },
-		} {
-			_, err := run(t.Context(), from, to, after(options("/app"), "read source", change))
-			wantError(t, err, catalog.ErrZnodeConflict, "the source is changing: znode /app/a")
-		}
-
-		if got := to.dump("/app", false); len(got) > 0 {
-			t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
-		}
-
-		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
-		wantError(t, err, catalog.ErrZnodeConflict, "delete the outdated copy")
+	t.Parallel()
+	from, to := newNodes(t)
+	from.create("/app", "/app/a")
+	from.edit(func(c *zk.Conn) {
+		testkit.Must(c.Create("/app/leader", nil, zk.FlagEphemeral, open))(t)
+		_, err := toStave(t.Context(), from, to, options("/app"))
+		wantError(t, err, catalog.ErrZnodeConflict, "ephemeral znode /app/leader")
 	})
+
+	c := from.dial().conn
+	for _, change := range []func(){
+		func() { testkit.Must(c.Set("/app/a", []byte{}, -1))(t) },
+		func() { testkit.Must(c.SetACL("/app/a", open, -1))(t) },
+		func() { testkit.Must(c.Create("/app/a/b", nil, 0, open))(t) },
+	} {
+		_, err := toStave(t.Context(), from, to, after(options("/app"), "read source", change))
+		wantError(t, err, catalog.ErrZnodeConflict, "the source is changing: znode /app/a")
+	}
+
+	if got := to.dump("/app"); len(got) > 0 {
+		t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
+	}
+
+	_, err := toStave(t.Context(), from, to, after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
+	wantError(t, err, catalog.ErrZnodeConflict, "delete the outdated copy")
 }
 
 func TestCopy_RejectsUnrelatedTarget(t *testing.T) {
-	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
-		from.create("/extra", "/data", "/version", "/acl")
-		for _, path := range []string{"/extra", "/data", "/version", "/acl"} {
-			testkit.Must(run(t.Context(), from, to, options(path)))(t)
-		}
+	t.Parallel()
+	from, to := newNodes(t)
+	from.create("/extra", "/data", "/version", "/acl")
+	for _, path := range []string{"/extra", "/data", "/version", "/acl"} {
+		testkit.Must(toStave(t.Context(), from, to, options(path)))(t)
+	}
 
-		from.create("/new")
-		to.edit(func(c *zk.Conn) {
-			testkit.Must(c.Set("/data", []byte("other"), -1))(t)
-			testkit.Must(c.Set("/version", []byte{}, -1))(t)
-			testkit.Must(c.SetACL("/acl", private, -1))(t)
-			testkit.Must(c.Create("/extra/child", nil, 0, open))(t)
-		})
-
-		before := to.dump("/", true)
-		for path, text := range map[string]string{
-			"/": "unrelated data", "/extra": "znode /extra", "/data": "its data", "/version": "its version", "/acl": "its ACL",
-		} {
-			_, err := run(t.Context(), from, to, options(path))
-			wantError(t, err, catalog.ErrZnodeConflict, text)
-		}
-
-		if diff := cmp.Diff(before, to.dump("/", true)); diff != "" {
-			t.Errorf("the target was changed (-before +after):\n%s", diff)
-		}
+	from.create("/new")
+	to.edit(func(c *zk.Conn) {
+		testkit.Must(c.Set("/data", []byte("other"), -1))(t)
+		testkit.Must(c.Set("/version", []byte{}, -1))(t)
+		testkit.Must(c.SetACL("/acl", private, -1))(t)
+		testkit.Must(c.Create("/extra/child", nil, 0, open))(t)
 	})
+
+	before := to.dump("/")
+	for path, text := range map[string]string{
+		"/": "unrelated data", "/extra": "znode /extra", "/data": "its data", "/version": "its version", "/acl": "its ACL",
+	} {
+		_, err := toStave(t.Context(), from, to, options(path))
+		wantError(t, err, catalog.ErrZnodeConflict, text)
+	}
+
+	if diff := cmp.Diff(before, to.dump("/")); diff != "" {
+		t.Errorf("the target was changed (-before +after):\n%s", diff)
+	}
 }
 
 func TestCopy_VerifiesTarget(t *testing.T) {
-	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
-		from.create("/app", "/app/a")
-		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() {
-			to.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/a", []byte("other"), -1))(t) })
-		}))
-		wantError(t, err, catalog.ErrZnodeConflict, "verification failed: znode /app/a")
-	})
+	t.Parallel()
+	from, to := newNodes(t)
+	from.create("/app", "/app/a")
+	_, err := toStave(t.Context(), from, to, after(options("/app"), "write", func() {
+		to.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/a", []byte("other"), -1))(t) })
+	}))
+	wantError(t, err, catalog.ErrZnodeConflict, "verification failed: znode /app/a")
 }
 
 func TestToStave_RejectsTargetWithSessions(t *testing.T) {
@@ -208,61 +177,24 @@ func TestToStave_RejectsTargetWithSessions(t *testing.T) {
 	wantError(t, err, catalog.ErrZnodeConflict, "sessions are open")
 }
 
-// Without credentials, a copy would read masked digests, or would create znodes that it has no
-// permission to finish writing.
+// Without credentials, a copy would read masked digests.
 func TestCopy_RequiresCredentials(t *testing.T) {
 	t.Parallel()
 	from, to := newNodes(t)
 	from.fill(1)
 	_, err := ToStave(t.Context(), dial(t, from.addr), to.stave, options("/app"))
 	wantError(t, err, catalog.ErrAuthorization, "digests in the ACL of znode /app/private")
-	_, err = ToZooKeeper(t.Context(), from.stave, dial(t, to.addr), options("/app"))
-	wantError(t, err, catalog.ErrAuthorization, "/app/private, because its ACL does not give this client the admin")
-	if got := to.dump("/app", false); len(got) > 0 {
+	if got := to.dump("/app"); len(got) > 0 {
 		t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
 	}
 }
 
-func TestToZooKeeper_RejectsDataAboveMaxBuffer(t *testing.T) {
-	t.Parallel()
-	const maxBuffer = 1<<20 - 1
-	from, to := newNodes(t)
-	addr := proxy(t, to.addr, func(request []byte) bool { return len(request) <= maxBuffer })
-	fits := maxBuffer - 20 - len("/app/big")
-	from.fill(fits + 1)
-	_, err := ToZooKeeper(t.Context(), from.stave, dial(t, addr, credentials), options("/app"))
-	wantError(t, err, catalog.ErrTooLarge, "znode /app/big needs a request of 1048576 bytes")
-	if got := to.dump("/app", false); len(got) > 0 {
-		t.Errorf("the target contains %q after the rejected copy, want nothing written", got)
-	}
-
-	from.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/big", make([]byte, fits), -1))(t) })
-	testkit.Must(ToZooKeeper(t.Context(), from.stave, dial(t, addr, credentials), options("/app")))(t)
-}
-
-func TestToZooKeeper_ReportsLosses(t *testing.T) {
+func TestCopy_ReportsSkippedQuotas(t *testing.T) {
 	t.Parallel()
 	from, to := newNodes(t)
-	from.fill(1)
 	from.create("/zookeeper/quota/app")
-	from.edit(func(c *zk.Conn) {
-		testkit.Must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
-		testkit.Must(c.CreateTTL("/ttl", nil, zk.FlagTTL, open, time.Hour))(t)
-	})
-
-	o := options("/")
-	o.MaxReplay = 1000
-	got := fmt.Sprint(testkit.Must(toZooKeeper(t.Context(), from, to, o))(t).NotPreserved)
-	for _, want := range []string{
-		"all zxids are new", "times", "[/container /ttl]", "[/zookeeper/quota/app]",
-		"limit of 1000 [/app: version 1000 instead of 1500 /app/queue: sequence counter 1000 instead of 1502]",
-	} {
-		if !strings.Contains(got, want) {
-			t.Errorf("reported losses = %s, want them to contain %q", got, want)
-		}
+	report := testkit.Must(toStave(t.Context(), from, to, options("/")))(t)
+	if got := fmt.Sprint(report.NotPreserved); !strings.Contains(got, "[/zookeeper/quota/app]") {
+		t.Errorf("reported losses = %s, want the quota", got)
 	}
-
-	// A second copy with a higher limit raises the counters fully.
-	testkit.Must(toZooKeeper(t.Context(), from, to, options("/")))(t)
-	wantCopy(t, from, to, "/app", false)
 }

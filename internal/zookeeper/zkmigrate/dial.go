@@ -9,7 +9,6 @@ import (
 	"io"
 	"log"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -58,8 +57,7 @@ type dialer struct {
 	allTried atomic.Bool // a round has failed
 
 	mu       sync.Mutex
-	failures []error          // the latest error of each server
-	known    []znode.Identity // the identities of the latest connection
+	failures []error // the latest error of each server
 }
 
 func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, error) {
@@ -86,7 +84,7 @@ func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, err
 			return nil, err
 		}
 	}
-	return &ZooKeeper{conn: conn, dialer: d}, nil
+	return &ZooKeeper{conn: conn}, nil
 }
 
 // failure returns an error if the context is done, or if every server has rejected the credentials.
@@ -111,12 +109,6 @@ func (d *dialer) failure(ctx context.Context) error {
 			"is its client port, and whether the port uses TLS", strings.Join(reasons, "; at "))
 	}
 	return nil
-}
-
-func (d *dialer) identities() []znode.Identity {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.known
 }
 
 // Init implements zk.HostProvider.
@@ -187,9 +179,4 @@ func (d *dialer) record(err error) {
 	if err != nil && !errors.Is(d.failures[d.current], catalog.ErrAuthorization) {
 		d.failures[d.current] = err
 	}
-}
-
-// hasScheme reports whether the session has an identity of the given scheme.
-func (d *dialer) hasScheme(scheme string) bool {
-	return slices.ContainsFunc(d.identities(), func(id znode.Identity) bool { return id.Scheme == scheme })
 }

@@ -2,17 +2,12 @@ package zkmigrate
 
 import (
 	"bytes"
-	"crypto/x509/pkix"
-	"encoding/asn1"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"strings"
 	"time"
-
-	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
@@ -68,68 +63,37 @@ func (c *authConn) handshake() ([]byte, error) {
 		return nil, fmt.Errorf("open a session: %w", err)
 	}
 	if session := binary.BigEndian.Uint64(response[8:]); session != 0 { // otherwise, it has expired
-		ids, err := c.authenticate()
-		if err != nil {
+		if err := c.authenticate(); err != nil {
 			return nil, err
 		}
-		c.dialer.mu.Lock()
-		c.dialer.known = ids
-		c.dialer.mu.Unlock()
 	}
 	return response, c.SetDeadline(time.Time{})
 }
 
-// authenticate presents the credentials, and returns the identities of the connection.
-func (c *authConn) authenticate() (ids []znode.Identity, err error) {
+// authenticate presents the credentials, and checks that the server accepts requests with them.
+func (c *authConn) authenticate() error {
 	if login := c.dialer.SASL; login != nil {
 		if err := c.exchangeSASL(); err != nil {
-			return nil, fmt.Errorf("authenticate as SASL user %q: %w", login.User, err)
+			return fmt.Errorf("authenticate as SASL user %q: %w", login.User, err)
 		}
 	}
 
 	for _, credential := range c.dialer.Digests {
 		request := appendBuffer(appendBuffer(make([]byte, 4), []byte(znode.SchemeDigest)), []byte(credential))
 		if _, err := c.call(xidAuth, opAuth, request); err != nil {
-			return nil, fmt.Errorf("authenticate with digest credentials: %w", err)
+			return fmt.Errorf("authenticate with digest credentials: %w", err)
 		}
-		user, password, _ := strings.Cut(credential, ":")
-		ids = append(ids, znode.Identity{Scheme: znode.SchemeDigest, ID: zk.DigestACL(0, user, password)[0].ID})
 	}
 
 	if c.dialer.noWhoAmI {
-		return append(ids, c.dialer.presumedIdentities()...), nil
+		return nil
 	}
 
-	list, err := c.call(1, opWhoAmI, nil)
-	if err != nil {
-		// A server closes the connection after an unknown request, so only the next attempt can succeed.
-		c.dialer.noWhoAmI = errors.Is(err, errNoWhoAmI)
-		return nil, err
-	}
-
-	for list = list[min(4, len(list)):]; len(list) > 0; {
-		scheme, rest := cutBuffer(list)
-		id, rest := cutBuffer(rest)
-		list = rest
-		if string(scheme) != znode.SchemeDigest { // whoAmI omits the password digest
-			ids = append(ids, znode.Identity{Scheme: string(scheme), ID: string(id)})
-		}
-	}
-	return ids, nil
-}
-
-// presumedIdentities returns the sasl and x509 identities that a server derives by default.
-func (c Credentials) presumedIdentities() (ids []znode.Identity) {
-	if c.SASL != nil {
-		ids = append(ids, znode.Identity{Scheme: znode.SchemeSASL, ID: c.SASL.User})
-	}
-	if c.TLS != nil && len(c.TLS.Certificates) > 0 && c.TLS.Certificates[0].Leaf != nil {
-		var subject pkix.RDNSequence
-		if _, err := asn1.Unmarshal(c.TLS.Certificates[0].Leaf.RawSubject, &subject); err == nil {
-			ids = append(ids, znode.Identity{Scheme: znode.SchemeX509, ID: subject.String()})
-		}
-	}
-	return ids
+	// A server that requires authentication only reports that in response to a request.
+	_, err := c.call(1, opWhoAmI, nil)
+	// A server closes the connection after an unknown request, so only the next attempt can succeed.
+	c.dialer.noWhoAmI = errors.Is(err, errNoWhoAmI)
+	return err
 }
 
 func (c *authConn) exchangeSASL() error {

@@ -118,7 +118,7 @@ func (n *node) fill(bigBytes int) {
 		testkit.Must(c.Set("/", []byte("root"), 0))(t)
 		testkit.Must(c.SetACL("/", private, 0))(t)
 		ops := []any{&zk.DeleteRequest{Path: "/deleted"}}
-		for i := range 1500 { // too many changes to replay in one transaction
+		for i := range 1500 {
 			ops = append(ops, &zk.SetDataRequest{Path: "/app", Data: fmt.Append(nil, i), Version: -1},
 				&zk.CreateRequest{Path: "/app/queue/n", Acl: open}, &zk.DeleteRequest{Path: "/app/queue/n"})
 		}
@@ -129,8 +129,8 @@ func (n *node) fill(bigBytes int) {
 }
 
 // dump describes the subtree at path as a ZooKeeper client sees it. It is independent of the code
-// under test. If exact is true, the description includes zxids and times.
-func (n *node) dump(path string, exact bool) (lines []string) {
+// under test. The description includes zxids and times.
+func (n *node) dump(path string) (lines []string) {
 	n.edit(func(c *zk.Conn) {
 		for queue := []string{path}; len(queue) > 0; queue = queue[1:] {
 			data, stat, err := c.Get(queue[0])
@@ -143,13 +143,6 @@ func (n *node) dump(path string, exact bool) (lines []string) {
 			if err := errors.Join(err, aclErr, listErr); err != nil {
 				n.t.Fatal(err)
 			}
-			if !exact {
-				stat.Czxid = 0
-				stat.Mzxid = 0
-				stat.Pzxid = 0
-				stat.Ctime = 0
-				stat.Mtime = 0
-			}
 
 			lines = append(lines, fmt.Sprintf("%s null=%v crc=%x %+v %v", queue[0], data == nil, crc32.ChecksumIEEE(data),
 				*stat, acl))
@@ -161,36 +154,14 @@ func (n *node) dump(path string, exact bool) (lines []string) {
 	return lines
 }
 
-// direction is a function that copies from one node to another: either toStave or toZooKeeper.
-type direction func(ctx context.Context, from, to *node, o Options) (*Report, error)
-
 func toStave(ctx context.Context, from, to *node, o Options) (*Report, error) {
 	k := from.dial()
 	defer k.Close()
 	return ToStave(ctx, k, to.stave, o)
 }
 
-func toZooKeeper(ctx context.Context, from, to *node, o Options) (*Report, error) {
-	k := to.dial()
-	defer k.Close()
-	return ToZooKeeper(ctx, from.stave, k, o)
-}
-
-// inBothDirections runs a test once for each copy direction, each time with two new nodes. It
-// passes exact=true if the direction preserves zxids and times.
-func inBothDirections(t *testing.T, test func(t *testing.T, run direction, from, to *node, exact bool)) {
-	t.Parallel()
-	for name, run := range map[string]direction{"to Stave": toStave, "to ZooKeeper": toZooKeeper} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			from, to := newNodes(t)
-			test(t, run, from, to, name == "to Stave")
-		})
-	}
-}
-
 func options(root string) Options {
-	return Options{Root: root, MaxReplay: 1_000_000, Progress: func(string, int, int) {}}
+	return Options{Root: root, Progress: func(string, int, int) {}}
 }
 
 // after returns a copy of o whose Progress callback calls f when the named step completes.

@@ -288,18 +288,18 @@ func (m *migration) survey(ctx context.Context) error {
 	s := sourceRecord{From: m.o.From}
 	var denied error
 	if err := m.session(ctx, m.o.ConnectTimeout, func(c *zk.Conn) error {
-		config, _, err := c.Get(probePath)
+		config, _, err := c.Get(configPath)
 		s.Config = string(config)
 		s.Host, _, _ = net.SplitHostPort(c.Server()) // the address has been dialed
 		// These requests have impossible versions, so they only reveal whether they would be permitted. ZooKeeper checks
 		// the version of a reconfiguration before the ACL.
 		_, denied = c.IncrementalReconfig(nil, []string{strconv.Itoa(observerID)}, 1)
-		for _, path := range []string{probePath, markerPath} {
+		for _, path := range []string{configPath, markerPath} {
 			if errors.Is(denied, zk.ErrBadVersion) {
 				_, denied = c.Set(path, nil, math.MinInt32)
 			}
 		}
-		return explain("read", probePath, err)
+		return explain("read", configPath, err)
 	}); err != nil {
 		return err
 	}
@@ -316,9 +316,9 @@ func (m *migration) survey(ctx context.Context) error {
 	case errors.Is(denied, zk.ErrReconfigDisabled):
 		s.Manual = "reconfigEnabled is not set in ZooKeeper"
 	case errors.Is(denied, zk.ErrNoAuth):
-		s.Manual = "the credentials may not write " + probePath + " and " + markerPath + "; pass those of the superuser"
+		s.Manual = "the credentials may not write " + configPath + " and " + markerPath + "; pass those of the superuser"
 	case !errors.Is(denied, zk.ErrBadVersion):
-		return explain("reconfigure", probePath, denied)
+		return explain("reconfigure", configPath, denied)
 	default:
 		s.Manual = e.unfenceable
 	}
@@ -339,7 +339,7 @@ func (m *migration) survey(ctx context.Context) error {
 // advertised returns the addresses that Stave publishes in its own /zookeeper/config.
 func (m *migration) advertised(ctx context.Context) (addrs []string, err error) {
 	err = m.retry(ctx, func() error {
-		z, err := m.stave.get(ctx, probePath, true)
+		z, err := m.stave.get(ctx, configPath, true)
 		if z != nil {
 			var e ensemble
 			e, err = parseEnsemble(string(z.data), "")
@@ -524,7 +524,7 @@ func (m *migration) fence(ctx context.Context) error {
 		if e := m.observed().ensemble; !e.fenced() {
 			m.Log("fencing ZooKeeper")
 			if _, err := c.Reconfig(e.withFence(addrs), e.version); err != nil {
-				return explain("reconfigure", probePath, err)
+				return explain("reconfigure", configPath, err)
 			}
 			m.Log("ZooKeeper is fenced")
 		}
@@ -685,6 +685,6 @@ func (m *migration) unfence(ctx context.Context) error {
 	}
 	return m.session(ctx, m.o.ConnectTimeout, func(c *zk.Conn) error {
 		_, err := c.IncrementalReconfig(nil, ids, -1)
-		return explain("reconfigure", probePath, err)
+		return explain("reconfigure", configPath, err)
 	})
 }

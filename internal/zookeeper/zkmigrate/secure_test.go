@@ -66,30 +66,16 @@ func TestCopy_Secured(t *testing.T) {
 	from, to := newNodes(t, configure, configure)
 	both := Credentials{SASL: ann, TLS: client}
 	source := testkit.Must(tryDial(t, time.Minute, both, from.tlsAddr))(t)
-	for _, root := range []string{"/in", "/out"} {
-		testkit.Must(source.conn.Create(root, []byte("a"), 0, only("sasl", "ann")))(t)
-		testkit.Must(source.conn.Create(root+"/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
-	}
+	testkit.Must(source.conn.Create("/in", []byte("a"), 0, only("sasl", "ann")))(t)
+	testkit.Must(source.conn.Create("/in/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 
 	if r := testkit.Must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
 
-	_, err := ToZooKeeper(t.Context(), from.stave, testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, to.addr))(t),
-		options("/out"))
-	wantError(t, err, catalog.ErrInvalidArgument, `/out/cert with the ACL entry "x509:CN=app"`)
-	_, err = ToZooKeeper(t.Context(), from.stave, testkit.Must(tryDial(t, time.Minute, Credentials{TLS: client}, to.tlsAddr))(t),
-		options("/out"))
-	wantError(t, err, catalog.ErrInvalidArgument, `/out with the ACL entry "sasl:ann"`)
 	target := testkit.Must(tryDial(t, time.Minute, both, to.tlsAddr))(t)
-	if r := testkit.Must(ToZooKeeper(t.Context(), from.stave, target, options("/out")))(t); r.Written != 2 {
-		t.Errorf("report = %+v, want 2 written znodes", r)
-	}
-
-	for _, path := range []string{"/in/cert", "/out/cert"} {
-		if data, _, err := target.conn.Get(path); string(data) != "b" {
-			t.Errorf("%s contains %q, %v, want b", path, data, err)
-		}
+	if data, _, err := target.conn.Get("/in/cert"); string(data) != "b" {
+		t.Errorf("/in/cert contains %q, %v, want b", data, err)
 	}
 
 	for want, c := range map[string]Credentials{
@@ -108,7 +94,7 @@ func TestCopy_Secured(t *testing.T) {
 	}
 
 	_, stranger := secured(t)
-	_, err = tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
+	_, err := tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
 	wantError(t, err, catalog.ErrUnavailable, "unknown authority")
 
 	// The connection is closed once, at the first request after the handshake.
@@ -256,8 +242,4 @@ func TestDial_WithoutWhoAmI(t *testing.T) {
 	})
 
 	testkit.Must(tryDial(t, 20*time.Second, Credentials{}, addr))(t)
-	_, client := secured(t)
-	if got := fmt.Sprint(Credentials{SASL: ann, TLS: client}.presumedIdentities()); got != "[{sasl ann} {x509 CN=app}]" {
-		t.Errorf("identities = %s, want the user and the subject", got)
-	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// Stave is a Stave cluster that acts as the source or target of a copy. The Client field must be
+// Stave is a Stave cluster that acts as the target of a copy or migration. The Client field must be
 // authenticated as a principal that has the operator role.
 type Stave struct{ Client *client.Client }
 
@@ -36,6 +36,7 @@ func znodeFromProto(p *pb.Znode) *record {
 	return z
 }
 
+// get returns one znode, or nil if it does not exist. If content is false, it omits the data.
 func (s *Stave) get(ctx context.Context, path string, content bool) (*record, error) {
 	req := &pb.GetZnodeRequest{Path: path}
 	if !content {
@@ -51,20 +52,21 @@ func (s *Stave) get(ctx context.Context, path string, content bool) (*record, er
 	return znodeFromProto(r.GetZnode()), nil
 }
 
-func (s *Stave) read(ctx context.Context, root string, content bool, p *progress) (*tree, error) {
+// read returns the subtree at root. The result is empty if root does not exist.
+func (s *Stave) read(ctx context.Context, root string, p *progress) (*tree, error) {
 	t := newTree()
 	add := func(z *record) {
 		t.add(z)
 		p.read(z.path, int(z.stat.Children))
 	}
-	z, err := s.get(ctx, root, content)
+	z, err := s.get(ctx, root, true)
 	if z == nil {
 		return t, err
 	}
 
 	add(z)
 	list, err := pb.NewZnodesClient(s.Client).ListZnodes(ctx,
-		&pb.ListZnodesRequest{Path: root, Recursive: true, WithData: content})
+		&pb.ListZnodesRequest{Path: root, Recursive: true, WithData: true})
 	for err == nil {
 		var chunk *pb.ListZnodesResponse
 		chunk, err = list.Recv()
@@ -99,7 +101,8 @@ func (j *job) imported(z *record) catalog.ImportedZnode {
 	}
 }
 
-func (*Stave) prepare(_ context.Context, j *job) error {
+// validateRows checks that Stave can store every znode of the source.
+func (j *job) validateRows() error {
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
 		if err := new(j.imported(z)).Validate(); err != nil {
 			return withoutCode(err)
@@ -108,7 +111,9 @@ func (*Stave) prepare(_ context.Context, j *job) error {
 	return nil
 }
 
-func (*Stave) resumable(want, have *record) string {
+// findConflict returns the first property that rules out that a target znode (have) is a partial copy of a
+// source znode (want), or "" if there is none.
+func findConflict(want, have *record) string {
 	w := want.stat
 	h := have.stat
 	root := have.path == "/"
@@ -123,7 +128,9 @@ func (*Stave) resumable(want, have *record) string {
 		check{"sequence counter", root || want.sequence() == have.sequence()}, check{"mode", !have.expires && h.Owner == 0})
 }
 
-func (*Stave) difference(_ *job, want, have *record) string {
+// findDifference returns the first property in which a copied znode (have) differs from its source (want), or ""
+// if the copy is complete.
+func findDifference(want, have *record) string {
 	w := want.stat
 	h := have.stat
 	if have.path == "/" && h.Pzxid >= w.Pzxid && h.ChildVersion >= w.ChildVersion {
@@ -143,6 +150,7 @@ const (
 	rowBytes, aclEntryBytes = 128, 32
 )
 
+// write writes everything that is missing from the target, and returns the number of znodes that it changed.
 func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 	var rows []catalog.ImportedZnode
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
@@ -151,7 +159,7 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 		switch {
 		case have == nil:
 		case z.path == "/":
-			if s.difference(j, z, have) == "" {
+			if findDifference(z, have) == "" {
 				continue
 			}
 		case len(have.data) == len(z.data):
@@ -208,11 +216,4 @@ func rowSize(row catalog.ImportedZnode) int {
 		size += aclEntryBytes + len(entry.Identity.ID)
 	}
 	return size
-}
-
-func (*Stave) losses(_ *job, _ *tree, r *Report) {
-	r.NotPreserved = append(r.NotPreserved, Loss{
-		Message: "any container and TTL znodes are now persistent, because ZooKeeper's client protocol hides these modes",
-		Znodes:  []string{},
-	})
 }

@@ -2,7 +2,6 @@ package zkmigrate
 
 import (
 	"bytes"
-	"slices"
 	"sync"
 
 	"github.com/stavedb/stave/catalog/znode"
@@ -28,15 +27,6 @@ func (z *record) lastZxid() znode.Zxid { return max(z.stat.Czxid, z.stat.Mzxid, 
 
 func (z *record) sameData(other *record) bool {
 	return bytes.Equal(z.data, other.data) && (z.data == nil) == (other.data == nil)
-}
-
-// sameACL reports whether both znodes have the same set of ACL entries. It ignores duplicates,
-// because a server removes them when an ACL is set.
-func (z *record) sameACL(other *record) bool {
-	within := func(a, b []znode.ACL) bool {
-		return !slices.ContainsFunc(a, func(entry znode.ACL) bool { return !slices.Contains(b, entry) })
-	}
-	return within(z.acl, other.acl) && within(other.acl, z.acl)
 }
 
 // tree is an in-memory subtree. It never contains /zookeeper or its descendants.

@@ -19,12 +19,13 @@ const (
 	sessionTimeout = 30 * time.Second
 	// workers is the maximum number of concurrent ZooKeeper requests.
 	workers = 32
+	// configPath has the configuration of the ensemble. Only the superuser may write it.
+	configPath = "/zookeeper/config"
 )
 
-// ZooKeeper is a session with a ZooKeeper ensemble. The ensemble is the source or target of a copy.
+// ZooKeeper is a session with a ZooKeeper ensemble. The ensemble is the source of a copy.
 type ZooKeeper struct {
-	conn   *zk.Conn
-	dialer *dialer
+	conn *zk.Conn
 }
 
 // Close closes the session.
@@ -57,7 +58,8 @@ func statOf(s *zk.Stat) znode.Stat {
 	}
 }
 
-func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*record, error) {
+// get returns one znode, or nil if it does not exist. If content is false, it omits the data and ACL.
+func (k *ZooKeeper) get(path string, content bool) (*record, error) {
 	if !content {
 		exists, stat, err := k.conn.Exists(path)
 		if !exists || err != nil {
@@ -107,7 +109,7 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 		found := make([]*record, len(level))
 		children := make([][]string, len(level))
 		if err := forEach(ctx, len(level), func(i int) (err error) {
-			found[i], children[i], err = k.readWithChildren(ctx, level[i], content)
+			found[i], children[i], err = k.readWithChildren(level[i], content)
 			if found[i] != nil {
 				p.read(level[i], len(children[i]))
 			}
@@ -127,8 +129,8 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 }
 
 // readWithChildren returns a znode and the sorted paths of its children.
-func (k *ZooKeeper) readWithChildren(ctx context.Context, path string, content bool) (*record, []string, error) {
-	z, err := k.get(ctx, path, content && !znode.IsZooKeeperPath(path))
+func (k *ZooKeeper) readWithChildren(path string, content bool) (*record, []string, error) {
+	z, err := k.get(path, content && !znode.IsZooKeeperPath(path))
 	if z == nil || z.stat.Children == 0 {
 		return z, nil, err
 	}

@@ -110,14 +110,13 @@ func wantSame(t *testing.T, source, target *ensemble.Ensemble, root string, exac
 }
 
 // The copied tree exercises the behavior that only real ZooKeeper can confirm: the Stat of the
-// root, the masking of digests, the superuser, transactions, and the request size limit.
-func TestCopy_RoundTrip(t *testing.T) {
-	summary.Verdict(t, "copy from ZooKeeper and back")
+// root, the masking of digests, and the superuser.
+func TestCopy_PreservesTree(t *testing.T) {
+	summary.Verdict(t, "copy from ZooKeeper")
 	user, password, _ := strings.Cut(superuser, ":")
 	withSuperuser := ensemble.Config{System: ensemble.ZooKeeper, JVMOptions: append(process.SmallJVM("256m"),
 		"-Dzookeeper.DigestAuthenticationProvider.superDigest="+zk.DigestACL(0, user, password)[0].ID)}
 	source := start(t, withSuperuser)
-	back := start(t, withSuperuser)
 	stave := start(t, ensemble.Config{System: ensemble.Stave})
 	digests := filepath.Join(t.TempDir(), "digests")
 	if err := os.WriteFile(digests, []byte(superuser), 0o600); err != nil {
@@ -150,34 +149,16 @@ func TestCopy_RoundTrip(t *testing.T) {
 	wantRejectedCopy(t, "digests in the ACL of znode /app/private", in...)
 	testkit.Must(tryCopy(t, append(in, "--digest-file", digests)...))(t)
 	wantSame(t, source, stave, "/", true)
-
-	c = connect(t, stave)
-	testkit.Must(c.Create("/app/huge", make([]byte, 1<<20), 0, open))(t)
-	out := []string{"stave://" + stave.APIAddr(0), "zk://" + back.ConnectString(), "--settle", "0"}
-	wantRejectedCopy(t, "/frozen, because its ACL", out...)
-	out = append(out, "--digest-file", digests)
-	wantRejectedCopy(t, "raise jute.maxbuffer", out...)
-	if got := dump(t, back, "/", false); len(got) != 1 {
-		t.Fatalf("the rejected copies wrote %q, want nothing", got)
-	}
-
-	if err := c.Delete("/app/huge", 0); err != nil {
-		t.Fatal(err)
-	}
-
-	testkit.Must(tryCopy(t, out...))(t)
-	wantSame(t, stave, back, "/", false)
 }
 
 func TestCopy_LargeTree(t *testing.T) {
 	if testing.Short() {
-		t.Skip("copies 100,000 znodes twice")
+		t.Skip("copies 100,000 znodes")
 	}
 
-	summary.Verdict(t, "copy of 100,000 znodes from ZooKeeper and back")
+	summary.Verdict(t, "copy of 100,000 znodes from ZooKeeper")
 	zooKeeper := ensemble.Config{System: ensemble.ZooKeeper}
 	source := start(t, zooKeeper)
-	back := start(t, zooKeeper)
 	stave := start(t, ensemble.Config{System: ensemble.Stave})
 	c := connect(t, source)
 	open := zk.WorldACL(zk.PermAll)
@@ -192,6 +173,5 @@ func TestCopy_LargeTree(t *testing.T) {
 
 	c.Close()
 	testkit.Must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
-	testkit.Must(tryCopy(t, "stave://"+stave.APIAddr(0), "zk://"+back.ConnectString(), "--settle", "0"))(t)
-	wantSame(t, source, back, "/", false)
+	wantSame(t, source, stave, "/", true)
 }

@@ -3,6 +3,9 @@ package migration
 import (
 	"context"
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -81,12 +84,20 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	use("stave")
 
 	ok(fluss.Stop(ctx))
-	fromStave := "stave://" + stave.APIAddr(0) + "/fluss"
-	wantRejectedCopy(t, "the target has unrelated data", fromStave, "zk://"+original.ConnectString())
 	original.Close()
+	exported := t.TempDir()
+	binary := testkit.Must(ensemble.StaveBinary(ctx))(t)
+	export := exec.CommandContext(ctx, binary, "zookeeper", "export", exported, "--endpoints", stave.APIAddr(0))
+	if out, err := export.CombinedOutput(); err != nil {
+		t.Fatalf("export: %v\n%s", err, out)
+	}
+
 	rollback := start(t, ensemble.Config{System: ensemble.ZooKeeper})
-	testkit.Must(tryCopy(t, fromStave, "zk://"+rollback.ConnectString()))(t)
-	wantSame(t, stave, rollback, "/fluss", false)
+	rollback.Kill(0)
+	ok(os.RemoveAll(filepath.Join(rollback.DataDir(0), "version-2")))
+	ok(os.CopyFS(rollback.DataDir(0), os.DirFS(exported)))
+	ok(rollback.Restart(ctx))
+	wantSame(t, stave, rollback, "/fluss", true)
 	stave.Close()
 	ok(fluss.Resume(ctx, rollback.ConnectString()))
 	use("rollback")
