@@ -3,10 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
-	"io"
-	"time"
 
-	"github.com/schollz/progressbar/v3"
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -53,9 +50,7 @@ type importSummary struct {
 
 // sendImport proposes the batches in order.
 func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (importSummary, error) {
-	bar := a.progress(len(f.lines), "import")
-	defer bar.Close() //nolint:errcheck // the progress bar is cosmetic
-
+	progress := a.newProgress("rows")
 	var sum importSummary
 	for _, b := range f.batches() {
 		r, err := a.sendBatch(ctx, s, b.req)
@@ -82,7 +77,9 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 		if r.GetResult().GetChanged() {
 			sum.ChangedBatches++
 		}
-		_ = bar.Add(len(b.lines)) // the progress bar is cosmetic
+		if isTerminal(a.errs) {
+			progress("import", sum.Rows, len(f.lines))
+		}
 	}
 	return sum, nil
 }
@@ -91,18 +88,4 @@ func (a *app) sendBatch(ctx context.Context, s *connection, req *pb.ImportReques
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	return s.catalog.Import(ctx, req)
-}
-
-// progress returns a progress bar that is visible only on a terminal.
-func (a *app) progress(total int, what string) *progressbar.ProgressBar {
-	w := io.Discard
-	if isTerminal(a.errs) && !a.json() {
-		w = a.errs
-	}
-	return progressbar.NewOptions(total,
-		progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what), progressbar.OptionShowCount(),
-		progressbar.OptionThrottle(100*time.Millisecond), progressbar.OptionSetWidth(30),
-		// The progress bar is cosmetic.
-		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }),
-	)
 }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -172,4 +173,17 @@ func orDash[T any](v *T) any {
 		return "-"
 	}
 	return *v
+}
+
+// newProgress returns a progress callback that prints a line every two seconds and at the end of
+// each step. Unlike a progress bar, this output is also readable in a log file.
+func (a *app) newProgress(unit string) func(step string, done, total int) {
+	last := time.Now()
+	return func(step string, done, total int) {
+		due := done == total || time.Since(last) >= 2*time.Second
+		if due && !a.json() {
+			a.warn("%s: %d of %d %s", step, done, total, unit)
+			last = time.Now()
+		}
+	}
 }

@@ -54,7 +54,8 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 				return err
 			}
 
-			o.Root, o.Progress = cmp.Or(from.path, "/"), a.copyProgress()
+			o.Root = cmp.Or(from.path, "/")
+			o.Progress = a.newProgress("znodes")
 			return a.copyZnodes(c.Context(), from, to, credentials, o)
 		},
 	}
@@ -215,18 +216,6 @@ func (a *app) copyZnodes(
 		}
 		return a.show(report, copyFacts(report))
 	})
-}
-
-// copyProgress returns a progress callback that prints a line every two seconds and at the end of
-// each step. Unlike a progress bar, this output is also readable in a log file.
-func (a *app) copyProgress() func(step string, done, total int) {
-	last := time.Now()
-	return func(step string, done, total int) {
-		if !a.json() && (done == total || time.Since(last) >= 2*time.Second) {
-			a.warn("%s: %d of %d znodes", step, done, total)
-			last = time.Now()
-		}
-	}
 }
 
 func copyFacts(r *zkmigrate.Report) *grid {
