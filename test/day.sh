@@ -69,7 +69,7 @@ start() {
 	local id=$1 ip=${hosts[$1]}
 	shift
 	"${program:-$stave}" server --id "$id" --data-dir "$dir/$id" --certs-dir "$dir/certs/$id" --snapshot-threshold 500 \
-		--raft-addr "$ip:7601" --api-addr "$ip:7401" --http-addr "$ip:7501" --backup-to "$dir/backups" --backup-every 1m "$@" >>"$dir/$id.log" 2>&1 &
+		--raft-addr "$ip:7601" --api-addr "$ip:7401" --http-addr "$ip:7501" --backup-to "$dir/backups" --backup-interval 1m "$@" >>"$dir/$id.log" 2>&1 &
 	pids[$id]=$!
 }
 stop() { kill "${pids[$1]}" && wait "${pids[$1]}" || fail "$1 did not stop cleanly"; unset "pids[$1]"; }

@@ -35,7 +35,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
 	catalog.ReasonDataLoss:           "to elect it anyway and lose those rows, add --accept-data-loss",
 	catalog.ReasonLakeNotRescaled:    "after rescaling the lake table, rerun this command with --no-propagate",
-	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests'",
+	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
 	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }
 

@@ -20,33 +20,34 @@ import (
 
 // backupFlags configure the periodic backups of a node.
 type backupFlags struct {
-	to          string
-	every, keep time.Duration
+	to        string
+	interval  time.Duration
+	retention time.Duration
 }
 
-const defaultBackupEvery, defaultBackupKeep = time.Hour, 30 * 24 * time.Hour
+const defaultBackupInterval, defaultBackupRetention = time.Hour, 30 * 24 * time.Hour
 
 func (f *backupFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.to, "backup-to", "",
 		"directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
-	s.DurationVar(&f.every, "backup-every", defaultBackupEvery, "interval between backups")
-	s.DurationVar(&f.keep, "backup-keep", defaultBackupKeep,
+	s.DurationVar(&f.interval, "backup-interval", defaultBackupInterval, "interval between backups")
+	s.DurationVar(&f.retention, "backup-retention", defaultBackupRetention,
 		"minimum age at which a backup is deleted (0 keeps all)")
 }
 
 // config converts the flags to a stave.BackupConfig.
 func (f *backupFlags) config() (stave.BackupConfig, error) {
 	if f.to == "" {
-		if f.every != defaultBackupEvery || f.keep != defaultBackupKeep {
-			return stave.BackupConfig{}, errors.New("--backup-every and --backup-keep have no effect without --backup-to")
+		if f.interval != defaultBackupInterval || f.retention != defaultBackupRetention {
+			return stave.BackupConfig{}, errors.New("--backup-interval and --backup-retention have no effect without --backup-to")
 		}
 		return stave.BackupConfig{}, nil
 	}
-	if f.every <= 0 || f.keep < 0 {
+	if f.interval <= 0 || f.retention < 0 {
 		return stave.BackupConfig{}, fmt.Errorf(
-			"--backup-every (%s) must be positive and --backup-keep (%s) must not be negative",
-			f.every,
-			f.keep,
+			"--backup-interval (%s) must be positive and --backup-retention (%s) must not be negative",
+			f.interval,
+			f.retention,
 		)
 	}
 
@@ -55,7 +56,7 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 		return stave.BackupConfig{}, fmt.Errorf("--backup-to: %w", err)
 	}
 
-	cfg := stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}
+	cfg := stave.BackupConfig{Store: store, Interval: f.interval, Retention: cmp.Or(f.retention, -1)}
 	if dir, ok := store.(backup.Directory); ok { // the node checks Dir when it starts
 		cfg.Store = nil
 		cfg.Dir = string(dir)

@@ -15,7 +15,7 @@ import (
 func TestServer_Backup(t *testing.T) {
 	t.Parallel()
 	place := filepath.Join(t.TempDir(), "backups")
-	r, stop := serve(t, append(oneNode(t, "n1", t.TempDir()), "--backup-to", place, "--backup-every", "1m"))
+	r, stop := serve(t, append(oneNode(t, "n1", t.TempDir()), "--backup-to", place, "--backup-interval", "1m"))
 	defer stop()
 
 	r.must(t, "database", "create", "shop")
@@ -35,9 +35,9 @@ func TestServer_Backup(t *testing.T) {
 // Invalid backup flags are rejected before the node starts.
 func TestServer_BackupFlags(t *testing.T) {
 	for _, c := range []struct{ flags, want string }{
-		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, must be at least 1m"},
-		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, must be at least --backup-every"},
-		{"--backup-every 5m", "no effect without --backup-to"},
+		{"--backup-to /b --backup-interval 1s", "--backup-interval is 1s, must be at least 1m"},
+		{"--backup-to /b --backup-retention 1m", "--backup-retention is 1m0s, must be at least --backup-interval"},
+		{"--backup-interval 5m", "no effect without --backup-to"},
 		{"--backup-to ftp://b", "must be a directory or s3://BUCKET/PREFIX"},
 	} {
 		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)

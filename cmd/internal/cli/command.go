@@ -35,7 +35,7 @@ func commandGroup(use, short string, subcommands ...*cobra.Command) *cobra.Comma
 
 // aliases maps the name of a subcommand to the names that etcdctl, consul and kubectl use for it.
 var aliases = map[string][]string{
-	"list": {"ls"}, "ls": {"list"}, "get": {"describe"}, "delete": {"del"}, "drop": {"delete", "del"},
+	"list": {"ls"}, "get": {"describe"}, "delete": {"del"}, "drop": {"delete", "del"},
 }
 
 // finish adds aliases, completions and argument validation to c and its subcommands.

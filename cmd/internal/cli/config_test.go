@@ -130,7 +130,7 @@ func TestFillFlags_Errors(t *testing.T) {
 			"not a number", "id = \"a\"\nsnapshot-threshold = \"many\"\n", nil,
 			`:2: invalid --snapshot-threshold "many": expected an integer`,
 		},
-		{"float", "max-in-flight = 1.5\n", nil, ":1: max-in-flight: value must be a string, an integer"},
+		{"float", "max-in-flight-bytes = 1.5\n", nil, ":1: max-in-flight-bytes: value must be a string, an integer"},
 		{"list of numbers", "initial-cluster = [1]\n", nil, ":1: initial-cluster: list elements must be strings"},
 		{"config in config", "config = \"other.toml\"\n", nil, `:1: unknown key "config"`},
 		{"bad variable", "", map[string]string{"STAVE_PPROF": "perhaps"}, "variable STAVE_PPROF: "},

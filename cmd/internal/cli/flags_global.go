@@ -22,7 +22,7 @@ var readCommands = []string{
 	"kv list", "lake get", "layout",
 	"partition get", "partition list", "rebalance plan", "rebalance status", "route", "session list", "snapshot save",
 	"table get", "table list",
-	"tablet list", "tablet snapshots", "zookeeper get", "zookeeper ls",
+	"tablet list", "tablet snapshots", "zookeeper get", "zookeeper list",
 }
 
 // usesGlobalFlag reports whether a global flag has an effect on a command.

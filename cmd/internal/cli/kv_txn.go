@@ -23,8 +23,8 @@ limited to 1 MiB and 16,384 keys. In KEY=VALUE, write any other '=' as '\='.
 
 'stave partition create' and 'stave table rescale' take the same flags, and then run as part
 of the transaction.`,
-		Example: `  stave kv txn --if-version config/mode=1 --put config/mode=done --delete config/pending
-  stave lock job -- sh -c 'stave kv txn --if-revision "$STAVE_LOCK_KEY=$STAVE_LOCK_TOKEN" --put done=1'`,
+		Example: `  stave kv txn --expect-version config/mode=1 --put config/mode=done --delete config/pending
+  stave lock job -- sh -c 'stave kv txn --expect-revision "$STAVE_LOCK_KEY=$STAVE_LOCK_TOKEN" --put done=1'`,
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		if !flags.given() {
 			return usagef("at least one condition, --put, --delete or --delete-prefix is required")
@@ -40,11 +40,11 @@ of the transaction.`,
 type txnFlags struct{ versions, revisions, values, puts, deletes, prefixes []string }
 
 func (t *txnFlags) register(f *pflag.FlagSet) {
-	f.StringArrayVar(&t.versions, "if-version", nil,
+	f.StringArrayVar(&t.versions, "expect-version", nil,
 		"condition as `KEY=VERSION` (version 0 means that the key must not exist)")
-	f.StringArrayVar(&t.revisions, "if-revision", nil,
+	f.StringArrayVar(&t.revisions, "expect-revision", nil,
 		"condition as `KEY=REVISION` of the key's last change, which also detects a recreated key")
-	f.StringArrayVar(&t.values, "if-value", nil, "condition as `KEY=VALUE`")
+	f.StringArrayVar(&t.values, "expect-value", nil, "condition as `KEY=VALUE`")
 	f.StringArrayVar(&t.puts, "put", nil, "key to write atomically, as `KEY=VALUE`")
 	f.StringArrayVar(&t.deletes, "delete", nil, "`KEY` to delete atomically, if it exists")
 	f.StringArrayVar(&t.prefixes, "delete-prefix", nil, "`PREFIX` of the keys to delete atomically")
@@ -57,7 +57,7 @@ func (t *txnFlags) given() bool {
 // runTxn adds the flags to a transaction, and executes it.
 func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnRequest) error {
 	for _, arg := range t.versions {
-		key, n, err := cutNumber("--if-version", "VERSION", arg)
+		key, n, err := cutNumber("--expect-version", "VERSION", arg)
 		if err != nil {
 			return err
 		}
@@ -65,7 +65,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 	}
 
 	for _, arg := range t.revisions {
-		key, n, err := cutNumber("--if-revision", "REVISION", arg)
+		key, n, err := cutNumber("--expect-revision", "REVISION", arg)
 		if err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 	}
 
 	for _, arg := range t.values {
-		key, value, err := cutPair("--if-value", arg)
+		key, value, err := cutPair("--expect-value", arg)
 		if err != nil {
 			return err
 		}

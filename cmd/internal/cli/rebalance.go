@@ -116,7 +116,7 @@ Leadership of the other buckets returns to their preferred replicas immediately.
 
 Only one plan runs at a time. If the plan was truncated, a notice tells you to run the
 command again.`,
-		Example: "  stave rebalance apply --in-flight 8",
+		Example: "  stave rebalance apply --max-in-flight-moves 8",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		started, plan, err := s.applyPlan(ctx, limit, &r)
 		if err != nil {
@@ -136,7 +136,7 @@ command again.`,
 	})
 
 	planFlags(c, &limit, &moves)
-	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0,
+	c.Flags().Uint32Var(&r.InFlight, "max-in-flight-moves", 0,
 		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
 			catalog.DefaultInFlight))
 	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")

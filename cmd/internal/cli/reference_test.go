@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -143,11 +144,12 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 	}
 
 	if c.HasSubCommands() {
+		visible := slices.DeleteFunc(slices.Clone(c.Commands()), func(sub *cobra.Command) bool { return sub.Hidden })
 		b.WriteString("\n| Subcommand | Description |\n| --- | --- |\n")
-		for _, sub := range c.Commands() {
+		for _, sub := range visible {
 			fmt.Fprintf(b, "| %s | %s |\n", commandLink(sub), prose(sub.Short))
 		}
-		for _, sub := range c.Commands() {
+		for _, sub := range visible {
 			writeCommand(b, sub, heading+"#")
 		}
 		return
@@ -155,7 +157,8 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 
 	b.WriteString("\nUsage:\n" + textBlock(c.Parent().CommandPath()+" "+c.Use))
 	b.WriteString("\nExamples:\n" + textBlock(c.Example))
-	if flags := c.LocalNonPersistentFlags(); c.Name() == "server" {
+	flags := c.LocalNonPersistentFlags()
+	if c.Name() == "server" {
 		b.WriteString("\nFor the flags, see the [configuration reference](configuration.md).\n")
 	} else if flags.HasFlags() {
 		b.WriteString("\n" + flagTable(flags))

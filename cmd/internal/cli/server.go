@@ -173,18 +173,18 @@ var serverFlagNames = map[configerr.Field]string{
 	"AdvertiseHTTP":                "--advertise-http",
 	"TLS":                          "--certs-dir (see 'stave cert')",
 	"Insecure":                     "--insecure",
-	"MaxRequests":                  "--max-requests",
+	"MaxRequests":                  "--max-requests-per-second",
 	"Backup.Dir":                   "--backup-to",
-	"Backup.Interval":              "--backup-every",
-	"Backup.Retention":             "--backup-keep",
+	"Backup.Interval":              "--backup-interval",
+	"Backup.Retention":             "--backup-retention",
 	"QuotaBytes":                   "--quota-bytes",
 	"HeartbeatTimeout":             "--heartbeat-timeout",
 	"SnapshotInterval":             "--snapshot-interval",
-	"MaxInFlight":                  "--max-in-flight",
+	"MaxInFlight":                  "--max-in-flight-bytes",
 	"ZooKeeper.Addr":               "--zookeeper-addr",
 	"ZooKeeper.Plaintext":          "--zookeeper-plaintext",
 	"ZooKeeper.TLSAddr":            "--zookeeper-tls-addr",
-	"ZooKeeper.TLS":                "--zookeeper-cert-file",
+	"ZooKeeper.TLS":                "--zookeeper-tls-cert",
 	"ZooKeeper.JAASFile":           "--zookeeper-jaas-file",
 	"ZooKeeper.RequireAuth":        "--zookeeper-require-auth",
 	"ZooKeeper.Advertise":          "--advertise-zookeeper",
@@ -229,11 +229,11 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 		"HOST:PORT to publish in /zookeeper/config, which Curator clients follow (default: none)")
 	s.StringVar(&r.ZooKeeper.TLSAddr, "zookeeper-tls-addr", "",
 		"HOST:PORT of a second port for ZooKeeper clients, which always uses TLS (default: disabled)")
-	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-cert-file", "",
+	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-tls-cert", "",
 		"certificate that ZooKeeper clients see, from any CA (default: the node's certificate and CA)")
-	s.StringVar(&f.zookeeperCerts.Key, "zookeeper-key-file", "", "private key for --zookeeper-cert-file")
-	s.StringVar(&f.zookeeperCerts.CA, "zookeeper-ca-file", "",
-		"with --zookeeper-cert-file, the CAs of ZooKeeper clients (default: clients need no certificate)")
+	s.StringVar(&f.zookeeperCerts.Key, "zookeeper-tls-key", "", "private key for --zookeeper-tls-cert")
+	s.StringVar(&f.zookeeperCerts.CA, "zookeeper-tls-ca", "",
+		"with --zookeeper-tls-cert, the CAs of ZooKeeper clients (default: clients need no certificate)")
 	s.BoolVar(&r.Insecure, "insecure", false,
 		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
 	s.StringSliceVar(&f.cluster, "initial-cluster", nil,
@@ -249,7 +249,7 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 		"number of commands that trigger a snapshot (0 defaults to a limit that grows with the state)")
 	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0,
 		"interval between checks of --snapshot-threshold (0 defaults to 10s)")
-	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0,
+	s.Int64Var(&r.MaxInFlight, "max-in-flight-bytes", 0,
 		"maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
 	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0,
 		"maximum state size in bytes that this node can hold; "+
@@ -258,7 +258,7 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 		"do not return bucket leadership to the preferred replicas automatically; set it on all nodes")
 	s.BoolVar(&r.AwaitRestore, "await-restore", false,
 		"in a new cluster, serve only clients with a node certificate until a snapshot is restored")
-	s.IntVar(&r.MaxRequests, "max-requests", 0,
+	s.IntVar(&r.MaxRequests, "max-requests-per-second", 0,
 		"maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
 	s.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	s.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
@@ -347,7 +347,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	if f.zookeeperCerts != (certs.Files{}) {
 		cfg.ZooKeeper.TLS, err = certs.OpenServer(f.zookeeperCerts)
 		if err != nil {
-			return cfg, usagef("--zookeeper-cert-file, --zookeeper-key-file or --zookeeper-ca-file: %v", err)
+			return cfg, usagef("--zookeeper-tls-cert, --zookeeper-tls-key or --zookeeper-tls-ca: %v", err)
 		}
 	}
 	if f.pprof {

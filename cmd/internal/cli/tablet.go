@@ -19,7 +19,7 @@ import (
 func (a *app) tabletCommand() *cobra.Command {
 	return commandGroup("tablet", "Manage tablet servers and bucket replicas",
 		a.tabletRegister(), a.tabletList(), a.tabletTag(), a.tabletUntag(), a.tabletDrain(), a.tabletUnregister(),
-		a.tabletReassign(), a.tabletElect(), a.tabletISR(), a.tabletSnapshots(), a.tabletSnapshot())
+		a.tabletReassign(), a.tabletElect(), a.tabletISR(), a.tabletSnapshots(), a.tabletCommitSnapshot())
 }
 
 func (a *app) tabletRegister() *cobra.Command {
@@ -272,7 +272,7 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		return a.showResult(w, err)
 	})
 
-	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0,
+	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "expect-incarnation", 0,
 		"fail unless the server's current registration has this incarnation")
 	c.Flags().BoolVar(&r.Abandon, "abandon", false,
 		"abandon the replicas of a server that is down, even if they are the last copy")

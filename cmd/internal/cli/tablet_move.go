@@ -131,6 +131,7 @@ func (a *app) tabletISR() *cobra.Command {
 	var isr []int32
 	c := a.subcommand(&cobra.Command{
 		Use: "isr DB.T [KEY=VALUE ...]", Short: "Set the in-sync replicas (ISR) of a bucket",
+		Hidden: true, // it imitates a tablet server, and is exempt from the compatibility promise
 		Long: `Set the in-sync replicas (ISR) of a bucket on behalf of its leader. Leaders normally do this
 through the API. Use this command for testing, or for servers that cannot use the API.
 

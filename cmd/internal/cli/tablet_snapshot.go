@@ -51,17 +51,18 @@ Each partition is listed with the bucket count that it was created with.`,
 	})
 }
 
-func (a *app) tabletSnapshot() *cobra.Command {
+func (a *app) tabletCommitSnapshot() *cobra.Command {
 	var bucket *int32
 	var id *uint64
 	var x pb.BucketSnapshot
 	c := a.subcommand(&cobra.Command{
-		Use: "snapshot DB.T [KEY=VALUE ...]", Short: "Commit a bucket snapshot",
+		Use: "commit-snapshot DB.T [KEY=VALUE ...]", Short: "Commit a bucket snapshot",
+		Hidden: true, // it imitates a tablet server, and is exempt from the compatibility promise
 		Long: `Commit a bucket snapshot on behalf of the bucket's leader. Leaders normally do this through
 the API. Use this command for testing, or for servers that cannot use the API.
 
 Warning: a replica that recovers from a missing or incomplete snapshot loses data.`,
-		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --location " +
+		Example: "  stave tablet commit-snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --location " +
 			"s3://backup/orders/7",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || id == nil {

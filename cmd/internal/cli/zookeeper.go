@@ -23,10 +23,10 @@ func (a *app) zookeeperCommand() *cobra.Command {
 func (a *app) zookeeperList() *cobra.Command {
 	var r pb.ListZnodesRequest
 	c := a.subcommand(&cobra.Command{
-		Use: "ls [PATH]", Short: "List the children of a znode at a single revision",
+		Use: "list [PATH]", Short: "List the children of a znode at a single revision",
 		Long: "List the children of a znode, by default those of the root. This requires the operator role.",
-		Example: `  stave zookeeper ls /fluss
-  stave zookeeper ls /fluss/metadata --recursive --limit 100`,
+		Example: `  stave zookeeper list /fluss
+  stave zookeeper list /fluss/metadata --recursive --limit 100`,
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Consistency = a.readConsistency()
 		r.Path = optionalArg(args)

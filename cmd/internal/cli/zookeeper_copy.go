@@ -38,11 +38,11 @@ The copy preserves versions, sequence counters, times and zxids. To return to Zo
 The command also fails, before it writes anything, if no client of the target can satisfy an
 ACL entry, such as a sasl entry for a user that Stave does not have.
 
-The command requires the operator role. --digest-file, --jaas-file and the --zk-tls flags apply
+The command requires the operator role. The flags that start with --zookeeper apply
 to ZooKeeper, and the other certificate flags to Stave. Unusable ZooKeeper addresses are
 skipped. --timeout applies to connecting and to each request to Stave.`,
 		Example: `  stave zookeeper copy zk://zk1:2181,zk2:2181/fluss stave://stave1:7401
-  stave zookeeper copy zk://zk1:2181 stave:// --digest-file credentials.txt`,
+  stave zookeeper copy zk://zk1:2181 stave:// --zookeeper-digest-file credentials.txt`,
 		RunE: func(c *cobra.Command, args []string) error {
 			from, to, err := parseCopyArgs(args[0], args[1])
 			if err != nil {
@@ -110,7 +110,7 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 
 	switch {
 	case strings.Contains(hosts, "@"): // the message must not repeat the password
-		return l, usagef("%s must not contain credentials: use --digest-file or --jaas-file", name)
+		return l, usagef("%s must not contain credentials: use --zookeeper-digest-file or --zookeeper-jaas-file", name)
 	case l.zookeeper && hosts == "", !l.zookeeper && !strings.HasPrefix(arg, "stave://"):
 		return l, usagef("%s is %q, want zk://HOST:PORT[/PATH] or stave://[HOST:PORT][/PATH]", name, arg)
 	case l.path != "" && (!znode.ValidPath(l.path) || znode.IsZooKeeperPath(l.path)):
@@ -123,13 +123,13 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 type copyCredentialFiles struct{ digest, jaas, ca, cert, key string }
 
 func (f *copyCredentialFiles) define(flags *pflag.FlagSet) {
-	flags.StringVar(&f.digest, "digest-file", "",
+	flags.StringVar(&f.digest, "zookeeper-digest-file", "",
 		"authenticate to ZooKeeper with the digest credentials in this file, one USER:PASSWORD per line")
-	flags.StringVar(&f.jaas, "jaas-file", "",
+	flags.StringVar(&f.jaas, "zookeeper-jaas-file", "",
 		"authenticate to ZooKeeper with SASL DIGEST-MD5, as the user in the Client section of this JAAS file")
-	flags.StringVar(&f.ca, "zk-tls-ca", "", "connect to ZooKeeper with TLS, and trust the CAs in this PEM file")
-	flags.StringVar(&f.cert, "zk-tls-cert", "", "PEM file with the client certificate for ZooKeeper")
-	flags.StringVar(&f.key, "zk-tls-key", "", "PEM file with the private key of --zk-tls-cert")
+	flags.StringVar(&f.ca, "zookeeper-tls-ca", "", "connect to ZooKeeper with TLS, and trust the CAs in this PEM file")
+	flags.StringVar(&f.cert, "zookeeper-tls-cert", "", "PEM file with the client certificate for ZooKeeper")
+	flags.StringVar(&f.key, "zookeeper-tls-key", "", "PEM file with the private key of --zookeeper-tls-cert")
 }
 
 func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
@@ -143,29 +143,29 @@ func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
 			c.SASL, err = sasl.ParseClientJAAS(string(text))
 		}
 		if err != nil {
-			return c, usagef("--jaas-file %s: %s", f.jaas, err)
+			return c, usagef("--zookeeper-jaas-file %s: %s", f.jaas, err)
 		}
 	}
 
 	switch {
 	case (f.cert == "") != (f.key == ""):
-		return c, usagef("--zk-tls-cert and --zk-tls-key must be used together")
+		return c, usagef("--zookeeper-tls-cert and --zookeeper-tls-key must be used together")
 	case f.ca == "" && f.cert != "":
-		return c, usagef("--zk-tls-cert requires --zk-tls-ca")
+		return c, usagef("--zookeeper-tls-cert requires --zookeeper-tls-ca")
 	case f.ca == "":
 		return c, nil
 	}
 
 	c.TLS = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	if bundle, err := os.ReadFile(f.ca); err != nil {
-		return c, usagef("--zk-tls-ca: %s", err)
+		return c, usagef("--zookeeper-tls-ca: %s", err)
 	} else if !c.TLS.RootCAs.AppendCertsFromPEM(bundle) {
-		return c, usagef("--zk-tls-ca: %s contains no PEM certificate", f.ca)
+		return c, usagef("--zookeeper-tls-ca: %s contains no PEM certificate", f.ca)
 	}
 	if f.cert != "" {
 		pair, err := tls.LoadX509KeyPair(f.cert, f.key)
 		if err != nil {
-			return c, usagef("--zk-tls-cert %s and --zk-tls-key %s: %s", f.cert, f.key, err)
+			return c, usagef("--zookeeper-tls-cert %s and --zookeeper-tls-key %s: %s", f.cert, f.key, err)
 		}
 		c.TLS.Certificates = []tls.Certificate{pair}
 	}
@@ -179,7 +179,7 @@ func readDigestFile(name string) (credentials []string, err error) {
 
 	data, err := os.ReadFile(name)
 	if err != nil {
-		return nil, usagef("--digest-file: %s", err)
+		return nil, usagef("--zookeeper-digest-file: %s", err)
 	}
 
 	for i, line := range strings.Split(string(data), "\n") {
@@ -187,7 +187,7 @@ func readDigestFile(name string) (credentials []string, err error) {
 		if strings.Contains(line, ":") {
 			credentials = append(credentials, line)
 		} else if line != "" {
-			return nil, usagef("--digest-file: line %d of %s is not USER:PASSWORD", i+1, name)
+			return nil, usagef("--zookeeper-digest-file: line %d of %s is not USER:PASSWORD", i+1, name)
 		}
 	}
 	return credentials, nil

@@ -73,7 +73,7 @@ If the command fails or is killed, run it again. --abort undoes an unfinished mi
 The command requires the operator role, and must be able to reach ZooKeeper's quorum and
 election ports. See docs/guides/zookeeper-migration.md.`,
 		Example: `  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181
-  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181 --digest-file super.txt --cut-over`,
+  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181 --zookeeper-digest-file super.txt --cut-over`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
 			a.detachOutput(true) // a progress message must not interrupt a cut-over while ZooKeeper is fenced
 			switch {

@@ -70,7 +70,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	create("/app/large", []byte(large), 0, open)
 	create("/app/private", []byte("two\nlines"), 0, zk.DigestACL(zk.PermRead|zk.PermAdmin, "ann", "pass:word"))
 	create("/leader", []byte{}, zk.FlagEphemeral, open)
-	contains(source.must(t, "zookeeper", "ls"), "/app  persistent  0  3  0\n/leader  ephemeral  0  0  0\n")
+	contains(source.must(t, "zookeeper", "list"), "/app  persistent  0  3  0\n/leader  ephemeral  0  0  0\n")
 	contains(source.must(t, "zookeeper", "get", "/leader"), "session  0x", "data  (empty)")
 	contains(source.must(t, "cluster", "status"), "zookeeper  9 znodes, 1 sessions")
 
@@ -81,7 +81,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 
 	args := []string{"zookeeper", "copy", "zk://" + sourceAddr + "/app", "stave://" + target.endpoints[0], "--settle", "0"}
 	runner{}.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: read the source: read znode /app/private"}, args...)
-	o := runner{}.run(t.Context(), append(args, "--digest-file", digests)...)
+	o := runner{}.run(t.Context(), append(args, "--zookeeper-digest-file", digests)...)
 	contains(o.out, "verified znodes  4", "written znodes  4", "not preserved  any container and TTL znodes")
 	contains(o.errs, "read source: 4 of 4 znodes\n", "write: 4 of 4 znodes\n", "verify: 4 of 4 znodes\n")
 
@@ -95,7 +95,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("--raw printed %d bytes and JSON has %d, want %d", len(raw), len(z.GetData()), len(large))
 	}
 
-	report := decode[zkmigrate.Report](t, runner{}.must(t, append(args, "--digest-file", digests, "-o", "json")...))
+	report := decode[zkmigrate.Report](t, runner{}.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
 	if report.Znodes != 4 || len(report.NotPreserved) != 1 {
 		t.Errorf("report = %+v, want 4 znodes, with modes reported as not preserved", report)
 	}
@@ -103,10 +103,10 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},
 		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
 	for want, flags := range map[string][]string{
-		"--jaas-file " + digests + ": line": {"--jaas-file", digests},
-		"contains no PEM certificate":       {"--zk-tls-ca", digests},
-		"must be used together":             {"--zk-tls-cert", digests},
-		"requires --zk-tls-ca":              {"--zk-tls-cert", digests, "--zk-tls-key", digests},
+		"--zookeeper-jaas-file " + digests + ": line": {"--zookeeper-jaas-file", digests},
+		"contains no PEM certificate":                 {"--zookeeper-tls-ca", digests},
+		"must be used together":                       {"--zookeeper-tls-cert", digests},
+		"requires --zookeeper-tls-ca":                 {"--zookeeper-tls-cert", digests, "--zookeeper-tls-key", digests},
 	} {
 		runner{}.fails(t, exitUsage, []string{want}, append(args, flags...)...)
 	}
@@ -133,7 +133,7 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	files, _ := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
 	second.must(t, "zookeeper", "import", files[0], "--allow-unusable-acls")
 	lasting := func(r runner) (paths string) { // ephemeral and TTL znodes may expire during the test
-		for line := range strings.Lines(r.must(t, "zookeeper", "ls", "-R")) {
+		for line := range strings.Lines(r.must(t, "zookeeper", "list", "-R")) {
 			if f := strings.Fields(line); slices.Contains(f, "persistent") || slices.Contains(f, "container") {
 				paths += strings.Join(f[:3], " ") + "\n"
 			}

@@ -145,7 +145,7 @@ func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
 			return nil, errNoWhoAmI
 		case op == opWhoAmI && code == int32(znode.AuthRequired):
 			return nil, rejectf(catalog.ErrAuthorization,
-				"the server requires authentication; use --jaas-file or --zk-tls-cert")
+				"the server requires authentication; use --zookeeper-jaas-file or --zookeeper-tls-cert")
 		case code == int32(znode.AuthFailed), code == int32(znode.AuthRequired):
 			return nil, rejectf(catalog.ErrAuthorization, "the server rejected the user name or password")
 		default:

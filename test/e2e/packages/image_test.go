@@ -120,7 +120,7 @@ func testBackup(t *testing.T, image string) {
 	url := "s3://backups/stave" + query
 	awaitOutput(t, "unknown authority", "docker run --rm", flags, image, "snapshot list", url)
 
-	id := startContainer(t, flags, "-v /run/s3.crt:"+caBundle, image, singleNode, "--backup-every 1m --backup-to", url)
+	id := startContainer(t, flags, "-v /run/s3.crt:"+caBundle, image, singleNode, "--backup-interval 1m --backup-to", url)
 	run(t, program, "kv", "put", "key", "saved")
 	// A private CA can also be added next to the bundle.
 	client := "run --rm -v /run/s3.crt:/etc/ssl/certs/private.crt " + flags + " " + image

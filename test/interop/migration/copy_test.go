@@ -147,7 +147,7 @@ func TestCopy_PreservesTree(t *testing.T) {
 
 	in := []string{"zk://" + source.ConnectString(), "stave://" + stave.APIAddr(0), "--settle", "0"}
 	wantRejectedCopy(t, "digests in the ACL of znode /app/private", in...)
-	testkit.Must(tryCopy(t, append(in, "--digest-file", digests)...))(t)
+	testkit.Must(tryCopy(t, append(in, "--zookeeper-digest-file", digests)...))(t)
 	wantSame(t, source, stave, "/", true)
 }
 

@@ -98,7 +98,7 @@ func (l *live) migrate(after string, fault func(*os.Process), flags ...string) (
 		} else if strings.HasPrefix(line, "step 2 of 2") {
 			l.source.Close()
 		}
-	}, append([]string{"migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--digest-file", file}, flags...)...)
+	}, append([]string{"migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--zookeeper-digest-file", file}, flags...)...)
 }
 
 func (l *live) mustMigrate(flags ...string) {
@@ -372,7 +372,7 @@ func TestMigrate_FallsBackToManualWithoutCredentials(t *testing.T) {
 		t.Skip("it takes half a minute")
 	}
 	l := startLive(t, ensemble.ZooKeeper39, false)
-	if out, _ := l.migrate("", nil, "--cut-over", "--yes", "--digest-file", ""); !strings.Contains(out, "step 2 of 2") {
+	if out, _ := l.migrate("", nil, "--cut-over", "--yes", "--zookeeper-digest-file", ""); !strings.Contains(out, "step 2 of 2") {
 		t.Errorf("the cut-over was not manual:\n%s", out)
 	}
 }

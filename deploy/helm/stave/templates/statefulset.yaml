@@ -73,8 +73,8 @@ spec:
             {{- end }}
             {{- if .Values.backup.to }}
             - {{ print "--backup-to=" .Values.backup.to | quote }}
-            - --backup-every={{ .Values.backup.every }}
-            - --backup-keep={{ .Values.backup.keep }}
+            - --backup-interval={{ .Values.backup.every }}
+            - --backup-retention={{ .Values.backup.keep }}
             {{- end }}
             {{- if $zookeeper.enabled }}
             - --zookeeper-addr=:2181

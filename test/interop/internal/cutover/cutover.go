@@ -124,7 +124,7 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 	}
 
 	args := slices.Concat([]string{
-		"zookeeper", "migrate", "--from", m.ConnectString(), "--digest-file", "superuser",
+		"zookeeper", "migrate", "--from", m.ConnectString(), "--zookeeper-digest-file", "superuser",
 		"--endpoints", m.Stave.APIAddr(0),
 	}, flags)
 	m.cfg.Logf("    $ stave %s", strings.Join(args, " "))

@@ -75,7 +75,7 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 		install("ca.crt", read(t, client.CA))
 		install("client.pem", slices.Concat(read(t, client.Key), read(t, client.Cert)))
 		flags = append(flags,
-			"--zookeeper-cert-file", server.Cert, "--zookeeper-key-file", server.Key, "--zookeeper-ca-file", server.CA)
+			"--zookeeper-tls-cert", server.Cert, "--zookeeper-tls-key", server.Key, "--zookeeper-tls-ca", server.CA)
 		s.JVMOptions = []string{"-Djavax.net.debug=ssl:handshake"} // for WantTLS12
 	}
 
