@@ -85,7 +85,7 @@ client that creates znodes. By default, its ZooKeeper ports start at the base po
 	c.Flags().BoolVar(&f.demo, "demo", false, "create sample data, and run tablet servers and clients")
 	c.Flags().BoolVar(&f.insecure, "insecure", false,
 		"serve gRPC and HTTP on all interfaces, as a container requires; anyone who can connect has full access")
-	defineZooKeeperFlags(c.Flags(), &f.zookeeper)
+	defineZooKeeperPortFlags(c.Flags(), &f.zookeeper)
 	return c
 }
 
@@ -129,7 +129,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		return ignoreInterrupt(ctx, err)
 	}
 	if f.demo {
-		demo, startErr := startDemo(ctx, d, !f.zookeeper.RequireAuth, log)
+		demo, startErr := startDemo(ctx, d, log)
 		if startErr != nil {
 			return ignoreInterrupt(ctx, startErr)
 		}

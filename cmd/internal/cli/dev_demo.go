@@ -44,7 +44,7 @@ type demo struct {
 }
 
 // startDemo starts the tablet servers and clients, and creates the sample data unless it exists.
-func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *slog.Logger) (_ *demo, err error) {
+func startDemo(ctx context.Context, cluster *devCluster, log *slog.Logger) (_ *demo, err error) {
 	d := &demo{}
 	log = slog.New(mutingHandler{log.Handler(), &d.muted})
 	c, err := client.New(cluster.endpoints, client.WithName("demo"), client.WithLogger(log))
@@ -94,10 +94,8 @@ func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *sl
 		return nil, ctx.Err()
 	}
 
-	if zookeeper {
-		if err := d.startZooKeeper(cluster.zookeeperAddrs, log); err != nil {
-			return nil, fmt.Errorf("create the sample znodes: %w", err)
-		}
+	if err := d.startZooKeeper(cluster.zookeeperAddrs, log); err != nil {
+		return nil, fmt.Errorf("create the sample znodes: %w", err)
 	}
 	return d, nil
 }

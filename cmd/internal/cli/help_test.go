@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // eachSubcommand calls f for every runnable command.
@@ -141,4 +144,16 @@ func TestVersion(t *testing.T) {
 	if out := (runner{}).must(t, "--version"); out != "stave version "+v.Version+"\n" {
 		t.Errorf("--version printed %q, want the version line", out)
 	}
+}
+
+func TestHelp_ServerFlagsByTopic(t *testing.T) {
+	help := runner{}.must(t, "server", "--help")
+	_, topics, _ := strings.Cut(help, "\nNode:\n")
+	server, _, err := new(app).root().Find([]string{"server"})
+	testkit.NoError(t, err)
+	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
+		if !strings.Contains(topics, "  --"+f.Name+" ") {
+			t.Errorf("no topic lists --%s", f.Name)
+		}
+	})
 }

@@ -16,27 +16,12 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 )
-
-// serverFlags holds the flags of 'stave server'. Flags that need no conversion are stored directly
-// in the node field.
-type serverFlags struct {
-	node                stave.Config
-	auditLog            string
-	zookeeperCerts      certs.Files
-	pprof               bool
-	cluster             []string
-	logLevel, logFormat string
-	config              string
-	certs               certFlags
-	backup              backupFlags
-}
 
 func (a *app) serverCommand() *cobra.Command {
 	var f serverFlags
@@ -98,7 +83,11 @@ memory when it is idle. Set GOGC to disable both.`,
 		},
 	}
 
-	f.define(c.Flags())
+	topics := f.define(c.Flags())
+	c.SetUsageFunc(func(c *cobra.Command) error {
+		c.Print(serverUsage(c, topics))
+		return nil
+	})
 	return c
 }
 
@@ -158,43 +147,6 @@ func waitFor(ctx context.Context, s *stave.Server) error {
 	return &localError{configerr.Rename(s.Err(), serverFlagNames)}
 }
 
-// serverFlagNames maps the fields of stave.Config to their flags.
-var serverFlagNames = map[configerr.Field]string{
-	"ID":                           "--id",
-	"Dir":                          "--data-dir",
-	"Peers":                        "--initial-cluster",
-	"Join":                         "--join",
-	"NonVoter":                     "--non-voter",
-	"RaftAddr":                     "--raft-addr",
-	"APIAddr":                      "--api-addr",
-	"HTTPAddr":                     "--http-addr",
-	"AdvertiseRaft":                "--advertise-raft",
-	"AdvertiseAPI":                 "--advertise-api",
-	"AdvertiseHTTP":                "--advertise-http",
-	"TLS":                          "--certs-dir (see 'stave cert')",
-	"Insecure":                     "--insecure",
-	"MaxRequests":                  "--max-requests-per-second",
-	"Backup.Dir":                   "--backup-to",
-	"Backup.Interval":              "--backup-interval",
-	"Backup.Retention":             "--backup-retention",
-	"QuotaBytes":                   "--quota-bytes",
-	"HeartbeatTimeout":             "--heartbeat-timeout",
-	"SnapshotInterval":             "--snapshot-interval",
-	"MaxInFlight":                  "--max-in-flight-bytes",
-	"ZooKeeper.Addr":               "--zookeeper-addr",
-	"ZooKeeper.Plaintext":          "--zookeeper-plaintext",
-	"ZooKeeper.TLSAddr":            "--zookeeper-tls-addr",
-	"ZooKeeper.TLS":                "--zookeeper-tls-cert",
-	"ZooKeeper.JAASFile":           "--zookeeper-jaas-file",
-	"ZooKeeper.RequireAuth":        "--zookeeper-require-auth",
-	"ZooKeeper.Advertise":          "--advertise-zookeeper",
-	"ZooKeeper.Superusers":         "--zookeeper-superuser",
-	"ZooKeeper.FourLetterWords":    "--zookeeper-four-letter-words",
-	"ZooKeeper.MinSessionTimeout":  "--zookeeper-min-session-timeout",
-	"ZooKeeper.MaxSessionTimeout":  "--zookeeper-max-session-timeout",
-	"ZooKeeper.ContainerRetention": "--zookeeper-container-retention",
-}
-
 // notify sends a state change to the service manager, if there is one. See sd_notify(3).
 func (a *app) notify(state string) error {
 	socket, ok := a.env("NOTIFY_SOCKET")
@@ -207,86 +159,6 @@ func (a *app) notify(state string) error {
 	}
 	_, err = c.Write([]byte(state))
 	return errors.Join(err, c.Close())
-}
-
-func (f *serverFlags) define(s *pflag.FlagSet) {
-	r := &f.node
-	s.StringVar(&f.config, configFlag, "", "path to a TOML configuration file that can set any of these flags")
-	s.StringVar(&r.ID, "id", "", "unique ID of this node in the cluster; must never be reused")
-	s.StringVar(&r.Dir, "data-dir", "", "path to the data directory")
-	s.StringVar(&r.RaftAddr, "raft-addr", "", "HOST:PORT to listen on for peer traffic")
-	s.StringVar(&r.APIAddr, "api-addr", "", "HOST:PORT to listen on for gRPC client traffic")
-	s.StringVar(&r.HTTPAddr, "http-addr", "",
-		"HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
-	s.StringVar(&r.AdvertiseRaft, "advertise-raft", "",
-		"HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
-	s.StringVar(&r.AdvertiseAPI, "advertise-api", "", "HOST:PORT to advertise to gRPC clients (default: --api-addr)")
-	s.StringVar(&r.AdvertiseHTTP, "advertise-http", "", "HOST:PORT to advertise to HTTP clients (default: --http-addr)")
-	f.certs.define(s)
-	f.backup.define(s)
-	defineZooKeeperFlags(s, &r.ZooKeeper)
-	s.StringVar(&r.ZooKeeper.Advertise, "advertise-zookeeper", "",
-		"HOST:PORT to publish in /zookeeper/config, which Curator clients follow (default: none)")
-	s.StringVar(&r.ZooKeeper.TLSAddr, "zookeeper-tls-addr", "",
-		"HOST:PORT of a second port for ZooKeeper clients, which always uses TLS (default: disabled)")
-	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-tls-cert", "",
-		"certificate that ZooKeeper clients see, from any CA (default: the node's certificate and CA)")
-	s.StringVar(&f.zookeeperCerts.Key, "zookeeper-tls-key", "", "private key for --zookeeper-tls-cert")
-	s.StringVar(&f.zookeeperCerts.CA, "zookeeper-tls-ca", "",
-		"with --zookeeper-tls-cert, the CAs of ZooKeeper clients (default: clients need no certificate)")
-	s.BoolVar(&r.Insecure, "insecure", false,
-		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
-	s.StringSliceVar(&f.cluster, "initial-cluster", nil,
-		"initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
-	s.StringSliceVar(&r.Join, "join", nil,
-		"API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; "+
-			"a new node adds itself and becomes a voter after it has been ready for 10s")
-	s.BoolVar(&r.NonVoter, "non-voter", false,
-		"with --join, remain a non-voting member that serves reads and does not participate in elections")
-	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0,
-		"time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
-	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0,
-		"number of commands that trigger a snapshot (0 defaults to a limit that grows with the state)")
-	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0,
-		"interval between checks of --snapshot-threshold (0 defaults to 10s)")
-	s.Int64Var(&r.MaxInFlight, "max-in-flight-bytes", 0,
-		"maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
-	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0,
-		"maximum state size in bytes that this node can hold; "+
-			"the smallest value among voters is the default quota (0 derives it from the node's memory)")
-	s.BoolVar(&r.DisableLeaderBalancing, "disable-leader-balancing", false,
-		"do not return bucket leadership to the preferred replicas automatically; set it on all nodes")
-	s.BoolVar(&r.AwaitRestore, "await-restore", false,
-		"in a new cluster, serve only clients with a node certificate until a snapshot is restored")
-	s.IntVar(&r.MaxRequests, "max-requests-per-second", 0,
-		"maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
-	s.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
-	s.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
-	s.StringVar(&f.auditLog, "audit-log", "",
-		"path to the audit log, which has one JSON line per denied call and per operator call (- for standard output)")
-	s.StringSliceVar(&r.HTTPHosts, "http-hosts", nil,
-		"additional host names accepted in the Host header when TLS is off; IP addresses are always accepted")
-	s.BoolVar(&f.pprof, "pprof", false, "enable runtime profiling data at /debug/pprof on the HTTP port")
-}
-
-func defineZooKeeperFlags(s *pflag.FlagSet, c *stave.ZooKeeperConfig) {
-	s.StringVar(&c.Addr, "zookeeper-addr", "", "HOST:PORT to listen on for ZooKeeper clients (default: disabled)")
-	s.BoolVar(&c.Plaintext, "zookeeper-plaintext", false,
-		"accept ZooKeeper clients without TLS, even from other machines; only znode ACLs then restrict access")
-	s.StringVar(&c.JAASFile, "zookeeper-jaas-file", "",
-		"JAAS file whose Server section lists the users for SASL DIGEST-MD5; it is reloaded when it changes")
-	s.BoolVar(&c.RequireAuth, "zookeeper-require-auth", false,
-		"deny ZooKeeper clients that have not authenticated with SASL, with a certificate or as a superuser")
-	s.StringArrayVar(&c.Superusers, "zookeeper-superuser", nil,
-		"identity to which znode ACLs do not apply, as sasl:USER, x509:SUBJECT or digest:USER:HASH (can be repeated)")
-	s.StringSliceVar(&c.FourLetterWords, "zookeeper-four-letter-words", nil,
-		"commands that reveal sessions or paths to anyone who can connect: cons, dump, wchc, wchp or * (default: none)")
-	s.DurationVar(&c.MinSessionTimeout, "zookeeper-min-session-timeout", 0,
-		"shortest session timeout that a ZooKeeper client can negotiate (0 defaults to 1s)")
-	s.DurationVar(&c.MaxSessionTimeout, "zookeeper-max-session-timeout", 0,
-		"longest session timeout that a ZooKeeper client can negotiate (0 defaults to 10m)")
-	s.DurationVar(&c.ContainerRetention, "zookeeper-container-retention", 0,
-		"time to keep a container znode after its last child is deleted (0 defaults to 24h)")
 }
 
 // standaloneID is the ID of a node that is started without any cluster flags. It differs from
