@@ -161,8 +161,9 @@ revoked.`,
 func (a *app) accessList() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "list", Short: "List principals with their roles and tokens",
-		Long:    "List principals with their roles and tokens, sorted by name. Only operators can see other\nprincipals.",
-		Example: "  stave access list",
+		Annotations: readsCluster(),
+		Long:        "List principals with their roles and tokens, sorted by name. Only operators can see other\nprincipals.",
+		Example:     "  stave access list",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListPrincipalsRequest{Consistency: a.readConsistency()}
 		list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, req)

@@ -113,6 +113,7 @@ type listedBackup struct {
 func (a *app) snapshotList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list LOCATION", Short: "List the backups in a directory or object store",
+		Annotations: worksOffline("timeout"),
 		Long: `List the backups in a directory or object store, newest first. LOCATION is the value of the
 server's --backup-to flag. Files that are not backups are ignored.`,
 		Example: "  stave snapshot list s3://backups/stave",

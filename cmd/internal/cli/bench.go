@@ -35,6 +35,7 @@ func (a *app) benchCommand() *cobra.Command {
 	var f benchFlags
 	c := &cobra.Command{
 		Use: "bench", Short: "Benchmark writes, reads and rescales",
+		Annotations: readsCluster(),
 		Long: `Measure the throughput and latency of a cluster. Each operation is one gRPC call. With
 --batch, all workers share one client, which batches pending operations. The benchmark
 uses its own database and keys, and deletes them afterward.

@@ -18,6 +18,7 @@ func (a *app) bucketList() *cobra.Command {
 	var r pb.ListBucketsRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "list [DB[.T]]", Short: "List buckets with their leaders and in-sync replicas",
+		Annotations: readsCluster(),
 		Long: `List the buckets of one table, one database, or all databases that you can read, at a single
 revision. Buckets that have not been assigned to tablet servers are omitted. With both
 --leaderless and --under-replicated, the list contains the buckets that have either problem.`,

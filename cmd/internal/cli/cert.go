@@ -126,6 +126,7 @@ func (a *app) showCert(dir string, ends time.Time, text string, args ...any) err
 func (a *app) certCA() *cobra.Command {
 	return new(issueFlags).command(&cobra.Command{
 		Use: "ca", Short: "Create the certificate authority (CA)",
+		Annotations: worksOffline(),
 		Long: `Create the certificate authority (CA) that signs node and client certificates. Nodes and
 clients trust every certificate that it signs. Do not store its key, ca.key, on a cluster
 host: anyone who has the key can issue a certificate for any name. If you replace the CA
@@ -144,6 +145,7 @@ Next, create a certificate for each node:
 func (a *app) certNode() *cobra.Command {
 	return new(issueFlags).command(&cobra.Command{
 		Use: "node ID [ADDRESS...]", Short: "Create a node certificate",
+		Annotations: worksOffline(),
 		Long: `Create a node certificate for the IP addresses and host names, without ports, that clients
 use to reach the node. localhost is always included. A wildcard such as '*.stave.internal'
 matches all names in a domain. Peers verify the node ID instead of the address, so the Raft
@@ -160,7 +162,8 @@ address can change.`,
 func (a *app) certClient() *cobra.Command {
 	return new(issueFlags).command(&cobra.Command{
 		Use: "client NAME", Short: "Create a client certificate for a user or application",
-		Example: "  stave cert client alice",
+		Annotations: worksOffline(),
+		Example:     "  stave cert client alice",
 	}, certDays, func(i certs.Issue, args []string) error {
 		dir, err := i.Client(args[0])
 		return a.showIssued(dir, err, `To use it, on this machine or after copying it to another:

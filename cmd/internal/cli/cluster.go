@@ -25,6 +25,7 @@ func (a *app) clusterCommand() *cobra.Command {
 func (a *app) clusterStatus() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "status", Short: "Show the health, members, leader, revision and object counts",
+		Annotations: readsCluster(),
 		Long: `Show the cluster status as seen by the responding node. Unlike other reads, this one is
 stale unless --consistency is set, so it also works when there is no leader. The output shows the
 verdict of 'stave health' and any problems, then the members, and then the details.

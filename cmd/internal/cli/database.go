@@ -50,7 +50,8 @@ func (a *app) databaseCreate() *cobra.Command {
 func (a *app) databaseList() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "list", Short: "List all databases",
-		Example: "  stave database list -o json",
+		Annotations: readsCluster(),
+		Example:     "  stave database list -o json",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListDatabasesRequest{Consistency: a.readConsistency()}
 		list, err := collect[pb.ListDatabasesResponse](ctx, s, pb.Catalog_ListDatabases_FullMethodName, req)
@@ -64,7 +65,8 @@ func (a *app) databaseList() *cobra.Command {
 func (a *app) databaseGet() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "get NAME", Short: "Show a database",
-		Example: "  stave database get shop",
+		Annotations: readsCluster(),
+		Example:     "  stave database get shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{
 			Consistency: a.readConsistency(), Name: args[0],

@@ -50,6 +50,7 @@ func (a *app) devCommand() *cobra.Command {
 	var f devFlags
 	c := &cobra.Command{
 		Use: "dev", Short: "Run a local multi-node cluster for development",
+		Annotations: worksOffline(),
 		Long: `Run a cluster in a single process on the loopback interface. API ports start at the
 base port + 1, HTTP ports at + 101, and Raft ports at + 201. The command prints a line
 that starts with "ready:" once a leader is serving requests, and shuts down gracefully

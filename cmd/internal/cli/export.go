@@ -15,6 +15,7 @@ func (a *app) exportCommand() *cobra.Command {
 	var file string
 	c := &cobra.Command{
 		Use: "export", Short: "Export the catalog as JSON lines",
+		Annotations: readsCluster(),
 		Long: `Export a consistent view of the catalog as JSON lines. The output contains the cluster and
 its counters, then the databases, tables, partitions and keys, and finally an end record
 with the row count. Use 'stave import' to load the file into another cluster.`,

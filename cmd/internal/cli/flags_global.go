@@ -9,36 +9,37 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// offlineCommands lists the commands that do not use the global connection flags. The server
-// command has its own certificate flags.
-var offlineCommands = []string{
-	"cert ca", "cert client", "cert node", "completion", "dev", "server", "snapshot inspect", "snapshot list",
-	"snapshot verify", "version",
-}
+// The annotations of a command state which global flags it uses. Without any, it uses all of them except
+// --consistency and --max-age.
+const (
+	readAnnotation    = "reads-cluster"
+	offlineAnnotation = "works-offline"
+)
 
-// readCommands lists the commands that use --consistency and --max-age.
-var readCommands = []string{
-	"access list", "bench", "bucket list", "cluster status", "database get", "database list", "export", "kv get",
-	"kv list", "lake get", "layout",
-	"partition get", "partition list", "rebalance plan", "rebalance status", "route", "session list", "snapshot save",
-	"table get", "table list",
-	"tablet list", "tablet snapshots", "zookeeper get", "zookeeper list",
+// readsCluster returns the annotations of a command that also uses --consistency and --max-age.
+func readsCluster() map[string]string { return map[string]string{readAnnotation: ""} }
+
+// worksOffline returns the annotations of a command that is not a client of a cluster. It only uses --output and
+// the listed global flags.
+func worksOffline(flags ...string) map[string]string {
+	return map[string]string{offlineAnnotation: strings.Join(flags, " ")}
 }
 
 // usesGlobalFlag reports whether a global flag has an effect on a command.
 func usesGlobalFlag(c *cobra.Command, flag string) bool {
-	name := strings.TrimPrefix(c.CommandPath(), "stave ")
+	offlineFlags, offline := c.Annotations[offlineAnnotation]
+	_, reads := c.Annotations[readAnnotation]
 	switch {
-	case c.HasSubCommands(), name == "help": // these commands only print usage
+	case c.HasSubCommands(), c.Name() == "help": // these commands only print usage
 		return true
 	case flag == "output": // --output also controls the format of errors
 		return true
-	case flag == "timeout" && name == "snapshot list":
-		return true
-	case slices.Contains(offlineCommands, name), c.Flags().Changed("data-dir"):
+	case offline:
+		return slices.Contains(strings.Fields(offlineFlags), flag)
+	case c.Flags().Changed("data-dir"): // the directory takes the place of the cluster
 		return false
 	case flag == "consistency", flag == "max-age":
-		return slices.Contains(readCommands, name)
+		return reads
 	}
 	return true
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -21,15 +20,6 @@ func TestGlobalFlags_RejectedIfUnused(t *testing.T) {
 	} {
 		name, _, _ := strings.Cut(flag, "=")
 		runner{}.fails(t, exitUsage, []string{name + " does not apply"}, append(strings.Fields(line), flag)...)
-	}
-}
-
-func TestGlobalFlags_ListedCommandsExist(t *testing.T) {
-	root := new(app).root()
-	for _, name := range slices.Concat(offlineCommands, readCommands) {
-		if c, _, err := root.Find(strings.Fields(name)); err != nil || c.CommandPath() != "stave "+name {
-			t.Errorf("%q is not a command", name)
-		}
 	}
 }
 

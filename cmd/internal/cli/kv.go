@@ -119,7 +119,8 @@ func (a *app) kvGet() *cobra.Command {
 	var raw bool
 	c := a.subcommand(&cobra.Command{
 		Use: "get KEY", Short: "Get the value of a key",
-		Example: "  stave kv get config/mode --raw",
+		Annotations: readsCluster(),
+		Example:     "  stave kv get config/mode --raw",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if raw && a.json() {
 			return usagef("--raw cannot be combined with -o json")
@@ -185,7 +186,8 @@ func (a *app) kvList() *cobra.Command {
 	var r pb.ListRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "list [PREFIX]", Short: "List keys in byte order at a single revision",
-		Example: "  stave kv list config/ --limit 10",
+		Annotations: readsCluster(),
+		Example:     "  stave kv list config/ --limit 10",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Consistency, r.Prefix, r.Text = a.readConsistency(), optionalArg(args), !r.KeysOnly && !a.json()
 		list, err := collect[pb.ListResponse](ctx, s, pb.KV_List_FullMethodName, &r)

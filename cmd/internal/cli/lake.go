@@ -19,7 +19,8 @@ func (a *app) lakeCommand() *cobra.Command {
 func (a *app) lakeGet() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "get DB.T", Short: "Show the latest lake snapshot of a table and its log offsets",
-		Example: "  stave lake get shop.orders",
+		Annotations: readsCluster(),
+		Example:     "  stave lake get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.GetLakeSnapshotRequest{Consistency: a.readConsistency(), Table: args[0]}
 		v, err := collect[pb.GetLakeSnapshotResponse](ctx, s, pb.Storage_GetLakeSnapshot_FullMethodName, req)

@@ -18,7 +18,8 @@ const layoutWidth = 64
 func (a *app) layoutCommand() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "layout DB.T", Short: "Show the bucket count and layout epoch of each partition of a table",
-		Example: "  stave layout shop.orders",
+		Annotations: readsCluster(),
+		Example:     "  stave layout shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		v, err := s.partitions(ctx, &pb.ListPartitionsRequest{Consistency: a.readConsistency(), Table: args[0]})
 		if isCode(err, catalog.ErrTableNotPartitioned) {

@@ -104,7 +104,8 @@ func (a *app) partitionList() *cobra.Command {
 	var r pb.ListPartitionsRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table at a single revision",
-		Example: "  stave partition list shop.clicks dt=2026-11-30",
+		Annotations: readsCluster(),
+		Example:     "  stave partition list shop.clicks dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		r.Filter, err = parseSpec(args[1:])
 		if err != nil {
@@ -134,7 +135,8 @@ func (s *connection) partitions(
 func (a *app) partitionGet() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "get DB.T KEY=VALUE ...", Short: "Show a partition with the leader and ISR of each bucket",
-		Example: "  stave partition get shop.orders dt=2026-11-30",
+		Annotations: readsCluster(),
+		Example:     "  stave partition get shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		spec, err := parseSpec(args[1:])
 		if err != nil {

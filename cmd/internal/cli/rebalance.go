@@ -23,6 +23,7 @@ func (a *app) rebalancePlan() *cobra.Command {
 	var moves bool
 	c := a.subcommand(&cobra.Command{
 		Use: "plan", Short: "Preview a rebalance without changing anything",
+		Annotations: readsCluster(),
 		Long: `Compute a rebalance plan without applying it. The plan moves all replicas off tablet servers
 tagged permanent-offline, moves leadership off servers with any tag, and balances replicas
 and preferred leaders across the remaining servers. It keeps the number of moves low and
@@ -227,7 +228,8 @@ func (a *app) rebalanceStatus() *cobra.Command {
 	var moves bool
 	c := a.subcommand(&cobra.Command{
 		Use: "status", Short: "Show the current or most recent rebalance",
-		Example: "  stave rebalance status --moves",
+		Annotations: readsCluster(),
+		Example:     "  stave rebalance status --moves",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: a.readConsistency()})
 		return a.showRebalance(r, err, moves, "no rebalance has been started")

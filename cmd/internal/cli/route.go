@@ -17,6 +17,7 @@ func (a *app) routeCommand() *cobra.Command {
 	var r pb.RouteRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "route DB.T", Short: "Show which bucket a row belongs to",
+		Annotations: readsCluster(),
 		Long: `Show the partition and bucket that a row belongs to, and the leader of that bucket. The
 bucket is computed from the partition's own bucket count. Use --create to create the
 partition if it does not exist.`,

@@ -27,6 +27,7 @@ func (a *app) serverCommand() *cobra.Command {
 	var f serverFlags
 	c := &cobra.Command{
 		Use: "server", Short: "Run a cluster node",
+		Annotations: worksOffline(),
 		Long: `Run one node of a cluster. Every flag can also be set with an environment variable
 (STAVE_RAFT_ADDR for --raft-addr) or in the TOML file given by --config (raft_addr).
 Flags take precedence over environment variables, which take precedence over the file.

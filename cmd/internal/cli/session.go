@@ -21,6 +21,7 @@ func (a *app) sessionList() *cobra.Command {
 	var r pb.ListSessionsRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "list", Short: "List sessions and the locks that they hold or wait for",
+		Annotations: readsCluster(),
 		Long: `List the sessions that own keys, with the locks and elections that each one holds or waits
 for. CLAIMED BY shows the host and process that requested a lock, or the value of an election
 candidate. Use -o json to see all keys of a session.

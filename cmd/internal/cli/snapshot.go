@@ -38,6 +38,7 @@ func (a *app) snapshotSave() *cobra.Command {
 	var dir string
 	c := &cobra.Command{
 		Use: "save FILE", Short: "Save a snapshot of the cluster state to a file",
+		Annotations: readsCluster(),
 		Long: `Save a snapshot of the cluster state to FILE, or to standard output if FILE is -. The
 snapshot includes every write that was acknowledged before the command started. An existing
 file is replaced atomically once the snapshot is complete.
@@ -186,7 +187,7 @@ type snapshotRows struct {
 }
 
 func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.Header, error)) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short}
+	c := &cobra.Command{Use: use, Short: short, Annotations: worksOffline()}
 	c.Example = fmt.Sprintf("  stave snapshot %s backup.stave", c.Name())
 	c.RunE = func(c *cobra.Command, args []string) error {
 		var h snapshots.Header

@@ -136,7 +136,8 @@ Stave. All others are stored as custom properties.`,
 func (a *app) tableList() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "list [DB]", Short: "List the tables in one database or in all databases",
-		Example: "  stave table list shop",
+		Annotations: readsCluster(),
+		Example:     "  stave table list shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.ListTablesRequest{Consistency: a.readConsistency(), Database: optionalArg(args)}
 		list, err := collect[pb.ListTablesResponse](ctx, s, pb.Catalog_ListTables_FullMethodName, req)
@@ -150,7 +151,8 @@ func (a *app) tableList() *cobra.Command {
 func (a *app) tableGet() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "get DB.T", Short: "Show a table with its columns, layout history and properties",
-		Example: "  stave table get shop.orders",
+		Annotations: readsCluster(),
+		Example:     "  stave table get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.describeTable(s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.readConsistency(), Table: args[0]}))
 	})

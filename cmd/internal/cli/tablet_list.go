@@ -41,6 +41,7 @@ func serverState(s *pb.Server) string {
 func (a *app) tabletList() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "list", Short: "List tablet servers with their leader and replica counts",
+		Annotations: readsCluster(),
 		Long: `List all tablet servers with their leader and replica counts at a single revision. LEASE AGE
 is the time since the last replicated renewal. The cluster leader may have more recent
 renewals in memory.

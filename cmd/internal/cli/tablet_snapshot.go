@@ -11,6 +11,7 @@ import (
 func (a *app) tabletSnapshots() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "snapshots DB.T [KEY=VALUE ...]", Short: "List bucket snapshots",
+		Annotations: readsCluster(),
 		Long: `List the retained snapshots of each bucket in a table or partition at a single revision.
 Each partition is listed with the bucket count that it was created with.`,
 		Example: "  stave tablet snapshots shop.orders\n  stave tablet snapshots shop.orders dt=2026-11-30",

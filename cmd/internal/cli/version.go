@@ -36,7 +36,8 @@ func readVersion() buildVersion {
 func (a *app) versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Show the version of stave and its file formats",
-		Example: "  stave version -o json",
+		Annotations: worksOffline(),
+		Example:     "  stave version -o json",
 		RunE: func(*cobra.Command, []string) error {
 			v := readVersion()
 			g := newGrid()
@@ -53,8 +54,9 @@ func (a *app) versionCommand() *cobra.Command {
 func (a *app) completionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "completion bash|zsh|fish|powershell", Short: "Generate a shell completion script",
-		Example:   "  source <(stave completion bash)",
-		ValidArgs: []cobra.Completion{"bash", "zsh", "fish", "powershell"},
+		Annotations: worksOffline(),
+		Example:     "  source <(stave completion bash)",
+		ValidArgs:   []cobra.Completion{"bash", "zsh", "fish", "powershell"},
 		RunE: func(c *cobra.Command, args []string) error {
 			root := c.Root()
 			out := c.OutOrStdout()

@@ -24,7 +24,8 @@ func (a *app) zookeeperList() *cobra.Command {
 	var r pb.ListZnodesRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "list [PATH]", Short: "List the children of a znode at a single revision",
-		Long: "List the children of a znode, by default those of the root. This requires the operator role.",
+		Annotations: readsCluster(),
+		Long:        "List the children of a znode, by default those of the root. This requires the operator role.",
 		Example: `  stave zookeeper list /fluss
   stave zookeeper list /fluss/metadata --recursive --limit 100`,
 	}, func(ctx context.Context, s *connection, args []string) error {
@@ -55,6 +56,7 @@ func (a *app) zookeeperGet() *cobra.Command {
 	var raw bool
 	c := a.subcommand(&cobra.Command{
 		Use: "get PATH", Short: "Show the data, metadata and ACL of a znode",
+		Annotations: readsCluster(),
 		Long: `Show the data, metadata and ACL of a znode. This requires the operator role.
 
 The table only shows data that is text of at most 4 KiB. Use --raw or -o json for other data.`,
