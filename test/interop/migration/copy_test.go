@@ -62,9 +62,9 @@ func connect(t *testing.T, e *ensemble.Ensemble) *zk.Conn {
 	return c
 }
 
-// dump describes a subtree as a client sees it. If exact is true, the description includes zxids
+// dump describes a subtree as a client sees it. The description includes zxids
 // and timestamps.
-func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []string) {
+func dump(t *testing.T, e *ensemble.Ensemble, root string) (lines []string) {
 	t.Helper()
 	c := connect(t, e)
 	defer c.Close()
@@ -77,13 +77,6 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 
 		data, stat, err := c.Get(path)
 		testkit.Must(data, err)(t)
-		if !exact {
-			stat.Czxid = 0
-			stat.Mzxid = 0
-			stat.Pzxid = 0
-			stat.Ctime = 0
-			stat.Mtime = 0
-		}
 
 		acl, _, err := c.GetACL(path)
 		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
@@ -95,10 +88,10 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 	return lines
 }
 
-func wantSame(t *testing.T, source, target *ensemble.Ensemble, root string, exact bool) {
+func wantSame(t *testing.T, source, target *ensemble.Ensemble, root string) {
 	t.Helper()
-	want := dump(t, source, root, exact)
-	got := dump(t, target, root, exact)
+	want := dump(t, source, root)
+	got := dump(t, target, root)
 	for i := range min(len(want), len(got)) {
 		if got[i] != want[i] {
 			t.Fatalf("the target has\n%s\nbut the source has\n%s", got[i], want[i])
@@ -148,7 +141,7 @@ func TestCopy_PreservesTree(t *testing.T) {
 	in := []string{"zk://" + source.ConnectString(), "stave://" + stave.APIAddr(0), "--settle", "0"}
 	wantRejectedCopy(t, "digests in the ACL of znode /app/private", in...)
 	testkit.Must(tryCopy(t, append(in, "--zookeeper-digest-file", digests)...))(t)
-	wantSame(t, source, stave, "/", true)
+	wantSame(t, source, stave, "/")
 }
 
 func TestCopy_LargeTree(t *testing.T) {
@@ -173,5 +166,5 @@ func TestCopy_LargeTree(t *testing.T) {
 
 	c.Close()
 	testkit.Must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
-	wantSame(t, source, stave, "/", true)
+	wantSame(t, source, stave, "/")
 }

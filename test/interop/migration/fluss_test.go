@@ -79,7 +79,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	wantRejectedCopy(t, "the source is in use", toStave...)
 	ok(fluss.Stop(ctx))
 	testkit.Must(tryCopy(t, toStave...))(t)
-	wantSame(t, original, stave, "/fluss", true)
+	wantSame(t, original, stave, "/fluss")
 	ok(fluss.Resume(ctx, stave.ConnectString()))
 	use("stave")
 
@@ -97,7 +97,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	ok(os.RemoveAll(filepath.Join(rollback.DataDir(0), "version-2")))
 	ok(os.CopyFS(rollback.DataDir(0), os.DirFS(exported)))
 	ok(rollback.Restart(ctx))
-	wantSame(t, stave, rollback, "/fluss", true)
+	wantSame(t, stave, rollback, "/fluss")
 	stave.Close()
 	ok(fluss.Resume(ctx, rollback.ConnectString()))
 	use("rollback")

@@ -405,7 +405,7 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 	}
 
 	testkit.Must(back, back.Restart(t.Context()))(t)
-	wantSame(t, l.stave, back, "/", true)
+	wantSame(t, l.stave, back, "/")
 	c := connect(t, back)
 	_, before, err := c.Get("/app")
 	if after := testkit.Must(c.Set("/app", nil, testkit.Must(before, err)(t).Version))(t); after.Mzxid <= before.Mzxid {
