@@ -206,7 +206,8 @@ func (r *recorder) samples() {
 			next := r.State().Cluster()
 			for i := range cmd.Tables {
 				cmd.Tables[i].Table.ID = next.NextTable + catalog.TableID(i)
-				cmd.Partitions[i].Table, cmd.Partitions[i].ID = next.NextTable, next.NextPartition+catalog.PartitionID(i)
+				cmd.Partitions[i].Table = next.NextTable
+				cmd.Partitions[i].ID = next.NextPartition + catalog.PartitionID(i)
 			}
 			r.do(cmd, catalog.DeleteKV{Key: "x"}, catalog.DeleteKV{Key: "y"}) // the sample Txn creates these
 		default:

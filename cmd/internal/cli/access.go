@@ -104,8 +104,8 @@ least one operator.`,
 			return err
 		}
 		if name := permission.GetDatabase(); name != catalog.AllDatabases && !a.json() {
-			if _, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name}); isCode(err,
-				catalog.ErrDatabaseNotExist) {
+			_, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name})
+			if isCode(err, catalog.ErrDatabaseNotExist) {
 				a.notice("database %s does not exist yet", name)
 			}
 		}

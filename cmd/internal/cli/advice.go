@@ -23,7 +23,7 @@ func (e *advice) Error() string { return e.err.Error() + "; " + e.text }
 func (e *advice) Unwrap() error { return e.err }
 
 func advise(err error, format string, args ...any) error {
-	return &advice{apiError(err), fmt.Sprintf(format, args...)}
+	return &advice{err: apiError(err), text: fmt.Sprintf(format, args...)}
 }
 
 // reasonHints maps a rejection reason to a hint that names the flag or command to use. The CLI adds
@@ -102,7 +102,10 @@ func noLeaderKnown(err error) bool {
 		return true
 	}
 	var call *client.CallError
-	return errors.As(err, &call) && slices.ContainsFunc(call.AddressErrors, func(r client.AddressError) bool {
+	if !errors.As(err, &call) {
+		return false
+	}
+	return slices.ContainsFunc(call.AddressErrors, func(r client.AddressError) bool {
 		return errors.As(r.Err, &notLeader) && notLeader.Leader == ""
 	})
 }
@@ -123,17 +126,7 @@ func (s *connection) withQuorumHint(ctx context.Context, err error, file string)
 		return err
 	}
 
-	voters, reachable := 0, 0
-	for _, m := range r.GetMembers() {
-		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			continue
-		}
-		voters++
-		if m.GetReachable() {
-			reachable++
-		}
-	}
-
+	voters, reachable := countReachableVoters(r)
 	if 2*reachable > voters {
 		return err
 	}

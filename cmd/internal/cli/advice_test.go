@@ -60,7 +60,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	alone := f.configs(slog.New(slog.DiscardHandler))[2]
+	alone := d.configs[2]
 	d.nodes[2], err = stave.Start(t.Context(), alone)
 	if err != nil {
 		t.Fatal(err)

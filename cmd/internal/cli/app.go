@@ -15,9 +15,11 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/raftnode"
 )
 
 const (
+	// defaultEndpoint is the API address of a node that was started without addresses.
 	defaultEndpoint = "127.0.0.1:7401"
 	defaultTimeout  = 10 * time.Second
 	// connectTimeout is the time allowed for the first connection to any node. It is longer than
@@ -25,41 +27,48 @@ const (
 	connectTimeout = 3 * time.Second
 )
 
-// app holds the state of one invocation: its input, its output and the global flags.
+// app holds the state of one command line: its input, its output and the global flags.
 type app struct {
-	// flush, if set, is called before the process exits; see detachOutput.
-	flush     func()
-	in        io.Reader
-	out, errs io.Writer
-	env       func(string) (string, bool)
-	// atTerminal forces the CLI to behave as if a user were at a terminal. If atTerminal is false,
-	// the CLI detects whether there is a terminal.
+	in   io.Reader
+	out  io.Writer
+	errs io.Writer
+	// env reads the environment, as os.LookupEnv does.
+	env func(string) (string, bool)
+	// atTerminal makes commands behave as if a user were at a terminal. By default, they detect that.
 	atTerminal bool
 	// dial connects to nodes. If it is nil, TCP is used.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
-	// The start field, if not nil, is called instead of stave.Start.
+	// start, if not nil, is called instead of stave.Start.
 	start func(context.Context, stave.Config) (*stave.Server, error)
-
-	output      outputFlag
-	endpoints   []string
-	certs       certFlags
-	tokenFile   string
-	timeout     time.Duration
-	waits       bool // true if --timeout was set; the command then waits for the cluster to start
-	consistency consistencyFlag
-	maxAge      time.Duration
-
-	// The parsed flag is set once the command line has been parsed. Any earlier error is a usage
-	// error.
-	parsed bool
-
 	// errorLog, if set, receives the final error of a server that logs in JSON format.
 	errorLog *slog.Logger
+
+	// endpoints is the value of --endpoints. ResolveEndpoints also applies the environment and the default.
+	endpoints []string
+	// timeout is the value of --timeout. Zero disables it.
+	timeout time.Duration
+	// timeoutGiven is true if --timeout was set. The command then waits for the cluster to start.
+	timeoutGiven bool
+	output       outputFlag
+	certs        certFlags
+	tokenFile    string
+	consistency  consistencyFlag
+	maxAge       time.Duration
+
+	// parsed is set once the command line has been parsed. Any earlier error is a usage error.
+	parsed bool
+	// flush, if set, is called before the process exits; see detachOutput.
+	flush func()
 }
 
 // run executes one command line and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
-	root := a.root()
+	return a.execute(ctx, a.root(), args)
+}
+
+// execute runs a command line, prints any error, and returns the exit code. The root command must have been
+// passed to initRoot.
+func (a *app) execute(ctx context.Context, root *cobra.Command, args []string) int {
 	root.SetArgs(append([]string{}, args...)) // with a nil slice, cobra would use os.Args
 	root.SetIn(a.in)
 	texts := &textWriter{w: a.out}
@@ -126,6 +135,7 @@ func hasJSONFlag(args []string) bool {
 	return false
 }
 
+// root returns the tree of all commands.
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "stave",
@@ -138,46 +148,9 @@ when the partition is created, and a table's default bucket count can be changed
   stave database create shop
   stave table create shop.orders --column 'id INT' --column 'dt STRING' --partition-key dt --bucket-key id --buckets 4
   stave partition create shop.orders dt=2026-11-30`,
-		Version:       readVersion().Version,
-		SilenceErrors: true,
-		SilenceUsage:  true,
-		PersistentPreRunE: func(c *cobra.Command, _ []string) error {
-			a.parsed, a.waits = true, c.Flags().Changed("timeout")
-			if err := checkGlobalFlags(c); err != nil {
-				return err
-			}
-			if err := checkDurations(c.Flags()); err != nil {
-				return err
-			}
-			if !c.Flags().Changed("max-age") {
-				return nil
-			}
-			return a.consistency.limitAge(a.maxAge)
-		},
+		Version: raftnode.ReadBuild().Version,
 	}
 
-	root.CompletionOptions.DisableDefaultCmd = true
-	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
-		if usage := (*usageError)(nil); errors.As(err, &usage) {
-			return usage
-		}
-		return usagef("%s; see '%s --help'", flagError(err), c.CommandPath())
-	})
-
-	a.output = outputTable
-	f := root.PersistentFlags()
-	f.VarP(&a.output, "output", "o", "output format: table or json")
-	f.StringSliceVar(&a.endpoints, "endpoints", nil,
-		"comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+defaultEndpoint+")")
-	a.certs.define(f)
-	f.StringVar(&a.tokenFile, "token-file", "",
-		"authenticate with the token in this file instead of a certificate; "+
-			"requires ca.crt (env STAVE_TOKEN holds the token itself)")
-	f.DurationVar(&a.timeout, "timeout", defaultTimeout,
-		"timeout for a request, including retries (0 disables it); "+
-			"unless this flag is set, fail after 3s if no node is reachable")
-	f.Var(&a.consistency, "consistency", "read consistency: linearizable, stale or at-least:REV[@INCARNATION]")
-	f.DurationVar(&a.maxAge, "max-age", 0, "maximum staleness allowed for stale reads (implies --consistency stale)")
 	addSection(root, "Run a cluster", a.devCommand(), a.serverCommand())
 	addSection(root, "Tables and routing", a.databaseCommand(), a.tableCommand(), a.partitionCommand(), a.layoutCommand(),
 		a.routeCommand(), a.lakeCommand(), a.watchCommand())
@@ -188,17 +161,36 @@ when the partition is created, and a table's default bucket count can be changed
 		a.exportCommand(), a.importCommand(), a.zookeeperCommand(), a.debugCommand(), a.benchCommand())
 	addSection(root, "Other", a.versionCommand(), a.completionCommand())
 	root.SetHelpCommandGroupID("Other")
+
+	a.initRoot(root)
+	return root
+}
+
+// initRoot adds the global flags, argument checks, completions and usage errors to a complete command tree.
+func (a *app) initRoot(root *cobra.Command) {
+	root.SilenceErrors = true
+	root.SilenceUsage = true
+	root.CompletionOptions.DisableDefaultCmd = true
+	root.PersistentPreRunE = a.applyGlobalFlags
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if usage, ok := errors.AsType[*usageError](err); ok {
+			return usage
+		}
+		return usagef("%s; see '%s --help'", flagError(err), c.CommandPath())
+	})
+	a.defineGlobalFlags(root.PersistentFlags())
 	a.finish(root)
+
+	// By default, cobra's help succeeds for an unknown command.
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) // the command exists
 	help.Args = func(_ *cobra.Command, args []string) error {
-		// RequireSubcommand returns the error.
-		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() {
+		c, rest, _ := root.Find(args) // requireSubcommand returns a better error
+		if len(rest) > 0 && c.HasSubCommands() {
 			return requireSubcommand(c, rest)
 		}
 		return nil
 	}
-	return root
 }
 
 // addSection adds commands to root and lists them under a title in its help.
@@ -216,8 +208,11 @@ func isTerminal(w io.Writer) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// The json method reports whether the output format is JSON.
+// json reports whether the output format is JSON.
 func (a *app) json() bool { return a.output == outputJSON }
 
 // readConsistency returns the consistency level for read requests. Nil means linearizable.
 func (a *app) readConsistency() *pb.Consistency { return a.consistency.proto() }
+
+// hasConsistency reports whether --consistency was set.
+func (a *app) hasConsistency() bool { return a.consistency.given }

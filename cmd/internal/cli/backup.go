@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +24,10 @@ type backupFlags struct {
 	retention time.Duration
 }
 
-const defaultBackupInterval, defaultBackupRetention = time.Hour, 30 * 24 * time.Hour
+const (
+	defaultBackupInterval  = time.Hour
+	defaultBackupRetention = 30 * 24 * time.Hour
+)
 
 func (f *backupFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.to, "backup-to", "",
@@ -56,7 +58,10 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 		return stave.BackupConfig{}, fmt.Errorf("--backup-to: %w", err)
 	}
 
-	cfg := stave.BackupConfig{Store: store, Interval: f.interval, Retention: cmp.Or(f.retention, -1)}
+	cfg := stave.BackupConfig{Store: store, Interval: f.interval, Retention: f.retention}
+	if f.retention == 0 {
+		cfg.Retention = -1 // keeps all backups, while 0 would select the default
+	}
 	if dir, ok := store.(backup.Directory); ok { // the node checks Dir when it starts
 		cfg.Store = nil
 		cfg.Dir = string(dir)
@@ -148,16 +153,13 @@ server's --backup-to flag. Files that are not backups are ignored.`,
 
 // withSnapshot calls the do callback with the local path of a snapshot file. If name is an object
 // store URL, the snapshot is first downloaded to a temporary file.
-func (a *app) withSnapshot(ctx context.Context, name string, do func(path string) error) error {
+func (a *app) withSnapshot(ctx context.Context, name string, do func(path string) error) (err error) {
 	repo, file, remote, err := openBackupFile(name)
 	if err != nil {
 		return usagef("%s", err)
 	}
 
-	fetch := func(w *os.File) error { return repo.Fetch(ctx, file, w) }
-	if name == "-" {
-		fetch = func(w *os.File) error { _, err := io.Copy(w, a.in); return err }
-	} else if !remote {
+	if name != "-" && !remote {
 		return do(name)
 	}
 
@@ -166,11 +168,15 @@ func (a *app) withSnapshot(ctx context.Context, name string, do func(path string
 		return local("fetch %s: %w", name, err)
 	}
 
-	err = errors.Join(fetch(tmp), tmp.Close())
-	if err != nil {
-		err = local("%w", err)
+	defer func() { err = errors.Join(err, os.Remove(tmp.Name())) }()
+
+	if remote {
+		err = repo.Fetch(ctx, file, tmp)
 	} else {
-		err = do(tmp.Name())
+		_, err = io.Copy(tmp, a.in)
 	}
-	return errors.Join(err, os.Remove(tmp.Name()))
+	if err := errors.Join(err, tmp.Close()); err != nil {
+		return local("%w", err)
+	}
+	return do(tmp.Name())
 }

@@ -100,7 +100,7 @@ func (a *app) bench(ctx context.Context, f benchFlags) (err error) {
 	b := &bencher{app: a, flags: f, database: fmt.Sprintf("bench_%d", time.Now().UnixMicro())}
 	defer func() { err = errors.Join(err, b.close()) }()
 
-	if err := b.open(ctx); err != nil {
+	if err := b.open(); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, b.remove(context.WithoutCancel(ctx))) }()
@@ -117,7 +117,7 @@ func (a *app) bench(ctx context.Context, f benchFlags) (err error) {
 		}
 		r, err := b.measure(ctx, kind)
 		if ctx.Err() != nil {
-			return &localError{err: errors.New("interrupted")}
+			return local("interrupted")
 		}
 		if r.Operations == 0 && failed == nil {
 			failed = err
@@ -145,13 +145,14 @@ type bencher struct {
 	sessions []*connection
 }
 
-func (b *bencher) open(context.Context) error {
+func (b *bencher) open() error {
 	if b.flags.batch {
 		s, err := b.app.connect(client.WithBatching(true))
-		if err == nil {
-			b.sessions = append(b.sessions, s)
+		if err != nil {
+			return err
 		}
-		return err
+		b.sessions = append(b.sessions, s)
+		return nil
 	}
 
 	for range (b.flags.workers + workersPerClient - 1) / workersPerClient {
@@ -207,12 +208,17 @@ func (b *bencher) remove(ctx context.Context) error {
 	defer cancel()
 	s := b.sessions[0]
 	_, err := s.catalog.DropDatabase(ctx, &pb.DropDatabaseRequest{Name: b.database, Cascade: true, IfExists: true})
-	errs := []error{err}
-	if slices.Contains(b.flags.kinds, "kv") && err == nil {
-		for w := range b.flags.workers {
-			_, err := s.kv.Delete(ctx, &pb.DeleteRequest{Key: b.key(w), IfExists: true})
-			errs = append(errs, err)
-		}
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(b.flags.kinds, "kv") {
+		return nil
+	}
+
+	var errs []error
+	for worker := range b.flags.workers {
+		_, err := s.kv.Delete(ctx, &pb.DeleteRequest{Key: b.key(worker), IfExists: true})
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

@@ -29,8 +29,11 @@ func (b *bencher) measure(ctx context.Context, kind string) (benchResult, error)
 	for w := range tallies {
 		group.Go(func() {
 			op := b.operation(kind, w)
-			for n := 0; ctx.Err() == nil && (n == 0 || time.Since(start) < b.flags.duration); n++ {
+			for n := 0; ctx.Err() == nil; n++ {
 				tallies[w].call(ctx, b.app, op, n)
+				if time.Since(start) >= b.flags.duration {
+					return
+				}
 			}
 		})
 	}

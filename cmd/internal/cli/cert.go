@@ -25,6 +25,7 @@ type certFlags struct {
 	files certs.Files // a path that is set here overrides the default file in dir
 }
 
+// define adds the flags to s.
 func (f *certFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.dir, "certs-dir", "",
 		"directory containing ca.crt, tls.crt and tls.key, as created by 'stave cert' (env STAVE_CERTS_DIR)")
@@ -44,13 +45,16 @@ func (f *certFlags) locate() (certs.Files, bool, error) {
 
 	out := certs.InDir(f.dir)
 	for _, file := range []struct {
-		flag        string
-		given, name *string
+		flag  string
+		given string
+		path  *string
 	}{
-		{"--tls-ca", &f.files.CA, &out.CA}, {"--tls-cert", &f.files.Cert, &out.Cert}, {"--tls-key", &f.files.Key, &out.Key},
+		{flag: "--tls-ca", given: f.files.CA, path: &out.CA},
+		{flag: "--tls-cert", given: f.files.Cert, path: &out.Cert},
+		{flag: "--tls-key", given: f.files.Key, path: &out.Key},
 	} {
-		if *file.given != "" {
-			*file.name = *file.given
+		if file.given != "" {
+			*file.path = file.given
 		} else if f.dir == "" {
 			return out, false, usagef("either %s or --certs-dir must be set", file.flag)
 		}
@@ -118,7 +122,7 @@ type issuedCert struct {
 func (a *app) showCert(dir string, ends time.Time, text string, args ...any) error {
 	day := ends.UTC().Format(time.DateOnly)
 	if a.json() {
-		return a.show(issuedCert{dir, day}, nil)
+		return a.show(issuedCert{Directory: dir, Expires: day}, nil)
 	}
 	return a.print(fmt.Sprintf("Created %s, valid until %s. %s\n", dir, day, fmt.Sprintf(text, args...)))
 }
@@ -153,7 +157,10 @@ address can change.`,
 		Example: "  stave cert node n1 10.0.0.1 stave-1.internal",
 	}, certDays, func(i certs.Issue, args []string) error {
 		dir, err := i.Node(args[0], args[1:])
-		return a.showIssued(dir, err, `Copy it to the host of %[2]s, and make it readable only by the user that runs the node:
+		if err != nil {
+			return err
+		}
+		return a.showIssued(dir, `Copy it to the host of %[2]s, and make it readable only by the user that runs the node:
   scp -r %[1]s HOST:/etc/stave/certs
   stave server --id %[2]s --certs-dir /etc/stave/certs ...`, dir, args[0])
 	})
@@ -166,15 +173,15 @@ func (a *app) certClient() *cobra.Command {
 		Example:     "  stave cert client alice",
 	}, certDays, func(i certs.Issue, args []string) error {
 		dir, err := i.Client(args[0])
-		return a.showIssued(dir, err, `To use it, on this machine or after copying it to another:
+		if err != nil {
+			return err
+		}
+		return a.showIssued(dir, `To use it, on this machine or after copying it to another:
   export STAVE_CERTS_DIR=%s`, dir)
 	})
 }
 
-func (a *app) showIssued(dir string, err error, text string, args ...any) error {
-	if err != nil {
-		return err
-	}
+func (a *app) showIssued(dir string, text string, args ...any) error {
 	c, err := certs.Open(certs.InDir(dir))
 	if err != nil {
 		return err

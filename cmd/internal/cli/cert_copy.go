@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 func (a *app) certCopy() *cobra.Command {
@@ -23,7 +24,9 @@ Helm chart uses this to give each server only its own key.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if follow {
 				a.followCerts(c.Context(), args[0], args[1])
-			} else if err := copyCerts(args[0], args[1]); err != nil {
+				return nil
+			}
+			if err := copyCerts(args[0], args[1]); err != nil {
 				return local("%w", err)
 			}
 			return nil
@@ -35,17 +38,16 @@ Helm chart uses this to give each server only its own key.`,
 }
 
 func (a *app) followCerts(ctx context.Context, from, to string) {
-	for reported := ""; ; {
+	reported := "" // the last warning, which is not repeated
+	for {
 		if err := copyCerts(from, to); err == nil {
 			reported = ""
 		} else if err.Error() != reported {
 			reported = err.Error()
 			a.warn("warning: %s", err)
 		}
-		select {
-		case <-ctx.Done():
+		if err := platform.Sleep(ctx, time.Second); err != nil {
 			return
-		case <-time.After(time.Second):
 		}
 	}
 }

@@ -43,10 +43,14 @@ the next step of an upgrade.`,
 		Example: "  stave cluster status --consistency linearizable",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		read := a.readConsistency()
-		if a.consistency.given && read == nil {
+		if a.hasConsistency() && read == nil {
 			read = linearizable()
 		}
-		return a.showStatus(a.majorityStatus(ctx, s, read))
+		resp, err := a.majorityStatus(ctx, s, read)
+		if err != nil {
+			return err
+		}
+		return a.showStatus(resp)
 	})
 }
 
@@ -55,10 +59,7 @@ func linearizable() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
 }
 
-func (a *app) showStatus(r *pb.StatusResponse, err error) error {
-	if err != nil {
-		return err
-	}
+func (a *app) showStatus(r *pb.StatusResponse) error {
 	if a.json() {
 		return a.show(r, nil)
 	}
@@ -88,7 +89,8 @@ func statusVerdict(r *pb.StatusResponse) []*grid {
 	}
 
 	// The response to a membership change does not include which members are reachable.
-	if !slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool { return m.Reachable == nil }) {
+	unqueried := func(m *pb.MemberStatus) bool { return m.Reachable == nil }
+	if !slices.ContainsFunc(r.GetMembers(), unqueried) {
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
 		if len(problems) == 0 {
 			verdict.add("healthy: " + toleranceText(r))
@@ -210,11 +212,12 @@ func conditionsOf(v *pb.StatusResponse) []string {
 // showChange prints the cluster status after a membership change. If the change had no effect, it
 // also prints a notice. The notice is omitted from JSON output, which has a "changed" field
 // instead.
-func (a *app) showChange(already string, r *pb.StatusResponse, err error) error {
-	if err == nil && r.Changed != nil && !r.GetChanged() && !a.json() {
+func (a *app) showChange(already string, r *pb.StatusResponse) error {
+	unchanged := r.Changed != nil && !r.GetChanged()
+	if unchanged && !a.json() {
 		a.notice("nothing changed: %s", already)
 	}
-	return a.showStatus(r, err)
+	return a.showStatus(r)
 }
 
 func limitsText(l *pb.Limits) string {
@@ -242,12 +245,16 @@ until it is promoted. A node that is listed in its own --initial-cluster promote
 		}
 		id, addr, _ := strings.Cut(args[0], "=")
 		r, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
+		if err != nil {
+			return err
+		}
+
 		if r.GetChanged() && !a.json() {
 			a.notice("node %s was added as a non-voting member: unless it is listed in its own --initial-cluster, "+
 				"run 'stave cluster promote %s' once it has caught up", id, id)
 		}
 		return a.showChange(fmt.Sprintf("node %s is already a member at %s; "+
-			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)
+			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r)
 	})
 }
 
@@ -257,7 +264,10 @@ func (a *app) clusterPromote() *cobra.Command {
 		Example: "  stave cluster promote n4",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
-		return a.showChange("node "+args[0]+" is already a voter", r, err)
+		if err != nil {
+			return err
+		}
+		return a.showChange("node "+args[0]+" is already a voter", r)
 	})
 }
 
@@ -266,7 +276,11 @@ func (a *app) clusterRemove() *cobra.Command {
 		Use: "remove ID", Short: "Remove a member permanently (a leader transfers leadership first)",
 		Example: "  stave cluster remove n3",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))
+		resp, err := s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]})
+		if err != nil {
+			return err
+		}
+		return a.showStatus(resp)
 	})
 }
 
@@ -282,10 +296,14 @@ member must be running that version. Afterward, versions with a lower level no l
 		},
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.cluster.FinalizeUpgrade(ctx, &pb.FinalizeUpgradeRequest{})
+		if err != nil {
+			return err
+		}
+
 		if r.GetChanged() && !a.json() {
 			a.notice("the upgrade is finalized: the cluster is at feature level %d", r.GetCluster().GetFeatureLevel())
 		}
-		return a.showChange(fmt.Sprint("the cluster is already at feature level ", r.GetCluster().GetFeatureLevel()), r, err)
+		return a.showChange(fmt.Sprint("the cluster is already at feature level ", r.GetCluster().GetFeatureLevel()), r)
 	})
 
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
@@ -305,10 +323,11 @@ func (a *app) clusterTransfer() *cobra.Command {
 		// The response arrives before the new leader is known. A linearizable read waits for the
 		// election.
 		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
-		if err == nil {
-			r.Changed = done.Changed
+		if err != nil {
+			return err
 		}
-		return a.showChange("node "+id+" is already the leader", r, err)
+		r.Changed = done.Changed
+		return a.showChange("node "+id+" is already the leader", r)
 	})
 }
 
@@ -324,7 +343,11 @@ func (a *app) clusterLimits() *cobra.Command {
 			return usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes or " +
 				"--znode-quota-bytes to a positive value")
 		}
-		return a.showResult(s.cluster.SetLimits(ctx, &r))
+		resp, err := s.cluster.SetLimits(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 
 	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
@@ -369,7 +392,11 @@ replacement. Settings that are not specified are left unchanged.`,
 		if r.Voters == nil && r.RemoveAfterMs == nil {
 			return usagef("nothing to change: specify --voters or --remove-after")
 		}
-		return a.showResult(s.cluster.SetMemberSettings(ctx, &r))
+		resp, err := s.cluster.SetMemberSettings(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 
 	f := c.Flags()

@@ -15,7 +15,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const (
@@ -39,7 +39,11 @@ func (a *app) memberCommand(c *cobra.Command, do action) *cobra.Command {
 			if err := do(ctx, s, args); err != nil {
 				return err
 			}
-			return a.showStatus(a.settledStatus(ctx, s))
+			resp, err := a.settledStatus(ctx, s)
+			if err != nil {
+				return err
+			}
+			return a.showStatus(resp)
 		})
 	}
 	return c
@@ -89,8 +93,11 @@ create a second cluster if this command is not running.`,
 		}
 
 		a.notice("node %s was removed: if this command fails, continue with 'stave cluster %s %[1]s=HOST:PORT'", id, resume)
-		if err := a.addMember(ctx, s, id, addr); err != nil || nonVoter {
+		if err := a.addMember(ctx, s, id, addr); err != nil {
 			return err
+		}
+		if nonVoter {
+			return nil
 		}
 		return a.promoteMember(ctx, s, id)
 	})
@@ -129,17 +136,7 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 		}
 	}
 
-	var extra []string
-	for _, m := range r.GetMembers() {
-		switch id := m.GetMember().GetNodeId(); {
-		case slices.Contains(ids, id):
-		case m.GetReachable():
-			extra = append(extra, id)
-		default: // goes first, because the quorum may depend on the others until then
-			extra = slices.Insert(extra, 0, id)
-		}
-	}
-
+	extra := unlistedMembers(r, ids)
 	if len(extra) > 0 {
 		if err := a.confirm(ctx, yes, "Remove "+strings.Join(extra, ", ")+" from the cluster?"); err != nil {
 			return err
@@ -150,13 +147,14 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	for _, id := range ids {
 		m := memberOf(r, id)
 		if m == nil {
-			err = a.addMember(ctx, s, id, want[id])
+			if err := a.addMember(ctx, s, id, want[id]); err != nil {
+				return err
+			}
 		}
-		if err == nil && m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			err = a.promoteMember(ctx, s, id)
-		}
-		if err != nil {
-			return err
+		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			if err := a.promoteMember(ctx, s, id); err != nil {
+				return err
+			}
 		}
 	}
 
@@ -173,6 +171,24 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	return nil
 }
 
+// unlistedMembers returns the members that are not in ids, in the order in which to remove them. Unreachable members
+// go first, because the quorum may depend on the others until then.
+func unlistedMembers(r *pb.StatusResponse, ids []string) []string {
+	var unlisted []string
+	for _, m := range r.GetMembers() {
+		id := m.GetMember().GetNodeId()
+		if slices.Contains(ids, id) {
+			continue
+		}
+		if m.GetReachable() {
+			unlisted = append(unlisted, id)
+		} else {
+			unlisted = slices.Insert(unlisted, 0, id)
+		}
+	}
+	return unlisted
+}
+
 func addressRequired(id string) error {
 	return local("node %s is not a member: to add it, specify its Raft address as %[1]s=HOST:PORT", id)
 }
@@ -182,7 +198,10 @@ func memberArgs(args []string, addrOptional bool) (map[string]string, error) {
 	out := map[string]string{}
 	for _, arg := range args {
 		id, addr, hasAddr := strings.Cut(arg, "=")
-		if _, _, err := net.SplitHostPort(addr); err != nil && (hasAddr || !addrOptional) || id == "" {
+		_, _, err := net.SplitHostPort(addr)
+		omitted := addrOptional && !hasAddr
+		validAddr := err == nil || omitted
+		if id == "" || !validAddr {
 			return nil, usagef("invalid member %q: expected ID=HOST:PORT", arg)
 		}
 		if _, twice := out[id]; twice {
@@ -217,32 +236,45 @@ func (a *app) awaitStatus(ctx context.Context, s *connection) (r *pb.StatusRespo
 // settledStatus returns the first status that reports no problem, or the last one within settleTime.
 func (a *app) settledStatus(ctx context.Context, s *connection) (*pb.StatusResponse, error) {
 	r, err := a.awaitStatus(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
-	for err == nil && reportsProblem(r) && consensus.Sleep(ctx, memberPause) == nil {
+
+	for reportsProblem(r) {
+		if err := platform.Sleep(ctx, memberPause); err != nil {
+			break
+		}
 		if next, err := memberStatus(ctx, s); err == nil {
 			r = next
 		}
 	}
-	return r, err
+	return r, nil
 }
 
 func reportsProblem(r *pb.StatusResponse) bool {
-	return len(r.GetConditions())+len(r.GetPlannedActions()) > 0 ||
-		slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool {
-			return !m.GetReachable() || len(m.GetConditions()) > 0
-		})
+	if len(r.GetConditions()) > 0 || len(r.GetPlannedActions()) > 0 {
+		return true
+	}
+	return slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool {
+		return !m.GetReachable() || len(m.GetConditions()) > 0
+	})
 }
 
 func (a *app) awaitReachable(ctx context.Context, s *connection, ids []string) error {
 	return a.retryStep(ctx, "reach the remaining members", func(ctx context.Context) error {
 		r, err := memberStatus(ctx, s)
+		if err != nil {
+			return err
+		}
 		for _, id := range ids {
-			if err == nil && !memberOf(r, id).GetReachable() {
-				err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "node " + id + " is not responding"}
+			if !memberOf(r, id).GetReachable() {
+				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "node " + id + " is not responding"}
 			}
 		}
-		return err
+		return nil
 	})
 }
 
@@ -263,9 +295,13 @@ func (a *app) promoteMember(ctx context.Context, s *connection, id string) error
 func (a *app) removeMember(ctx context.Context, s *connection, id string) error {
 	return a.retryStep(ctx, "remove "+id, func(ctx context.Context) error {
 		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable()})
-		if err == nil && memberOf(r, id) != nil {
-			_, err = s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
+		if err != nil {
+			return err
 		}
+		if memberOf(r, id) == nil { // an earlier attempt may have succeeded
+			return nil
+		}
+		_, err = s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
 		return err
 	})
 }
@@ -277,11 +313,11 @@ func (a *app) retryStep(ctx context.Context, what string, step func(context.Cont
 		attempt, cancel := a.withTimeout(ctx)
 		err := step(attempt)
 		cancel()
-		if !slices.ContainsFunc([]error{
-			catalog.ErrUnavailable, catalog.ErrBusy, catalog.ErrOutcomeUnknown, context.DeadlineExceeded,
-		}, func(transient error) bool { return errors.Is(err, transient) }) {
+		if !isTransient(err) {
 			return err
 		}
+
+		// Report only the first failure, and do not let the final timeout replace a real cause.
 		if last == nil {
 			a.notice("waiting to %s: %s", what, err)
 		}
@@ -289,10 +325,13 @@ func (a *app) retryStep(ctx context.Context, what string, step func(context.Cont
 			last = err
 		}
 
-		select {
-		case <-ctx.Done():
+		if err := platform.Sleep(ctx, memberPause); err != nil {
 			return fmt.Errorf("%s: %w", what, last)
-		case <-time.After(memberPause):
 		}
 	}
+}
+
+func isTransient(err error) bool {
+	return errors.Is(err, catalog.ErrUnavailable) || errors.Is(err, catalog.ErrBusy) ||
+		errors.Is(err, catalog.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded)
 }

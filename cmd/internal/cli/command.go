@@ -47,7 +47,7 @@ func (a *app) finish(c *cobra.Command) {
 
 	for flag, words := range flagWords {
 		complete := cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
-		// C has no such flag, or a subcommand registered it.
+		// This fails if c has no such flag, or a subcommand registered it.
 		_ = c.RegisterFlagCompletionFunc(flag, complete)
 	}
 
@@ -97,10 +97,11 @@ func argumentsOf(c *cobra.Command) []string {
 func checkArgs(c *cobra.Command, args []string) error {
 	minimum, maximum := 0, 0
 	for _, word := range argumentsOf(c) {
-		if word[0] != '.' {
-			maximum++
+		if strings.HasPrefix(word, ".") {
+			continue
 		}
-		if word[0] != '.' && word[0] != '[' {
+		maximum++
+		if !strings.HasPrefix(word, "[") {
 			minimum++
 		}
 	}

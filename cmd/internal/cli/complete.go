@@ -58,7 +58,8 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 	}
 
 	creates := c.Name() == "create" && len(args) >= len(words)-1
-	if creates || len(args) >= len(words) && !more {
+	noneLeft := len(args) >= len(words) && !more
+	if creates || noneLeft {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 
@@ -132,6 +133,7 @@ func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }
 
+// namesOf returns the name of each row.
 func namesOf[R any](rows []R, name func(R) string) []string {
 	out := make([]string, len(rows))
 	for i, row := range rows {

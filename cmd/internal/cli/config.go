@@ -67,15 +67,17 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 		return nil
 	}
 
-	if e, ok := file.entries[flag.Name]; ok {
-		values := []string{e.value}
-		if e.items != nil && flag.Value.Type() == "stringArray" { // such a flag does not split at commas
-			values = e.items
-		}
-		for _, v := range values {
-			if err := f.Set(flag.Name, v); err != nil {
-				return fmt.Errorf("%s: %s", file.at(flag.Name), flagError(err))
-			}
+	e, ok := file.entries[flag.Name]
+	if !ok {
+		return nil
+	}
+	values := []string{e.value}
+	if e.items != nil && flag.Value.Type() == "stringArray" { // such a flag does not split at commas
+		values = e.items
+	}
+	for _, v := range values {
+		if err := f.Set(flag.Name, v); err != nil {
+			return fmt.Errorf("%s: %s", file.at(flag.Name), flagError(err))
 		}
 	}
 	return nil
@@ -94,9 +96,10 @@ type configFile struct {
 }
 
 type configEntry struct {
-	spelled, value string
-	items          []string // the elements, if the value is an array
-	line           int
+	spelled string // the key as the file has it
+	value   string
+	items   []string // the elements, if the value is an array
+	line    int
 }
 
 func (c configFile) at(key string) string { return fmt.Sprintf("%s:%d", c.path, c.entries[key].line) }
@@ -182,7 +185,8 @@ func keyLines(text string) map[string]int {
 		name, _, _ = strings.Cut(name, "]")
 		name, _, _ = strings.Cut(name, ".")
 		name = strings.Trim(strings.TrimSpace(name), `"'`)
-		if _, ok := out[name]; !ok && name != "" && name[0] != '#' {
+		isKey := name != "" && name[0] != '#'
+		if _, seen := out[name]; isKey && !seen {
 			out[name] = i + 1
 		}
 	}

@@ -39,9 +39,10 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
 	opts = append(opts, client.WithClusterMismatchHandler(func(err error) { a.warn("warning: %s", err) }))
 	if a.timeout > 0 { // the client timeout also limits how long a stream may take to start
-		opts = append(opts, client.WithTimeout(min(max(a.timeout, time.Millisecond), 24*time.Hour)))
+		clamped := min(max(a.timeout, time.Millisecond), 24*time.Hour)
+		opts = append(opts, client.WithTimeout(clamped))
 	}
-	if !a.waits {
+	if !a.timeoutGiven {
 		opts = append(opts, client.WithConnectTimeout(connectTimeout))
 	}
 	if a.dial != nil {
@@ -83,7 +84,7 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	}, nil
 }
 
-// The "only" method returns a copy of the app whose connections use the node at addr and never fail
+// only returns a copy of the app whose connections use the node at addr and never fail
 // over.
 func (a *app) only(addr string) *app {
 	dial := a.dial
@@ -136,7 +137,8 @@ func (a *app) addresses() (endpoints []string, from string) {
 // token returns the token from --token-file. If that flag is not set, it returns the value of
 // STAVE_TOKEN, which may be empty.
 func (a *app) token() (string, error) {
-	text, from := "", "STAVE_TOKEN"
+	text, inEnv := a.env("STAVE_TOKEN")
+	from := "STAVE_TOKEN"
 	if a.tokenFile != "" {
 		data, err := os.ReadFile(a.tokenFile)
 		if err != nil {
@@ -144,10 +146,8 @@ func (a *app) token() (string, error) {
 		}
 		text = string(data)
 		from = "--token-file " + a.tokenFile
-	} else if v, ok := a.env("STAVE_TOKEN"); !ok || v == "" {
+	} else if !inEnv || text == "" {
 		return "", nil
-	} else {
-		text = v
 	}
 
 	text = strings.TrimSpace(text)
@@ -219,11 +219,7 @@ func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.C
 }
 
 // receive calls f with every message of a stream.
-func receive[T any](stream grpc.ServerStreamingClient[T], err error, f func(*T) error) error {
-	if err != nil {
-		return err
-	}
-
+func receive[T any](stream grpc.ServerStreamingClient[T], f func(*T) error) error {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

@@ -25,9 +25,9 @@ func (a *app) showDatabases(v any, list ...*pb.Database) error {
 	return a.show(v, g)
 }
 
-func (a *app) showDatabase(r *pb.DatabaseResponse, err error) error {
+func (a *app) showDatabase(r *pb.DatabaseResponse) error {
 	if r.GetDatabase() == nil {
-		return a.showResult(r, err)
+		return a.showResult(r)
 	}
 	return a.showDatabases(r, r.GetDatabase())
 }
@@ -39,7 +39,11 @@ func (a *app) databaseCreate() *cobra.Command {
 		Example: "  stave database create shop --comment 'orders and clicks' --property owner=web",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
-		return a.showDatabase(s.catalog.CreateDatabase(ctx, &r))
+		resp, err := s.catalog.CreateDatabase(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showDatabase(resp)
 	})
 	c.Flags().StringVar(&r.Comment, "comment", "", "free-form description")
 	propertyFlag(c.Flags(), &r.Properties, "set a property, as `KEY=VALUE` (can be repeated)")
@@ -68,9 +72,13 @@ func (a *app) databaseGet() *cobra.Command {
 		Annotations: readsCluster(),
 		Example:     "  stave database get shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{
+		resp, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{
 			Consistency: a.readConsistency(), Name: args[0],
-		}))
+		})
+		if err != nil {
+			return err
+		}
+		return a.showDatabase(resp)
 	})
 }
 
@@ -84,7 +92,11 @@ func (a *app) databaseAlter() *cobra.Command {
 			return usagef("nothing to change: specify --comment, --property or --reset")
 		}
 		r.Name = args[0]
-		return a.showDatabase(s.catalog.AlterDatabase(ctx, &r))
+		resp, err := s.catalog.AlterDatabase(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showDatabase(resp)
 	})
 
 	f := c.Flags()
@@ -105,14 +117,18 @@ func (a *app) databaseDrop() *cobra.Command {
 		r.Name = args[0]
 		w, err := s.catalog.DropDatabase(ctx, &r)
 		if isCode(err, catalog.ErrTooLarge) {
-			if err = s.dropTables(ctx, r.Name); err == nil {
-				w, err = s.catalog.DropDatabase(ctx, &r)
+			if err := s.dropTables(ctx, r.Name); err != nil {
+				return err
 			}
+			w, err = s.catalog.DropDatabase(ctx, &r)
 		}
 		if isCode(err, catalog.ErrDatabaseNotEmpty) {
-			err = advise(err, "use --cascade to drop its tables as well")
+			return advise(err, "use --cascade to drop its tables as well")
 		}
-		return a.showResult(w, err)
+		if err != nil {
+			return err
+		}
+		return a.showResult(w)
 	})
 
 	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")

@@ -2,11 +2,9 @@ package cli
 
 import (
 	"archive/tar"
-	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -100,27 +98,12 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		return nil, err
 	}
 
-	type target struct{ id, addr string }
-	var members, targets []target
-	ids := map[string]string{}
-	for _, m := range st.GetMembers() {
-		to := target{m.GetMember().GetNodeId(), m.GetMember().GetApiAddress()}
-		ids[to.addr] = to.id
-		members = append(members, to)
-	}
-
 	endpoints, _ := a.addresses()
-	for _, addr := range endpoints {
-		if !strings.HasPrefix(addr, "dns:") { // a DNS name resolves to several nodes
-			targets = append(targets, target{ids[addr], addr})
-		}
-	}
-
 	var out []debugNode
 	var first error
-	queried := map[target]bool{}
+	queried := map[debugTarget]bool{}
 	responded := map[string]bool{}
-	for _, to := range append(targets, members...) {
+	for _, to := range debugTargets(endpoints, st) {
 		if queried[to] || responded[to.id] {
 			continue
 		}
@@ -129,8 +112,10 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		n, err := a.diagnose(ctx, to.id, to.addr)
 		switch {
 		case err != nil:
-			first = cmp.Or(first, err)
-		case responded[n.Node]:
+			if first == nil {
+				first = err
+			}
+		case responded[n.Node]: // another address of the same node
 			continue
 		default:
 			responded[n.Node] = true
@@ -142,6 +127,31 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		return nil, first
 	}
 	return out, ctx.Err()
+}
+
+// debugTarget is an address to collect diagnostics from.
+type debugTarget struct {
+	id   string // empty if no member advertises the address
+	addr string
+}
+
+// debugTargets returns the endpoints, followed by the members.
+func debugTargets(endpoints []string, st *pb.StatusResponse) []debugTarget {
+	var members []debugTarget
+	ids := map[string]string{}
+	for _, m := range st.GetMembers() {
+		member := debugTarget{id: m.GetMember().GetNodeId(), addr: m.GetMember().GetApiAddress()}
+		ids[member.addr] = member.id
+		members = append(members, member)
+	}
+
+	var targets []debugTarget
+	for _, addr := range endpoints {
+		if !strings.HasPrefix(addr, "dns:") { // a DNS name resolves to several nodes
+			targets = append(targets, debugTarget{id: ids[addr], addr: addr})
+		}
+	}
+	return append(targets, members...)
 }
 
 // diagnose collects diagnostics from the node at addr, without failing over to another node.
@@ -180,14 +190,23 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 func (x debugIndex) write(w io.Writer, dir string) error {
 	zip := gzip.NewWriter(w)
 	files := tar.NewWriter(zip)
+	if err := x.writeFiles(files, dir); err != nil {
+		return err
+	}
+	if err := files.Close(); err != nil {
+		return err
+	}
+	return zip.Close()
+}
+
+func (x debugIndex) writeFiles(files *tar.Writer, dir string) error {
 	add := func(text string, names ...string) error {
 		for i, name := range names { // the names come from the nodes and are not trusted
 			names[i] = path.Clean("/" + name)
 		}
 		name := path.Join(append([]string{dir}, names...)...)
-		if err := files.WriteHeader(&tar.Header{
-			Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: x.Time,
-		}); err != nil {
+		header := &tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: x.Time}
+		if err := files.WriteHeader(header); err != nil {
 			return err
 		}
 		_, err := io.WriteString(files, text)
@@ -195,16 +214,19 @@ func (x debugIndex) write(w io.Writer, dir string) error {
 	}
 
 	index, err := json.MarshalIndent(x, "", "  ")
-	if err == nil {
-		err = add(string(index)+"\n", "index.json")
+	if err != nil {
+		return err
+	}
+	if err := add(string(index)+"\n", "index.json"); err != nil {
+		return err
 	}
 
 	for _, n := range x.Nodes {
 		for i, name := range n.Files {
-			if err == nil {
-				err = add(n.texts[i], n.Node, name)
+			if err := add(n.texts[i], n.Node, name); err != nil {
+				return err
 			}
 		}
 	}
-	return errors.Join(err, files.Close(), zip.Close())
+	return nil
 }

@@ -88,16 +88,17 @@ func TestDebug_Collect(t *testing.T) {
 	got := map[string]int{}
 	for _, n := range index.Nodes {
 		got[n.Node+" "+n.Address] = len(n.Files)
-		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") ||
-			lacks && !strings.Contains(n.Missing[0], "connection refused") {
+		lacks := len(n.Missing) > 0
+		wrongReason := lacks && !strings.Contains(n.Missing[0], "connection refused")
+		if lacks != (n.Node == "n3") || wrongReason {
 			t.Errorf("node %s: missing files = %q; want missing files only for n3, with a connection refused error", n.Node,
 				n.Missing)
 		}
 
 		for _, name := range n.Files {
 			text := files[path.Join(n.Node, name)]
-			if !strings.Contains(text, debugFiles[name]) ||
-				name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`) {
+			wrongNode := name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`)
+			if !strings.Contains(text, debugFiles[name]) || wrongNode {
 				t.Errorf("file %s of node %s lacks the expected content: %.300q", name, n.Node, text)
 			}
 			if name == "log.txt" && strings.Contains(text, " node=n") &&

@@ -32,18 +32,33 @@ const (
 	devReady = 60 * time.Second
 )
 
-// devFlags configure an in-process cluster.
+// The ports of the first node, as offsets from the base port. The other nodes use the following ports.
+const (
+	apiPortOffset       = 1
+	httpPortOffset      = 101
+	raftPortOffset      = 201
+	zooKeeperPortOffset = 301
+	maxPort             = 65535
+)
+
+// devFlags configures a devCluster.
 type devFlags struct {
-	nodes, basePort int
-	dir, logLevel   string
-	demo, insecure  bool
-	zookeeper       stave.ZooKeeperConfig
-	memory          int64 // memory limit in bytes for all nodes combined
-	// If addrs is not nil, it overrides basePort. It lists the API, HTTP and Raft address of each
-	// node.
+	// nodes is the number of nodes.
+	nodes int
+	// dir gets a data directory for each node.
+	dir string
+	// addrs, if not nil, lists the API, HTTP and Raft address of each node, and overrides the base port.
 	addrs []string
+	// zookeeper configures the first node's port. The other nodes use the following ports.
+	zookeeper stave.ZooKeeperConfig
 	// disableLeaderBalancing makes bucket leadership independent of how long a test runs.
 	disableLeaderBalancing bool
+
+	basePort int
+	logLevel string
+	demo     bool
+	insecure bool
+	memory   int64 // memory limit in bytes for all nodes combined
 }
 
 func (a *app) devCommand() *cobra.Command {
@@ -107,10 +122,10 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 
 	f.memory = memory
 	if f.demo && f.zookeeper.Addr == "" {
-		if f.basePort+301+f.nodes > 65535 {
-			return usagef("invalid --base-port %d: must be at most %d with --demo", f.basePort, 65535-301-f.nodes)
+		if highest := maxPort - zooKeeperPortOffset - f.nodes; f.basePort > highest {
+			return usagef("invalid --base-port %d: must be at most %d with --demo", f.basePort, highest)
 		}
-		f.zookeeper.Addr = f.addr(301)
+		f.zookeeper.Addr = f.addr(zooKeeperPortOffset)
 	}
 	if f.dir == "" {
 		f.dir, err = os.MkdirTemp("", "stave-dev-*")
@@ -140,6 +155,14 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		}
 	}
 
+	if err := a.announceDev(f, d); err != nil {
+		return err
+	}
+	return a.controlDev(ctx, d)
+}
+
+// announceDev prints the addresses of the cluster. Scripts wait for the last line.
+func (a *app) announceDev(f devFlags, d *devCluster) error {
 	a.warn("console: http://%s/", d.httpAddrs[0])
 	if f.basePort == 0 {
 		a.warn("http: %s", strings.Join(d.httpAddrs, ","))
@@ -151,26 +174,27 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		a.warn("hint: %s", devHint)
 	}
 
-	if _, err := fmt.Fprintf(a.out, "ready: export STAVE_ENDPOINTS=%s\n", strings.Join(d.endpoints, ",")); err != nil {
-		return local("write output: %w", err)
-	}
-	return a.controlDev(ctx, d)
+	return a.print("ready: export STAVE_ENDPOINTS=" + strings.Join(d.endpoints, ",") + "\n")
 }
 
-// devCluster is a set of nodes within this process.
+// devCluster is a set of nodes within this process. Its slices have one element for each node. The end-to-end
+// tests of all commands run against it.
 type devCluster struct {
-	nodes          []*stave.Server // nil for a node that is stopped
-	configs        []stave.Config
-	links          []*devLink
-	endpoints      []string
-	httpAddrs      []string
+	nodes     []*stave.Server // nil for a node that is stopped
+	configs   []stave.Config  // with the actual addresses, for a restart
+	endpoints []string        // the gRPC addresses
+	httpAddrs []string
+
 	zookeeperAddrs []string
+	links          []*devLink
 }
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
 var devFlagNames = func() map[configerr.Field]string {
 	names := maps.Clone(serverFlagNames)
-	names["RaftAddr"], names["APIAddr"], names["HTTPAddr"] = "--base-port", "--base-port", "--base-port"
+	names["RaftAddr"] = "--base-port"
+	names["APIAddr"] = "--base-port"
+	names["HTTPAddr"] = "--base-port"
 	names["TLS"] = "a loopback address"
 	return names
 }()
@@ -197,7 +221,8 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 			if err != nil {
 				return nil, local("%w", err)
 			}
-			c.RaftListener, c.Peers[c.ID] = l, l.Addr().String() // all nodes share the map
+			c.RaftListener = l
+			c.Peers[c.ID] = l.Addr().String() // all nodes share the map
 		}
 	}
 
@@ -206,7 +231,8 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 			return nil, errors.Join(err, d.close())
 		}
 		s := d.nodes[i]
-		d.endpoints, d.httpAddrs = append(d.endpoints, s.APIAddr()), append(d.httpAddrs, s.HTTPAddr())
+		d.endpoints = append(d.endpoints, s.APIAddr())
+		d.httpAddrs = append(d.httpAddrs, s.HTTPAddr())
 		d.zookeeperAddrs = append(d.zookeeperAddrs, s.ZooKeeperAddr())
 	}
 	return d, nil
@@ -215,25 +241,30 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 // start starts a node, and records its addresses for a restart.
 func (d *devCluster) start(ctx context.Context, i int) error {
 	c := d.configs[i]
-	c.Logger = slog.New(mutingHandler{c.Logger.Handler(), &d.links[i].crashed})
+	c.Logger = slog.New(mutingHandler{Handler: c.Logger.Handler(), muted: &d.links[i].crashed})
 	if c.Insecure {
-		c.AdvertiseAPI, c.APIAddr = c.APIAddr, ":"+devPort(c.APIAddr)
-		c.AdvertiseHTTP, c.HTTPAddr = c.HTTPAddr, ":"+devPort(c.HTTPAddr)
+		c.AdvertiseAPI = c.APIAddr
+		c.APIAddr = ":" + devPort(c.APIAddr)
+		c.AdvertiseHTTP = c.HTTPAddr
+		c.HTTPAddr = ":" + devPort(c.HTTPAddr)
 	}
 
 	// Start does not reject exposed ports on a replaced network, so they must be rejected here.
 	if err := c.Validate(); err != nil {
 		d.links[i].crash() // closes the Raft listener
-		return &localError{configerr.Rename(err, devFlagNames)}
+		return local("%w", configerr.Rename(err, devFlagNames))
 	}
 
 	s, err := stave.Start(seams.With(ctx, seams.Set{Network: d.links[i]}), c)
 	if err != nil {
-		return &localError{configerr.Rename(err, devFlagNames)}
+		return local("%w", configerr.Rename(err, devFlagNames))
 	}
 
 	next := &d.configs[i]
-	next.RaftListener, next.RaftAddr, next.APIAddr, next.HTTPAddr = nil, s.RaftAddr(), s.APIAddr(), s.HTTPAddr()
+	next.RaftListener = nil
+	next.RaftAddr = s.RaftAddr()
+	next.APIAddr = s.APIAddr()
+	next.HTTPAddr = s.HTTPAddr()
 	if strings.HasSuffix(c.ZooKeeper.Addr, ":0") {
 		next.ZooKeeper.Addr = s.ZooKeeperAddr()
 	}
@@ -243,11 +274,12 @@ func (d *devCluster) start(ctx context.Context, i int) error {
 }
 
 func (f devFlags) check() error {
+	highest := maxPort - raftPortOffset - f.nodes
 	switch {
 	case f.nodes < 1 || f.nodes > maxDevNodes:
 		return usagef("invalid --nodes %d: must be between 1 and %d", f.nodes, maxDevNodes)
-	case f.basePort < 0 || f.basePort+201+f.nodes > 65535:
-		return usagef("invalid --base-port %d: must be between 0 and %d", f.basePort, 65535-201-f.nodes)
+	case f.basePort < 0 || f.basePort > highest:
+		return usagef("invalid --base-port %d: must be between 0 and %d", f.basePort, highest)
 	}
 	return nil
 }
@@ -259,7 +291,7 @@ func (f devFlags) nodeAddrs(i int) (api, http, raft string) {
 	if f.addrs != nil {
 		return f.addrs[3*i], f.addrs[3*i+1], f.addrs[3*i+2]
 	}
-	return f.addr(1 + i), f.addr(101 + i), f.addr(201 + i)
+	return f.addr(apiPortOffset + i), f.addr(httpPortOffset + i), f.addr(raftPortOffset + i)
 }
 
 // addr returns the address at an offset from the base port.
@@ -281,13 +313,22 @@ func (f devFlags) configs(log *slog.Logger) []stave.Config {
 			Peers: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
 			ZooKeeper: f.zookeeper, DisableLeaderBalancing: f.disableLeaderBalancing, Insecure: f.insecure,
 		}
-		if host, port, err := net.SplitHostPort(f.zookeeper.Addr); err == nil {
-			if first, err := strconv.Atoi(port); err == nil && first != 0 {
-				out[i].ZooKeeper.Addr = net.JoinHostPort(host, strconv.Itoa(first+i))
-			}
-		}
+		out[i].ZooKeeper.Addr = addToPort(f.zookeeper.Addr, i)
 	}
 	return out
+}
+
+// addToPort returns addr with a higher port. An address without a fixed, numeric port is unchanged.
+func addToPort(addr string, offset int) string {
+	host, portText, err := net.SplitHostPort(addr)
+	if err != nil {
+		return addr
+	}
+	port, err := strconv.Atoi(portText)
+	if err != nil || port == 0 {
+		return addr
+	}
+	return net.JoinHostPort(host, strconv.Itoa(port+offset))
 }
 
 // checkDir rejects a data directory that was created for a different number of nodes, or that is
@@ -297,11 +338,13 @@ func (f devFlags) checkDir() error {
 	var started, missing []string
 	for i := range f.nodes {
 		dir := filepath.Join(f.dir, devID(i))
-		if _, err := os.Stat(filepath.Join(dir, "identity.json")); errors.Is(err, fs.ErrNotExist) {
+		_, err := os.Stat(filepath.Join(dir, "identity.json"))
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
 			missing = append(missing, devID(i))
-		} else if err != nil {
+		case err != nil:
 			return local("read %s: %w", dir, err)
-		} else if !consensus.IsNew(dir) {
+		case !consensus.IsNew(dir):
 			started = append(started, devID(i))
 		}
 	}
@@ -328,9 +371,11 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, devReady)
 	defer cancel()
 	for _, n := range d.nodes {
-		if err := n.Ready(ctx); n.Err() != nil {
+		err := n.Ready(ctx)
+		if n.Err() != nil {
 			return local("node %s stopped: %w", n.ID(), configerr.Rename(n.Err(), devFlagNames))
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("no leader within %s: %w", devReady, err)
 		}
 	}

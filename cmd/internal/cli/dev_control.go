@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const devHint = "type stop or isolate to fail the leader, then restart or heal (or name a node: stop n2)"
@@ -63,9 +63,9 @@ func (a *app) readTerminal(ctx context.Context, lines chan<- string) {
 				return
 			}
 		}
-		select { // a terminal can be read again after Ctrl-D, or once the job is in the foreground
-		case <-time.After(250 * time.Millisecond):
-		case <-ctx.Done():
+
+		// A terminal can be read again after Ctrl-D, or once the job is in the foreground.
+		if err := platform.Sleep(ctx, 250*time.Millisecond); err != nil {
 			return
 		}
 	}
@@ -105,13 +105,15 @@ func (d *devCluster) execute(ctx context.Context, line string, say func(string, 
 		}
 	}
 
-	if n := len(d.filter(d.connected)); !d.hasMajority() {
+	if !d.hasMajority() {
+		n := len(d.filter(d.connected))
 		say("no majority: %d of %d nodes are connected, so writes fail until you type restart or heal", n, len(d.nodes))
 		return nil
 	}
 
 	after, err := d.awaitLeader(ctx)
-	switch took := time.Since(start).Milliseconds(); {
+	took := time.Since(start).Milliseconds()
+	switch {
 	case err != nil:
 		return err
 	case after == before:
@@ -130,21 +132,28 @@ func (d *devCluster) targets(words []string) ([]int, error) {
 	leads := func(i int) bool { return leader != nil && d.nodes[i] == leader }
 	stopped := func(i int) bool { return d.nodes[i] == nil }
 	isolated := func(i int) bool { return !stopped(i) && d.links[i].isolated.Load() }
-	command, ok := map[string]struct {
-		byDefault func(int) bool
-		none      string
-	}{
-		"stop": {leads, "the leader"}, "isolate": {leads, "the leader"},
-		"restart": {stopped, "stopped"}, "heal": {isolated, "isolated"},
-	}[words[0]]
-	if !ok || len(words) > 2 {
+
+	var byDefault func(int) bool
+	var description string
+	switch words[0] {
+	case "stop", "isolate":
+		byDefault = leads
+		description = "the leader"
+	case "restart":
+		byDefault = stopped
+		description = "stopped"
+	case "heal":
+		byDefault = isolated
+		description = "isolated"
+	}
+	if byDefault == nil || len(words) > 2 {
 		return nil, fmt.Errorf("unknown command %q: %s", strings.Join(words, " "), devHint)
 	}
 	if len(words) == 1 {
-		if found := d.filter(command.byDefault); len(found) > 0 {
+		if found := d.filter(byDefault); len(found) > 0 {
 			return found, nil
 		}
-		return nil, fmt.Errorf("no node is %s", command.none)
+		return nil, fmt.Errorf("no node is %s", description)
 	}
 
 	found := d.filter(func(i int) bool { return devID(i) == words[1] })
@@ -168,19 +177,19 @@ func (d *devCluster) filter(keep func(i int) bool) (indexes []int) {
 
 // connected reports whether a node is running and can reach other nodes, if there are any.
 func (d *devCluster) connected(i int) bool {
-	return d.nodes[i] != nil && !d.links[i].crashed.Load() && (!d.links[i].isolated.Load() || len(d.nodes) == 1)
+	running := d.nodes[i] != nil && !d.links[i].crashed.Load()
+	cutOff := d.links[i].isolated.Load() && len(d.nodes) > 1
+	return running && !cutOff
 }
 
 func (d *devCluster) hasMajority() bool { return len(d.filter(d.connected)) > len(d.nodes)/2 }
 
 // leader returns the connected node that is the leader, or nil.
 func (d *devCluster) leader() *stave.Server {
-	connected := d.filter(d.connected)
-	if at := slices.IndexFunc(connected, func(i int) bool {
-		n := d.nodes[i].Node()
-		return n != nil && n.Leads()
-	}); at >= 0 {
-		return d.nodes[connected[at]]
+	for _, i := range d.filter(d.connected) {
+		if n := d.nodes[i].Node(); n != nil && n.Leads() {
+			return d.nodes[i]
+		}
 	}
 	return nil
 }
@@ -190,12 +199,13 @@ func (d *devCluster) awaitLeader(ctx context.Context) (*stave.Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, devReady)
 	defer cancel()
 	for {
-		if s := d.leader(); s != nil && s.Ready(ctx) == nil && s == d.leader() {
-			return s, nil
+		if s := d.leader(); s != nil {
+			err := s.Ready(ctx)
+			if err == nil && s == d.leader() {
+				return s, nil
+			}
 		}
-		select {
-		case <-time.After(time.Millisecond):
-		case <-ctx.Done():
+		if err := platform.Sleep(ctx, time.Millisecond); err != nil {
 			return nil, errors.New("no leader within " + devReady.String())
 		}
 	}

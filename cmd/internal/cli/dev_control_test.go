@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -77,7 +78,8 @@ func TestDev_Controls(t *testing.T) {
 		}
 		execute(c.fail+" "+leader.ID(), `failover took \d+ ms`)
 		status(`\Aunhealthy: 2 of 3 voters working, tolerates 0 more failures\nproblem +` + leader.ID() + ": UNREACHABLE")
-		majority := runner{endpoints: []string{d.endpoints[d.filter(d.connected)[0]]}}
+		other := slices.IndexFunc(d.endpoints, func(addr string) bool { return addr != leader.APIAddr() })
+		majority := runner{endpoints: []string{d.endpoints[other]}}
 		majority.must(t, "kv", "put", "k", "v", "--expect-version", fmt.Sprint(version), "--timeout", "1m")
 		execute(strings.ReplaceAll(c.repair, "%s", leader.ID()), "the leader")
 	}

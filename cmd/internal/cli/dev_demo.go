@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -46,7 +47,7 @@ type demo struct {
 // startDemo starts the tablet servers and clients, and creates the sample data unless it exists.
 func startDemo(ctx context.Context, cluster *devCluster, log *slog.Logger) (_ *demo, err error) {
 	d := &demo{}
-	log = slog.New(mutingHandler{log.Handler(), &d.muted})
+	log = slog.New(mutingHandler{Handler: log.Handler(), muted: &d.muted})
 	c, err := client.New(cluster.endpoints, client.WithName("demo"), client.WithLogger(log))
 	if err != nil {
 		return nil, err
@@ -76,18 +77,8 @@ func startDemo(ctx context.Context, cluster *devCluster, log *slog.Logger) (_ *d
 	}
 
 	held := make(chan struct{})
-	d.tasks.Go(func() {
-		for acquired := sync.OnceFunc(func() { close(held) }); ctx.Err() == nil; {
-			if err := holdDemoLock(ctx, c, acquired); err != nil && ctx.Err() == nil {
-				log.Warn("the demo cannot acquire its lock, retrying", "error", err)
-			}
-			select {
-			case <-time.After(time.Second):
-			case <-ctx.Done():
-			}
-		}
-	})
-
+	acquired := sync.OnceFunc(func() { close(held) })
+	d.tasks.Go(func() { keepDemoLock(ctx, c, acquired, log) })
 	select {
 	case <-held:
 	case <-ctx.Done():
@@ -98,6 +89,16 @@ func startDemo(ctx context.Context, cluster *devCluster, log *slog.Logger) (_ *d
 		return nil, fmt.Errorf("create the sample znodes: %w", err)
 	}
 	return d, nil
+}
+
+// keepDemoLock acquires the sample lock again whenever it is lost, until ctx is done.
+func keepDemoLock(ctx context.Context, c *client.Client, acquired func(), log *slog.Logger) {
+	for ctx.Err() == nil {
+		if err := holdDemoLock(ctx, c, acquired); err != nil && ctx.Err() == nil {
+			log.Warn("the demo cannot acquire its lock, retrying", "error", err)
+		}
+		_ = platform.Sleep(ctx, time.Second) // the loop checks ctx
+	}
 }
 
 // holdDemoLock holds the sample lock until ctx is done or the lock is lost, as it is in a long outage.
@@ -132,10 +133,10 @@ func (d *demo) startZooKeeper(addrs []string, log *slog.Logger) (err error) {
 		path, data string
 		flags      int32
 	}{
-		{"/demo", "", 0},
-		{"/demo/config", `{"batch_size":500}`, 0},
-		{"/demo/workers", "", 0},
-		{"/demo/workers/worker-", "worker-0.example:8080", zk.FlagEphemeralSequential},
+		{path: "/demo"},
+		{path: "/demo/config", data: `{"batch_size":500}`},
+		{path: "/demo/workers"},
+		{path: "/demo/workers/worker-", data: "worker-0.example:8080", flags: zk.FlagEphemeralSequential},
 	} {
 		_, err := d.zookeeper.Create(n.path, []byte(n.data), n.flags, zk.WorldACL(zk.PermAll))
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
@@ -183,12 +184,12 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 		}
 	}
 
-	for _, kv := range [][2]string{
-		{"demo/config/retention", "30d"},
-		{"demo/config/compaction", `{"target_file_size":"128MB"}`},
-		{"demo/checkpoints/orders", "2026-01-07"},
+	for _, kv := range []struct{ key, value string }{
+		{key: "demo/config/retention", value: "30d"},
+		{key: "demo/config/compaction", value: `{"target_file_size":"128MB"}`},
+		{key: "demo/checkpoints/orders", value: "2026-01-07"},
 	} {
-		if _, err := c.Put(ctx, kv[0], []byte(kv[1])); err != nil {
+		if _, err := c.Put(ctx, kv.key, []byte(kv.value)); err != nil {
 			return err
 		}
 	}
@@ -215,5 +216,6 @@ func (d *demo) close(graceful bool) error {
 	if !graceful {
 		return nil
 	}
-	return errors.Join(append(errs, d.client.Close())...)
+	errs = append(errs, d.client.Close())
+	return errors.Join(errs...)
 }

@@ -27,9 +27,10 @@ func devPort(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] 
 
 // devLink connects one run of a node to a devNetwork. It implements raftnode.Network.
 type devLink struct {
-	network           *devNetwork
-	crashed, isolated atomic.Bool    // written with network.mu held
-	listeners         []net.Listener // guarded by network.mu
+	network   *devNetwork
+	crashed   atomic.Bool    // written with network.mu held
+	isolated  atomic.Bool    // written with network.mu held
+	listeners []net.Listener // protected by network.mu
 }
 
 // Listen implements raftnode.Network.
@@ -111,14 +112,19 @@ type devListener struct {
 
 // Accept implements net.Listener. After a crash it blocks until Close, so that the node does not see a failure.
 func (l *devListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err == nil {
-		c, err = l.link.track(c, "")
-	}
+	c, err := l.acceptTracked()
 	if err != nil && l.link.crashed.Load() {
 		<-l.closed
 	}
 	return c, err
+}
+
+func (l *devListener) acceptTracked() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.link.track(c, "")
 }
 
 // Close implements net.Listener.
@@ -133,12 +139,16 @@ func (l *devListener) Close() error {
 // devConn is one end of a connection. The end that dialed discards the traffic of both directions while cut is set.
 type devConn struct {
 	net.Conn
-	link, peer *devLink // peer is nil unless this end dialed a node
-	cut        atomic.Bool
+	link *devLink
+	peer *devLink // nil unless this end dialed a node
+	cut  atomic.Bool
 }
 
 func (c *devConn) crossesPartition() bool {
-	return c.peer != nil && c.peer != c.link && (c.link.isolated.Load() || c.peer.isolated.Load())
+	if c.peer == nil || c.peer == c.link {
+		return false
+	}
+	return c.link.isolated.Load() || c.peer.isolated.Load()
 }
 
 // Read implements net.Conn.
@@ -147,7 +157,8 @@ func (c *devConn) Read(b []byte) (int, error) {
 		n, err := c.Conn.Read(b)
 		if !c.cut.Load() {
 			return n, err
-		} else if err != nil {
+		}
+		if err != nil {
 			return 0, err
 		}
 	}
@@ -190,10 +201,10 @@ func (h mutingHandler) Enabled(ctx context.Context, level slog.Level) bool {
 
 // WithAttrs implements slog.Handler.
 func (h mutingHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return mutingHandler{h.Handler.WithAttrs(attrs), h.muted}
+	return mutingHandler{Handler: h.Handler.WithAttrs(attrs), muted: h.muted}
 }
 
 // WithGroup implements slog.Handler.
 func (h mutingHandler) WithGroup(name string) slog.Handler {
-	return mutingHandler{h.Handler.WithGroup(name), h.muted}
+	return mutingHandler{Handler: h.Handler.WithGroup(name), muted: h.muted}
 }

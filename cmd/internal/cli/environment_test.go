@@ -435,7 +435,8 @@ func TestMigrate_OutlivesItsLogReader(t *testing.T) {
 	c := nodeProcess("", "zookeeper", "migrate")
 	c.Env = append(os.Environ(), programEnv+"=1")
 	c.Stderr = write
-	if err := c.Run(); c.ProcessState.ExitCode() != exitUsage {
+	err = c.Run()
+	if c.ProcessState.ExitCode() != exitUsage {
 		t.Errorf("the command ended with %v, want exit code %d", err, exitUsage)
 	}
 }

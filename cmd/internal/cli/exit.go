@@ -29,6 +29,7 @@ type usageError struct{ message string }
 
 func (e *usageError) Error() string { return e.message }
 
+// usagef returns an error for an invalid command line or configuration.
 func usagef(format string, args ...any) error {
 	return &usageError{message: fmt.Sprintf(format, args...)}
 }
@@ -52,7 +53,10 @@ func (a *app) report(err error) int {
 		return exitFailure
 	}
 
-	err = withHint(withRecoverHint(a.withEndpointHint(apiError(err))))
+	err = apiError(err)
+	err = a.withEndpointHint(err)
+	err = withRecoverHint(err)
+	err = withHint(err)
 	body := wire.ErrorJSON(err)
 	// A wire.LineError repeats the code after the line number. Remove the duplicate.
 	body.Error.Message = strings.Replace(body.Error.Message, ": "+body.Error.Code+": ", ": ", 1)
@@ -88,6 +92,10 @@ type reportedError struct {
 
 func (e *reportedError) Unwrap() error { return e.error }
 
+// alreadyReported marks err as an error that must not be printed again, and sets the exit code.
+func alreadyReported(err error, code int) error { return &reportedError{error: err, code: code} }
+
+// local returns an error for a failure on the local machine. The format is that of fmt.Errorf.
 func local(format string, args ...any) error {
 	return &localError{err: fmt.Errorf(format, args...)}
 }

@@ -33,7 +33,10 @@ with the row count. Use 'stave import' to load the file into another cluster.`,
 					last, err = s.export(ctx, a.readConsistency(), w)
 					return err
 				})
-				return a.showSaved(last, err)
+				if err != nil {
+					return err
+				}
+				return a.showSaved(last)
 			})
 		},
 	}
@@ -49,7 +52,11 @@ func (s *connection) export(
 ) (last *pb.ExportResponse, err error) {
 	out := bufio.NewWriterSize(w, 64<<10)
 	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
-	err = receive(stream, err, func(r *pb.ExportResponse) error {
+	if err != nil {
+		return nil, err
+	}
+
+	err = receive(stream, func(r *pb.ExportResponse) error {
 		last = r
 		for _, row := range r.GetRows() {
 			if err := wire.WriteJSON(out, row); err != nil {

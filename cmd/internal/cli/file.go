@@ -13,7 +13,7 @@ import (
 // writeFile atomically and durably replaces the file at path with the output of f, using a
 // temporary file in the same directory. It follows symbolic links, and writes directly to pipes and
 // devices.
-func writeFile(path string, f func(io.Writer) error) (err error) {
+func writeFile(path string, f func(io.Writer) error) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
@@ -21,30 +21,22 @@ func writeFile(path string, f func(io.Writer) error) (err error) {
 		return writeInto(path, f)
 	}
 
-	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".tmp-*")
-	if err != nil {
+	started := false
+	var contentErr error
+	err := platform.AtomicFile{Path: path}.ReplaceFunc(func(w io.Writer) error {
+		started = true
+		contentErr = f(diskWriter{w: w})
+		return contentErr
+	})
+	switch {
+	case err == nil:
+		return nil
+	case !started:
 		return local("create %s: %w", path, err)
+	case contentErr != nil: // it may come from the cluster, and must keep its exit code
+		return err
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(tmp.Name()))
-		}
-	}()
-
-	if err := f(diskWriter{tmp}); err != nil {
-		return errors.Join(err, tmp.Close())
-	}
-	if err := errors.Join(tmp.Sync(), tmp.Close()); err != nil {
-		return local("write %s: %w", path, err)
-	}
-	if err := os.Rename(tmp.Name(), path); err != nil {
-		return local("write %s: %w", path, err)
-	}
-
-	if err := platform.SyncDir(filepath.Dir(path)); err != nil {
-		return local("write %s: %w", path, err)
-	}
-	return nil
+	return local("write %s: %w", path, err)
 }
 
 func writeInto(path string, f func(io.Writer) error) error {
@@ -52,7 +44,7 @@ func writeInto(path string, f func(io.Writer) error) error {
 	if err != nil {
 		return local("write %s: %w", path, err)
 	}
-	if err := f(diskWriter{out}); err != nil {
+	if err := f(diskWriter{w: out}); err != nil {
 		return errors.Join(err, out.Close())
 	}
 	if err := out.Close(); err != nil {
@@ -79,7 +71,7 @@ func (a *app) writeOut(f func(io.Writer) error) error {
 	q := &outQueue{}
 	q.changed.L = &q.mu
 	copied := make(chan error, 1)
-	go func() { copied <- q.copyTo(diskWriter{a.out}) }()
+	go func() { copied <- q.copyTo(diskWriter{w: a.out}) }()
 	err := f(q)
 	q.close(err)
 	if cerr := <-copied; cerr != nil {
@@ -120,16 +112,22 @@ func (q *outQueue) close(err error) {
 	q.changed.Signal()
 }
 
+// take waits for data, and removes it from the queue. It returns nothing at the end of the data.
+func (q *outQueue) take() [][]byte {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.parts) == 0 && !q.closed {
+		q.changed.Wait()
+	}
+
+	parts := q.parts
+	q.parts = nil
+	return parts
+}
+
 func (q *outQueue) copyTo(w io.Writer) error {
 	for {
-		q.mu.Lock()
-		for len(q.parts) == 0 && !q.closed {
-			q.changed.Wait()
-		}
-
-		parts := q.parts
-		q.parts = nil
-		q.mu.Unlock()
+		parts := q.take()
 		if len(parts) == 0 {
 			return nil
 		}

@@ -93,7 +93,8 @@ func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
 		return 0, catalog.Incarnation{}, fmt.Errorf("invalid revision %q: must be a non-negative integer", number)
 	}
 	inc, err := parseIncarnation(history)
-	if err != nil || named && inc.IsZero() {
+	missing := named && inc.IsZero()
+	if err != nil || missing {
 		return 0, catalog.Incarnation{}, fmt.Errorf(
 			"invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'", history)
 	}
@@ -177,11 +178,14 @@ func (*columnNames) Type() string { return "strings" }
 func (n *columnNames) String() string { return strings.Join(*n, ",") }
 
 func (n *columnNames) Set(arg string) error {
-	for rest, more := arg, arg != ""; more; {
+	rest := arg
+	more := arg != ""
+	for more {
 		var name string
 		name, rest = cutName(rest, func(r rune) bool { return r == ',' })
 		rest, more = strings.CutPrefix(strings.TrimSpace(rest), ",")
-		if name == "" || !more && rest != "" {
+		missingComma := !more && rest != ""
+		if name == "" || missingComma {
 			return usagef("expected comma-separated column names, such as id,dt")
 		}
 		*n = append(*n, name)
@@ -189,14 +193,14 @@ func (n *columnNames) Set(arg string) error {
 	return nil
 }
 
-// The optional function defines a flag whose variable stays nil unless the flag is set.
+// optional defines a flag whose variable stays nil unless the flag is set.
 func optional[T comparable](
 	f *pflag.FlagSet, define func(to *T, name string, value T, usage string), to **T, name string, value T, usage string,
 ) {
 	v := new(T)
 	define(v, name, value, usage)
 	flag := f.Lookup(name)
-	flag.Value = &optionalValue[T]{flag.Value, v, to}
+	flag.Value = &optionalValue[T]{Value: flag.Value, v: v, to: to}
 	if value == *new(T) {
 		flag.DefValue = "" // omit the default from the help
 	}

@@ -9,6 +9,39 @@ import (
 	"github.com/spf13/pflag"
 )
 
+func (a *app) defineGlobalFlags(f *pflag.FlagSet) {
+	a.output = outputTable
+	f.VarP(&a.output, "output", "o", "output format: table or json")
+	f.StringSliceVar(&a.endpoints, "endpoints", nil,
+		"comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+defaultEndpoint+")")
+	a.certs.define(f)
+	f.StringVar(&a.tokenFile, "token-file", "",
+		"authenticate with the token in this file instead of a certificate; "+
+			"requires ca.crt (env STAVE_TOKEN holds the token itself)")
+	f.DurationVar(&a.timeout, "timeout", defaultTimeout,
+		"timeout for a request, including retries (0 disables it); "+
+			"unless this flag is set, fail after 3s if no node is reachable")
+	f.Var(&a.consistency, "consistency", "read consistency: linearizable, stale or at-least:REV[@INCARNATION]")
+	f.DurationVar(&a.maxAge, "max-age", 0, "maximum staleness allowed for stale reads (implies --consistency stale)")
+}
+
+// applyGlobalFlags runs after the command line has been parsed, and before any command.
+func (a *app) applyGlobalFlags(c *cobra.Command, _ []string) error {
+	a.parsed = true
+	a.timeoutGiven = c.Flags().Changed("timeout")
+	if err := checkGlobalFlags(c); err != nil {
+		return err
+	}
+	if err := checkDurations(c.Flags()); err != nil {
+		return err
+	}
+
+	if !c.Flags().Changed("max-age") {
+		return nil
+	}
+	return a.consistency.limitAge(a.maxAge)
+}
+
 // The annotations of a command state which global flags it uses. Without any, it uses all of them except
 // --consistency and --max-age.
 const (

@@ -109,7 +109,8 @@ func mask(s string) string {
 		}
 
 		for j, name := range names {
-			if name == "REVISION" || name == "INCARNATION" && cells[j] != "-" {
+			isIncarnation := name == "INCARNATION" && cells[j] != "-"
+			if name == "REVISION" || isIncarnation {
 				cells[j] = "R"
 			}
 		}

@@ -68,7 +68,7 @@ func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) 
 	return a.run(ctx, args)
 }
 
-// The must method runs a command that is expected to succeed, and returns its output.
+// must runs a command that is expected to succeed, and returns its output.
 func (r runner) must(t testing.TB, args ...string) string {
 	t.Helper()
 	o := r.run(t.Context(), args...)
@@ -78,7 +78,7 @@ func (r runner) must(t testing.TB, args ...string) string {
 	return o.out
 }
 
-// The fails method runs a command that is expected to fail. The command must exit with the given
+// fails runs a command that is expected to fail. The command must exit with the given
 // code and print an error that contains all of the given strings.
 func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
@@ -98,7 +98,7 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	}
 }
 
-// The failsInTime method is like fails, for a command with a short time limit. It repeats the command,
+// failsInTime is like fails, for a command with a short time limit. It repeats the command,
 // because on a busy machine the limit can expire before the command has learned the cause.
 func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
@@ -106,7 +106,8 @@ func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...stri
 		o := r.run(t.Context(), args...)
 		ok := o.code == code
 		timedOut := o.code == exitUnavailable || o.code == exitOutcomeUnknown
-		if !ok && !timedOut || strings.Contains(o.errs, "goroutine ") {
+		unexpected := !ok && !timedOut
+		if unexpected || strings.Contains(o.errs, "goroutine ") {
 			t.Fatalf("stave %s exited with %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
 		}
 		for _, s := range texts {

@@ -53,36 +53,52 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
 		report := healthReport{
-			Healthy: len(problems) == 0, ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r),
-			Problems: append([]healthProblem{}, problems...), PlannedActions: append([]string{}, r.GetPlannedActions()...),
+			Healthy:          len(problems) == 0,
+			ServedBy:         r.GetNodeId(),
+			FailureTolerance: failureTolerance(r),
+			// Empty lists must not be null in JSON.
+			Problems:       append([]healthProblem{}, problems...),
+			PlannedActions: append([]string{}, r.GetPlannedActions()...),
 		}
-		show := func(g *grid) error {
-			if err := a.show(report, g); err != nil || a.json() {
-				return err
-			}
-			next := newGrid()
-			for _, action := range report.PlannedActions {
-				next.add("next", action)
-			}
-			return next.write(a.out)
-		}
-		if report.Healthy {
-			g := newGrid()
-			g.add(fmt.Sprintf("healthy: %s, %s; %s", countOf(uint64(len(r.GetMembers())), "node"),
-				countOf(r.GetCounts().GetServers(), "tablet server"), toleranceText(r)))
-			return show(g)
-		}
-
-		g := newGrid("PROBLEM", "NODE", "DETAILS")
-		for _, p := range problems {
-			g.add(p.Code, p.Node, p.Message)
-		}
-
-		if err := show(g); err != nil {
+		if err := a.showHealth(report, r); err != nil {
 			return err
 		}
-		return &reportedError{errors.New("the cluster is unhealthy"), exitFailure}
+		if !report.Healthy {
+			return alreadyReported(errors.New("the cluster is unhealthy"), exitFailure)
+		}
+		return nil
 	})
+}
+
+func (a *app) showHealth(report healthReport, r *pb.StatusResponse) error {
+	if a.json() {
+		return a.show(report, nil)
+	}
+	if err := healthGrid(report, r).write(a.out); err != nil {
+		return err
+	}
+
+	next := newGrid()
+	for _, action := range report.PlannedActions {
+		next.add("next", action)
+	}
+	return next.write(a.out)
+}
+
+func healthGrid(report healthReport, r *pb.StatusResponse) *grid {
+	if report.Healthy {
+		nodes := countOf(uint64(len(r.GetMembers())), "node")
+		servers := countOf(r.GetCounts().GetServers(), "tablet server")
+		g := newGrid()
+		g.add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, toleranceText(r)))
+		return g
+	}
+
+	g := newGrid("PROBLEM", "NODE", "DETAILS")
+	for _, p := range report.Problems {
+		g.add(p.Code, p.Node, p.Message)
+	}
+	return g
 }
 
 // countOf returns a count with its noun, such as "1 bucket" or "2 buckets".
@@ -95,28 +111,32 @@ func countOf(n uint64, noun string) string {
 
 func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
 	if warning := minorityWarning(r); warning != "" {
-		out = append(out, healthProblem{"NO_MAJORITY", r.GetNodeId(), warning})
+		out = append(out, healthProblem{Code: "NO_MAJORITY", Node: r.GetNodeId(), Message: warning})
 	}
 
 	add := func(node string, conditions []*pb.Condition) {
 		for _, c := range conditions {
-			out = append(out, healthProblem{c.GetCode(), node, c.GetMessage()})
+			out = append(out, healthProblem{Code: c.GetCode(), Node: node, Message: c.GetMessage()})
 		}
 	}
 	add(r.GetNodeId(), r.GetConditions()) // a removed node is missing from the member list
 	for _, m := range r.GetMembers() {
-		switch id := m.GetMember().GetNodeId(); {
-		case id == r.GetNodeId():
-		case !m.GetReachable():
-			out = append(out, healthProblem{
-				"UNREACHABLE", id, "no response to " + r.GetNodeId() + ": the node is down, or the network is partitioned",
-			})
-		default:
-			add(id, m.GetConditions())
+		id := m.GetMember().GetNodeId()
+		if id == r.GetNodeId() {
+			continue
 		}
+		if m.GetReachable() {
+			add(id, m.GetConditions())
+			continue
+		}
+		message := "no response to " + r.GetNodeId() + ": the node is down, or the network is partitioned"
+		out = append(out, healthProblem{Code: "UNREACHABLE", Node: id, Message: message})
 	}
 
-	if voters, _ := countVoters(r); minorityWarning(r) == "" && failureTolerance(r) == 0 && len(r.GetMembers()) > 1 {
+	inMajority := minorityWarning(r) == ""
+	lacksRedundancy := failureTolerance(r) == 0 && len(r.GetMembers()) > 1
+	if inMajority && lacksRedundancy {
+		voters, _ := countVoters(r)
 		advice := "bring back or replace the voters that are down"
 		if voters < 3 {
 			advice = "add or promote voters until there are three"
@@ -133,13 +153,29 @@ func countVoters(r *pb.StatusResponse) (voters, working int) {
 			continue
 		}
 		voters++
-		if m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), func(c *pb.Condition) bool {
-			return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
-		}) {
+		if m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), preventsWrites) {
 			working++
 		}
 	}
 	return voters, working
+}
+
+func preventsWrites(c *pb.Condition) bool {
+	return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
+}
+
+// countReachableVoters returns the number of voters, and of those that respond.
+func countReachableVoters(r *pb.StatusResponse) (voters, reachable int) {
+	for _, m := range r.GetMembers() {
+		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			continue
+		}
+		voters++
+		if m.GetReachable() {
+			reachable++
+		}
+	}
+	return voters, reachable
 }
 
 func failureTolerance(r *pb.StatusResponse) int {
@@ -182,16 +218,7 @@ func minorityWarning(r *pb.StatusResponse) string {
 		return ""
 	}
 
-	voters, reached := 0, 0
-	for _, m := range r.GetMembers() {
-		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-			voters++
-			if m.GetReachable() {
-				reached++
-			}
-		}
-	}
-
+	voters, reached := countReachableVoters(r)
 	if reached > voters/2 {
 		return r.GetNodeId() + " is not in contact with a leader, so its view may be out of date"
 	}
@@ -225,7 +252,8 @@ func (a *app) majorityStatus(ctx context.Context, s *connection, read *pb.Consis
 			_ = a.only(addr).stream(ctx, func(ctx context.Context, s *connection) error {
 				r, err := s.cluster.Status(ctx, req)
 				id := first.GetCluster().GetClusterId()
-				if r.GetMajority() && (id == "" || id == r.GetCluster().GetClusterId()) {
+				sameCluster := id == "" || id == r.GetCluster().GetClusterId()
+				if r.GetMajority() && sameCluster {
 					found <- r
 					cancel()
 				}

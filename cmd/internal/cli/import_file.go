@@ -39,7 +39,8 @@ func readImport(name string, in io.Reader) (*importFile, error) {
 	var malformed *wire.LineError
 	if errors.As(err, &malformed) {
 		return nil, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, local("read %s: %w", name, err)
 	}
 	f := &importFile{name: name, cluster: rows[0]}
@@ -70,11 +71,11 @@ func (f *importFile) dryRun() error {
 	for _, l := range f.lines {
 		rev++
 		cmd, _, err := wire.CommandFromRequest(f.request([]importLine{l}))
-		if err == nil {
-			res, _ := tx.Apply(rev, state.Envelope{}, cmd)
-			err = res.Err()
-		}
 		if err != nil {
+			return &wire.LineError{File: f.name, Line: l.number, Err: err}
+		}
+		res, _ := tx.Apply(rev, state.Envelope{}, cmd)
+		if err := res.Err(); err != nil {
 			return &wire.LineError{File: f.name, Line: l.number, Err: err}
 		}
 	}
@@ -103,15 +104,9 @@ type importBatch struct {
 func (f *importFile) batches() []importBatch {
 	var out []importBatch
 	rest := f.lines
-	for sent := 0; len(out) == 0 || len(rest) > 0; {
-		n := 0
-		for size := 0; n < len(rest) && n < catalog.MaxImportRows; n++ {
-			size += proto.Size(rest[n].row)
-			if n > 0 && size > importBatchBytes {
-				break
-			}
-		}
-
+	sent := 0
+	for len(out) == 0 || len(rest) > 0 {
+		n := batchLength(rest)
 		req := f.request(rest[:n])
 		req.Skip = uint64(sent)
 		req.Last = n == len(rest)
@@ -124,6 +119,19 @@ func (f *importFile) batches() []importBatch {
 		rest = rest[n:]
 	}
 	return out
+}
+
+// batchLength returns how many of the lines fit in one batch. The first one always does.
+func batchLength(lines []importLine) int {
+	limit := min(len(lines), catalog.MaxImportRows)
+	size := 0
+	for i, line := range lines[:limit] {
+		size += proto.Size(line.row)
+		if i > 0 && size > importBatchBytes {
+			return i
+		}
+	}
+	return limit
 }
 
 // locate adds the file position of the rejected row to err. If err does not identify a row, locate

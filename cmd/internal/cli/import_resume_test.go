@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -13,6 +14,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -57,26 +60,20 @@ func twoBatches(t *testing.T) string {
 	return path
 }
 
-// sendFirst sends the first n batches of a file and then stops, like an import that is killed.
-func sendFirst(t *testing.T, r runner, path string, n int) {
+// sendFirstBatch sends the first batch of twoBatches and then stops, like an import that is killed.
+func sendFirstBatch(t *testing.T, r runner, path string) {
 	t.Helper()
-	a := &app{endpoints: r.endpoints, timeout: defaultTimeout, env: func(string) (string, bool) { return "", false }}
-	f, err := a.openImport(path)
-	if err != nil {
-		t.Fatal(err)
+	const lines = 74 // up to the key "k/010"
+	data := testkit.Must(os.ReadFile(path))(t)
+	rows := testkit.Must(wire.ReadExport(path, bytes.NewReader(data)))(t)
+	req := &pb.ImportRequest{}
+	for _, row := range rows[:lines] {
+		wire.AddToImport(req, row)
 	}
 
-	s, err := a.connect()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-
-	for _, b := range f.batches()[:n] {
-		if _, err := a.sendBatch(t.Context(), s, b.req); err != nil {
-			t.Fatal(err)
-		}
-	}
+	c := testkit.Must(client.New(r.endpoints))(t)
+	defer c.Close()
+	testkit.Must(pb.NewCatalogClient(c).Import(t.Context(), req))(t)
 }
 
 func counts(t *testing.T, r runner) *pb.StateCounts {
@@ -92,7 +89,7 @@ func TestImport_Resume(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
-	sendFirst(t, r, path, 1)
+	sendFirstBatch(t, r, path)
 	some := counts(t, r)
 	if some.Tables != 1 || some.Partitions != 60 || some.Keys >= 15 {
 		t.Fatalf("counts after the first batch = %+v, want 1 table, 60 partitions and fewer than 15 keys", some)
@@ -140,7 +137,7 @@ func TestImport_FailingBatch(t *testing.T) {
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
 	r.must(t, "kv", "put", "k/014", "mine")
-	sendFirst(t, r, path, 1)
+	sendFirstBatch(t, r, path)
 	before := r.must(t, "export")
 	r.fails(t, exitFailure, []string{
 		path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`,
@@ -176,7 +173,7 @@ func (f *failingImport) Import(context.Context, *pb.ImportRequest, ...grpc.CallO
 // code.
 func TestImport_PartialIsUnknown(t *testing.T) {
 	a := &app{}
-	f, err := a.openImport(twoBatches(t))
+	f, err := a.openImport(sample)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,10 +25,10 @@ type job struct {
 	groups   []int
 	watchdog *watchdog
 
-	// The stopped channel receives the stop signal whenever the command is stopped.
+	// stopped receives the stop signal whenever the command is stopped.
 	stopped chan syscall.Signal
-	// The exited channel is closed when the command itself has exited. From then on, the status
-	// field is valid. Other processes of the job may still be running.
+	// exited is closed when the command itself has exited. From then on, status
+	// is valid. Other processes of the job may still be running.
 	exited chan struct{}
 	status syscall.WaitStatus
 
@@ -58,20 +58,28 @@ func startJob(cmd *exec.Cmd, w *watchdog) (*job, error) {
 	w.watch(j.groups)
 	go func() {
 		defer close(j.exited)
-		for { // cmd.Wait would not report a stop
-			_, err := syscall.Wait4(j.pid, &j.status, syscall.WUNTRACED, nil)
-			if err == nil && j.status.Stopped() {
-				select {
-				case j.stopped <- j.status.StopSignal():
-				default:
-				}
-			} else if !errors.Is(err, syscall.EINTR) {
-				break
-			}
-		}
+		j.awaitExit()
 		_ = cmd.Wait() // this only waits for the output to be copied
 	}()
 	return j, nil
+}
+
+// awaitExit reports each stop of the command, which exec.Cmd.Wait would not, until the command has exited.
+func (j *job) awaitExit() {
+	for {
+		_, err := syscall.Wait4(j.pid, &j.status, syscall.WUNTRACED, nil)
+		if errors.Is(err, syscall.EINTR) {
+			continue
+		}
+		if err != nil || !j.status.Stopped() {
+			return
+		}
+
+		select {
+		case j.stopped <- j.status.StopSignal():
+		default: // the previous stop has not been handled yet
+		}
+	}
 }
 
 // onStop handles a job control signal that stopped the command. The job is moved to the foreground
@@ -102,8 +110,11 @@ func (j *job) offerTerminal() {
 
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // this process must keep running in the background
 	foreground, err := unix.IoctlGetInt(int(tty.Fd()), unix.TIOCGPGRP)
-	if err != nil || foreground != syscall.Getpgrp() ||
-		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, j.pid) != nil {
+	if err != nil || foreground != syscall.Getpgrp() {
+		_ = tty.Close() // nothing was written
+		return
+	}
+	if err := unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, j.pid); err != nil {
 		_ = tty.Close() // nothing was written
 		return
 	}
@@ -129,7 +140,7 @@ func (j *job) scan() (running bool) {
 		}
 		running = len(groups) > 0
 	} else {
-		running = !errors.Is(syscall.Kill(-j.pid, 0), syscall.ESRCH)
+		running = groupExists(j.pid)
 	}
 
 	select {
@@ -140,18 +151,24 @@ func (j *job) scan() (running bool) {
 	}
 }
 
-// descendantGroups returns the given process groups that still have a running process, plus the
-// groups of their descendants. It excludes processes in other sessions, because they are daemons.
-// The ok result is false if the system has no Linux /proc.
-func descendantGroups(groups []int) (found []int, ok bool) {
-	type process struct {
-		state                  string
-		parent, group, session int
-	}
+func groupExists(group int) bool {
+	err := syscall.Kill(-group, 0)
+	return !errors.Is(err, syscall.ESRCH)
+}
 
+// process has the fields of /proc/PID/stat that follow the name.
+type process struct {
+	state   string
+	parent  int
+	group   int
+	session int
+}
+
+// readProcesses returns the running processes by ID, and the groups that have a zombie.
+func readProcesses() (all map[int]process, hasZombie map[int]bool) {
 	entries, _ := os.ReadDir("/proc") // the result then lacks this process
-	all := map[int]process{}
-	hasZombie := map[int]bool{}
+	all = map[int]process{}
+	hasZombie = map[int]bool{}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
@@ -170,19 +187,31 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 			all[pid] = p
 		}
 	}
+	return all, hasZombie
+}
 
+// descendantGroups returns the given process groups that still have a running process, plus the
+// groups of their descendants. It excludes processes in other sessions, because they are daemons.
+// The ok result is false if the system has no Linux /proc.
+func descendantGroups(groups []int) (found []int, ok bool) {
+	all, hasZombie := readProcesses()
 	for _, group := range groups { // the /proc listing omits processes that are hidden or were just created
-		if !hasZombie[group] && !errors.Is(syscall.Kill(-group, 0), syscall.ESRCH) {
+		if !hasZombie[group] && groupExists(group) {
 			found = append(found, group)
 		}
 	}
 
 	self, ok := all[os.Getpid()]
-	for grew := ok; grew; {
+	if !ok {
+		return nil, false
+	}
+
+	for grew := true; grew; {
 		grew = false
 		for _, p := range all {
 			inJob := slices.Contains(groups, p.group) || slices.Contains(found, all[p.parent].group)
-			if inJob && p.session == self.session && p.group != self.group && !slices.Contains(found, p.group) {
+			siblingGroup := p.session == self.session && p.group != self.group
+			if inJob && siblingGroup && !slices.Contains(found, p.group) {
 				found = append(found, p.group)
 				grew = true
 			}
@@ -190,7 +219,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 	}
 
 	slices.Sort(found)
-	return found, ok
+	return found, true
 }
 
 // jobPollInterval is how often a job that is terminating is checked for remaining processes.
@@ -201,8 +230,15 @@ const jobPollInterval = 20 * time.Millisecond
 func (j *job) kill() {
 	j.signal(syscall.SIGKILL)
 	<-j.exited
-	for end := time.Now().Add(time.Second); j.scan() && time.Now().Before(end); time.Sleep(jobPollInterval) {
+
+	deadline := time.Now().Add(time.Second)
+	for {
+		running := j.scan()
+		if !running || !time.Now().Before(deadline) {
+			return
+		}
 		j.signal(syscall.SIGKILL)
+		time.Sleep(jobPollInterval)
 	}
 }
 
@@ -260,7 +296,7 @@ func startWatchdog() (*watchdog, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	return &watchdog{cmd, pipe, marker}, nil
+	return &watchdog{cmd: cmd, pipe: pipe, marker: marker}, nil
 }
 
 // watch replaces the groups that the watchdog kills.

@@ -27,7 +27,8 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 
 	cmd := nodeProcess("", "lock", lock, "--ttl", "1m", "--kill-after", killAfter, "--", "sh", "-c", script)
 	cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
-	cmd.Stdout, cmd.Dir = in, t.TempDir()
+	cmd.Stdout = in
+	cmd.Dir = t.TempDir()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

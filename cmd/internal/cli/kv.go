@@ -24,7 +24,7 @@ func (a *app) kvCommand() *cobra.Command {
 func (a *app) showKVs(v any, keysOnly bool, list ...*pb.KeyValue) error {
 	g := newGrid("KEY", "VERSION", "REVISION", "VALUE")
 	if keysOnly {
-		g.head = g.head[:3]
+		g = newGrid("KEY", "VERSION", "REVISION")
 	}
 
 	for _, r := range list {
@@ -49,24 +49,17 @@ func (a *app) kvPut() *cobra.Command {
   stave kv put config/mode ready --expect-version 0   # only if the key does not exist
   stave kv put maintenance on --ttl 10m`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if c.Flags().Changed("ttl") && (ttl < minKeyTTL || ttl > maxKeyTTL) {
+			validTTL := minKeyTTL <= ttl && ttl <= maxKeyTTL
+			if c.Flags().Changed("ttl") && !validTTL {
 				return usagef("invalid --ttl %s: must be between %s and %s", ttl, minKeyTTL, maxKeyTTL)
 			}
 
-			r.Key, r.Value = args[0], []byte(args[1])
-			if args[1] == "-" { // reading the input does not count toward --timeout
-				var err error
-				r.Value, err = io.ReadAll(io.LimitReader(a.in, catalog.MaxValueBytes+1))
-				if err != nil {
-					return local("read value: %w", err)
-				}
-				if len(r.Value) > catalog.MaxValueBytes {
-					return &catalog.Error{
-						Code: catalog.ErrTooLarge, Limit: catalog.MaxValueBytes,
-						Message: fmt.Sprintf("the value on standard input exceeds the limit of %d bytes", catalog.MaxValueBytes),
-					}
-				}
+			value, err := readValue(args[1], a.in) // reading the input does not count toward --timeout
+			if err != nil {
+				return err
 			}
+			r.Key = args[0]
+			r.Value = value
 			if !utf8.ValidString(r.Key) {
 				return usagef("key %q is not valid UTF-8", r.Key)
 			}
@@ -88,6 +81,25 @@ func (a *app) kvPut() *cobra.Command {
 	c.Flags().DurationVar(&ttl, "ttl", 0,
 		"delete the key after this time, from 1s to 1h; a later put replaces or removes the TTL")
 	return c
+}
+
+// readValue returns arg, or the content of stdin if arg is "-".
+func readValue(arg string, stdin io.Reader) ([]byte, error) {
+	if arg != "-" {
+		return []byte(arg), nil
+	}
+
+	value, err := io.ReadAll(io.LimitReader(stdin, catalog.MaxValueBytes+1))
+	if err != nil {
+		return nil, local("read value: %w", err)
+	}
+	if len(value) > catalog.MaxValueBytes {
+		return nil, &catalog.Error{
+			Code: catalog.ErrTooLarge, Limit: catalog.MaxValueBytes,
+			Message: fmt.Sprintf("the value on standard input exceeds the limit of %d bytes", catalog.MaxValueBytes),
+		}
+	}
+	return value, nil
 }
 
 const (
@@ -152,7 +164,11 @@ deleted atomically. If there are more, they are deleted in several steps, in key
 		if r.GetPrefix() {
 			return a.deletePrefix(ctx, s, &r)
 		}
-		return a.showResult(s.kv.Delete(ctx, &r))
+		resp, err := s.kv.Delete(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 
 	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0,
@@ -163,7 +179,8 @@ deleted atomically. If there are more, they are deleted in several steps, in key
 }
 
 func (a *app) deletePrefix(ctx context.Context, s *connection, r *pb.DeleteRequest) error {
-	for deleted := int32(0); ; {
+	var deleted int32
+	for {
 		w, err := s.kv.Delete(ctx, proto.CloneOf(r))
 		if err != nil {
 			if deleted > 0 {
@@ -189,7 +206,9 @@ func (a *app) kvList() *cobra.Command {
 		Annotations: readsCluster(),
 		Example:     "  stave kv list config/ --limit 10",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		r.Consistency, r.Prefix, r.Text = a.readConsistency(), optionalArg(args), !r.KeysOnly && !a.json()
+		r.Consistency = a.readConsistency()
+		r.Prefix = optionalArg(args)
+		r.Text = !r.KeysOnly && !a.json()
 		list, err := collect[pb.ListResponse](ctx, s, pb.KV_List_FullMethodName, &r)
 		if err != nil {
 			return err

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"strings"
@@ -37,8 +36,16 @@ of the transaction.`,
 }
 
 // txnFlags holds the conditions and writes of a transaction.
-type txnFlags struct{ versions, revisions, values, puts, deletes, prefixes []string }
+type txnFlags struct {
+	versions  []string
+	revisions []string
+	values    []string
+	puts      []string
+	deletes   []string
+	prefixes  []string
+}
 
+// register adds the flags to f.
 func (t *txnFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&t.versions, "expect-version", nil,
 		"condition as `KEY=VERSION` (version 0 means that the key must not exist)")
@@ -50,12 +57,13 @@ func (t *txnFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&t.prefixes, "delete-prefix", nil, "`PREFIX` of the keys to delete atomically")
 }
 
+// given reports whether any of the flags is set.
 func (t *txnFlags) given() bool {
 	return len(t.versions)+len(t.revisions)+len(t.values)+len(t.puts)+len(t.deletes)+len(t.prefixes) > 0
 }
 
-// runTxn adds the flags to a transaction, and executes it.
-func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnRequest) error {
+// addTo adds the conditions and writes to a transaction.
+func (t *txnFlags) addTo(r *pb.TxnRequest) error {
 	for _, arg := range t.versions {
 		key, n, err := cutNumber("--expect-version", "VERSION", arg)
 		if err != nil {
@@ -96,7 +104,15 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		r.Ops = append(r.Ops, &pb.TxnOp{Key: unescapeEquals(key), DeletePrefix: true})
 	}
 
-	if err := cmp.Or(checkTxnKeys(r.GetCompares()), checkTxnKeys(r.GetOps())); err != nil {
+	if err := checkTxnKeys(r.GetCompares()); err != nil {
+		return err
+	}
+	return checkTxnKeys(r.GetOps())
+}
+
+// runTxn adds the flags to a transaction, executes it, and prints the result.
+func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnRequest) error {
+	if err := t.addTo(r); err != nil {
 		return err
 	}
 
@@ -150,7 +166,8 @@ func cutPair(flag, arg string) (key, value string, err error) {
 func cutNumber(flag, what, arg string) (key string, n uint64, err error) {
 	i := strings.LastIndexByte(arg, '=')
 	n, err = strconv.ParseUint(arg[i+1:], 10, 64)
-	if i < 1 || arg[i-1] == '\\' || err != nil {
+	hasKey := i > 0 && arg[i-1] != '\\'
+	if !hasKey || err != nil {
 		return "", 0, usagef("invalid %s %q: expected KEY=%s with a non-negative integer", flag, arg, what)
 	}
 	return unescapeEquals(arg[:i]), n, nil

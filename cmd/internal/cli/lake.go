@@ -80,7 +80,11 @@ Tiering services do this through the API. Use this command for repairs and testi
 		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int {
 			return cmp.Compare(a.GetPartitionId(), b.GetPartitionId())
 		})
-		return a.showResult(s.storage.CommitLakeSnapshot(ctx, &r))
+		resp, err := s.storage.CommitLakeSnapshot(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 
 	c.Flags().StringArrayVar(&offsets, "offset", nil,

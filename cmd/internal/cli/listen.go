@@ -26,21 +26,20 @@ func inherit(cfg *stave.Config) error {
 	for _, p := range []struct {
 		flag, addr string
 		listener   *net.Listener
-	}{{"--api-addr", cfg.APIAddr, &cfg.APIListener}, {"--http-addr", cfg.HTTPAddr, &cfg.HTTPListener}, {
-		"--raft-addr", cfg.RaftAddr, &cfg.RaftListener,
-	}, {"--zookeeper-addr", cfg.ZooKeeper.Addr, &cfg.ZooKeeper.Listener}, {
-		"--zookeeper-tls-addr", cfg.ZooKeeper.TLSAddr, &cfg.ZooKeeper.TLSListener,
-	}} {
+	}{
+		{flag: "--api-addr", addr: cfg.APIAddr, listener: &cfg.APIListener},
+		{flag: "--http-addr", addr: cfg.HTTPAddr, listener: &cfg.HTTPListener},
+		{flag: "--raft-addr", addr: cfg.RaftAddr, listener: &cfg.RaftListener},
+		{flag: "--zookeeper-addr", addr: cfg.ZooKeeper.Addr, listener: &cfg.ZooKeeper.Listener},
+		{flag: "--zookeeper-tls-addr", addr: cfg.ZooKeeper.TLSAddr, listener: &cfg.ZooKeeper.TLSListener},
+	} {
 		number, ok := strings.CutPrefix(p.addr, "fd://")
 		if !ok {
 			continue
 		}
 
 		fd, err := strconv.Atoi(number)
-		if err == nil { // verify that fd is a socket, to avoid closing an unrelated descriptor
-			_, err = syscall.Getsockname(fd)
-		}
-		if err != nil || seen[fd] {
+		if err != nil || !isSocket(fd) || seen[fd] { // an unrelated descriptor must not be closed
 			return usagef("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
 		}
 
@@ -54,4 +53,9 @@ func inherit(cfg *stave.Config) error {
 		*p.listener = l
 	}
 	return nil
+}
+
+func isSocket(fd int) bool {
+	_, err := syscall.Getsockname(fd)
+	return err == nil
 }

@@ -61,7 +61,8 @@ func TestServer_InheritedListeners(t *testing.T) {
 	t.Parallel()
 	cmd := nodeProcess("", "server", "--id", "n1", "--data-dir", t.TempDir(), "--initial-cluster", "n1=127.0.0.1:0",
 		"--raft-addr", "fd://3", "--api-addr", "fd://4", "--http-addr", "fd://5")
-	cmd.Env, cmd.Stderr = append(cmd.Environ(), programEnv+"=1"), t.Output()
+	cmd.Env = append(cmd.Environ(), programEnv+"=1")
+	cmd.Stderr = t.Output()
 	var addrs []string
 	for range 3 {
 		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(devHost)})
@@ -73,7 +74,8 @@ func TestServer_InheritedListeners(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { l.Close(); f.Close() })
-		cmd.ExtraFiles, addrs = append(cmd.ExtraFiles, f), append(addrs, l.Addr().String())
+		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+		addrs = append(addrs, l.Addr().String())
 	}
 
 	if err := cmd.Start(); err != nil {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 func (a *app) lockCommand() *cobra.Command {
@@ -93,9 +93,10 @@ type heldLock struct {
 	name    string
 	session *client.Session
 	ttl     time.Duration
-	// The interrupted flag is set if Ctrl-C terminated the job. inForeground is set if the job ran
-	// in the terminal's foreground.
-	interrupted, inForeground bool
+	// interrupted is set if Ctrl-C terminated the job.
+	interrupted bool
+	// inForeground is set if the job ran in the terminal's foreground.
+	inForeground bool
 }
 
 // passOnInterrupt terminates this process with SIGINT if Ctrl-C terminated the job. A normal exit
@@ -109,7 +110,7 @@ func (l *heldLock) passOnInterrupt() {
 		target = 0
 	}
 	signal.Reset(syscall.SIGINT)
-	if syscall.Kill(target, syscall.SIGINT) == nil {
+	if err := syscall.Kill(target, syscall.SIGINT); err == nil {
 		time.Sleep(time.Second) // the signal is delivered asynchronously
 	}
 }
@@ -198,7 +199,9 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, w *watchdog, killAfter 
 
 	lost := l.supervise(ctx, j, signals, killAfter)
 	l.inForeground = j.terminal != nil
-	l.interrupted = l.interrupted || l.inForeground && j.exitCode() == 128+int(syscall.SIGINT)
+	if l.inForeground && j.exitCode() == 128+int(syscall.SIGINT) { // Ctrl-C only reached the job
+		l.interrupted = true
+	}
 	j.close()
 	closed := l.session.Close()
 	if lost != nil {
@@ -209,7 +212,7 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, w *watchdog, killAfter 
 	}
 
 	if code := j.exitCode(); code != 0 {
-		return &reportedError{fmt.Errorf("exit status %d", code), code}
+		return alreadyReported(fmt.Errorf("exit status %d", code), code)
 	}
 	return closed
 }
@@ -223,10 +226,46 @@ func (l *heldLock) supervise(
 ) (lost error) {
 	loss := make(chan error, 1)
 	go func() { loss <- l.awaitLoss() }()
+	lost = l.awaitEnd(ctx, j, signals, loss)
+
+	j.scan()
+	j.signal(syscall.SIGTERM)
+	j.signal(syscall.SIGCONT) // a stopped process cannot handle SIGTERM
+	deadline := time.Now().Add(killAfter)
+	for j.scan() {
+		select {
+		case lost = <-loss:
+		default:
+		}
+
+		// Once the lock's context is done, another session may acquire the lock.
+		cause := context.Cause(l.Context())
+		if cause != nil || !time.Now().Before(deadline) {
+			j.kill()
+			if lost == nil {
+				lost = cause
+			}
+			break
+		}
+		time.Sleep(jobPollInterval)
+	}
+
+	select {
+	case s := <-signals: // SIGINT also cancels ctx, which may have been noticed first
+		if s == syscall.SIGINT {
+			l.interrupted = true
+		}
+	default:
+	}
+	return lost
+}
+
+// awaitEnd handles job control until there is a reason to terminate the job. It only returns an error from loss.
+func (l *heldLock) awaitEnd(ctx context.Context, j *job, signals <-chan os.Signal, loss <-chan error) error {
 	scans := time.NewTicker(time.Second)
 	defer scans.Stop()
 
-	for running := true; running; {
+	for {
 		select {
 		case s := <-j.stopped:
 			j.onStop(s)
@@ -234,38 +273,16 @@ func (l *heldLock) supervise(
 			j.scan()
 			j.offerTerminal()
 		case <-j.exited:
-			running = false
+			return nil
 		case s := <-signals:
-			running = false
 			l.interrupted = s == syscall.SIGINT
+			return nil
 		case <-ctx.Done():
-			running = false
-		case lost = <-loss:
-			running = false
+			return nil
+		case lost := <-loss:
+			return lost
 		}
 	}
-
-	j.scan()
-	j.signal(syscall.SIGTERM)
-	j.signal(syscall.SIGCONT)
-	for deadline := time.Now().Add(killAfter); j.scan(); time.Sleep(jobPollInterval) {
-		select {
-		case lost = <-loss:
-		default:
-		}
-		if cause := context.Cause(l.Context()); cause != nil || !time.Now().Before(deadline) {
-			j.kill()
-			lost = cmp.Or(lost, cause)
-			break
-		}
-	}
-
-	select {
-	case s := <-signals: // SIGINT also cancels ctx, which may have been noticed first
-		l.interrupted = l.interrupted || s == syscall.SIGINT
-	default:
-	}
-	return lost
 }
 
 // awaitLoss waits until the lock is lost or its session has gone without a renewal for two thirds of
@@ -276,10 +293,8 @@ func (l *heldLock) awaitLoss() error {
 		if left <= 0 {
 			return errors.New("its session could not be renewed for " + (2 * l.ttl / 3).String())
 		}
-		select {
-		case <-l.Context().Done():
-			return context.Cause(l.Context())
-		case <-time.After(left):
+		if err := platform.Sleep(l.Context(), left); err != nil {
+			return err
 		}
 	}
 }

@@ -41,8 +41,12 @@ func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 		return nil, nil, local("--audit-log: %w", err)
 	}
 	if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 { // for example, /dev/stdout
-		pipe := &lossyWriter{w: f}
-		return auditHandler(pipe), closerFunc(func() error { pipe.flush(); return f.Close() }), nil
+		pipe := newLossyWriter(f)
+		flushAndClose := func() error {
+			pipe.flush()
+			return f.Close()
+		}
+		return auditHandler(pipe), closerFunc(flushAndClose), nil
 	}
 	return auditHandler(f), f, nil
 }

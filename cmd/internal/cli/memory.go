@@ -46,7 +46,10 @@ func (a *app) tuneMemory() (limit int64, stop func()) {
 		done := make(chan struct{})
 		var pacer sync.WaitGroup
 		pacer.Go(func() { paceGC(done) })
-		stop = func() { close(done); pacer.Wait() }
+		stop = func() {
+			close(done)
+			pacer.Wait()
+		}
 	}
 
 	limit, err := memlimit.Set(memlimit.WithRatio(memoryShare),
@@ -61,12 +64,14 @@ func (a *app) tuneMemory() (limit int64, stop func()) {
 func paceGC(done <-chan struct{}) {
 	last := readHeap()
 	percent := last.gcPercent()
-	defer debug.SetGCPercent(debug.SetGCPercent(percent))
+	original := debug.SetGCPercent(percent)
+	defer debug.SetGCPercent(original)
 
 	ticker := time.NewTicker(idleInterval)
 	defer ticker.Stop()
 
-	for collected := nextGC(); ; {
+	collected := nextGC()
+	for {
 		select {
 		case <-done:
 			return
@@ -128,5 +133,7 @@ func (h heapStats) gcPercent() int {
 // shouldRelease reports whether the node has been idle since the previous sample, and has enough
 // spare memory to justify a GC cycle.
 func (h heapStats) shouldRelease(previous heapStats) bool {
-	return h.allocated-previous.allocated < idleBytes && h.spare >= max(minRelease, h.live/releaseShare)
+	idle := h.allocated-previous.allocated < idleBytes
+	worthwhile := h.spare >= max(minRelease, h.live/releaseShare)
+	return idle && worthwhile
 }

@@ -21,6 +21,7 @@ type grid struct {
 	rows [][]string
 }
 
+// newGrid returns a table with the given column titles, which are optional.
 func newGrid(head ...string) *grid { return &grid{head: head} }
 
 // add appends a row; values are formatted as fmt.Sprint does.
@@ -90,10 +91,7 @@ func (a *app) show(v any, g *grid) error {
 }
 
 // showResult prints the incarnation and revision of a response that contains no object.
-func (a *app) showResult(r response, err error) error {
-	if err != nil {
-		return err
-	}
+func (a *app) showResult(r response) error {
 	g := newGrid("INCARNATION", "REVISION")
 	g.add(incarnationOf(r), r.GetHeader().GetRevision())
 	return a.show(r, g)
@@ -107,11 +105,8 @@ type savedState struct {
 
 // showSaved prints the incarnation and revision of a saved snapshot or export. It reads both from
 // the last message of the stream.
-func (a *app) showSaved(last response, err error) error {
-	if err != nil {
-		return err
-	}
-	v := savedState{incarnationOf(last), last.GetHeader().GetRevision()}
+func (a *app) showSaved(last response) error {
+	v := savedState{Incarnation: incarnationOf(last), Revision: last.GetHeader().GetRevision()}
 	g := newGrid("INCARNATION", "REVISION")
 	g.add(v.Incarnation, v.Revision)
 	return a.show(v, g)
@@ -130,6 +125,7 @@ type incarnation struct {
 	Random uint64 `json:"random,string"`
 }
 
+// incarnationOf returns the incarnation in the header of a response.
 func incarnationOf(r response) incarnation {
 	return incarnation(api.IncarnationFromProto(r.GetHeader().GetIncarnation()))
 }

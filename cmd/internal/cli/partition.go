@@ -69,8 +69,11 @@ txn' add conditions and writes to the same atomic step.`,
 		}
 
 		created, err := s.catalog.CreatePartitions(ctx, &r)
+		if err != nil {
+			return err
+		}
 		if len(created.GetPartitions()) == 0 {
-			return a.showResult(created, err)
+			return a.showResult(created)
 		}
 		return a.showPartitions(created, created.GetTable(), created.GetPartitions()...)
 	})
@@ -168,7 +171,11 @@ func (a *app) partitionDrop() *cobra.Command {
 			return err
 		}
 		r.Table = args[0]
-		return a.showResult(s.catalog.DropPartitions(ctx, &r))
+		resp, err := s.catalog.DropPartitions(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 
 	c.Flags().StringArrayVar(&more, "and", nil,

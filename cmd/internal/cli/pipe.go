@@ -24,17 +24,30 @@ const (
 var errOutputFull = errors.New("the reader of the output is not keeping up")
 
 // detachOutput makes a long-running command independent of whatever reads its standard output and standard error.
-// The reader can exit or stop reading, and the command still serves and can be stopped.
-func (a *app) detachOutput(text bool) {
-	if f, ok := a.errs.(*os.File); ok {
-		// By default, Go terminates the process when a write to one of these descriptors fails with EPIPE. Unlike
-		// signal.Ignore, this is not inherited.
-		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-		out := &lossyWriter{w: a.out}
-		errs := &lossyWriter{w: f, note: text}
-		a.out, a.errs, a.flush = out, errs, func() { out.flush(); errs.flush() }
+// The reader can exit or stop reading, and the command still serves and can be stopped. If noteDrops is true, a
+// line of text reports dropped output. It does nothing unless the command owns its process.
+func (a *app) detachOutput(noteDrops bool) {
+	f, ok := a.errs.(*os.File)
+	if !ok {
+		return
+	}
+
+	// By default, Go terminates the process when a write to one of these descriptors fails with EPIPE. Unlike
+	// signal.Ignore, this is not inherited.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
+	out := newLossyWriter(a.out)
+	errs := &lossyWriter{w: f, note: noteDrops}
+	a.out = out
+	a.errs = errs
+	a.flush = func() {
+		out.flush()
+		errs.flush()
 	}
 }
+
+// isDetached reports whether detachOutput has taken effect.
+func (a *app) isDetached() bool { return a.flush != nil }
 
 // lossyWriter is a writer that hardly ever blocks. It keeps writes whole and in order.
 type lossyWriter struct {
@@ -48,6 +61,9 @@ type lossyWriter struct {
 	drained chan struct{} // nil unless a goroutine is writing the queue
 	stalled bool          // a write has run out of patience since the queue was last empty
 }
+
+// newLossyWriter returns a writer that drops what w does not accept in time.
+func newLossyWriter(w io.Writer) *lossyWriter { return &lossyWriter{w: w} }
 
 // Write implements io.Writer. It fails if b is dropped, or if the last write has failed.
 func (l *lossyWriter) Write(b []byte) (int, error) {
@@ -64,8 +80,10 @@ func (l *lossyWriter) Write(b []byte) (int, error) {
 		l.drained = make(chan struct{})
 		go l.drain()
 	}
-	if !l.stalled && !l.wait(outputPatience) {
-		l.stalled = l.drained != nil
+	if !l.stalled {
+		if inTime := l.wait(outputPatience); !inTime {
+			l.stalled = l.drained != nil // the queue may have drained since the timeout
+		}
 	}
 	if l.err != nil {
 		return 0, l.err
@@ -108,6 +126,7 @@ func (l *lossyWriter) drain() {
 	l.stalled = false
 }
 
+// flush waits briefly for the queued output to be written.
 func (l *lossyWriter) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

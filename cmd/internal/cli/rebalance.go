@@ -57,8 +57,11 @@ func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
 	if moves {
 		g = movesGrid(r.GetMoves(), make([]string, len(r.GetMoves())))
 	}
-	if err := a.show(r, g); err != nil || a.json() {
+	if err := a.show(r, g); err != nil {
 		return err
+	}
+	if a.json() {
+		return nil
 	}
 
 	more := ""
@@ -98,6 +101,7 @@ func movePhases(r *pb.RebalanceResponse) []string {
 	return out
 }
 
+// rebalanceStatusText formats the status of a rebalance.
 func rebalanceStatusText(r *pb.Rebalance) string { return enumText(r.GetStatus(), "not_started") }
 
 // planAttempts limits how many times applyPlan computes a plan. A plan must be recomputed if the
@@ -125,15 +129,20 @@ command again.`,
 		}
 
 		codes, err := s.elect(ctx, plan.GetElections())
+		if err != nil {
+			return err
+		}
+
 		none := "nothing to do"
-		if n := len(slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })); n > 0 {
+		succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
+		if n := len(succeeded); n > 0 {
 			none = "no replicas to move"
 			a.notice("returned %s to the preferred leader", countOf(uint64(n), "bucket"))
 		}
-		if plan.GetMore() && err == nil {
+		if plan.GetMore() {
 			a.notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))
 		}
-		return a.showRebalance(started, err, moves, none)
+		return a.showRebalance(started, moves, none)
 	})
 
 	planFlags(c, &limit, &moves)
@@ -163,17 +172,15 @@ func (s *connection) applyPlan(
 		}
 		req.Moves = plan.GetMoves()
 		r, err := s.placement.StartRebalance(ctx, req)
-		if err == nil || try == planAttempts || !isCode(err, catalog.ErrVersionConflict) {
+		outdated := isCode(err, catalog.ErrVersionConflict)
+		if !outdated || try == planAttempts {
 			return r, plan, err
 		}
 	}
 }
 
 // showRebalance prints a plan. If there is no plan, it prints the given message instead.
-func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none string) error {
-	if err != nil {
-		return err
-	}
+func (a *app) showRebalance(r *pb.RebalanceResponse, moves bool, none string) error {
 	if r.GetRebalance() == nil {
 		g := newGrid()
 		g.add(none)
@@ -232,7 +239,10 @@ func (a *app) rebalanceStatus() *cobra.Command {
 		Example:     "  stave rebalance status --moves",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: a.readConsistency()})
-		return a.showRebalance(r, err, moves, "no rebalance has been started")
+		if err != nil {
+			return err
+		}
+		return a.showRebalance(r, moves, "no rebalance has been started")
 	})
 	c.Flags().BoolVar(&moves, "moves", false, "list the individual moves")
 	return c
@@ -246,6 +256,9 @@ If ID is specified, only the rebalance with that ID is canceled.`,
 		Example: "  stave rebalance cancel",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{Id: optionalArg(args)})
-		return a.showRebalance(r, err, false, "")
+		if err != nil {
+			return err
+		}
+		return a.showRebalance(r, false, "")
 	})
 }

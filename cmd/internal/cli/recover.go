@@ -16,21 +16,25 @@ import (
 
 // recovery is the JSON output of 'stave recover plan'.
 type recovery struct {
-	// Voters is the number of voters, and Reachable is the number that responded. Lost reports
-	// whether the cluster has lost its quorum.
-	Voters    int  `json:"voters"`
-	Reachable int  `json:"reachable"`
-	Lost      bool `json:"majority_lost"`
-	// Best is the member with the most complete log. Missing describes the writes that this member
-	// may not have.
-	Best    string             `json:"best,omitempty"`
+	Voters int `json:"voters"`
+	// Reachable is the number of voters that responded.
+	Reachable int `json:"reachable"`
+	// Lost reports whether the cluster has lost its quorum.
+	Lost bool `json:"majority_lost"`
+	// Best is the member with the most complete log.
+	Best string `json:"best,omitempty"`
+	// Missing describes the writes that Best may not have.
 	Missing string             `json:"may_be_missing,omitempty"`
 	Steps   []string           `json:"steps"`
 	Members []wire.JSONMessage `json:"members"`
 }
 
 func (a *app) recoverCommand() *cobra.Command {
-	return commandGroup("recover", "Recover from the loss of cluster members", a.subcommand(&cobra.Command{
+	return commandGroup("recover", "Recover from the loss of cluster members", a.recoverPlan())
+}
+
+func (a *app) recoverPlan() *cobra.Command {
+	return a.subcommand(&cobra.Command{
 		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
 		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
 be missing, and the commands to recover the cluster. This command makes no changes. It
@@ -57,11 +61,14 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 				orDash(m.LogIndex), lastContact)
 		}
 
-		if err := a.show(p, g); err != nil || a.json() {
+		if err := a.show(p, g); err != nil {
 			return err
 		}
+		if a.json() {
+			return nil
+		}
 		return a.print("\n" + strings.Join(p.Steps, "\n") + "\n")
-	}))
+	})
 }
 
 // planRecovery derives recovery steps from a status response. The request must have set
@@ -69,15 +76,10 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 func planRecovery(st *pb.StatusResponse) recovery {
 	members := st.GetMembers()
 	var p recovery
+	p.Voters, p.Reachable = countReachableVoters(st)
 	var unreachable []string
 	for _, m := range members {
 		p.Members = append(p.Members, wire.JSONMessage{Message: m})
-		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-			p.Voters++
-			if m.GetReachable() {
-				p.Reachable++
-			}
-		}
 		if !m.GetReachable() {
 			unreachable = append(unreachable, m.GetMember().GetNodeId())
 		}

@@ -40,8 +40,11 @@ partition if it does not exist.`,
 
 		route := v.GetOutcomes()[0].GetRoute()
 		x := route.GetExplanation()
-		if err := a.show(v, routeGrid(r.GetTable(), route)); err != nil || x == nil || a.json() {
+		if err := a.show(v, routeGrid(r.GetTable(), route)); err != nil {
 			return err
+		}
+		if x == nil || a.json() {
+			return nil
 		}
 
 		return a.print(fmt.Sprintf("\nkey = %s (%s, encoded as in %s tables)\nhash = %s = %d\nbucket = %s mod %d = %d\n%s\n",

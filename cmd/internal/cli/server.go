@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/configerr"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 func (a *app) serverCommand() *cobra.Command {
@@ -61,7 +61,7 @@ memory when it is idle. Set GOGC to disable both.`,
 			}
 
 			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
-			if a.flush != nil { // the command runs in a process of its own
+			if a.isDetached() { // the command runs in a process of its own
 				signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 			}
 
@@ -80,7 +80,8 @@ memory when it is idle. Set GOGC to disable both.`,
 
 			cfg.AuditLog = audit
 			cfg.MemoryBytes = memory
-			return errors.Join(a.runServer(c.Context(), cfg), closer.Close())
+			err = a.runServer(c.Context(), cfg)
+			return errors.Join(err, closer.Close())
 		},
 	}
 
@@ -94,36 +95,49 @@ memory when it is idle. Set GOGC to disable both.`,
 
 // runServer runs a node until ctx is done or the node fails.
 func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
+	s, err := a.startNode(ctx, cfg)
+	if err != nil {
+		return ignoreInterrupt(ctx, local("%w", configerr.Rename(err, serverFlagNames)))
+	}
+
+	if err := s.ReadyExceptPeers(ctx); err == nil { // otherwise, waitFor reports why
+		if err := a.notify("READY=1"); err != nil {
+			cfg.Logger.Warn("cannot notify the service manager that the node is ready", "error", err)
+		}
+	}
+
+	err = waitFor(ctx, s)
+	return errors.Join(err, s.Close())
+}
+
+// startNode starts a node. It retries for a while if a listen address or its name does not exist, because they may
+// appear late after a boot.
+func (a *app) startNode(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
 	start := stave.Start
 	if a.start != nil {
 		start = a.start
 	}
 
 	s, err := start(ctx, cfg)
-	// After a boot, the node's address or its name may appear late. A failed start closes inherited sockets.
-	inherited := cmp.Or(cfg.RaftListener, cfg.APIListener, cfg.HTTPListener, cfg.ZooKeeper.Listener,
-		cfg.ZooKeeper.TLSListener) != nil
-	for since, waited := time.Now(), false; addressMissing(err) && !inherited && time.Since(since) < addressWait; {
-		if !waited {
-			cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, serverFlagNames),
-				"limit", addressWait)
-		}
-		waited = true
-		if consensus.Sleep(ctx, 500*time.Millisecond) != nil {
-			break
+	if !addressMissing(err) || hasInheritedSocket(cfg) { // a failed start closes inherited sockets
+		return s, err
+	}
+
+	deadline := time.Now().Add(addressWait)
+	cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, serverFlagNames),
+		"limit", addressWait)
+	for addressMissing(err) && time.Now().Before(deadline) {
+		if err := platform.Sleep(ctx, 500*time.Millisecond); err != nil {
+			return nil, err
 		}
 		s, err = start(ctx, cfg)
 	}
+	return s, err
+}
 
-	if err != nil {
-		return ignoreInterrupt(ctx, &localError{configerr.Rename(err, serverFlagNames)})
-	}
-	if s.ReadyExceptPeers(ctx) == nil {
-		if err := a.notify("READY=1"); err != nil {
-			cfg.Logger.Warn("cannot notify the service manager that the node is ready", "error", err)
-		}
-	}
-	return errors.Join(waitFor(ctx, s), s.Close())
+func hasInheritedSocket(cfg stave.Config) bool {
+	return cfg.RaftListener != nil || cfg.APIListener != nil || cfg.HTTPListener != nil ||
+		cfg.ZooKeeper.Listener != nil || cfg.ZooKeeper.TLSListener != nil
 }
 
 // addressWait is how long a node waits for its listen addresses before it exits.
@@ -131,8 +145,10 @@ const addressWait = 2 * time.Minute
 
 func addressMissing(err error) bool {
 	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "listen" &&
-		(errors.Is(err, syscall.EADDRNOTAVAIL) || errors.As(err, new(*net.DNSError)))
+	if !errors.As(err, &op) || op.Op != "listen" {
+		return false
+	}
+	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.As(err, new(*net.DNSError))
 }
 
 // waitFor blocks until ctx is done or the node stops. If the node stopped, it returns the cause.
@@ -143,9 +159,9 @@ func waitFor(ctx context.Context, s *stave.Server) error {
 	case <-s.Done():
 	}
 	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has already logged the error
-		return &reportedError{fmt.Errorf("node stopped: %w", s.Err()), exitFailure}
+		return alreadyReported(fmt.Errorf("node stopped: %w", s.Err()), exitFailure)
 	}
-	return &localError{configerr.Rename(s.Err(), serverFlagNames)}
+	return local("%w", configerr.Rename(s.Err(), serverFlagNames))
 }
 
 // notify sends a state change to the service manager, if there is one. See sd_notify(3).
@@ -170,8 +186,6 @@ const standaloneID = "default"
 // nodeConfig validates the flags and converts them to a stave.Config. It reports all problems in
 // one error.
 func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
-	var errs []error
-	fail := func(err error) { errs = append(errs, err) }
 	cfg := f.node
 	if cfg.ID == "" && len(f.cluster)+len(cfg.Join) == 0 {
 		cfg.ID = standaloneID
@@ -182,39 +196,30 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 		cfg.RequireExisting = true
 	}
 
-	for _, r := range []struct{ flag, value string }{
-		{"--id", cfg.ID}, {"--data-dir", cfg.Dir}, {"--raft-addr", cfg.RaftAddr}, {"--api-addr", cfg.APIAddr}, {
-			"--http-addr", cfg.HTTPAddr,
-		},
-	} {
-		if r.value == "" {
-			fail(fmt.Errorf("%s is required", r.flag))
-		}
+	if err := checkRequiredFlags(cfg); err != nil {
+		return cfg, err
 	}
-
-	if len(errs) > 0 {
-		return cfg, asUsageError(errors.Join(errs...))
-	}
-
 	err := inherit(&cfg)
 	if err != nil {
 		return cfg, err
 	}
 
+	var errs []error
 	cfg.Peers, err = parseMembers(f.cluster)
-	fail(err)
+	errs = append(errs, err)
 	level, err := parseLevel(f.logLevel)
-	fail(err)
+	errs = append(errs, err)
 	cfg.Logger, err = a.newLogger(level, f.logFormat)
-	fail(err)
+	errs = append(errs, err)
 	cfg.Backup, err = f.backup.config()
-	fail(err)
+	errs = append(errs, err)
+
 	files, given, err := f.certs.locate()
 	if given {
 		cfg.TLS, err = certs.Open(files)
 	}
 	if err != nil {
-		fail(err)
+		errs = append(errs, err)
 		cfg.Insecure = true // avoid a second error about missing certificates
 	}
 	if f.zookeeperCerts != (certs.Files{}) {
@@ -227,8 +232,24 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 		cfg.PProf = profiles()
 	}
 
-	fail(configerr.Rename(cfg.Validate(), serverFlagNames))
+	errs = append(errs, configerr.Rename(cfg.Validate(), serverFlagNames))
 	return cfg, asUsageError(errors.Join(errs...))
+}
+
+func checkRequiredFlags(cfg stave.Config) error {
+	var errs []error
+	require := func(flag, value string) {
+		if value == "" {
+			errs = append(errs, fmt.Errorf("%s is required", flag))
+		}
+	}
+
+	require("--id", cfg.ID)
+	require("--data-dir", cfg.Dir)
+	require("--raft-addr", cfg.RaftAddr)
+	require("--api-addr", cfg.APIAddr)
+	require("--http-addr", cfg.HTTPAddr)
+	return asUsageError(errors.Join(errs...))
 }
 
 func profiles() http.Handler {

@@ -37,35 +37,25 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 			return err
 		}
 
-		g := newGrid("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
-		var zookeeper []*pb.Session
-		for _, v := range list.GetSessions() {
-			if v.GetZookeeper() != nil {
-				zookeeper = append(zookeeper, v)
-				continue
+		var native, zookeeper []*pb.Session
+		for _, session := range list.GetSessions() {
+			if session.GetZookeeper() != nil {
+				zookeeper = append(zookeeper, session)
+			} else {
+				native = append(native, session)
 			}
-
-			claims := map[bool][]string{}
-			var claimants []string
-			for _, c := range v.GetClaims() {
-				age := max(0, time.Since(time.UnixMilli(c.GetUpdateTimeMs()))).Round(time.Second)
-				claims[c.GetHeld()] = append(claims[c.GetHeld()],
-					fmt.Sprintf("%s %s (requested %s ago)", c.GetKind(), c.GetName(), age))
-				if c.GetValue() != "" && !slices.Contains(claimants, c.GetValue()) {
-					claimants = append(claimants, c.GetValue())
-				}
-			}
-
-			g.add(v.GetSessionId(), v.GetName(), v.GetOwner(), time.Duration(v.GetTtlMs())*time.Millisecond,
-				(time.Duration(v.GetRemainingMs()) * time.Millisecond).Round(time.Second), len(v.GetKeys()),
-				join(claims[true]), join(claims[false]), strings.Join(claimants, "; "))
 		}
 
-		switch {
-		case a.json() || len(zookeeper) == 0 && r.GetZnode() == "":
-			return a.show(list, g)
-		case len(zookeeper) < len(list.GetSessions()):
-			if err := cmp.Or(a.show(list, g), a.print("\n")); err != nil {
+		needsZooKeeperGrid := len(zookeeper) > 0 || r.GetZnode() != ""
+		if a.json() || !needsZooKeeperGrid {
+			return a.show(list, sessionGrid(native))
+		}
+
+		if len(native) > 0 {
+			if err := a.show(list, sessionGrid(native)); err != nil {
+				return err
+			}
+			if err := a.print("\n"); err != nil {
 				return err
 			}
 		}
@@ -75,6 +65,32 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 	c.Flags().BoolVar(&r.All, "all", false, "also list the clients that own no keys or znodes")
 	c.Flags().StringVar(&r.Znode, "znode", "", "only list the owners of ephemeral znodes at or below this `PATH`")
 	return c
+}
+
+func sessionGrid(sessions []*pb.Session) *grid {
+	g := newGrid("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
+	for _, session := range sessions {
+		var held, awaited, claimants []string
+		for _, claim := range session.GetClaims() {
+			requested := time.UnixMilli(claim.GetUpdateTimeMs())
+			age := max(0, time.Since(requested)).Round(time.Second)
+			text := fmt.Sprintf("%s %s (requested %s ago)", claim.GetKind(), claim.GetName(), age)
+			if claim.GetHeld() {
+				held = append(held, text)
+			} else {
+				awaited = append(awaited, text)
+			}
+			if claim.GetValue() != "" && !slices.Contains(claimants, claim.GetValue()) {
+				claimants = append(claimants, claim.GetValue())
+			}
+		}
+
+		ttl := millis(session.GetTtlMs())
+		remaining := millis(session.GetRemainingMs()).Round(time.Second)
+		g.add(session.GetSessionId(), session.GetName(), session.GetOwner(), ttl, remaining, len(session.GetKeys()),
+			join(held), join(awaited), strings.Join(claimants, "; "))
+	}
+	return g
 }
 
 func zooKeeperSessions(sessions []*pb.Session) *grid {
@@ -91,7 +107,7 @@ func zooKeeperSessions(sessions []*pb.Session) *grid {
 			paths += fmt.Sprintf(" and %d more", n-shownPaths)
 		}
 		g.add(fmt.Sprintf("%#x", v.GetSessionId()), z.GetAddress(), cmp.Or(z.GetNode(), "(disconnected)"), z.GetIdentities(),
-			(time.Duration(v.GetRemainingMs()) * time.Millisecond).Round(time.Second), z.GetWatches(), paths)
+			millis(v.GetRemainingMs()).Round(time.Second), z.GetWatches(), paths)
 	}
 	return g
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,7 +76,10 @@ at-least:REV to save the state that it has applied.`,
 			if args[0] == "-" {
 				return err
 			}
-			return a.showSaved(first, err)
+			if err != nil {
+				return err
+			}
+			return a.showSaved(first)
 		},
 	}
 
@@ -99,7 +101,9 @@ type savedDirectory struct {
 // saveDirectory writes the state of a stopped node to a file.
 func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(func(io.Writer) error) error) error {
 	scratch := filepath.Dir(path)
-	if at, err := os.Stat(path); path == "-" || err == nil && !at.Mode().IsRegular() {
+	info, err := os.Stat(path)
+	isSpecial := err == nil && !info.Mode().IsRegular()
+	if path == "-" || isSpecial {
 		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
 
@@ -123,7 +127,13 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(fu
 			"the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
 	}
 
-	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
+	v := savedDirectory{
+		Incarnation:    incarnation(st.Incarnation()),
+		Revision:       uint64(st.Revision()),
+		LogTerm:        log.Term,
+		LogIndex:       log.Last,
+		CommittedIndex: log.Snapshot,
+	}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
 	g.add(v.Incarnation, v.Revision, v.LogTerm, v.LogIndex, v.CommittedIndex)
 	if path == "-" {
@@ -135,19 +145,28 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(fu
 // saveSnapshot streams a snapshot from the cluster to w. It returns the stream's first message,
 // which contains the response header.
 func (s *connection) saveSnapshot(ctx context.Context, read *pb.Consistency, w io.Writer) (*pb.SnapshotChunk, error) {
+	stream, err := s.cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{Consistency: read})
+	if err != nil {
+		return nil, err
+	}
+
 	var first *pb.SnapshotChunk
 	last := false
-	stream, err := s.cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{Consistency: read})
-	err = receive(stream, err, func(r *pb.SnapshotChunk) error {
-		first = cmp.Or(first, r)
+	err = receive(stream, func(r *pb.SnapshotChunk) error {
+		if first == nil {
+			first = r
+		}
 		last = r.GetLast()
 		_, err := w.Write(r.GetData())
 		return err
 	})
-	if err == nil && !last {
-		err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the snapshot stream ended unexpectedly"}
+	if err != nil {
+		return nil, err
 	}
-	return first, err
+	if !last {
+		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the snapshot stream ended unexpectedly"}
+	}
+	return first, nil
 }
 
 // snapshotHeader is the JSON output of 'stave snapshot inspect' and 'stave snapshot verify'.

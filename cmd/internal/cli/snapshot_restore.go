@@ -17,10 +17,11 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/snapshots"
 )
 
-// The restored type is the JSON output of 'stave snapshot restore'.
+// restored is the JSON output of 'stave snapshot restore'.
 type restored struct {
 	Incarnation       incarnation `json:"incarnation"`
 	Revision          uint64      `json:"revision,string"`
@@ -41,7 +42,7 @@ func unexpiredTokens(st *state.State) (out []restoredToken) {
 	for p := range st.Principals() {
 		for _, t := range p.Tokens {
 			if time.Now().UnixMilli() < int64(t.ExpireTime) {
-				out = append(out, restoredToken{p.Name, t.ID()})
+				out = append(out, restoredToken{Principal: p.Name, ID: t.ID()})
 			}
 		}
 	}
@@ -197,8 +198,11 @@ func (a *app) confirm(ctx context.Context, yes bool, question string) error {
 
 // interactive reports whether standard input is a terminal.
 func (a *app) interactive() bool {
+	if a.atTerminal {
+		return true
+	}
 	f, ok := a.in.(*os.File)
-	return a.atTerminal || ok && term.IsTerminal(int(f.Fd()))
+	return ok && term.IsTerminal(int(f.Fd()))
 }
 
 // restoreSnapshot sends a snapshot file to the leader. It retries after NOT_LEADER until retryCtx
@@ -209,13 +213,12 @@ func (s *connection) restoreSnapshot(
 ) (*pb.SnapshotRestoreResponse, error) {
 	for {
 		r, err := sendSnapshot(ctx, s.cluster, path, graceMs)
-		if err = apiError(err); !errors.Is(err, catalog.ErrNotLeader) {
+		err = apiError(err)
+		if !errors.Is(err, catalog.ErrNotLeader) {
 			return r, err
 		}
-		select {
-		case <-retryCtx.Done():
+		if expired := platform.Sleep(retryCtx, restorePause); expired != nil {
 			return nil, err
-		case <-time.After(restorePause):
 		}
 	}
 }
@@ -228,12 +231,12 @@ const restorePause = 100 * time.Millisecond
 // unknown.
 func restoreOutcome(err error, whole bool) error {
 	err = apiError(err)
-	rpc := (*api.RPCError)(nil)
+	rpc, connectionLost := errors.AsType[*api.RPCError](err)
 	switch {
-	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && errors.As(err, &rpc):
+	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && connectionLost:
 		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the restore was not confirmed: " + err.Error() +
 			"; if it took effect, 'stave cluster status' shows a new incarnation"}
-	case !errors.As(err, &rpc):
+	case !connectionLost:
 		return err
 	}
 
@@ -266,7 +269,9 @@ func sendSnapshot(
 		}
 
 		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
-		if errors.Is(err, io.EOF) || last && err == nil {
+		closedByServer := errors.Is(err, io.EOF)
+		sentAll := last && err == nil
+		if closedByServer || sentAll {
 			r, err := stream.CloseAndRecv() // CloseAndRecv also returns the error that closed the stream
 			return r, restoreOutcome(err, last)
 		}

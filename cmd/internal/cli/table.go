@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -30,17 +31,17 @@ func (a *app) showTables(v any, list ...*pb.Table) error {
 	return a.show(v, g)
 }
 
-func (a *app) showTable(r *pb.TableResponse, err error) error {
+func (a *app) showTable(r *pb.TableResponse) error {
 	if r.GetTable() == nil {
-		return a.showResult(r, err)
+		return a.showResult(r)
 	}
 	return a.showTables(r, r.GetTable())
 }
 
 // describeTable prints all properties of a table, one per line.
-func (a *app) describeTable(r *pb.TableResponse, err error) error {
+func (a *app) describeTable(r *pb.TableResponse) error {
 	if r.GetTable() == nil {
-		return a.showResult(r, err)
+		return a.showResult(r)
 	}
 
 	t := r.GetTable()
@@ -68,8 +69,9 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 		g.add("history", historyText(h))
 	}
 
-	for _, p := range append(wire.PropertiesFromProto(t.GetProperties()),
-		wire.PropertiesFromProto(t.GetCustomProperties())...) {
+	properties := wire.PropertiesFromProto(t.GetProperties())
+	custom := wire.PropertiesFromProto(t.GetCustomProperties())
+	for _, p := range slices.Concat(properties, custom) {
 		g.add("property "+p.Key, p.Value)
 	}
 
@@ -115,7 +117,11 @@ Stave. All others are stored as custom properties.`,
 			}
 			r.ReplicationFactor = *replication
 		}
-		return a.showTable(s.catalog.CreateTable(ctx, &r))
+		resp, err := s.catalog.CreateTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showTable(resp)
 	})
 
 	f := c.Flags()
@@ -154,6 +160,10 @@ func (a *app) tableGet() *cobra.Command {
 		Annotations: readsCluster(),
 		Example:     "  stave table get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.describeTable(s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.readConsistency(), Table: args[0]}))
+		resp, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.readConsistency(), Table: args[0]})
+		if err != nil {
+			return err
+		}
+		return a.describeTable(resp)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
+// number formats an ID or a count.
 func number(n int32) string { return strconv.FormatInt(int64(n), 10) }
 
 func historyText(h *pb.LayoutEntry) string {
@@ -37,7 +38,11 @@ func (a *app) tableAlter() *cobra.Command {
 			return usagef("nothing to change: specify --add-column, --property, --reset or --comment")
 		}
 		r.Table = args[0]
-		return a.showTable(s.catalog.AlterTable(ctx, &r))
+		resp, err := s.catalog.AlterTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showTable(resp)
 	})
 
 	f := c.Flags()
@@ -69,11 +74,16 @@ Iceberg, Hudi or Lance cannot be rescaled.`,
 		if buckets == nil {
 			return usagef("--buckets is required")
 		}
-		r.Table, r.Buckets = args[0], *buckets
+		r.Table = args[0]
+		r.Buckets = *buckets
 		if txn.given() {
 			return a.runTxn(ctx, s, &txn, &pb.TxnRequest{RescaleTable: &r})
 		}
-		return a.showTable(s.catalog.RescaleTable(ctx, &r))
+		resp, err := s.catalog.RescaleTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showTable(resp)
 	})
 
 	f := c.Flags()
@@ -92,7 +102,11 @@ func (a *app) tableDrop() *cobra.Command {
 		Example: "  stave table drop shop.orders --if-exists",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Table = args[0]
-		return a.showResult(s.catalog.DropTable(ctx, &r))
+		resp, err := s.catalog.DropTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
 	return c

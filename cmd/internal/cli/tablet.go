@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -67,23 +68,11 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 			}
 
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
-				h, err := a.register(ctx, s, req)
-				if keep && isCode(err, catalog.ErrGracePeriod) {
-					h, err = a.registerAgain(ctx, s, req)
+				if keep {
+					return a.stayRegistered(ctx, s, req, ttl, follow)
 				}
-				if err != nil || !keep {
-					return err
-				}
-
-				err = a.keepLease(ctx, s, h, ttl)
-				for follow && isCode(err, catalog.ErrRestored) {
-					a.notice("%s: registering again", apiError(err))
-					h, err = a.registerAgain(ctx, s, req)
-					if err == nil {
-						err = a.keepLease(ctx, s, h, ttl)
-					}
-				}
-				return ignoreInterrupt(ctx, err)
+				_, err := a.register(ctx, s, req)
+				return err
 			})
 		},
 	}
@@ -98,6 +87,31 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 	c.Flags().StringVar(&directory, "directory-id", "",
 		"ID of the server's data directory (default: derived from the server ID and listeners)")
 	return c
+}
+
+// stayRegistered registers a tablet server, and renews its lease until ctx is done or the lease is lost. If follow
+// is true, it registers again after a restore.
+func (a *app) stayRegistered(
+	ctx context.Context, s *connection, req *pb.RegisterServerRequest, ttl time.Duration, follow bool,
+) error {
+	held, err := a.register(ctx, s, req)
+	if isCode(err, catalog.ErrGracePeriod) {
+		held, err = a.registerAgain(ctx, s, req)
+	}
+	if err != nil {
+		return err
+	}
+
+	err = a.keepLease(ctx, s, held, ttl)
+	for follow && isCode(err, catalog.ErrRestored) {
+		a.notice("%s: registering again", apiError(err))
+		held, err = a.registerAgain(ctx, s, req)
+		if err != nil {
+			continue // the cause may be another restore
+		}
+		err = a.keepLease(ctx, s, held, ttl)
+	}
+	return ignoreInterrupt(ctx, err)
 }
 
 // heldLease is a tablet server lease, together with the cluster incarnation that granted it.
@@ -128,11 +142,14 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	}
 
 	h := heldLease{
-		catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(incarnation)},
-		api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
+		lease: catalog.Lease{
+			ID:          catalog.ServerID(req.GetServerId()),
+			Incarnation: catalog.ServerIncarnation(incarnation),
+		},
+		incarnation: api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
 	}
 	if r.GetServer() == nil {
-		return h, a.showResult(r, nil)
+		return h, a.showResult(r)
 	}
 
 	g := serverGrid()
@@ -160,10 +177,8 @@ func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.Register
 			return h, err
 		}
 
-		select {
-		case <-ctx.Done():
+		if stopped := platform.Sleep(ctx, pause); stopped != nil {
 			return heldLease{}, err
-		case <-time.After(pause):
 		}
 	}
 }
@@ -180,9 +195,7 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 	defer cancel()
 
 	// Use a linearizable read, because the node that responds may not have applied the restore yet.
-	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{
-		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
-	})
+	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable()})
 	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
 		return &catalog.RestoredError{
 			Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID),
@@ -196,11 +209,10 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 // only keep the registration alive.
 func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease, ttl time.Duration) error {
 	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})}
-	for failing := false; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(ttl / 3):
+	failing := false
+	for {
+		if err := platform.Sleep(ctx, ttl/3); err != nil {
+			return ignoreInterrupt(ctx, err)
 		}
 
 		attempt, cancel := context.WithTimeout(ctx, 2*ttl/3)
@@ -258,6 +270,10 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		}
 
 		w, err := s.placement.UnregisterServer(ctx, &r)
+		if err != nil {
+			return err
+		}
+
 		if n := w.GetResult().GetLostBuckets(); n > 0 && !a.json() {
 			a.notice("abandoned the data of %d buckets; start tablet server %d with an empty directory, "+
 				"or register another server and run 'stave rebalance apply'", n, r.ServerId)
@@ -265,11 +281,11 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		if w.GetResult().GetMore() && !a.json() {
 			a.notice("the server stays in the list until 'stave health' no longer reports FAILOVER")
 		}
-		if err == nil && was.GetServer().GetLive() && !a.json() {
+		if was.GetServer().GetLive() && !a.json() {
 			a.notice("tablet server %d was still live: "+
 				"it had no replicas, and will not be assigned any until it registers again", r.ServerId)
 		}
-		return a.showResult(w, err)
+		return a.showResult(w)
 	})
 
 	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "expect-incarnation", 0,

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The elected type is the JSON output of 'stave tablet elect' for one bucket.
+// elected is the JSON output of 'stave tablet elect' for one bucket.
 type elected struct {
 	// Partition is set if the command covers several partitions.
 	Partition string `json:"partition,omitempty"`
@@ -58,49 +58,7 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 			return a.electReplica(ctx, s, args, only[0], &pb.ElectLeadersRequest{ServerId: server, AcceptDataLoss: acceptLoss})
 		}
 
-		read := s.buckets
-		everywhere := false
-		if len(args) == 1 && len(only) == 0 {
-			r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
-			if err != nil {
-				return err
-			}
-			everywhere = len(r.GetTable().GetPartitionKeys()) > 0
-			if everywhere {
-				read = s.allBuckets
-			}
-		}
-
-		list, err := read(ctx, args)
-		if err != nil {
-			return err
-		}
-		if everywhere {
-			list = slices.DeleteFunc(list, func(b assignedBucket) bool {
-				return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0]
-			})
-		}
-		if len(only) > 0 {
-			list = nil
-			for _, n := range only {
-				b, err := s.bucket(ctx, args, n)
-				if err != nil {
-					return err
-				}
-				list = append(list, b)
-			}
-		}
-
-		codes, err := s.elect(ctx, refsOf(list))
-		if err != nil {
-			return err
-		}
-
-		now, err := read(ctx, args)
-		if err != nil {
-			return err
-		}
-		return a.showElected(list, codes, now, everywhere)
+		return a.electPreferred(ctx, s, args, only)
 	})
 
 	c.Flags().Int32SliceVar(&only, "bucket", nil, "comma-separated bucket numbers (default: all buckets)")
@@ -108,6 +66,58 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 		"ID of the tablet server to elect, instead of the preferred leader")
 	c.Flags().BoolVar(&acceptLoss, "accept-data-loss", false, "elect --server even if it may lack acknowledged rows")
 	return c
+}
+
+// electPreferred elects the preferred leaders of the table or partition in args. Unless numbers is empty, it only
+// covers those buckets.
+func (a *app) electPreferred(ctx context.Context, s *connection, args []string, numbers []int32) error {
+	allPartitions := false
+	if len(args) == 1 && len(numbers) == 0 {
+		r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
+		if err != nil {
+			return err
+		}
+		allPartitions = len(r.GetTable().GetPartitionKeys()) > 0
+	}
+	read := func() ([]assignedBucket, error) {
+		if allPartitions {
+			return s.allBuckets(ctx, args)
+		}
+		return s.buckets(ctx, args)
+	}
+
+	selected, err := read()
+	if err != nil {
+		return err
+	}
+	if allPartitions {
+		selected = slices.DeleteFunc(selected, hasPreferredLeader)
+	}
+	if len(numbers) > 0 {
+		selected = nil
+		for _, n := range numbers {
+			b, err := s.bucket(ctx, args, n)
+			if err != nil {
+				return err
+			}
+			selected = append(selected, b)
+		}
+	}
+
+	codes, err := s.elect(ctx, refsOf(selected))
+	if err != nil {
+		return err
+	}
+
+	now, err := read()
+	if err != nil {
+		return err
+	}
+	return a.showElected(selected, codes, now, allPartitions)
+}
+
+func hasPreferredLeader(b assignedBucket) bool {
+	return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0]
 }
 
 // electReplica elects the server in the request as the leader of one bucket.
@@ -118,7 +128,8 @@ func (a *app) electReplica(
 	if err != nil {
 		return err
 	}
-	req.Reason, req.Buckets = pb.ElectionReason_ELECTION_REASON_REPLICA, []*pb.BucketRef{b.ref}
+	req.Reason = pb.ElectionReason_ELECTION_REASON_REPLICA
+	req.Buckets = []*pb.BucketRef{b.ref}
 	if _, err := s.placement.ElectLeaders(ctx, req); err != nil {
 		return err
 	}
@@ -162,13 +173,13 @@ func (s *connection) elect(ctx context.Context, refs []*pb.BucketRef) (codes []i
 }
 
 // showElected prints the result code and the current leader of each bucket after an election.
-func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBucket, everywhere bool) error {
+func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBucket, allPartitions bool) error {
 	type id struct {
 		partition uint64
 		bucket    int32
 	}
 
-	idOf := func(b assignedBucket) id { return id{b.ref.GetPartitionId(), b.ref.GetBucket()} }
+	idOf := func(b assignedBucket) id { return id{partition: b.ref.GetPartitionId(), bucket: b.ref.GetBucket()} }
 	current := map[id]assignedBucket{}
 	for _, b := range now {
 		current[idOf(b)] = b
@@ -176,12 +187,12 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 
 	out := []elected{}
 	head := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}
-	from := 1
-	if everywhere {
-		from = 0
+	firstColumn := 1
+	if allPartitions {
+		firstColumn = 0
 	}
 
-	g := newGrid(head[from:]...)
+	g := newGrid(head[firstColumn:]...)
 	for i, was := range list {
 		b, ok := current[idOf(was)]
 		if !ok || i >= len(codes) {
@@ -192,12 +203,13 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(),
 			Preferred: b.GetReplicas()[0],
 		}
-		if everywhere {
+		if allPartitions {
 			v.Partition = b.partition
 		}
 
 		out = append(out, v)
-		g.add([]any{v.Partition, v.Bucket, v.Preferred, orDash(v.Leader), v.LeaderEpoch, v.outcome()}[from:]...)
+		row := []any{v.Partition, v.Bucket, v.Preferred, orDash(v.Leader), v.LeaderEpoch, v.outcome()}
+		g.add(row[firstColumn:]...)
 	}
 	return a.show(out, g)
 }

@@ -21,8 +21,10 @@ func addServer(g *grid, s *pb.Server, leaders, replicas, leaseAge any) {
 		join(s.GetListeners()), s.GetRack(), s.GetIncarnation(), s.GetDirectoryId(), s.GetModRevision())
 }
 
+// millis converts a duration of the API.
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
+// tagText formats the tag of a tablet server, as commands accept it.
 func tagText(s *pb.Server) string { return strings.ReplaceAll(enumText(s.GetTag(), "none"), "_", "-") }
 
 // serverState returns "live" only for a server that is in normal service.

@@ -81,14 +81,14 @@ func (s *connection) bucketWithLeader(ctx context.Context, args []string, n int3
 }
 
 // bucketError converts the per-bucket result code of a single-bucket command to an error with the
-// given message. If the response has no failed bucket, bucketError returns err.
-func bucketError(r *pb.WriteResponse, err error, format string, args ...any) error {
+// given message. If the response has no failed bucket, bucketError returns nil.
+func bucketError(r *pb.WriteResponse, format string, args ...any) error {
 	for _, code := range r.GetResult().GetBucketCodes() {
 		if c := catalog.Code(code); c != catalog.Done {
 			return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...)}
 		}
 	}
-	return err
+	return nil
 }
 
 func (a *app) tabletReassign() *cobra.Command {
@@ -110,10 +110,13 @@ or cancel it.`,
 			return err
 		}
 		r, err := s.placement.Reassign(ctx, &pb.ReassignRequest{Moves: []*pb.Move{{Bucket: b.ref, To: replicas}}})
-		if err == nil && !r.GetResult().GetChanged() {
+		if err != nil {
+			return err
+		}
+		if !r.GetResult().GetChanged() {
 			r.Rebalance = nil
 		}
-		return a.showRebalance(r, err, false, "nothing to do")
+		return a.showRebalance(r, false, "nothing to do")
 	})
 
 	bucketFlag(c, &bucket)
@@ -150,12 +153,14 @@ is lost.`,
 
 		var added []*pb.Lease
 		for _, id := range isr {
-			// The cluster rejects the change if a server is not registered.
-			if v, err := s.placement.GetServer(ctx, &pb.GetServerRequest{ServerId: id}); err == nil {
-				added = append(added, &pb.Lease{ServerId: id, Incarnation: v.GetServer().GetIncarnation()})
-			} else if !isCode(err, catalog.ErrServerNotExist) {
+			v, err := s.placement.GetServer(ctx, &pb.GetServerRequest{ServerId: id})
+			if isCode(err, catalog.ErrServerNotExist) {
+				continue // the cluster rejects the change
+			}
+			if err != nil {
 				return err
 			}
+			added = append(added, &pb.Lease{ServerId: id, Incarnation: v.GetServer().GetIncarnation()})
 		}
 
 		r, err := s.placement.AdjustISR(ctx, &pb.AdjustISRRequest{
@@ -164,9 +169,13 @@ is lost.`,
 				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Standby: b.GetStandby(), Added: added,
 			}},
 		})
+		if err != nil {
+			return err
+		}
 
-		if err := bucketError(r, err, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket,
-			b.GetReplicas(), b.GetLeader()); err != nil {
+		err = bucketError(r, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket,
+			b.GetReplicas(), b.GetLeader())
+		if err != nil {
 			return err
 		}
 		return a.showBucket(ctx, s, args, *bucket)

@@ -80,9 +80,16 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 			ServerId: leader.GetServerId(), Incarnation: leader.GetIncarnation(),
 			Snapshots: []*pb.SnapshotCommit{{Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), Snapshot: &x}},
 		})
-		return a.showResult(r, bucketError(r, err,
-			"cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d", *id, *bucket, b.GetLeader(),
-			b.GetLeaderEpoch()))
+		if err != nil {
+			return err
+		}
+
+		err = bucketError(r, "cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d",
+			*id, *bucket, b.GetLeader(), b.GetLeaderEpoch())
+		if err != nil {
+			return err
+		}
+		return a.showResult(r)
 	})
 
 	bucketFlag(c, &bucket)

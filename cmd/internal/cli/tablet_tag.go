@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
+// The tags of tablet servers, as commands accept them.
 const (
 	tagPermanent = "permanent-offline"
 	tagTemporary = "temporary-offline"
@@ -58,7 +59,11 @@ func (a *app) tagSubcommand(c *cobra.Command, remove bool) *cobra.Command {
 			}
 			req.ServerIds = append(req.ServerIds, id)
 		}
-		return a.showResult(s.placement.TagServers(ctx, req))
+		resp, err := s.placement.TagServers(ctx, req)
+		if err != nil {
+			return err
+		}
+		return a.showResult(resp)
 	})
 }
 

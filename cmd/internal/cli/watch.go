@@ -46,7 +46,9 @@ another cluster. With --follow-restore, it continues from a snapshot of the new 
 				return err
 			}
 
-			o.Before = o.Before || !a.json() // table output compares old and new rows to show changed buckets
+			if !a.json() {
+				o.Before = true // table output compares old and new rows to show changed buckets
+			}
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				err := a.watch(ctx, s, o)
 				for follow && isCode(err, catalog.ErrRestored) {
@@ -149,7 +151,7 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-// The reachable method returns an error if no node responds within --timeout. Without this check, a
+// reachable returns an error if no node responds within --timeout. Without this check, a
 // watch would retry indefinitely.
 func (a *app) reachable(ctx context.Context, s *connection) error {
 	ctx, cancel := a.withTimeout(ctx)
@@ -170,20 +172,15 @@ func (a *app) showBatch(b *client.Batch) error {
 		}
 	}
 
-	var err error
-	if a.json() {
-		for _, c := range event.GetChanges() {
-			valueAsText(c.GetBefore().GetKeyValue())
-			valueAsText(c.GetAfter().GetKeyValue())
-		}
-		err = wire.WriteJSON(a.out, event)
-	} else {
-		_, err = fmt.Fprintln(a.out, eventLine(event))
+	if !a.json() {
+		return a.print(eventLine(event) + "\n")
 	}
-	if err != nil {
-		return local("write output: %w", err)
+
+	for _, c := range event.GetChanges() {
+		valueAsText(c.GetBefore().GetKeyValue())
+		valueAsText(c.GetAfter().GetKeyValue())
 	}
-	return nil
+	return a.show(event, nil)
 }
 
 // valueAsText moves kv.Value to kv.Text if the value is valid UTF-8, as the server does for 'stave

@@ -10,11 +10,11 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// The notices method prints a notice to standard error if the watch will have to wait, either
+// notices prints a notice to standard error if the watch will have to wait, either
 // because the watched object does not exist or because the cluster has not reached the start
 // revision. Errors from these checks are ignored.
 //
-// If the method returns a revision, it read that revision before the existence check. A watch that
+// If it returns a revision, it read that revision before the existence check. A watch that
 // starts from that revision therefore sees the creation of an object that was reported as missing.
 func (a *app) notices(
 	ctx context.Context, s *connection, o client.WatchOptions,
@@ -50,13 +50,13 @@ func (a *app) notices(
 	}
 
 	st, err := s.cluster.Status(ctx, &pb.StatusRequest{})
-	if err == nil && hasCondition(st, "NO_LEADER") {
-		a.notice("the cluster has no leader, so no changes are shown until one is elected; %s", recoverAdvice)
-	}
-	if !o.From.Set {
+	if err != nil {
 		return checked
 	}
-	if current := st.GetHeader().GetRevision(); err == nil && uint64(o.From.V) > current {
+	if hasCondition(st, "NO_LEADER") {
+		a.notice("the cluster has no leader, so no changes are shown until one is elected; %s", recoverAdvice)
+	}
+	if current := st.GetHeader().GetRevision(); o.From.Set && uint64(o.From.V) > current {
 		a.notice("--from %d is ahead of the cluster, which is at revision %d: waiting for it", o.From.V, current)
 	}
 	return checked

@@ -120,12 +120,15 @@ func znodeFacts(z *pb.Znode) *grid {
 // permissionLetters formats permissions as zkCli does.
 func permissionLetters(permissions int32) (letters string) {
 	for _, letter := range "cdrwa" {
-		if permissions&(1<<strings.IndexRune("rwcda", letter)) != 0 {
+		if permissions&permissionBit(letter) != 0 {
 			letters += string(letter)
 		}
 	}
 	return letters
 }
+
+// permissionBit returns the bit for one of the letters cdrwa.
+func permissionBit(letter rune) int32 { return 1 << strings.IndexRune("rwcda", letter) }
 
 func dataText(z *pb.Znode) string {
 	switch size := z.GetStat().GetDataLength(); {
@@ -141,7 +144,6 @@ func dataText(z *pb.Znode) string {
 
 // isText reports whether data is UTF-8 without control characters other than tabs and line breaks.
 func isText(data []byte) bool {
-	return utf8.Valid(data) && !strings.ContainsFunc(string(data), func(r rune) bool {
-		return unicode.IsControl(r) && !strings.ContainsRune("\t\r\n", r)
-	})
+	isBinary := func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\r\n", r) }
+	return utf8.Valid(data) && !strings.ContainsFunc(string(data), isBinary)
 }

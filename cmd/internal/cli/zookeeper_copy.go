@@ -83,8 +83,11 @@ func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
 	}
 
 	to, err = parseCopyLocation("TO", target)
+	if err != nil {
+		return from, to, err
+	}
+
 	switch {
-	case err != nil:
 	case !from.zookeeper && to.zookeeper:
 		err = usagef("copying from Stave to ZooKeeper is not supported: roll back with 'stave zookeeper export'")
 	case from.zookeeper == to.zookeeper:
@@ -108,19 +111,26 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 		l.path = "/" + path
 	}
 
+	copyable := znode.ValidPath(l.path) && !znode.IsZooKeeperPath(l.path)
 	switch {
 	case strings.Contains(hosts, "@"): // the message must not repeat the password
 		return l, usagef("%s must not contain credentials: use --zookeeper-digest-file or --zookeeper-jaas-file", name)
 	case l.zookeeper && hosts == "", !l.zookeeper && !strings.HasPrefix(arg, "stave://"):
 		return l, usagef("%s is %q, want zk://HOST:PORT[/PATH] or stave://[HOST:PORT][/PATH]", name, arg)
-	case l.path != "" && (!znode.ValidPath(l.path) || znode.IsZooKeeperPath(l.path)):
+	case l.path != "" && !copyable:
 		return l, usagef("%s has the path %q, want a valid znode path outside of /zookeeper", name, l.path)
 	}
 	return l, nil
 }
 
 // copyCredentialFiles holds the flags that secure the connection to ZooKeeper.
-type copyCredentialFiles struct{ digest, jaas, ca, cert, key string }
+type copyCredentialFiles struct {
+	digest string
+	jaas   string
+	ca     string
+	cert   string
+	key    string
+}
 
 func (f *copyCredentialFiles) define(flags *pflag.FlagSet) {
 	flags.StringVar(&f.digest, "zookeeper-digest-file", "",
@@ -137,39 +147,54 @@ func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
 	if err != nil {
 		return c, err
 	}
-	if f.jaas != "" {
-		text, err := os.ReadFile(f.jaas)
-		if err == nil {
-			c.SASL, err = sasl.ParseClientJAAS(string(text))
-		}
-		if err != nil {
-			return c, usagef("--zookeeper-jaas-file %s: %s", f.jaas, err)
-		}
+	c.SASL, err = readJAASFile(f.jaas)
+	if err != nil {
+		return c, usagef("--zookeeper-jaas-file %s: %s", f.jaas, err)
 	}
+	c.TLS, err = f.readTLS()
+	return c, err
+}
 
+// readTLS returns nil if the connection does not use TLS.
+func (f *copyCredentialFiles) readTLS() (*tls.Config, error) {
 	switch {
 	case (f.cert == "") != (f.key == ""):
-		return c, usagef("--zookeeper-tls-cert and --zookeeper-tls-key must be used together")
+		return nil, usagef("--zookeeper-tls-cert and --zookeeper-tls-key must be used together")
 	case f.ca == "" && f.cert != "":
-		return c, usagef("--zookeeper-tls-cert requires --zookeeper-tls-ca")
+		return nil, usagef("--zookeeper-tls-cert requires --zookeeper-tls-ca")
 	case f.ca == "":
-		return c, nil
+		return nil, nil
 	}
 
-	c.TLS = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
-	if bundle, err := os.ReadFile(f.ca); err != nil {
-		return c, usagef("--zookeeper-tls-ca: %s", err)
-	} else if !c.TLS.RootCAs.AppendCertsFromPEM(bundle) {
-		return c, usagef("--zookeeper-tls-ca: %s contains no PEM certificate", f.ca)
+	bundle, err := os.ReadFile(f.ca)
+	if err != nil {
+		return nil, usagef("--zookeeper-tls-ca: %s", err)
 	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
+	if ok := config.RootCAs.AppendCertsFromPEM(bundle); !ok {
+		return nil, usagef("--zookeeper-tls-ca: %s contains no PEM certificate", f.ca)
+	}
+
 	if f.cert != "" {
 		pair, err := tls.LoadX509KeyPair(f.cert, f.key)
 		if err != nil {
-			return c, usagef("--zookeeper-tls-cert %s and --zookeeper-tls-key %s: %s", f.cert, f.key, err)
+			return nil, usagef("--zookeeper-tls-cert %s and --zookeeper-tls-key %s: %s", f.cert, f.key, err)
 		}
-		c.TLS.Certificates = []tls.Certificate{pair}
+		config.Certificates = []tls.Certificate{pair}
 	}
-	return c, nil
+	return config, nil
+}
+
+func readJAASFile(name string) (*sasl.Login, error) {
+	if name == "" {
+		return nil, nil
+	}
+
+	text, err := os.ReadFile(name)
+	if err != nil {
+		return nil, err
+	}
+	return sasl.ParseClientJAAS(string(text))
 }
 
 func readDigestFile(name string) (credentials []string, err error) {

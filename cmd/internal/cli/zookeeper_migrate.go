@@ -79,7 +79,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 			switch {
 			case len(o.From) == 0:
 				return usagef("--from is required: list the addresses that ZooKeeper's clients use")
-			case cutOver && abort, o.Once && (cutOver || abort):
+			case cutOver && abort, o.Once && cutOver, o.Once && abort:
 				return usagef("--once, --cut-over and --abort cannot be combined")
 			case cutOver && !yes && !a.interactive():
 				return a.confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
@@ -108,7 +108,8 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				}
 				return zkmigrate.Migrate(ctx, s, o)
 			})
-			if c.Context().Err() != nil && !cutOver && !abort && !o.Once {
+			mirroring := !cutOver && !abort && !o.Once
+			if mirroring && c.Context().Err() != nil {
 				return nil // this is the usual way to end mirroring
 			}
 			return err
@@ -181,9 +182,11 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 		Example: "  stave zookeeper export rollback",
 		RunE: func(c *cobra.Command, args []string) error {
 			dir := filepath.Join(args[0], "version-2")
-			if entries, err := os.ReadDir(dir); len(entries) > 0 {
+			entries, err := os.ReadDir(dir)
+			if len(entries) > 0 {
 				return local("%s is not empty, and ZooKeeper would combine the export with its files: use a new directory", dir)
-			} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			}
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return local("%w", err)
 			}
 
@@ -218,7 +221,7 @@ func (a *app) exportZnodes(st *state.State, dir string, withSessions bool) error
 	out := struct {
 		File   string `json:"file"`
 		Znodes int    `json:"znodes"`
-	}{filepath.Join(dir, fmt.Sprintf("snapshot.%x", t.Zxid)), t.Len()}
+	}{File: filepath.Join(dir, fmt.Sprintf("snapshot.%x", t.Zxid)), Znodes: t.Len()}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return local("%w", err)
 	}

@@ -31,7 +31,8 @@ const (
 var aclSeparator = regexp.MustCompile(`(:[cdrwa]*),([a-z0-9]+:)`)
 
 func parseACL(entries []string) (acl []*pb.ZnodeACL, err error) {
-	for entry := range strings.Lines(aclSeparator.ReplaceAllString(strings.Join(entries, "\n"), "$1\n$2")) {
+	onePerLine := aclSeparator.ReplaceAllString(strings.Join(entries, "\n"), "$1\n$2")
+	for entry := range strings.Lines(onePerLine) {
 		entry = strings.TrimSuffix(entry, "\n")
 		scheme, rest, _ := strings.Cut(entry, ":")
 		i := strings.LastIndexByte(rest, ':')
@@ -40,21 +41,32 @@ func parseACL(entries []string) (acl []*pb.ZnodeACL, err error) {
 		}
 
 		e := &pb.ZnodeACL{Scheme: scheme, Id: rest[:i]}
-		_, hash, _ := strings.Cut(e.GetId(), ":")
-		if sum, err := base64.StdEncoding.DecodeString(hash); scheme == znode.SchemeDigest && (err != nil || len(sum) < 20) {
+		if scheme == znode.SchemeDigest && !hasPasswordHash(e.GetId()) {
 			return nil, usagef("invalid digest entry: want digest:USER:BASE64(SHA1(USER:PASSWORD)):PERMISSIONS, not a password")
 		}
 
 		for _, letter := range rest[i+1:] {
-			e.Permissions |= 1 << strings.IndexRune("rwcda", letter)
+			e.Permissions |= permissionBit(letter)
 		}
 		acl = append(acl, e)
 	}
 	return acl, nil
 }
 
+// hasPasswordHash reports whether the ID of a digest entry ends in a hash, and not in a password.
+func hasPasswordHash(id string) bool {
+	const sha1Bytes = 20
+	_, encoded, _ := strings.Cut(id, ":")
+	hash, err := base64.StdEncoding.DecodeString(encoded)
+	return err == nil && len(hash) >= sha1Bytes
+}
+
 func (a *app) repair(ctx context.Context, s *connection, op *pb.ZnodeOp) error {
-	return a.showResult(pb.NewZnodesClient(s).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: []*pb.ZnodeOp{op}}))
+	resp, err := pb.NewZnodesClient(s).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: []*pb.ZnodeOp{op}})
+	if err != nil {
+		return err
+	}
+	return a.showResult(resp)
 }
 
 func (a *app) zookeeperCreate() *cobra.Command {
@@ -92,7 +104,8 @@ func (a *app) zookeeperSet() *cobra.Command {
 		Use: "set PATH DATA", Short: "Replace the data of a znode", Long: "Replace the data of a znode." + repairHelp,
 		Example: "  stave zookeeper set /app/mode maintenance --expect-version 3",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		op.Path, op.Data = args[0], []byte(args[1])
+		op.Path = args[0]
+		op.Data = []byte(args[1])
 		return a.repair(ctx, s, op)
 	})
 	f := c.Flags()
@@ -162,22 +175,11 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 			return err
 		}
 
-		var ops []*pb.ZnodeOp
-		all := deleting || changed == 0
-		if all {
-			ops = append(ops, root)
-		}
-
-		for _, z := range list.GetZnodes() {
-			if (!znode.IsZooKeeperPath(z.GetPath()) || znode.IsZooKeeperPath(root.GetPath())) &&
-				(all || !containsACL(z.GetAcl(), root.GetAcl()) || !containsACL(root.GetAcl(), z.GetAcl())) {
-				ops = append(ops, &pb.ZnodeOp{Type: root.GetType(), Path: z.GetPath(), Acl: root.GetAcl()})
-			}
-		}
-
+		ops := subtreeOps(root, list.GetZnodes(), deleting || changed == 0)
 		if len(ops) == 0 {
 			break
-		} else if round > repairRounds {
+		}
+		if round > repairRounds {
 			return &catalog.Error{Code: catalog.ErrZnodeConflict, Message: fmt.Sprintf(
 				"clients keep creating znodes with another ACL, such as %.128s; stop them and run the command again",
 				ops[0].GetPath())}
@@ -187,13 +189,16 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 		}
 
 		done, err = sendRepairs(ctx, s, ops)
-		if err == nil {
-			changed += len(ops)
-			if deleting {
-				break
-			}
-		} else if !errors.Is(err, catalog.ErrZnodeConflict) || round == repairRounds {
+		if errors.Is(err, catalog.ErrZnodeConflict) && round < repairRounds {
+			continue
+		}
+		if err != nil {
 			return err
+		}
+
+		changed += len(ops)
+		if deleting {
+			break
 		}
 	}
 
@@ -202,23 +207,49 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 	return a.show(done, g)
 }
 
+// subtreeOps repeats an operation for the descendants of its znode. Unless all is true, it omits the znode itself
+// and the descendants that already have the operation's ACL.
+func subtreeOps(root *pb.ZnodeOp, descendants []*pb.Znode, all bool) []*pb.ZnodeOp {
+	var ops []*pb.ZnodeOp
+	if all {
+		ops = append(ops, root)
+	}
+
+	for _, z := range descendants {
+		if znode.IsZooKeeperPath(z.GetPath()) && !znode.IsZooKeeperPath(root.GetPath()) {
+			continue // /zookeeper only changes if the user names it
+		}
+		hasACL := containsACL(z.GetAcl(), root.GetAcl()) && containsACL(root.GetAcl(), z.GetAcl())
+		if all || !hasACL {
+			ops = append(ops, &pb.ZnodeOp{Type: root.GetType(), Path: z.GetPath(), Acl: root.GetAcl()})
+		}
+	}
+	return ops
+}
+
 // containsACL reports whether acl has all of the entries.
 func containsACL(acl, entries []*pb.ZnodeACL) bool {
-	return !slices.ContainsFunc(entries, func(entry *pb.ZnodeACL) bool {
-		return !slices.ContainsFunc(acl, func(e *pb.ZnodeACL) bool { return proto.Equal(e, entry) })
-	})
+	for _, entry := range entries {
+		if !slices.ContainsFunc(acl, func(e *pb.ZnodeACL) bool { return proto.Equal(e, entry) }) {
+			return false
+		}
+	}
+	return true
 }
 
 func sendRepairs(ctx context.Context, s *connection, ops []*pb.ZnodeOp) (done *pb.WriteResponse, err error) {
-	for len(ops) > 0 && err == nil {
+	for len(ops) > 0 {
 		n := 0
 		for size := 0; n < min(len(ops), catalog.MaxImportZnodes) && size < repairBatchBytes; n++ {
 			size += proto.Size(ops[n])
 		}
 		done, err = pb.NewZnodesClient(s).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: ops[:n], IfExists: true})
+		if err != nil {
+			return nil, err
+		}
 		ops = ops[n:]
 	}
-	return done, err
+	return done, nil
 }
 
 func (a *app) zookeeperCloseSession() *cobra.Command {
@@ -237,6 +268,9 @@ even if its owner is still running, so stop the owner first if you can.` + repai
 		if errors.Is(err, catalog.ErrSessionExpired) {
 			return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "no ZooKeeper session has the ID " + args[0]}
 		}
-		return a.showResult(done, err)
+		if err != nil {
+			return err
+		}
+		return a.showResult(done)
 	})
 }
