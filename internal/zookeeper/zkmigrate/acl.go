@@ -46,14 +46,15 @@ func (j *job) checkACLs(ctx context.Context, to *Stave, r *Report) error {
 			}
 
 			name := fmt.Sprintf("%q", id.Scheme+":"+id.ID)
-			override := ", or pass --allow-unusable-acls"
-			switch {
-			case v.invalid:
-				override = ""
-				fallthrough
-			case v.problem != "" && !j.AllowUnusableACLs:
+			reject := func(override string) error {
 				return rejectf(catalog.ErrInvalidArgument, "cannot copy znode %s with the ACL entry %s: %s, or change the ACL "+
 					"in the source%s (nothing was written)", z.path, name, v.problem, override)
+			}
+			switch {
+			case v.invalid:
+				return reject("")
+			case v.problem != "" && !j.AllowUnusableACLs:
+				return reject(", or pass --allow-unusable-acls")
 			case v.problem != "":
 				unusable = append(unusable, z.path+": "+name)
 			case v.unknown:
@@ -62,8 +63,8 @@ func (j *job) checkACLs(ctx context.Context, to *Stave, r *Report) error {
 		}
 	}
 
-	r.lose("access through these ACL entries, until the target can authenticate their identities", unusable)
-	r.lose("possibly access through these ACL entries: check that clients have the same addresses, users and "+
+	r.addLoss("access through these ACL entries, until the target can authenticate their identities", unusable)
+	r.addLoss("possibly access through these ACL entries: check that clients have the same addresses, users and "+
 		"certificates on the target", unknown)
 	return nil
 }

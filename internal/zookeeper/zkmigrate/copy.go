@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Options are the parameters of a copy.
@@ -44,27 +45,28 @@ type Loss struct {
 	Znodes []string `json:"znodes"`
 }
 
-// lose adds a Loss with the given message to the report. It does nothing if the list of znodes is
+// addLoss adds a Loss with the given message to the report. It does nothing if the list of znodes is
 // empty.
-func (r *Report) lose(message string, znodes []string) {
+func (r *Report) addLoss(message string, znodes []string) {
 	if len(znodes) > 0 {
-		r.NotPreserved = append(r.NotPreserved, Loss{message, znodes})
+		r.NotPreserved = append(r.NotPreserved, Loss{Message: message, Znodes: znodes})
 	}
 }
 
 // job is the state of one copy.
 type job struct {
 	Options
-	// The source field is the subtree to copy. The existing field is the subtree that the target
-	// already has at the same path. Both are read before anything is written.
-	source, existing *tree
+	// source is the subtree to copy.
+	source *tree
+	// existing is the subtree that the target had at the same path before anything was written.
+	existing *tree
 	// ancestors lists the ancestors of Root that are missing from the target, parents first.
 	ancestors []*record
 	// zxid is the highest zxid in the source subtree and its ancestors.
 	zxid znode.Zxid
 }
 
-func (j *job) step(name string, total int) *progress {
+func (j *job) newProgress(name string, total int) *progress {
 	return &progress{report: j.Progress, step: name, total: total}
 }
 
@@ -79,10 +81,8 @@ func ToStave(ctx context.Context, from *ZooKeeper, to *Stave, o Options) (*Repor
 		return nil, err
 	}
 
-	select {
-	case <-time.After(j.Settle):
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+	if err := platform.Sleep(ctx, j.Settle); err != nil {
+		return nil, err
 	}
 
 	if err := j.checkSource(ctx, from, "check source", "nothing was written"); err != nil {
@@ -118,12 +118,12 @@ func ToStave(ctx context.Context, from *ZooKeeper, to *Stave, o Options) (*Repor
 		Message: "any container and TTL znodes are now persistent, because ZooKeeper's client protocol hides these modes",
 		Znodes:  []string{},
 	})
-	r.lose("znodes below /zookeeper, such as quotas, were not copied", j.source.skipped)
+	r.addLoss("znodes below /zookeeper, such as quotas, were not copied", j.source.skipped)
 	return r, nil
 }
 
 func (j *job) readSource(ctx context.Context, from *ZooKeeper) (err error) {
-	j.source, err = from.read(ctx, j.Root, true, j.step("read source", 1))
+	j.source, err = from.read(ctx, j.Root, true, j.newProgress("read source", 1))
 	if err != nil {
 		return fmt.Errorf("read the source: %w", err)
 	}
@@ -145,7 +145,7 @@ func (j *job) readSource(ctx context.Context, from *ZooKeeper) (err error) {
 // readTarget reads the target subtree and finds its missing ancestors. It fails if the target
 // contains znodes that cannot have come from an earlier attempt at the same copy.
 func (j *job) readTarget(ctx context.Context, from *ZooKeeper, to *Stave) (err error) {
-	j.existing, err = to.read(ctx, j.Root, j.step("read target", 1))
+	j.existing, err = to.read(ctx, j.Root, j.newProgress("read target", 1))
 	if err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
@@ -175,7 +175,7 @@ func (j *job) readTarget(ctx context.Context, from *ZooKeeper, to *Stave) (err e
 			return fmt.Errorf("read the source: %w", err)
 		}
 		if z == nil {
-			return changed(path, "nothing was written")
+			return sourceChangedError(path, "nothing was written")
 		}
 
 		j.zxid = max(j.zxid, z.lastZxid())
@@ -189,26 +189,26 @@ func (j *job) readTarget(ctx context.Context, from *ZooKeeper, to *Stave) (err e
 // checkSource reads the source again and fails if it has changed. Versions and zxids only increase,
 // so the check also detects a change that was undone between the two reads.
 func (j *job) checkSource(ctx context.Context, from *ZooKeeper, step, advice string) error {
-	now, err := from.read(ctx, j.Root, false, j.step(step, 1))
+	now, err := from.read(ctx, j.Root, false, j.newProgress(step, 1))
 	if err != nil {
 		return fmt.Errorf("read the source: %w", err)
 	}
 	for _, was := range j.source.list { // a new znode changes the Stat of its parent
 		if z := now.byPath[was.path]; z == nil || z.stat != was.stat {
-			return changed(was.path, advice)
+			return sourceChangedError(was.path, advice)
 		}
 	}
 	return nil
 }
 
-func changed(path, advice string) error {
+func sourceChangedError(path, advice string) error {
 	return rejectf(catalog.ErrZnodeConflict,
 		"the source is changing: znode %s or its list of children was modified; stop the clients (%s)", path, advice)
 }
 
 // verify reads the target again, and compares it with the source.
 func (j *job) verify(ctx context.Context, to *Stave) error {
-	copied, err := to.read(ctx, j.Root, j.step("verify", 1))
+	copied, err := to.read(ctx, j.Root, j.newProgress("verify", 1))
 	if err != nil {
 		return fmt.Errorf("verify the target: %w", err)
 	}
@@ -238,13 +238,13 @@ func (e *rejection) Error() string { return e.message }
 func (e *rejection) Unwrap() error { return e.code }
 
 func rejectf(code catalog.Code, format string, args ...any) error {
-	return &rejection{code, fmt.Sprintf(format, args...)}
+	return &rejection{code: code, message: fmt.Sprintf(format, args...)}
 }
 
 // withoutCode converts a catalog.Error to a rejection, and returns other errors unchanged.
 func withoutCode(err error) error {
-	if e := (*catalog.Error)(nil); errors.As(err, &e) {
-		return &rejection{e.Code, e.Message}
+	if e, ok := errors.AsType[*catalog.Error](err); ok {
+		return &rejection{code: e.Code, message: e.Message}
 	}
 	return err
 }

@@ -35,7 +35,9 @@ func TestCopy_PreservesTree(t *testing.T) {
 	}
 
 	to.edit(func(c *zk.Conn) {
-		if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
+		if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(
+			t,
+		); path != "/app/queue/item-0000001502" {
 			t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
 		}
 	})
@@ -125,7 +127,8 @@ func TestCopy_RejectsSourceInUse(t *testing.T) {
 		t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
 	}
 
-	_, err := toStave(t.Context(), from, to, after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
+	_, err := toStave(t.Context(), from, to,
+		after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
 	wantError(t, err, catalog.ErrZnodeConflict, "delete the outdated copy")
 }
 

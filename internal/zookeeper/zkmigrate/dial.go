@@ -61,7 +61,8 @@ type dialer struct {
 }
 
 func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, error) {
-	d.servers, d.failures = zk.FormatServers(servers), make([]error, len(servers))
+	d.servers = zk.FormatServers(servers)
+	d.failures = make([]error, len(servers))
 	d.current = -1
 	d.timeout = attemptTimeout
 	if deadline, ok := ctx.Deadline(); ok { // leave time for every server
@@ -101,8 +102,10 @@ func (d *dialer) failure(ctx context.Context) error {
 		}
 	}
 
+	allDenied := denied == len(d.servers) && d.allTried.Load()
+	someDeniedAtDeadline := denied > 0 && ctx.Err() != nil
 	switch {
-	case denied == len(d.servers) && d.allTried.Load(), denied > 0 && ctx.Err() != nil:
+	case allDenied, someDeniedAtDeadline:
 		return rejectf(catalog.ErrAuthorization, "connect to ZooKeeper at %s", strings.Join(reasons, "; at "))
 	case ctx.Err() != nil:
 		return rejectf(catalog.ErrUnavailable, "connect to ZooKeeper at %s; check that the server is running, that this "+
@@ -133,7 +136,7 @@ func (d *dialer) Next() (server string, newRound bool) {
 			d.allTried.Store(true)
 		}
 		d.current = (d.current + 1) % len(d.servers)
-		d.tried = d.tried + 1
+		d.tried++
 	}
 	return d.servers[d.current], newRound
 }
@@ -146,11 +149,14 @@ func (d *dialer) dial(network, server string, _ time.Duration) (_ net.Conn, err 
 	defer cancel()
 
 	host, port, err := net.SplitHostPort(server)
-	if err == nil && len(d.addresses) == 0 {
-		d.addresses, err = d.lookup(ctx, host)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if len(d.addresses) == 0 {
+		d.addresses, err = d.lookup(ctx, host)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	address := net.JoinHostPort(d.addresses[0], port)

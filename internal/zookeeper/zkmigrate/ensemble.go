@@ -24,19 +24,25 @@ const observerID = 1_000_000
 
 // ensemble is a parsed ZooKeeper configuration.
 type ensemble struct {
-	// voters and observers are the real servers. The fence consists of voters that have no process.
-	voters, observers, fence []server
+	// voters are the real servers that vote.
+	voters []server
+	// observers are the other real servers.
+	observers []server
+	// fence consists of voters that have no process.
+	fence []server
 	// lines describe the real servers.
 	lines   []string
 	version int64
-	// unfenceable explains why a reconfiguration cannot be used as a fence, or is empty.
-	unfenceable string
+	// fenceObstacle explains why a reconfiguration cannot be used as a fence, or is empty.
+	fenceObstacle string
 }
 
 // server has the addresses of a server. The client address is optional.
 type server struct {
-	id                       int64
-	quorum, election, client string
+	id       int64
+	quorum   string
+	election string
+	client   string
 }
 
 // parseEnsemble parses the content of /zookeeper/config. A server may know its own host as a wildcard, which
@@ -49,7 +55,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 			if key == "version" {
 				e.version, _ = strconv.ParseInt(value, 16, 64) // a reconfiguration then fails
 			} else {
-				e.unfenceable = "the ensemble uses hierarchical quorums"
+				e.fenceObstacle = "the ensemble uses hierarchical quorums"
 			}
 			continue
 		}
@@ -65,7 +71,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 		}
 		if net.ParseIP(host).IsUnspecified() {
 			host = from
-			e.unfenceable = "a server is configured with a wildcard address, which the others would adopt"
+			e.fenceObstacle = "a server is configured with a wildcard address, which the others would adopt"
 		}
 
 		s := server{id: id, quorum: net.JoinHostPort(host, port), election: net.JoinHostPort(host, value[split+1:])}
@@ -92,8 +98,8 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 	return e, nil
 }
 
-// fenced reports whether the real voters are not a majority.
-func (e ensemble) fenced() bool { return len(e.voters) > 0 && len(e.fence) >= len(e.voters) }
+// isFenced reports whether the real voters are not a majority.
+func (e ensemble) isFenced() bool { return len(e.voters) > 0 && len(e.fence) >= len(e.voters) }
 
 // fenceVoter returns voter i of the fence. Nothing listens on its ports.
 func fenceVoter(i int) server {
@@ -161,7 +167,10 @@ func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test fu
 				return
 			}
 			context.AfterFunc(ctx, func() { _ = conn.Close() }) // the probe has ended
-			if conn.SetDeadline(time.Now().Add(probeTimeout)) == nil && test(conn, addr) {
+			if err := conn.SetDeadline(time.Now().Add(probeTimeout)); err != nil {
+				return
+			}
+			if test(conn, addr) {
 				found.Store(true)
 				cancel()
 			}
@@ -172,8 +181,8 @@ func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test fu
 	return found.Load()
 }
 
-// serving reports whether a server accepts sessions at one of the addresses. ZooKeeper always permits srvr.
-func (c Credentials) serving(ctx context.Context, names *dnscache.Cache, addrs []string) bool {
+// isServing reports whether a server accepts sessions at one of the addresses. ZooKeeper always permits srvr.
+func (c Credentials) isServing(ctx context.Context, names *dnscache.Cache, addrs []string) bool {
 	return anyAddr(ctx, names, addrs, func(conn net.Conn, addr string) bool {
 		if c.TLS != nil {
 			config := c.TLS.Clone()
@@ -203,9 +212,9 @@ func (e ensemble) checkElectionPorts(ctx context.Context, names *dnscache.Cache)
 		"could be neither finished nor aborted; open them, or pass --manual", strings.Join(closed, ","))
 }
 
-// running reports whether the process of any voter is reachable. A voter always listens on its election port,
+// isRunning reports whether the process of any voter is reachable. A voter always listens on its election port,
 // but a firewall may only leave the leader's quorum port open.
-func (e ensemble) running(ctx context.Context, names *dnscache.Cache) bool {
+func (e ensemble) isRunning(ctx context.Context, names *dnscache.Cache) bool {
 	return anyAddr(ctx, names, e.voterAddrs(), func(net.Conn, string) bool { return true })
 }
 

@@ -135,8 +135,11 @@ func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
 			return nil, err
 		}
 
-		switch got, code := int32(binary.BigEndian.Uint32(frame)), int32(binary.BigEndian.Uint32(frame[12:])); {
+		got := int32(binary.BigEndian.Uint32(frame))
+		code := int32(binary.BigEndian.Uint32(frame[12:]))
+		switch {
 		case got == xidPing: // Stave sends these while a request is delayed
+			continue
 		case got != xid:
 			return nil, errProtocol
 		case code == 0:

@@ -1,7 +1,6 @@
 package zkmigrate
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -37,21 +36,23 @@ type Summary struct {
 	Sessions uint64 `json:"sessions"`
 }
 
-// empty reports whether Stave only has the znodes of a new server.
-func (s *Summary) empty() bool { return s.Sessions == 0 && s.Znodes <= uint64(zkdata.NewTree().Len()) }
+// isEmpty reports whether Stave only has the znodes of a new server.
+func (s *Summary) isEmpty() bool {
+	return s.Sessions == 0 && s.Znodes <= uint64(zkdata.NewTree().Len())
+}
 
-func (s *Stave) status(ctx context.Context) (*pb.StatusResponse, error) {
+func (s *Stave) readStatus(ctx context.Context) (*pb.StatusResponse, error) {
 	return pb.NewClusterClient(s.Client).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})
 }
 
-func (s *Stave) summary(ctx context.Context) (*Summary, error) {
-	im, err := s.importState(ctx)
+func (s *Stave) readSummary(ctx context.Context) (*Summary, error) {
+	im, err := s.readImportState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	status, err := s.status(ctx)
+	status, err := s.readStatus(ctx)
 	return &Summary{
 		Serving: !status.GetZookeeperImporting(), Zxid: fmt.Sprintf("%#x", im.GetZxid()),
 		Digest: fmt.Sprintf("%#x", im.GetDigest()), Znodes: status.GetCounts().GetZnodes(),
@@ -64,20 +65,26 @@ func (s *Stave) summary(ctx context.Context) (*Summary, error) {
 func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*Summary, error) {
 	r := newReplica(to, o.Log)
 	r.replace(t)
-	im, err := to.importState(ctx)
+	im, err := to.readImportState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED && znode.Zxid(im.GetZxid()) >= t.Zxid &&
-		im.GetDigest() == r.digest() {
-		if s, err := to.summary(ctx); err != nil {
+
+	finished := im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
+	importedZxid := znode.Zxid(im.GetZxid())
+	sameTree := importedZxid >= t.Zxid && im.GetDigest() == r.digest()
+	if finished && sameTree {
+		s, err := to.readSummary(ctx)
+		if err != nil {
 			return nil, err
-		} else if !s.empty() {
+		}
+		if !s.isEmpty() {
 			o.Log("these files have already been imported; nothing was changed")
 			return s, nil
 		}
 	}
-	if im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED && znode.Zxid(im.GetZxid()) > t.Zxid && !o.AllowOlder {
+	losesWrites := !finished && importedZxid > t.Zxid
+	if losesWrites && !o.AllowOlder {
 		return nil, rejectf(catalog.ErrZnodeConflict, "the files end at zxid %#x, but the unfinished import in Stave has "+
 			"reached %#x; pass the directories of more servers, or --allow-older to discard the later writes",
 			t.Zxid, im.GetZxid())
@@ -87,80 +94,96 @@ func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*S
 	if err := r.check(ctx, o); err != nil {
 		return nil, err
 	}
-	if err := sequence(ctx, r.claim, r.compare, r.flushAndStop, r.finish); err != nil {
+	if err := runSteps(ctx, r.claim, r.compare, r.flushAndStop, r.finish); err != nil {
 		return nil, err
 	}
-	return to.summary(ctx)
-}
-
-// sequence calls each function in turn, and stops at the first error.
-func sequence(ctx context.Context, steps ...func(context.Context) error) error {
-	for _, step := range steps {
-		if err := step(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
+	return to.readSummary(ctx)
 }
 
 // shortTimeout is the session timeout below which a client may not reconnect in time.
 const shortTimeout = 10 * time.Second
 
+// inventory has the facts about a tree that decide whether Stave can take it over.
+type inventory struct {
+	// size is the number of bytes that count toward the znode quota.
+	size int64
+	// invalid has a message for each znode that Stave cannot store.
+	invalid []string
+	// hasSkipped is true if there are znodes below /zookeeper that not every server has.
+	hasSkipped bool
+	// firstPaths has the lowest path whose ACL names each identity.
+	firstPaths map[znode.Identity]string
+	sessions   int
+	// shortSessions is the number of sessions with a timeout below shortTimeout.
+	shortSessions int
+}
+
+func (r *replica) takeInventory() inventory {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	found := inventory{firstPaths: map[znode.Identity]string{}}
+	for path, n := range r.tree.Nodes() {
+		if znode.IsZooKeeperPath(path) {
+			if !znode.IsSystem(path) {
+				found.hasSkipped = true
+			}
+			continue
+		}
+
+		z := importedNode(r.tree, path, n)
+		if err := z.Validate(); err != nil {
+			found.invalid = append(found.invalid, withoutCode(err).Error())
+			continue
+		}
+
+		found.size += state.ImportedSize(&z)
+		for _, entry := range n.ACL {
+			if first, ok := found.firstPaths[entry.Identity]; !ok || path < first {
+				found.firstPaths[entry.Identity] = path
+			}
+		}
+	}
+
+	for _, timeout := range r.tree.Sessions() {
+		found.sessions++
+		if int64(timeout) < shortTimeout.Milliseconds() {
+			found.shortSessions++
+		}
+	}
+	return found
+}
+
 // check returns an error that lists what Stave cannot take over, and logs what will work differently.
 func (r *replica) check(ctx context.Context, o ImportOptions) error {
 	var status *pb.StatusResponse
 	if err := r.retry(ctx, func() (err error) {
-		status, err = r.stave.status(ctx)
+		status, err = r.stave.readStatus(ctx)
 		return err
 	}); err != nil {
 		return err
 	}
 
-	var problems, warnings []string
-	var size int64
-	examples := map[znode.Identity]string{}
-	sessions := 0
-	short := 0
-	r.locked(func() {
-		for path, n := range r.tree.Nodes() {
-			if znode.IsZooKeeperPath(path) {
-				if !znode.IsSystem(path) {
-					warnings = []string{"ZooKeeper's quotas and other znodes below /zookeeper are not imported"}
-				}
-				continue
-			}
+	found := r.takeInventory()
+	problems := found.invalid
+	var warnings []string
+	if found.hasSkipped {
+		warnings = append(warnings, "ZooKeeper's quotas and other znodes below /zookeeper are not imported")
+	}
 
-			z := importedNode(r.tree, path, n)
-			if err := z.Validate(); err != nil {
-				problems = append(problems, withoutCode(err).Error())
-				continue
-			}
-
-			size += state.ImportedSize(&z)
-			for _, entry := range n.ACL {
-				examples[entry.Identity] = min(path, cmp.Or(examples[entry.Identity], path))
-			}
-		}
-
-		for _, timeout := range r.tree.Sessions() {
-			sessions++
-			if int64(timeout) < shortTimeout.Milliseconds() {
-				short++
-			}
-		}
-	})
-
-	if noPort := "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"; !status.GetZookeeperListening() {
-		warnings = append(warnings, noPort)
+	if !status.GetZookeeperListening() {
+		const noPort = "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"
 		if o.needsPort {
-			return rejectf(catalog.ErrInvalidArgument, "%s", noPort)
+			return rejectf(catalog.ErrInvalidArgument, noPort)
 		}
+		warnings = append(warnings, noPort)
 	}
 
 	addresses := 0
-	for id, path := range examples {
+	for id, path := range found.firstPaths {
 		v := staveVerdict(status.GetZookeeperIdentities(), id)
-		switch text := fmt.Sprintf("znode %s has the ACL entry %q: %s", path, id.Scheme+":"+id.ID, v.problem); {
+		text := fmt.Sprintf("znode %s has the ACL entry %q: %s", path, id.Scheme+":"+id.ID, v.problem)
+		switch {
 		case v.problem != "" && o.AllowUnusableACLs:
 			warnings = append(warnings, text)
 		case v.problem != "":
@@ -173,16 +196,18 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 	if addresses > 0 {
 		warnings = append(warnings, fmt.Sprintf("ACLs name %d IP addresses; clients must reach Stave from these", addresses))
 	}
-	if short > 0 {
+	if found.shortSessions > 0 {
 		warnings = append(warnings, fmt.Sprintf(
-			"%d sessions have a timeout below %s; their clients may give up during the pause", short, shortTimeout))
+			"%d sessions have a timeout below %s; their clients may give up during the pause", found.shortSessions,
+			shortTimeout))
 	}
-	if quota := status.GetZnodeUsage().GetQuotaBytes(); quota > 0 && uint64(size) > quota {
+	if quota := status.GetZnodeUsage().GetQuotaBytes(); quota > 0 && uint64(found.size) > quota {
 		problems = append(problems, fmt.Sprintf("the znodes need %d bytes, but Stave's znode quota is %d; raise it with "+
-			"'stave cluster limits --znode-quota-bytes'", size, quota))
+			"'stave cluster limits --znode-quota-bytes'", found.size, quota))
 	}
-	if sessions > state.MaxZooKeeperSessions {
-		problems = append(problems, fmt.Sprintf("ZooKeeper has %d sessions, limit %d", sessions, state.MaxZooKeeperSessions))
+	if found.sessions > state.MaxZooKeeperSessions {
+		problems = append(problems,
+			fmt.Sprintf("ZooKeeper has %d sessions, limit %d", found.sessions, state.MaxZooKeeperSessions))
 	}
 
 	for _, w := range slices.Sorted(slices.Values(warnings)) {

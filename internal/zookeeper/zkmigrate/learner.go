@@ -10,6 +10,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -111,11 +112,7 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 		l.in = bufio.NewReaderSize(l, 64<<10)
 		l.host, _, _ = net.SplitHostPort(s.quorum) // the address has been dialed
 
-		// The zxid is 0, because a higher epoch would raise that of the ensemble.
-		var p packet
-		if err = l.send(packet{kind, 0, encode(id, int32(learnerProtocol), int64(0))}); err == nil {
-			p, err = l.receive()
-		}
+		p, err := l.register(kind, id)
 		if err == nil && p.kind == packetLeaderInfo {
 			l.epoch = p.zxid &^ math.MaxUint32
 			return l, nil
@@ -128,13 +125,23 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 	return nil, fmt.Errorf("no leader is reachable on ZooKeeper's quorum ports: %q", failures)
 }
 
+// register introduces a learner, and returns the response.
+func (l *link) register(kind int32, id int64) (packet, error) {
+	// The zxid is 0, because a higher epoch would raise that of the ensemble.
+	if err := l.send(packet{kind: kind, data: encode(id, int32(learnerProtocol), int64(0))}); err != nil {
+		return packet{}, err
+	}
+	return l.receive()
+}
+
 // hasLeader reports whether the ensemble can commit transactions, as far as this host can tell.
 func (e ensemble) hasLeader(ctx context.Context, names *dnscache.Cache) bool {
 	l, err := joinLeader(ctx, names, e, packetObserverInfo, observerID)
-	if err == nil {
-		l.close()
+	if err != nil {
+		return false
 	}
-	return err == nil
+	l.close()
+	return true
 }
 
 func (l *link) send(p packet) error {
@@ -151,15 +158,20 @@ func (l *link) receive() (p packet, err error) {
 		return p, err
 	}
 
-	p.kind, p.zxid = int32(binary.BigEndian.Uint32(header[:])), znode.Zxid(binary.BigEndian.Uint64(header[4:]))
+	p.kind = int32(binary.BigEndian.Uint32(header[:]))
+	p.zxid = znode.Zxid(binary.BigEndian.Uint64(header[4:]))
 	p.data, err = readBuffer(l.in)
 	if err != nil {
 		return p, err
 	}
-	if _, err = io.ReadFull(l.in, header[:4]); err == nil && int32(binary.BigEndian.Uint32(header[:])) > 0 {
-		err = errProtocol // only learners send identities
+
+	if _, err := io.ReadFull(l.in, header[:4]); err != nil {
+		return p, err
 	}
-	return p, err
+	if identities := int32(binary.BigEndian.Uint32(header[:])); identities > 0 {
+		return p, errProtocol // only learners send identities
+	}
+	return p, nil
 }
 
 // readSnapshot reads the snapshot that follows a packetSnap.
@@ -176,7 +188,10 @@ func (l *link) readSnapshot(zxid znode.Zxid) (*zkdata.Tree, error) {
 }
 
 // The last transaction before a cut-over writes a marker to a znode that is not imported.
-const markerPath, markerPrefix = "/zookeeper/quota", "last transaction before Stave: "
+const (
+	markerPath   = "/zookeeper/quota"
+	markerPrefix = "last transaction before Stave: "
+)
 
 func isMarker(x *zkdata.Txn) bool {
 	return x.Path == markerPath && bytes.HasPrefix(x.Data, []byte(markerPrefix))
@@ -185,58 +200,89 @@ func isMarker(x *zkdata.Txn) bool {
 // follower is one voter of the fence. It acknowledges proposals up to and including the first marker, whichever
 // command wrote it. A fenced ensemble can commit nothing after that.
 type follower struct {
-	mu      sync.Mutex
-	link    *link // nil until the leader has accepted the follower
-	voting  bool
-	pending []znode.Zxid
+	sawMarker bool // only the goroutine of run uses it
+	mu        sync.Mutex
+	link      *link // nil until the leader has accepted the follower
+	voting    bool
+	pending   []znode.Zxid
 }
 
 // run follows a leader until the connection fails.
 func (f *follower) run(l *link) error {
-	// With a zxid that is ahead of the leader's, the follower is told to truncate, and gets no snapshot. Its epoch
-	// of 0 keeps it from looking newer than the leader.
-	err := l.send(packet{packetAckEpoch, l.epoch | math.MaxUint32, encode(int32(0))})
-	for marked := false; err == nil; {
-		var p packet
-		p, err = l.receive()
-		switch {
-		case err != nil:
-		case p.kind == packetSnap:
-			_, err = l.readSnapshot(p.zxid)
-		case p.kind == packetNewLeader:
-			err = l.send(packet{kind: packetAck, zxid: p.zxid})
-		case p.kind == packetUpToDate:
-			err = f.update(func() {
-				f.link = l
-				f.pending = append([]znode.Zxid{l.epoch}, f.pending...)
-			})
-		case p.kind == packetPing:
-			err = l.send(packet{kind: packetPing, zxid: p.zxid})
-		case p.kind == packetProposal && !marked:
-			var x *zkdata.Txn
-			x, err = zkdata.DecodeTxn(p.data)
-			if err == nil {
-				marked = isMarker(x)
-				err = f.update(func() { f.pending = append(f.pending, p.zxid) })
-			}
-		}
-	}
+	err := f.receiveAll(l)
 	return fmt.Errorf("follow ZooKeeper's leader: %w", err)
 }
+
+// receiveAll handles the leader's packets until there is an error.
+func (f *follower) receiveAll(l *link) error {
+	// With a zxid that is ahead of the leader's, the follower is told to truncate, and gets no snapshot. Its epoch
+	// of 0 keeps it from looking newer than the leader.
+	if err := l.send(packet{kind: packetAckEpoch, zxid: l.epoch | math.MaxUint32, data: encode(int32(0))}); err != nil {
+		return err
+	}
+
+	for {
+		p, err := l.receive()
+		if err != nil {
+			return err
+		}
+		if err := f.handlePacket(l, p); err != nil {
+			return err
+		}
+	}
+}
+
+func (f *follower) handlePacket(l *link, p packet) error {
+	switch p.kind {
+	case packetSnap:
+		_, err := l.readSnapshot(p.zxid)
+		return err
+	case packetNewLeader:
+		return l.send(packet{kind: packetAck, zxid: p.zxid})
+	case packetUpToDate:
+		return f.update(func() {
+			f.link = l
+			f.pending = slices.Insert(f.pending, 0, l.epoch)
+		})
+	case packetPing:
+		return l.send(packet{kind: packetPing, zxid: p.zxid})
+	case packetProposal:
+		if f.sawMarker {
+			return nil
+		}
+		txn, err := zkdata.DecodeTxn(p.data)
+		if err != nil {
+			return err
+		}
+		f.sawMarker = isMarker(txn)
+		return f.update(func() { f.pending = append(f.pending, p.zxid) })
+	}
+	return nil
+}
+
+// startVoting allows the follower to acknowledge proposals.
+func (f *follower) startVoting() error { return f.update(func() { f.voting = true }) }
 
 // update calls change, and then acknowledges the pending proposals if that is allowed.
 func (f *follower) update(change func()) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for change(); f.link != nil && f.voting && len(f.pending) > 0; f.pending = f.pending[1:] {
+
+	change()
+	if f.link == nil || !f.voting {
+		return nil
+	}
+
+	for len(f.pending) > 0 {
 		if err := f.link.send(packet{kind: packetAck, zxid: f.pending[0]}); err != nil {
 			return err
 		}
+		f.pending = f.pending[1:]
 	}
 	return nil
 }
 
-func (f *follower) accepted() bool {
+func (f *follower) isAccepted() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.link != nil
@@ -263,15 +309,25 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 	context.AfterFunc(ctx, func() { _ = conn.Close() }) // reads and writes then fail
 	// A vote from an outdated round is not counted, and makes the server repeat its own.
 	outdated := encode(looking, to.id, int64(0), int64(-1), int64(0), version)
-	_, err = conn.Write(encode(protocol, as.id, []byte(as.election), outdated))
-	for echoed := ""; err == nil; {
-		var vote []byte
-		vote, err = readBuffer(conn)
-		if len(vote) >= voteBytes && err == nil && bytes.HasPrefix(vote, encode(looking)) &&
-			string(vote[:voteBytes]) != echoed {
-			echoed = string(vote[:voteBytes])
-			_, err = conn.Write(encode(append(vote[:voteBytes], encode(version)...)))
+	if _, err := conn.Write(encode(protocol, as.id, []byte(as.election), outdated)); err != nil {
+		return err
+	}
+
+	echoed := ""
+	for {
+		vote, err := readBuffer(conn)
+		if err != nil {
+			return err
+		}
+		isLooking := len(vote) >= voteBytes && bytes.HasPrefix(vote, encode(looking))
+		if !isLooking || string(vote[:voteBytes]) == echoed {
+			continue
+		}
+
+		echoed = string(vote[:voteBytes])
+		echo := slices.Concat(vote[:voteBytes], encode(version))
+		if _, err := conn.Write(encode(echo)); err != nil {
+			return err
 		}
 	}
-	return err
 }

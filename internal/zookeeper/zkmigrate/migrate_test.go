@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
@@ -34,10 +35,11 @@ func loaded(t *testing.T, to *Stave) *migration {
 
 func TestClaim_KeepsTheRecordOfANewerFence(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
-		first, second := loaded(t, to), loaded(t, to) // the second one reads a snapshot, or waits at its prompt
-		first.source = sourceRecord{From: first.o.From, Fenced: true}
-		testkit.Must(0, sequence(t.Context(), first.claim, first.flushAll))(t)
-		err := sequence(t.Context(), second.claim, second.flushAll)
+		first := loaded(t, to)
+		second := loaded(t, to) // it reads a snapshot, or waits at its prompt
+		first.source = sourceRecord{From: first.options.From, Fenced: true}
+		testkit.Must(0, runSteps(t.Context(), first.claim, first.flushAll))(t)
+		err := runSteps(t.Context(), second.claim, second.flushAll)
 		if !loaded(t, to).source.Fenced {
 			t.Fatal("Stave has forgotten the fence, so no command can finish or remove it")
 		}
@@ -50,7 +52,7 @@ func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
 		first := loaded(t, to)
 		second := loaded(t, to)
-		testkit.Must(0, sequence(t.Context(), first.claim, first.flushAndStop))(t)
+		testkit.Must(0, runSteps(t.Context(), first.claim, first.flushAndStop))(t)
 		second.token = first.token // a command that only has to finish does not claim the import
 		testkit.Must(0, first.flushAndStop(t.Context()))(t)
 		if s, err := second.serve(t.Context()); !errors.Is(err, errTakenOver) {
@@ -89,7 +91,7 @@ func newFakeSource(t *testing.T) *fakeSource {
 	// With this record, and while the client port is closed, the command needs no session.
 	r := newReplica(z.to, t.Logf)
 	r.source = sourceRecord{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
-	testkit.Must(0, sequence(t.Context(), r.claim, r.flushAll))(t)
+	testkit.Must(0, runSteps(t.Context(), r.claim, r.flushAll))(t)
 	return z
 }
 
@@ -195,7 +197,9 @@ func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
 		t.Fatal("the command was not interrupted")
 	}
 	z.openSession() // a client was not blocked
-	if s := testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t); s.Sessions != 2 {
+	if s := testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(
+		t,
+	); s.Sessions != 2 {
 		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
 	}
 }
@@ -215,8 +219,9 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 				testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
 			}
 
-			z.listen(z.quorum, z.lead)                                       // a rollback, or an accidental restart
-			if _, err := Migrate(t.Context(), z.to, z.options(nil)); empty { // a new migration starts with a session
+			z.listen(z.quorum, z.lead) // a rollback, or an accidental restart
+			_, err := Migrate(t.Context(), z.to, z.options(nil))
+			if empty { // a new migration starts with a session
 				wantError(t, err, catalog.ErrUnavailable, "connect to ZooKeeper")
 			} else {
 				wantError(t, err, catalog.ErrZnodeConflict, "has a leader again")
@@ -246,7 +251,7 @@ func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
 		older.Zxid, newer.Zxid = 1<<32+1, 1<<32+2
 		newer.Put("/acknowledged", &zkdata.Node{ACL: openACL, Czxid: newer.Zxid})
 		mirror.replace(newer)
-		testkit.Must(0, sequence(t.Context(), mirror.claim, mirror.flushAll))(t)
+		testkit.Must(0, runSteps(t.Context(), mirror.claim, mirror.flushAll))(t)
 		_, err := Import(t.Context(), older, to, ImportOptions{Log: t.Logf})
 		wantTree(t, c, newer)
 		wantError(t, err, catalog.ErrZnodeConflict, "0x100000002")
@@ -269,7 +274,7 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 	tasks.Go(func() { m.observe(ctx) })
 	tasks.Go(func() { _ = m.stopManually(ctx) })
 	renews := func(want int) error {
-		return until(ctx, func() bool {
+		return pollUntil(ctx, pollInterval, func() bool {
 			_ = m.catchUp(ctx)
 			z.mu.Lock()
 			defer z.mu.Unlock()
@@ -331,13 +336,13 @@ func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
 		if failing.Swap(true) {
 			return nil, errors.New("server misbehaving")
 		}
-		return []string{"127.0.0.1"}, sleep(ctx, probeTimeout+100*time.Millisecond)
+		return []string{"127.0.0.1"}, platform.Sleep(ctx, probeTimeout+100*time.Millisecond)
 	})
 	defer names.Close()
 
 	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "zk.test", 1)
 	for probe := range 2 {
-		if e := (ensemble{voters: []server{{quorum: addr, election: addr}}}); !e.running(t.Context(), names) {
+		if e := (ensemble{voters: []server{{quorum: addr, election: addr}}}); !e.isRunning(t.Context(), names) {
 			t.Errorf("probe %d found no running voter", probe)
 		}
 	}

@@ -8,19 +8,22 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
-// observation is what the observer knows besides the tree. The replica's mutex guards it.
+// observation is what the observer knows besides the tree. The replica's mutex protects it.
 type observation struct {
 	ensemble ensemble
-	// link is nil unless the observer is up to date with a leader. The syncsSent and syncsDone fields count
-	// sync requests; the requests of a failed link count as done.
-	link                 *link
-	syncsSent, syncsDone int
-	// verified is true if the tree matched the latest digest from ZooKeeper. The mismatches field counts
-	// consecutive digests that did not match.
-	verified   bool
+	// link is nil unless the observer is up to date with a leader.
+	link *link
+	// syncsSent is the number of sync requests.
+	syncsSent int
+	// syncsDone is the number of sync requests that have a response, or whose link has failed.
+	syncsDone int
+	// verified is true if the tree matched the latest digest from ZooKeeper.
+	verified bool
+	// mismatches is the number of consecutive digests that did not match.
 	mismatches int
 	// marker is the latest marker.
 	marker zkdata.Txn
@@ -36,101 +39,146 @@ var errDiverged = errors.New("the leader has a different history")
 // observe keeps the replica equal to the leader's committed state until ctx is done.
 func (m *migration) observe(ctx context.Context) {
 	var from znode.Zxid
-	for reported := ""; ; {
-		l, err := joinLeader(ctx, m.names, m.observed().ensemble, packetObserverInfo, observerID)
-		if err == nil {
-			err = m.follow(l, &from)
-			l.close()
-			m.locked(func() {
-				m.link = nil
-				m.syncsDone = m.syncsSent
-			})
-		}
+	reported := "" // the last reason, which is not repeated
+	for {
+		err := m.follow(ctx, &from)
 		if errors.Is(err, errDiverged) {
 			from = 0
 		}
-		if sleep(ctx, retryInterval) != nil {
+		if canceled := platform.Sleep(ctx, retryInterval); canceled != nil {
 			return
 		}
 
-		if reason := err.Error(); reason != reported && !m.observed().ending {
+		if reason := err.Error(); reason != reported && !m.currentObservation().ending {
 			reported = reason
 			m.Log("waiting for ZooKeeper: %s", reason)
 		}
 	}
 }
 
-// follow applies the transactions after *from, which it advances whenever the replica changes.
-func (m *migration) follow(l *link, from *znode.Zxid) error {
-	// A tree from a snapshot is fuzzy until packetNewLeader, so it is kept apart until then.
-	var fuzzy *zkdata.Tree
-	if *from == 0 {
-		fuzzy = zkdata.NewTree()
+// follow joins the leader, and applies the transactions after *from until the link fails. It advances *from whenever
+// the replica changes. It always returns an error.
+func (m *migration) follow(ctx context.Context, from *znode.Zxid) error {
+	l, err := joinLeader(ctx, m.names, m.currentObservation().ensemble, packetObserverInfo, observerID)
+	if err != nil {
+		return err
 	}
 
-	var heartbeat sync.WaitGroup
-	stopped := make(chan struct{})
-	defer func() { close(stopped); l.close(); heartbeat.Wait() }()
-
-	err := l.send(packet{packetAckEpoch, *from, encode(int32(-1))}) // this epoch is never counted as a vote
-	for err == nil {
-		var p packet
-		p, err = l.receive()
-		if err != nil {
-			break
-		}
-
-		switch p.kind {
-		case packetTrunc:
-			err = errDiverged
-		case packetSnap:
-			m.Log("receiving a snapshot from %s", l.conn.RemoteAddr())
-			fuzzy, err = l.readSnapshot(p.zxid)
-		case packetInformAndActivate: // it starts with the ID of the next leader
-			p.data = p.data[min(8, len(p.data)):]
-			fallthrough
-		case packetProposal, packetInform: // an observer only gets proposals that are committed
-			m.locked(func() { err = m.apply(l, fuzzy, p.data) })
-			if fuzzy == nil {
-				*from = m.zxid()
-			}
-		case packetNewLeader:
-			if err = l.send(packet{kind: packetAck, zxid: p.zxid}); err != nil {
-				break
-			}
-
-			heartbeat.Go(func() { l.heartbeat(stopped) })
-			if fuzzy != nil {
-				if err = fuzzy.Check(); err != nil {
-					return fmt.Errorf("%w: %w", errDiverged, err)
-				}
-				m.replace(fuzzy)
-				m.locked(func() {
-					m.verified = false
-					m.mismatches = 0
-				})
-				*from, fuzzy = fuzzy.Zxid, nil
-			}
-			m.locked(func() { err = m.configure(l, p.data) })
-		case packetUpToDate:
-			err = l.send(packet{kind: packetAck, zxid: l.epoch})
-			m.locked(func() {
-				m.link = l
-				m.epoch = l.epoch
-			})
-		case packetSync:
-			m.locked(func() { m.syncsDone++ })
-		case packetPing:
-			err = l.send(packet{packetPing, p.zxid, m.renewals()})
-		}
+	s := &observerStream{link: l, applied: *from, stopped: make(chan struct{})}
+	if s.applied == 0 {
+		s.fuzzy = zkdata.NewTree()
 	}
+	err = m.receiveAll(s)
+	*from = s.applied
+
+	close(s.stopped)
+	l.close()
+	s.heartbeats.Wait()
+	m.withLock(func() {
+		m.link = nil
+		m.syncsDone = m.syncsSent
+	})
 	return fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
+}
+
+// observerStream is the state of one connection of the observer.
+type observerStream struct {
+	link *link
+	// applied is the zxid of the replica, or 0 if the leader must send everything.
+	applied znode.Zxid
+	// fuzzy is a tree from a snapshot. It is inconsistent until packetNewLeader, so it is kept apart until then.
+	fuzzy *zkdata.Tree
+	// stopped is closed to end the heartbeats.
+	stopped    chan struct{}
+	heartbeats sync.WaitGroup
+}
+
+// receiveAll handles the leader's packets until there is an error.
+func (m *migration) receiveAll(s *observerStream) error {
+	const noEpoch = int32(-1) // it is never counted as a vote
+	if err := s.link.send(packet{kind: packetAckEpoch, zxid: s.applied, data: encode(noEpoch)}); err != nil {
+		return err
+	}
+
+	for {
+		p, err := s.link.receive()
+		if err != nil {
+			return err
+		}
+		if err := m.handlePacket(s, p); err != nil {
+			return err
+		}
+	}
+}
+
+func (m *migration) handlePacket(s *observerStream, p packet) (err error) {
+	l := s.link
+	switch p.kind {
+	case packetTrunc:
+		return errDiverged
+	case packetSnap:
+		m.Log("receiving a snapshot from %s", l.conn.RemoteAddr())
+		s.fuzzy, err = l.readSnapshot(p.zxid)
+		return err
+	case packetInformAndActivate:
+		const leaderIDBytes = 8 // the ID of the next leader precedes the transaction
+		return m.handleTxn(s, p.data[min(leaderIDBytes, len(p.data)):])
+	case packetProposal, packetInform: // an observer only gets proposals that are committed
+		return m.handleTxn(s, p.data)
+	case packetNewLeader:
+		return m.handleNewLeader(s, p)
+	case packetUpToDate:
+		err = l.send(packet{kind: packetAck, zxid: l.epoch})
+		m.withLock(func() {
+			m.link = l
+			m.epoch = l.epoch
+		})
+		return err
+	case packetSync:
+		m.withLock(func() { m.syncsDone++ })
+	case packetPing:
+		return l.send(packet{kind: packetPing, zxid: p.zxid, data: m.renewals()})
+	}
+	return nil
+}
+
+func (m *migration) handleTxn(s *observerStream, data []byte) (err error) {
+	m.withLock(func() { err = m.apply(s.link, s.fuzzy, data) })
+	if s.fuzzy == nil {
+		s.applied = m.zxid()
+	}
+	return err
+}
+
+// handleNewLeader ends the synchronization with the leader. A tree from a snapshot now becomes the replica.
+func (m *migration) handleNewLeader(s *observerStream, p packet) (err error) {
+	if err := s.link.send(packet{kind: packetAck, zxid: p.zxid}); err != nil {
+		return err
+	}
+	s.heartbeats.Go(func() { s.link.heartbeat(s.stopped) })
+
+	if s.fuzzy != nil {
+		if err := s.fuzzy.Check(); err != nil {
+			return fmt.Errorf("%w: %w", errDiverged, err)
+		}
+		m.replace(s.fuzzy)
+		m.withLock(func() {
+			m.verified = false
+			m.mismatches = 0
+		})
+		s.applied = s.fuzzy.Zxid
+		s.fuzzy = nil
+	}
+
+	m.withLock(func() { err = m.configure(s.link, p.data) })
+	return err
 }
 
 // heartbeat keeps the leader from dropping an observer that is busy with a large tree, and so responds to pings late.
 // The leader ignores the content of this acknowledgment.
 func (l *link) heartbeat(stopped <-chan struct{}) {
-	for ticks := time.Tick(500 * time.Millisecond); ; {
+	ticks := time.Tick(500 * time.Millisecond)
+	for {
 		select {
 		case <-stopped:
 			return
@@ -149,18 +197,21 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 
 	x, err := zkdata.DecodeTxn(data)
 	switch {
-	case err != nil || x.Zxid <= t.Zxid:
+	case err != nil:
 		return err
-	case x.Zxid != t.Zxid+1 && (x.Zxid>>32 == t.Zxid>>32 || uint32(x.Zxid) != 1):
+	case x.Zxid <= t.Zxid: // the tree already has it
+		return nil
+	case !isSuccessor(t.Zxid, x.Zxid):
 		return fmt.Errorf("%w: zxid %#x follows %#x", errDiverged, x.Zxid, t.Zxid)
 	}
 
 	t.Apply(x)
 	if x.HasDigest && fuzzy == nil {
 		m.verified = t.MatchesDigest(x.Digest)
-		m.mismatches = m.mismatches + 1
 		if m.verified {
 			m.mismatches = 0
+		} else {
+			m.mismatches++
 		}
 	}
 	if isMarker(x) {
@@ -172,19 +223,29 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	return nil
 }
 
+// isSuccessor reports whether a higher zxid can directly follow last. The upper half of a zxid is the epoch.
+func isSuccessor(last, next znode.Zxid) bool {
+	startsEpoch := next>>32 != last>>32 && uint32(next) == 1
+	return next == last+1 || startsEpoch
+}
+
+// configure adopts a configuration from the leader. The caller must hold the mutex.
 func (m *migration) configure(l *link, text []byte) error {
 	e, err := parseEnsemble(string(text), l.host)
-	if err == nil && len(e.voters) > 0 && string(text) != m.source.Config {
+	if err != nil {
+		return err
+	}
+	if len(e.voters) > 0 && string(text) != m.source.Config {
 		m.ensemble = e
 		m.source.Config = string(text)
 		m.source.Host = l.host
 	}
-	return err
+	return nil
 }
 
 // renewals returns the data of a ping response, which lists sessions that are alive.
 func (m *migration) renewals() (data []byte) {
-	m.locked(func() {
+	m.withLock(func() {
 		if m.keepAlive {
 			for id, timeout := range m.tree.Sessions() {
 				data = append(data, encode(id, timeout)...)
@@ -194,49 +255,46 @@ func (m *migration) renewals() (data []byte) {
 	return data
 }
 
-func (m *migration) observed() (o observation) {
-	m.locked(func() { o = m.observation })
+func (m *migration) currentObservation() (o observation) {
+	m.withLock(func() { o = m.observation })
 	return o
 }
 
 // catchUp returns when the replica has every transaction that the leader had proposed before the call.
 func (m *migration) catchUp(ctx context.Context) error {
-	const opSync = int32(9)
 	for {
-		var l *link
-		var ticket int
-		m.locked(func() {
-			l = m.link
-			if l != nil {
-				m.syncsSent++
-				ticket = m.syncsSent
-			}
-		})
-
-		if l != nil && l.send(packet{kind: packetRequest, data: encode(int64(0), int32(0), opSync, []byte("/"))}) == nil {
-			if err := until(ctx, func() bool { return m.observed().syncsDone >= ticket }); err != nil || m.observed().link == l {
+		if l, ticket := m.requestSync(); l != nil {
+			if err := pollUntil(ctx, pollInterval,
+				func() bool { return m.currentObservation().syncsDone >= ticket }); err != nil {
 				return err
 			}
+			if m.currentObservation().link == l { // otherwise, the request may only count as done because the link has failed
+				return nil
+			}
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := platform.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-const pollInterval, retryInterval = 10 * time.Millisecond, 100 * time.Millisecond
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+// requestSync sends a sync request, and returns its link and its number. The link is nil if nothing was sent.
+func (m *migration) requestSync() (l *link, ticket int) {
+	m.withLock(func() {
+		l = m.link
+		if l != nil {
+			m.syncsSent++
+			ticket = m.syncsSent
+		}
+	})
+	if l == nil {
+		return nil, 0
 	}
-	return context.Cause(ctx)
-}
 
-// until polls a condition until it holds or ctx is done.
-func until(ctx context.Context, condition func() bool) error {
-	for !condition() && sleep(ctx, pollInterval) == nil {
+	const opSync = int32(9)
+	request := encode(int64(0), int32(0), opSync, []byte("/")) // without a session or an xid
+	if err := l.send(packet{kind: packetRequest, data: request}); err != nil {
+		return nil, 0
 	}
-	return context.Cause(ctx)
+	return l, ticket
 }

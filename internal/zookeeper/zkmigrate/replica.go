@@ -2,13 +2,11 @@ package zkmigrate
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -20,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
@@ -43,7 +42,7 @@ type replica struct {
 	stave *Stave
 	Log   func(format string, args ...any)
 
-	mu     sync.Mutex // guards the fields below
+	mu     sync.Mutex // protects the fields below
 	tree   *zkdata.Tree
 	source sourceRecord
 	// epoch is the zxid at which the leader's epoch starts. Clients can have seen it before any transaction.
@@ -52,7 +51,7 @@ type replica struct {
 	dirtyZnodes   map[string]struct{}
 	dirtySessions map[int64]struct{}
 
-	writeMu sync.Mutex // serializes the steps, and guards the fields below
+	writeMu sync.Mutex // serializes the steps, and protects the fields below
 	token   uint64
 	failed  error
 	stored  string // the sourceRecord in Stave
@@ -66,14 +65,14 @@ func newReplica(to *Stave, log func(string, ...any)) *replica {
 	}
 }
 
-func (r *replica) locked(f func()) {
+func (r *replica) withLock(f func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f()
 }
 
 func (r *replica) zxid() (zxid znode.Zxid) {
-	r.locked(func() { zxid = r.tree.Zxid })
+	r.withLock(func() { zxid = r.tree.Zxid })
 	return zxid
 }
 
@@ -87,7 +86,7 @@ func (r *replica) digest() uint64 {
 
 // readSource adopts the record that an earlier command has stored. Anything else counts as no record.
 func (r *replica) readSource(im *pb.GetZnodeImportResponse) {
-	if json.Unmarshal([]byte(im.GetSource()), &r.source) != nil {
+	if err := json.Unmarshal([]byte(im.GetSource()), &r.source); err != nil {
 		r.source = sourceRecord{}
 	}
 }
@@ -99,24 +98,32 @@ func (r *replica) replace(t *zkdata.Tree) {
 
 	t.OnZnode = func(path string) { r.dirtyZnodes[path] = struct{}{} }
 	t.OnSession = func(id int64) { r.dirtySessions[id] = struct{}{} }
-	for _, pair := range [][2]*zkdata.Tree{{t, r.tree}, {r.tree, t}} {
-		for path, n := range pair[0].Nodes() {
-			if !sameNode(n, pair[1].Node(path)) {
+	markDifferences := func(tree, other *zkdata.Tree) {
+		for path, n := range tree.Nodes() {
+			if !sameNode(n, other.Node(path)) {
 				t.OnZnode(path)
 			}
 		}
-		for id := range pair[0].Sessions() {
+		for id := range tree.Sessions() {
 			t.OnSession(id)
 		}
 	}
+
+	markDifferences(t, r.tree)
+	markDifferences(r.tree, t)
 	r.tree = t
 }
 
 func sameNode(a, b *zkdata.Node) bool {
-	return a != nil && b != nil && bytes.Equal(a.Data, b.Data) && (a.Data == nil) == (b.Data == nil) &&
-		slices.Equal(a.ACL, b.ACL) && a.Czxid == b.Czxid && a.Mzxid == b.Mzxid && a.Pzxid == b.Pzxid &&
-		a.CreateTime == b.CreateTime && a.UpdateTime == b.UpdateTime && a.Version == b.Version &&
-		a.ACLVersion == b.ACLVersion && a.Sequence == b.Sequence && a.Owner == b.Owner
+	if a == nil || b == nil {
+		return false
+	}
+
+	sameData := bytes.Equal(a.Data, b.Data) && (a.Data == nil) == (b.Data == nil)
+	sameZxids := a.Czxid == b.Czxid && a.Mzxid == b.Mzxid && a.Pzxid == b.Pzxid
+	sameTimes := a.CreateTime == b.CreateTime && a.UpdateTime == b.UpdateTime
+	sameCounters := a.Version == b.Version && a.ACLVersion == b.ACLVersion && a.Sequence == b.Sequence
+	return sameData && sameZxids && sameTimes && sameCounters && a.Owner == b.Owner && slices.Equal(a.ACL, b.ACL)
 }
 
 func nodeFromProto(p *pb.Znode) *zkdata.Node {
@@ -139,7 +146,7 @@ func importedNode(t *zkdata.Tree, path string, n *zkdata.Node) catalog.ImportedZ
 	}
 }
 
-func (s *Stave) importState(ctx context.Context) (*pb.GetZnodeImportResponse, error) {
+func (s *Stave) readImportState(ctx context.Context) (*pb.GetZnodeImportResponse, error) {
 	st, err := pb.NewZnodesClient(s.Client).GetZnodeImport(ctx, &pb.GetZnodeImportRequest{})
 	return st, withoutCode(err)
 }
@@ -148,39 +155,49 @@ func (s *Stave) importState(ctx context.Context) (*pb.GetZnodeImportResponse, er
 func (r *replica) retry(ctx context.Context, f func() error) error {
 	for {
 		err := f()
-		if !slices.ContainsFunc([]error{
-			catalog.ErrUnavailable, catalog.ErrOutcomeUnknown, catalog.ErrNotLeader, catalog.ErrBusy, catalog.ErrClientExpired,
-			context.DeadlineExceeded,
-		}, func(transient error) bool { return errors.Is(err, transient) }) {
+		if !isTransient(err) {
 			return withoutCode(err)
 		}
-		if stopped := sleep(ctx, retryInterval); stopped != nil {
+		if stopped := platform.Sleep(ctx, retryInterval); stopped != nil {
 			return stopped
 		}
 		r.Log("waiting for Stave: %s", err)
 	}
 }
 
+func isTransient(err error) bool {
+	transient := []error{
+		catalog.ErrUnavailable, catalog.ErrOutcomeUnknown, catalog.ErrNotLeader, catalog.ErrBusy, catalog.ErrClientExpired,
+		context.DeadlineExceeded,
+	}
+	return slices.ContainsFunc(transient, func(target error) bool { return errors.Is(err, target) })
+}
+
 // claim starts the import, or takes it over.
 func (r *replica) claim(ctx context.Context) error {
 	// The first check leaves a running cut-over alone. The second is decisive, because the record can no longer change.
-	return sequence(ctx, r.checkFenceKnown, r.takeToken, r.checkFenceKnown)
+	return runSteps(ctx, r.checkFenceKnown, r.takeToken, r.checkFenceKnown)
 }
 
 // checkFenceKnown fails if another command has recorded a fence since readSource. This command would overwrite the
 // record, without which a fenced ensemble can be neither cut over nor returned to service.
 func (r *replica) checkFenceKnown(ctx context.Context) error {
 	return r.retry(ctx, func() error {
-		im, err := r.stave.importState(ctx)
+		im, err := r.stave.readImportState(ctx)
+		if err != nil {
+			return err
+		}
+
 		var now replica
 		now.readSource(im)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if now.source.Fenced && !r.source.Fenced && im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED {
+		fenced := now.source.Fenced && im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED
+		if fenced && !r.source.Fenced {
 			return rejectf(catalog.ErrVersionConflict, "another command has started a cut-over in the meantime; if it has "+
 				"failed, run 'stave zookeeper migrate' with --cut-over or --abort")
 		}
-		return err
+		return nil
 	})
 }
 
@@ -200,16 +217,19 @@ var errTakenOver = rejectf(catalog.ErrVersionConflict, "the import has ended, or
 // checkClaim fails if another command has claimed the import.
 func (r *replica) checkClaim(ctx context.Context) error {
 	return r.retry(ctx, func() error {
-		st, err := r.stave.importState(ctx)
-		if err == nil && uint32(st.GetToken()>>32) != r.claimed {
+		st, err := r.stave.readImportState(ctx)
+		if err != nil {
+			return err
+		}
+		if uint32(st.GetToken()>>32) != r.claimed {
 			return errTakenOver
 		}
-		return err
+		return nil
 	})
 }
 
-// step executes a step exactly once, however long Stave is unavailable. The caller must hold writeMu.
-func (r *replica) step(ctx context.Context, c catalog.MirrorZnodes) error {
+// executeStep executes a step exactly once, however long Stave is unavailable. The caller must hold writeMu.
+func (r *replica) executeStep(ctx context.Context, c catalog.MirrorZnodes) error {
 	c.Token = r.token
 	err := r.retry(ctx, func() error {
 		_, err := r.stave.Client.Do(ctx, c)
@@ -218,56 +238,57 @@ func (r *replica) step(ctx context.Context, c catalog.MirrorZnodes) error {
 		}
 
 		// An earlier attempt may have used the token.
-		st, err := r.stave.importState(ctx)
-		done := st.GetToken() == c.Token+1
-		switch c.Step {
-		case znode.StepAbort:
-			done = st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED
-		case znode.StepFinish: // a command that only finishes shares the token with the command that claimed it
-			done = done && st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
-		default:
+		st, err := r.stave.readImportState(ctx)
+		if err != nil {
+			return err
 		}
-
-		if err == nil && !done {
+		if !wasApplied(c, st) {
 			return errTakenOver
 		}
-		return err
+		return nil
 	})
-	if err == nil {
-		r.token++
+	if err != nil {
+		return err
 	}
-	return err
+
+	r.token++
+	return nil
+}
+
+// wasApplied reports whether the state of the import is the result of c.
+func wasApplied(c catalog.MirrorZnodes, st *pb.GetZnodeImportResponse) bool {
+	tokenUsed := st.GetToken() == c.Token+1
+	switch c.Step {
+	case znode.StepAbort:
+		return st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED
+	case znode.StepFinish: // a command that only finishes shares the token with the command that claimed it
+		return tokenUsed && st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
+	default:
+		return tokenUsed
+	}
 }
 
 // compare reads what Stave has, and marks exactly the differences. It must follow claim, and precede flush.
 func (r *replica) compare(ctx context.Context) error {
 	return r.retry(ctx, func() error {
-		list, err := pb.NewZnodesClient(
-			r.stave.Client,
-		).ListZnodes(
-			ctx,
-			&pb.ListZnodesRequest{Recursive: true, WithData: true},
-		)
-		for err == nil {
-			var chunk *pb.ListZnodesResponse
-			chunk, err = list.Recv()
-			r.locked(func() {
-				for _, z := range chunk.GetZnodes() {
+		err := r.stave.listDescendants(ctx, "", func(chunk []*pb.Znode) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			for _, z := range chunk {
+				if sameNode(nodeFromProto(z), r.tree.Node(z.GetPath())) {
+					delete(r.dirtyZnodes, z.GetPath())
+				} else {
 					r.dirtyZnodes[z.GetPath()] = struct{}{}
-					if sameNode(nodeFromProto(z), r.tree.Node(z.GetPath())) {
-						delete(r.dirtyZnodes, z.GetPath())
-					}
 				}
-			})
-		}
-
-		if !errors.Is(err, io.EOF) {
+			}
+		})
+		if err != nil {
 			return err
 		}
 
 		pages, err := client.Collect[pb.ListSessionsResponse](ctx, r.stave.Client, pb.KV_ListSessions_FullMethodName,
 			&pb.ListSessionsRequest{All: true})
-		r.locked(func() {
+		r.withLock(func() {
 			r.dirtyZnodes["/"] = struct{}{}
 			for _, page := range pages {
 				for _, s := range page.GetSessions() {
@@ -281,10 +302,12 @@ func (r *replica) compare(ctx context.Context) error {
 	})
 }
 
-// changes returns everything that Stave lacks as one step of any size, and assumes that it will be written.
-func (r *replica) changes() (c catalog.MirrorZnodes) {
-	r.locked(func() {
-		c.Step, c.Zxid, c.Digest = znode.StepWrite, max(r.tree.Zxid, r.epoch), r.digest()
+// takeChanges returns everything that Stave lacks as one step of any size, and assumes that it will be written.
+func (r *replica) takeChanges() (c catalog.MirrorZnodes) {
+	r.withLock(func() {
+		c.Step = znode.StepWrite
+		c.Zxid = max(r.tree.Zxid, r.epoch)
+		c.Digest = r.digest()
 		if source, _ := json.Marshal(r.source); string(source) != r.stored { // it only has strings
 			c.Source = string(source)
 		}
@@ -302,8 +325,10 @@ func (r *replica) changes() (c catalog.MirrorZnodes) {
 		}
 
 		for path := range r.dirtyZnodes {
+			if znode.IsZooKeeperPath(path) {
+				continue
+			}
 			switch n := r.tree.Node(path); {
-			case znode.IsZooKeeperPath(path):
 			case n != nil:
 				c.Znodes = append(c.Znodes, importedNode(r.tree, path, n))
 			case znode.ValidPath(path):
@@ -333,15 +358,19 @@ func (r *replica) flush(ctx context.Context, stop bool) error {
 }
 
 func (r *replica) writeChanges(ctx context.Context, stop bool) error {
-	all := r.changes()
-	r.stored = cmp.Or(all.Source, r.stored)
-	total := items(all)
+	all := r.takeChanges()
+	if all.Source != "" {
+		r.stored = all.Source
+	}
+	total := countItems(all)
 	reported := time.Now()
-	for rest, limit := all, catalog.MaxImportZnodes; items(rest) > 0 || rest.Source != ""; {
+	rest := all
+	limit := catalog.MaxImportZnodes
+	for countItems(rest) > 0 || rest.Source != "" {
 		batch, later := cut(rest, limit)
-		switch err := r.step(ctx, batch); {
-		case errors.Is(err, catalog.ErrTooLarge) && items(batch) > 1: // only Stave knows the size of the old data
-			limit = items(batch) / 2
+		switch err := r.executeStep(ctx, batch); {
+		case errors.Is(err, catalog.ErrTooLarge) && countItems(batch) > 1: // only Stave knows the size of the old data
+			limit = countItems(batch) / 2
 			continue
 		case err != nil:
 			return fmt.Errorf("write to Stave: %w", err)
@@ -350,7 +379,7 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 		rest = later
 		limit = min(2*limit, catalog.MaxImportZnodes)
 		if time.Since(reported) > reportInterval {
-			r.Log("written %d of %d changes", total-items(rest), total)
+			r.Log("written %d of %d changes", total-countItems(rest), total)
 			reported = time.Now()
 		}
 	}
@@ -358,14 +387,14 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 	if !stop {
 		return nil
 	}
-	return r.step(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Zxid: all.Zxid, Digest: all.Digest})
+	return r.executeStep(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Zxid: all.Zxid, Digest: all.Digest})
 }
 
 func (r *replica) flushAll(ctx context.Context) error     { return r.flush(ctx, false) }
 func (r *replica) flushAndStop(ctx context.Context) error { return r.flush(ctx, true) }
 func (r *replica) finish(ctx context.Context) error       { return r.end(ctx, znode.StepFinish) }
 
-func items(c catalog.MirrorZnodes) int {
+func countItems(c catalog.MirrorZnodes) int {
 	return len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
 }
 
@@ -374,42 +403,47 @@ func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
 	first = catalog.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}
 	rest = c
 	rest.Source = ""
-	room := batchBytes
-	fits := func(size int) bool {
-		room -= rowBytes + size
-		if items(first) == limit || room < 0 && items(first) > 0 {
-			room = -1 // nothing may overtake this item
-			return false
-		}
-		return true
-	}
+	budget := batchBudget{maxItems: limit}
 
-	for ; len(rest.Sessions) > 0 && fits(0); rest.Sessions = rest.Sessions[1:] {
-		first.Sessions = append(first.Sessions, rest.Sessions[0])
-	}
+	first.Sessions, rest.Sessions = takeFitting(&budget, rest.Sessions, func(znode.ImportedSession) int { return 0 })
+	first.Deletes, rest.Deletes = takeFitting(&budget, rest.Deletes, func(path string) int { return len(path) })
 
-	for ; len(rest.Deletes) > 0 && fits(len(rest.Deletes[0])); rest.Deletes = rest.Deletes[1:] {
-		first.Deletes = append(first.Deletes, rest.Deletes[0])
-	}
-
-	if items(first) == 0 && len(rest.Znodes) > 0 && len(rest.Znodes[0].Data) > batchBytes {
+	oversized := len(rest.Znodes) > 0 && len(rest.Znodes[0].Data) > batchBytes
+	if oversized && budget.items == 0 {
 		first.Znodes, rest.Znodes = nextBatch(rest.Znodes) // one part of the data
 		return first, rest
 	}
 
-	for ; len(rest.Znodes) > 0 && fits(rowSize(rest.Znodes[0])); rest.Znodes = rest.Znodes[1:] {
-		first.Znodes = append(first.Znodes, rest.Znodes[0])
-	}
-
-	for ; len(rest.Closed) > 0 && fits(0); rest.Closed = rest.Closed[1:] {
-		first.Closed = append(first.Closed, rest.Closed[0])
-	}
+	first.Znodes, rest.Znodes = takeFitting(&budget, rest.Znodes, rowSize)
+	first.Closed, rest.Closed = takeFitting(&budget, rest.Closed, func(catalog.ClientID) int { return 0 })
 	return first, rest
+}
+
+// batchBudget counts what a step contains.
+type batchBudget struct {
+	maxItems int
+	items    int
+	// bytes includes an item that did not fit, so that no later item can overtake it.
+	bytes int
+}
+
+// takeFitting splits off the items that fit in the budget. The first item of a step always fits.
+func takeFitting[T any](budget *batchBudget, list []T, size func(T) int) (taken, rest []T) {
+	for _, item := range list {
+		budget.bytes += rowBytes + size(item)
+		tooLarge := budget.bytes > batchBytes && budget.items > 0
+		if tooLarge || budget.items == budget.maxItems {
+			break
+		}
+		budget.items++
+		taken = append(taken, item)
+	}
+	return taken, list[len(taken):]
 }
 
 // end executes StepFinish or StepAbort.
 func (r *replica) end(ctx context.Context, step znode.ImportStep) error {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
-	return r.step(ctx, catalog.MirrorZnodes{Step: step})
+	return r.executeStep(ctx, catalog.MirrorZnodes{Step: step})
 }

@@ -108,7 +108,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 
 			command := newReplica(to, t.Logf)
 			command.replace(tree)
-			testkit.Must(0, sequence(t.Context(), command.claim, command.compare))(t)
+			testkit.Must(0, runSteps(t.Context(), command.claim, command.compare))(t)
 			if previous != nil && !errors.Is(previous.flushAndStop(t.Context()), catalog.ErrVersionConflict) {
 				t.Fatal("a command can write after another one has taken over")
 			}
@@ -117,7 +117,8 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 				for range 15 {
 					mutate(r, tree)
 				}
-				if leader := c.Leader(); round%3 == 0 { // the outage outlasts the client's own retries
+				leader := c.Leader()
+				if round%3 == 0 { // the outage outlasts the client's own retries
 					c.Isolate(leader)
 					c.Isolate(c.IDs()[(slices.Index(c.IDs(), leader)+1)%3])
 					time.AfterFunc(40*time.Second, c.Heal)
@@ -131,8 +132,8 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 				mutate(r, tree)
 			}
 
-			first, _ := cut(command.changes(), 5)
-			testkit.Must(0, command.step(t.Context(), first))(t)
+			first, _ := cut(command.takeChanges(), 5)
+			testkit.Must(0, command.executeStep(t.Context(), first))(t)
 		}
 	})
 }
@@ -146,7 +147,7 @@ func TestReplica_ReplacesLargeZnodes(t *testing.T) {
 			tree.Put(fmt.Sprint("/", i), &zkdata.Node{ACL: openACL, Data: make([]byte, 450<<10)})
 		}
 		command.replace(tree)
-		testkit.Must(0, sequence(t.Context(), command.claim, command.flushAndStop))(t)
+		testkit.Must(0, runSteps(t.Context(), command.claim, command.flushAndStop))(t)
 		wantTree(t, c, tree)
 		command.replace(zkdata.NewTree()) // one step cannot delete this much
 		testkit.Must(0, command.flushAll(t.Context()))(t)
@@ -176,7 +177,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 
 		early := newReplica(to, t.Logf)
 		early.replace(tree)
-		testkit.Must(0, sequence(t.Context(), early.claim, early.flushAll))(t)
+		testkit.Must(0, runSteps(t.Context(), early.claim, early.flushAll))(t)
 		time.Sleep(time.Minute)
 		for _, session := range []int64{0, id, 77} {
 			if _, err := resume(session, zkdata.Password(session)); err == nil || errors.Is(err, testzk.ErrExpired) {
@@ -199,7 +200,8 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		}
 
 		// A watch that was set at the source's last zxid reports the change.
-		testkit.Must(z.Do(testzk.SetWatches(int64(tree.Zxid), testzk.Watches{Data: []string{"/held"}, Children: []string{"/"}})))(t)
+		watches := testzk.Watches{Data: []string{"/held"}, Children: []string{"/"}}
+		testkit.Must(z.Do(testzk.SetWatches(int64(tree.Zxid), watches)))(t)
 		time.Sleep(10 * time.Second)
 		if f := testkit.Must(z.Do(testzk.Exists("/lost", false)))(t); f.Code != int32(znode.NoNode) || len(z.Events) != 2 {
 			t.Errorf("code = %d and events = %v, want the other session to expire, and two events", f.Code, z.Events)
@@ -236,7 +238,7 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 			}
 		}
 
-		if phase := testkit.Must(to.importState(t.Context()))(t).GetPhase(); phase != 0 {
+		if phase := testkit.Must(to.readImportState(t.Context()))(t).GetPhase(); phase != 0 {
 			t.Errorf("the import has started: %s", phase)
 		}
 	})
@@ -251,7 +253,7 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 
 		e := testkit.Must(parseEnsemble(text, ""))(t)
 		fenced := testkit.Must(parseEnsemble(strings.Join(e.withFence([]string{"stave:2181"}), "\n"), ""))(t)
-		if e.fenced() || !fenced.fenced() || e.version != 1<<32 ||
+		if e.isFenced() || !fenced.isFenced() || e.version != 1<<32 ||
 			!slices.Equal(fenced.clientAddrs(), []string{"[::1]:2181"}) {
 			t.Fatalf("parsed %+v, and %+v with a fence", e, fenced)
 		}
@@ -263,7 +265,7 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 	}
 
 	for _, text := range []string{"server.1=0.0.0.0:2888:3888", "server.1=a:1:2\ngroup.1=1"} {
-		if testkit.Must(parseEnsemble(text, "zk1"))(t).unfenceable == "" {
+		if testkit.Must(parseEnsemble(text, "zk1"))(t).fenceObstacle == "" {
 			t.Errorf("%q can be reconfigured", text)
 		}
 	}
@@ -277,7 +279,7 @@ func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		interrupted.replace(tree)
 		interrupted.source = sourceRecord{From: []string{"127.0.0.1:1"}, Fenced: true}
-		testkit.Must(0, sequence(t.Context(), interrupted.claim, interrupted.flushAll))(t)
+		testkit.Must(0, runSteps(t.Context(), interrupted.claim, interrupted.flushAll))(t)
 		o := MigrateOptions{From: interrupted.source.From, Manual: true, ImportOptions: ImportOptions{Log: t.Logf}}
 		if s := testkit.Must(Abort(t.Context(), to, o))(t); !s.Serving {
 			t.Error("the import is still in progress")

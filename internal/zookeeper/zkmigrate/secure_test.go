@@ -122,7 +122,9 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		z.TLS = testkit.Must(certs.OpenServer(files))(t)
 	})
 
-	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(t)
+	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(
+		t,
+	)
 	for i, c := range []struct{ scheme, id, remedy string }{
 		{"sasl", "bob", "--zookeeper-jaas-file"},
 		{"sasl", "kafka/host@EXAMPLE.COM", "Kerberos"},
@@ -174,7 +176,7 @@ func fakeServer(t *testing.T, f func(net.Conn)) string {
 
 func sending(data []byte) func(net.Conn) { return func(c net.Conn) { _, _ = c.Write(data) } }
 
-// session is a connect response with a timeout of 30 s and the session ID 1.
+// withSession is a connect response with a timeout of 30 s and the session ID 1.
 var session = appendBuffer(nil, appendBuffer([]byte{6: 0x75, 0x30, 15: 1}, make([]byte, 16)))
 
 // response returns a response with the xid 1.

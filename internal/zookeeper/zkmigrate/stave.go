@@ -65,24 +65,39 @@ func (s *Stave) read(ctx context.Context, root string, p *progress) (*tree, erro
 	}
 
 	add(z)
-	list, err := pb.NewZnodesClient(s.Client).ListZnodes(ctx,
-		&pb.ListZnodesRequest{Path: root, Recursive: true, WithData: true})
-	for err == nil {
-		var chunk *pb.ListZnodesResponse
-		chunk, err = list.Recv()
-		for _, z := range chunk.GetZnodes() {
+	err = s.listDescendants(ctx, root, func(chunk []*pb.Znode) {
+		for _, z := range chunk {
 			add(znodeFromProto(z))
 		}
-	}
-
-	if !errors.Is(err, io.EOF) {
+	})
+	if err != nil {
 		return nil, withoutCode(err)
 	}
 	return t, nil
 }
 
-// imported converts z to an import row that contains all of the znode's data.
-func (j *job) imported(z *record) catalog.ImportedZnode {
+// listDescendants passes the descendants of root to f in chunks, with their data. An empty root stands for "/".
+func (s *Stave) listDescendants(ctx context.Context, root string, f func([]*pb.Znode)) error {
+	req := &pb.ListZnodesRequest{Path: root, Recursive: true, WithData: true}
+	list, err := pb.NewZnodesClient(s.Client).ListZnodes(ctx, req)
+	if err != nil {
+		return err
+	}
+
+	for {
+		chunk, err := list.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		f(chunk.GetZnodes())
+	}
+}
+
+// importRow converts z to an import row that contains all of the znode's data.
+func (j *job) importRow(z *record) catalog.ImportedZnode {
 	parent, _ := znode.Parent(z.path)
 	return catalog.ImportedZnode{
 		Path:       z.path,
@@ -104,7 +119,7 @@ func (j *job) imported(z *record) catalog.ImportedZnode {
 // validateRows checks that Stave can store every znode of the source.
 func (j *job) validateRows() error {
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
-		if err := new(j.imported(z)).Validate(); err != nil {
+		if err := new(j.importRow(z)).Validate(); err != nil {
 			return withoutCode(err)
 		}
 	}
@@ -118,14 +133,30 @@ func findConflict(want, have *record) string {
 	h := have.stat
 	root := have.path == "/"
 	if root && h.Version == 0 && h.ACLVersion == 0 {
-		return ""
+		return "" // every server has a root, and nobody has written this one
 	}
-	return firstFailed(check{"data", bytes.HasPrefix(want.data, have.data) && (want.data == nil) == (have.data == nil)},
-		check{"ACL", slices.Equal(want.acl, have.acl)},
-		check{"version", w.Version == h.Version && w.ACLVersion == h.ACLVersion},
-		check{"zxids", w.Czxid == h.Czxid && w.Mzxid == h.Mzxid && (root || w.Pzxid == h.Pzxid)},
-		check{"times", w.CreateTime == h.CreateTime && w.UpdateTime == h.UpdateTime},
-		check{"sequence counter", root || want.sequence() == have.sequence()}, check{"mode", !have.expires && h.Owner == 0})
+
+	// Large data is written in parts. The root also counts the children that the target has created.
+	dataIsPrefix := bytes.HasPrefix(want.data, have.data) && (want.data == nil) == (have.data == nil)
+	samePzxid := root || w.Pzxid == h.Pzxid
+	sameSequence := root || want.sequence() == have.sequence()
+	switch {
+	case !dataIsPrefix:
+		return "data"
+	case !slices.Equal(want.acl, have.acl):
+		return "ACL"
+	case w.Version != h.Version, w.ACLVersion != h.ACLVersion:
+		return "version"
+	case w.Czxid != h.Czxid, w.Mzxid != h.Mzxid, !samePzxid:
+		return "zxids"
+	case w.CreateTime != h.CreateTime, w.UpdateTime != h.UpdateTime:
+		return "times"
+	case !sameSequence:
+		return "sequence counter"
+	case have.expires, h.Owner != 0:
+		return "mode"
+	}
+	return ""
 }
 
 // findDifference returns the first property in which a copied znode (have) differs from its source (want), or ""
@@ -134,41 +165,39 @@ func findDifference(want, have *record) string {
 	w := want.stat
 	h := have.stat
 	if have.path == "/" && h.Pzxid >= w.Pzxid && h.ChildVersion >= w.ChildVersion {
-		h.Pzxid, h.ChildVersion = w.Pzxid, w.ChildVersion // the root's values also include earlier changes in the target
+		// The root's values also include earlier changes in the target.
+		h.Pzxid = w.Pzxid
+		h.ChildVersion = w.ChildVersion
 	}
-	return firstFailed(
-		check{"data", want.sameData(have)}, check{"ACL", slices.Equal(want.acl, have.acl)}, check{"Stat", w == h},
-	)
+
+	switch {
+	case !want.sameData(have):
+		return "data"
+	case !slices.Equal(want.acl, have.acl):
+		return "ACL"
+	case w != h:
+		return "Stat"
+	}
+	return ""
 }
 
 const (
 	// batchBytes limits the estimated size of an import command. A data chunk of this size still
 	// fits in a log entry, even with the longest path and the largest ACL.
 	batchBytes = 512 << 10
-	// rowBytes is an upper bound on the encoded size of a row's fixed-size fields. aclEntryBytes is
-	// the same bound for an ACL entry.
-	rowBytes, aclEntryBytes = 128, 32
+	// rowBytes is an upper bound on the encoded size of a row's fixed-size fields.
+	rowBytes = 128
+	// aclEntryBytes is the same bound for an ACL entry.
+	aclEntryBytes = 32
 )
 
 // write writes everything that is missing from the target, and returns the number of znodes that it changed.
 func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 	var rows []catalog.ImportedZnode
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
-		row := j.imported(z)
-		have := j.existing.byPath[z.path]
-		switch {
-		case have == nil:
-		case z.path == "/":
-			if findDifference(z, have) == "" {
-				continue
-			}
-		case len(have.data) == len(z.data):
-			continue
-		default:
-			row.Data = z.data[len(have.data):]
-			row.Offset = uint32(len(have.data))
+		if row, missing := j.missingPart(z); missing {
+			rows = append(rows, row)
 		}
-		rows = append(rows, row)
 	}
 
 	if len(rows) > 0 && rows[0].Path == "/" {
@@ -178,7 +207,8 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 	}
 
 	written = len(rows)
-	for p := j.step("write", written); len(rows) > 0; {
+	p := j.newProgress("write", written)
+	for len(rows) > 0 {
 		batch, rest := nextBatch(rows)
 		if _, err := s.Client.Do(ctx, catalog.ImportZnodes{Zxid: j.zxid, Znodes: batch}); err != nil {
 			return 0, withoutCode(err)
@@ -187,6 +217,23 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 		rows = rest
 	}
 	return written, nil
+}
+
+// missingPart returns a row with what the target lacks of z, or false if it lacks nothing.
+func (j *job) missingPart(z *record) (row catalog.ImportedZnode, missing bool) {
+	row = j.importRow(z)
+	have := j.existing.byPath[z.path]
+	if have == nil {
+		return row, true
+	}
+	if z.path == "/" {
+		return row, findDifference(z, have) != ""
+	}
+
+	// findConflict has checked that the target has a prefix of the data.
+	row.Data = z.data[len(have.data):]
+	row.Offset = uint32(len(have.data))
+	return row, len(row.Data) > 0
 }
 
 // nextBatch splits rows into the batch for the next import command and the remaining rows. A row
@@ -202,7 +249,12 @@ func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnod
 	size := 0
 	for i, row := range rows {
 		size += rowBytes + rowSize(row)
-		if i > 0 && (size > batchBytes || i == catalog.MaxImportZnodes || row.Offset > 0 || rows[0].Offset > 0) {
+		if i == 0 {
+			continue
+		}
+		full := size > batchBytes || i == catalog.MaxImportZnodes
+		hasPart := row.Offset > 0 || rows[0].Offset > 0 // a part of a znode's data needs a command of its own
+		if full || hasPart {
 			return rows[:i], rows[i:]
 		}
 	}

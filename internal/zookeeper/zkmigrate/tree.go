@@ -14,7 +14,7 @@ type record struct {
 	data []byte
 	acl  []znode.ACL
 	stat znode.Stat
-	// The expires field is true for a container or TTL znode. Only Stave reports these modes.
+	// expires is true for a container or TTL znode. Only Stave reports these modes.
 	expires bool
 }
 
@@ -51,38 +51,23 @@ func (t *tree) add(z *record) {
 	}
 }
 
-// check is the result of comparing one property of two znodes.
-type check struct {
-	property string
-	ok       bool
-}
-
-// firstFailed returns the property name of the first failed check, or "" if all checks passed.
-func firstFailed(checks ...check) string {
-	for _, c := range checks {
-		if !c.ok {
-			return c.property
-		}
-	}
-	return ""
-}
-
 // progress counts the znodes that one step of the copy has processed. It is safe for concurrent
 // use.
 type progress struct {
 	report func(step string, done, total int)
 	step   string
 
-	mu          sync.Mutex
-	done, total int
+	mu    sync.Mutex
+	done  int
+	total int
 }
 
 // add adds its arguments to the finished count and the total count, and then reports progress.
 func (p *progress) add(finished, discovered int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.done = p.done + finished
-	p.total = p.total + discovered
+	p.done += finished
+	p.total += discovered
 	p.report(p.step, p.done, p.total)
 }
 

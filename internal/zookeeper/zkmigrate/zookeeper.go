@@ -49,6 +49,14 @@ func explain(operation, path string, err error) error {
 	return rejectf(catalog.ErrUnavailable, "%s znode %s: %s", operation, path, err)
 }
 
+// explainRead is like explain, but a missing znode is not an error.
+func explainRead(path string, err error) error {
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil
+	}
+	return explain("read", path, err)
+}
+
 func statOf(s *zk.Stat) znode.Stat {
 	return znode.Stat{
 		Czxid: znode.Zxid(s.Czxid), Mzxid: znode.Zxid(s.Mzxid), Pzxid: znode.Zxid(s.Pzxid),
@@ -71,16 +79,12 @@ func (k *ZooKeeper) get(path string, content bool) (*record, error) {
 	// Keep the Stat from Get rather than from GetACL, so that the next comparison detects any
 	// change between the two requests.
 	data, stat, err := k.conn.Get(path)
-	var acl []zk.ACL
-	if err == nil {
-		acl, _, err = k.conn.GetACL(path)
+	if err != nil {
+		return nil, explainRead(path, err)
 	}
-
-	switch {
-	case errors.Is(err, zk.ErrNoNode):
-		return nil, nil
-	case err != nil:
-		return nil, explain("read", path, err)
+	acl, _, err := k.conn.GetACL(path)
+	if err != nil {
+		return nil, explainRead(path, err)
 	}
 
 	z := &record{path: path, data: data, stat: statOf(stat)}
@@ -159,7 +163,11 @@ func forEach(ctx context.Context, n int, f func(i int) error) error {
 	var group sync.WaitGroup
 	for range min(n, workers) {
 		group.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
+			for ctx.Err() == nil {
+				i := int(next.Add(1)) - 1
+				if i >= n {
+					return
+				}
 				if err := f(i); err != nil {
 					cancel(err)
 				}

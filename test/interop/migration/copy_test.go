@@ -79,7 +79,8 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string) (lines []string) {
 		testkit.Must(data, err)(t)
 
 		acl, _, err := c.GetACL(path)
-		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
+		lines = append(lines,
+			fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
 		children, _, err := c.Children(path)
 		for _, name := range slices.Sorted(slices.Values(testkit.Must(children, err)(t))) {
 			queue = append(queue, strings.TrimSuffix(path, "/")+"/"+name)

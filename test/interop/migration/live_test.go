@@ -354,12 +354,8 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 			l := startLive(t, ensemble.ZooKeeper39, false)
 			l.mustMigrate("--once")
 			a := l.startApplication()
-			if _, err := l.migrate(
-				"ZooKeeper is fenced",
-				func(p *os.Process) { _ = p.Kill() },
-				"--cut-over",
-				"--yes",
-			); err == nil {
+			if _, err := l.migrate("ZooKeeper is fenced", func(p *os.Process) { _ = p.Kill() }, "--cut-over",
+				"--yes"); err == nil {
 				t.Fatal("the command was not interrupted")
 			}
 			recovery(l, a)
@@ -372,7 +368,8 @@ func TestMigrate_FallsBackToManualWithoutCredentials(t *testing.T) {
 		t.Skip("it takes half a minute")
 	}
 	l := startLive(t, ensemble.ZooKeeper39, false)
-	if out, _ := l.migrate("", nil, "--cut-over", "--yes", "--zookeeper-digest-file", ""); !strings.Contains(out, "step 2 of 2") {
+	if out, _ := l.migrate("", nil, "--cut-over", "--yes", "--zookeeper-digest-file", ""); !strings.Contains(out,
+		"step 2 of 2") {
 		t.Errorf("the cut-over was not manual:\n%s", out)
 	}
 }
