@@ -40,15 +40,8 @@ const (
 	logLine = "%s %x %x\n"
 )
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 func TestReleases(t *testing.T) {
-	archives := must(filepath.Glob(releases + "/*/data.zip"))
+	archives := testkit.Must(filepath.Glob(releases + "/*/data.zip"))(t)
 	if len(archives) == 0 {
 		t.Fatal("found no archives in", releases)
 	}
@@ -56,7 +49,7 @@ func TestReleases(t *testing.T) {
 	for _, archive := range archives {
 		t.Run(filepath.Base(filepath.Dir(archive)), func(t *testing.T) {
 			dir := t.TempDir()
-			files := must(zip.OpenReader(archive))
+			files := testkit.Must(zip.OpenReader(archive))(t)
 			defer files.Close()
 			testkit.NoError(t, os.CopyFS(dir, files))
 			verify(t, dir)
@@ -67,7 +60,7 @@ func TestReleases(t *testing.T) {
 func verify(t *testing.T, dir string) {
 	hash := replayLog(t, filepath.Join(dir, logFile))
 	export := filepath.Join(dir, exportFile)
-	want := must(wire.ReadExport(export, bytes.NewReader(must(os.ReadFile(export)))))
+	want := testkit.Must(wire.ReadExport(export, bytes.NewReader(testkit.Must(os.ReadFile(export))(t))))(t)
 	t.Run("directory", func(t *testing.T) {
 		t.Parallel()
 		data := filepath.Join(dir, dataDir)
@@ -81,8 +74,8 @@ func verify(t *testing.T, dir string) {
 
 	t.Run("snapshot", func(t *testing.T) {
 		t.Parallel()
-		file := bytes.NewReader(must(os.ReadFile(filepath.Join(dir, snapshotFile))))
-		if got := must(snapshots.Read(file, state.CurrentLevel)).State.Hash(); got != hash {
+		file := bytes.NewReader(testkit.Must(os.ReadFile(filepath.Join(dir, snapshotFile)))(t))
+		if got := testkit.Must(snapshots.Read(file, state.CurrentLevel))(t).State.Hash(); got != hash {
 			t.Errorf("state hash = %x, want %x", got, hash)
 		}
 		srv := start(t, t.TempDir())
@@ -105,10 +98,10 @@ func replayLog(t *testing.T, file string) (hash uint64) {
 	machine = fsm.New(fsm.Config{OnStop: func(err *fsm.StopError) { t.Error(err); machine.Close() }})
 	defer machine.Close()
 
-	for line := range strings.Lines(string(must(os.ReadFile(file)))) {
+	for line := range strings.Lines(string(testkit.Must(os.ReadFile(file))(t))) {
 		var kind string
 		entry := raft.Log{Index: machine.Index() + 1}
-		must(fmt.Sscanf(line, logLine, &kind, &hash, &entry.Data))
+		testkit.Must(fmt.Sscanf(line, logLine, &kind, &hash, &entry.Data))(t)
 		machine.Apply(&entry)
 		if machine.State().Hash() != hash {
 			t.Fatalf("entry %d (%s) has another effect than in the release; such a change needs a feature level",
@@ -142,7 +135,7 @@ func run(t *testing.T, srv *stave.Server, args ...string) []byte {
 // expectRows checks that a node accepts writes and has the rows of an export. A restore advances counters.
 func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 	t.Helper()
-	got := slices.Collect(wire.ExportRows(must(srv.Node().Read(t.Context(), raftnode.Linearizable))))
+	got := slices.Collect(wire.ExportRows(testkit.Must(srv.Node().Read(t.Context(), raftnode.Linearizable))(t)))
 	if len(got) != len(want)+1 { // the end record
 		t.Fatalf("the node has %d rows, want %d", len(got)-1, len(want))
 	}
@@ -161,5 +154,5 @@ func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 			t.Fatalf("row %d (-want +got):\n%s", i, cmp.Diff(want[i], got[i], protocmp.Transform()))
 		}
 	}
-	must(srv.Client().Put(t.Context(), "after", nil))
+	testkit.Must(srv.Client().Put(t.Context(), "after", nil))(t)
 }

@@ -53,7 +53,7 @@ func TestFreeze(t *testing.T) {
 	testkit.NoError(t, os.WriteFile(filepath.Join(dir, exportFile), run(t, srv, "export"), 0o644))
 	testkit.NoError(t, os.Mkdir(filepath.Join(releases, *freeze), 0o755)) // a release's files are never replaced
 	testkit.NoError(t, os.WriteFile(filepath.Join(releases, *freeze, protoFile), []byte(protoFacts().String()), 0o644))
-	file := must(os.Create(filepath.Join(releases, *freeze, "data.zip")))
+	file := testkit.Must(os.Create(filepath.Join(releases, *freeze, "data.zip")))(t)
 	archive := zip.NewWriter(file)
 	testkit.NoError(t, errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close(), file.Close()))
 }
@@ -100,9 +100,14 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 			r.env.Sequence++
 		}
 
-		entry := must(fsm.AppendEntry(nil, r.env, cmd))
+		entry := testkit.Must(fsm.AppendEntry(nil, r.env, cmd))(r.t)
 		done := make(chan any, 1)
-		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
+		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) {
+			if err != nil {
+				r.t.Errorf("propose %T: %v", cmd, err)
+			}
+			done <- response
+		}))
 		res = (<-done).(*fsm.Response).Results[0]
 		r.log = fmt.Appendf(r.log, logLine, cmd.Kind(), r.State().Hash(), entry)
 		if res.Err() == nil && res.FailedOp == 0 && res.Changed {
@@ -169,7 +174,7 @@ func (r *recorder) restore() {
 	next := catalog.Incarnation{Number: 2, Random: 2}
 	id := r.do(state.BeginRestore{}).Revision
 	prepared := r.State().PrepareRestore(saved, next)
-	parts := must(prepared.RestoreParts(1 << 10))
+	parts := testkit.Must(prepared.RestoreParts(1 << 10))(r.t)
 	for _, part := range parts {
 		part.Restore = id
 		r.do(part)
@@ -243,7 +248,7 @@ func (r *recorder) znodes() {
 		{Type: znode.Delete, Path: "/locks/a", Version: znode.AnyVersion},
 	}})
 
-	for _, part := range must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split()) {
+	for _, part := range testkit.Must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split())(r.t) {
 		r.do(part)
 	}
 

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const protoFile = "protobuf.txt"
@@ -22,8 +24,8 @@ const protoFile = "protobuf.txt"
 // The protobuf API can only grow. Names count as well as numbers, because JSON and generated code use them.
 func TestProtobuf_NoBreakingChanges(t *testing.T) {
 	now := protoFacts()
-	for _, release := range must(os.ReadDir(releases)) {
-		for fact := range strings.Lines(string(must(os.ReadFile(filepath.Join(releases, release.Name(), protoFile))))) {
+	for _, release := range testkit.Must(os.ReadDir(releases))(t) {
+		for fact := range strings.Lines(string(testkit.Must(os.ReadFile(filepath.Join(releases, release.Name(), protoFile)))(t))) {
 			if !now[fact] {
 				t.Errorf("changed or removed since %s: %s", release.Name(), strings.TrimSpace(fact))
 			}
