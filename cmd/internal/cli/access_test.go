@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -39,14 +40,14 @@ func TestAccess(t *testing.T) {
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		// An earlier attempt may have been applied even though it timed out.
 		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s")
-		return o.code == exitOK, o.errs + b.errs.String()
+		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 
-	bob.fails(t, exitFailure, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
+	bob.fails(t, command.ExitFailure, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
 	alice.must(t, "access", "grant", "alice", "operator")
-	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database",
-		"list")
-	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitOK ||
+	bob.fails(t, command.ExitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"},
+		"database", "list")
+	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != command.ExitOK ||
 		!strings.Contains(o.errs, "database shpo does not exist yet") {
 		t.Errorf("grant on a nonexistent database exited with code %d and stderr %q, want success with a notice", o.code,
 			o.errs)
@@ -55,7 +56,7 @@ func TestAccess(t *testing.T) {
 	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
 	alice.must(t, "access", "grant", "bob", "reader", "shop")
 	bob.must(t, "database", "get", "shop")
-	bob.fails(t, exitFailure, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
+	bob.fails(t, command.ExitFailure, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
 
 	created := decode[issuedToken](t, alice.must(t, "access", "token", "bob", "--ttl", "1h", "-o", "json"))
 	file := filepath.Join(dir, "token")
@@ -70,11 +71,20 @@ func TestAccess(t *testing.T) {
 		t.Errorf("access list as bob: want only bob and his token, got:\n%s", out)
 	}
 
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{
-		"only sent over TLS",
-	}, "database", "list")
+	runner{
+		endpoints: r.endpoints,
+		env:       map[string]string{"STAVE_TOKEN": created.Token},
+	}.fails(
+		t,
+		command.ExitUsage,
+		[]string{
+			"only sent over TLS",
+		},
+		"database",
+		"list",
+	)
 
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, command.ExitUsage, []string{
 		"STAVE_TOKEN: malformed token",
 	}, "database", "list")
 
@@ -116,7 +126,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("HTTP request with a revoked token returned unexpected status %d", code)
 	}
 
-	program.failsInTime(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"},
+	program.failsInTime(t, command.ExitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"},
 		"database", "list", "--timeout", "1s")
 
 	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
@@ -128,7 +138,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("principals (-want +got):\n%s", d)
 	}
 
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -18,15 +20,15 @@ import (
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
-	f := devFlags{nodes: 3, addrs: testkit.Addrs(t, 9), dir: t.TempDir()}
-	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+	f := node.DevConfig{Nodes: 3, Addrs: testkit.Addrs(t, 9), Dir: t.TempDir()}
+	d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = d.close() }) // closed below unless the test has failed
+	t.Cleanup(func() { _ = d.Close() }) // closed below unless the test has failed
 
-	r := runner{endpoints: d.endpoints}
-	last := runner{endpoints: d.endpoints[2:]}
+	r := runner{endpoints: d.Endpoints}
+	last := runner{endpoints: d.Endpoints[2:]}
 	r.must(t, "kv", "put", "k", "kept")
 	cluster := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
 	testkit.AwaitState(t, "the key on the last node", func() (bool, string) {
@@ -35,16 +37,16 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	})
 
 	for i := range 2 {
-		if err := d.nodes[i].Close(); err != nil {
+		if err := d.Nodes[i].Close(); err != nil {
 			t.Fatal(err)
 		}
-		d.nodes[i] = nil
+		d.Nodes[i] = nil
 	}
 
 	file := filepath.Join(t.TempDir(), "left.stave")
 	o := r.run(t.Context(), "snapshot", "save", file, "--timeout", "3s")
 	advised := regexp.MustCompile(`'stave (snapshot save .* --data-dir) DIR'`).FindStringSubmatch(o.errs)
-	if o.code != exitUnavailable || advised == nil {
+	if o.code != command.ExitUnavailable || advised == nil {
 		t.Fatalf("unexpected exit code %d; stderr: %s", o.code, o.errs)
 	}
 
@@ -56,12 +58,12 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Errorf("recovery plan = %+v, want a plan that recovers from n3", p)
 	}
 
-	if err := d.nodes[2].Close(); err != nil {
+	if err := d.Nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	alone := d.configs[2]
-	d.nodes[2], err = stave.Start(t.Context(), alone)
+	alone := d.Configs[2]
+	d.Nodes[2], err = stave.Start(t.Context(), alone)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,15 +74,15 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 			strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
 
-	last.failsInTime(t, exitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
+	last.failsInTime(t, command.ExitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
 		"snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
-	last.failsInTime(t, exitUnavailable, []string{"has no state yet"},
+	last.failsInTime(t, command.ExitUnavailable, []string{"has no state yet"},
 		"kv", "list", "--consistency", "stale", "--timeout", "1s")
-	if err := d.nodes[2].Close(); err != nil {
+	if err := d.Nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	d.nodes[2] = nil
+	d.Nodes[2] = nil
 	runner{}.must(t, append(strings.Fields(advised[1]), alone.Dir)...)
 	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 keys") {
 		t.Errorf("saved:\n%s", text)
@@ -103,6 +105,10 @@ func TestAdvice_NoNode(t *testing.T) {
 			"dial tcp 127.0.0.1:1", "(--endpoints)", "STAVE_ENDPOINTS",
 		}},
 	} {
-		tt.r.failsInTime(t, exitUnavailable, tt.want, append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
+		tt.r.failsInTime(
+			t,
+			command.ExitUnavailable,
+			tt.want,
+			append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
 	}
 }

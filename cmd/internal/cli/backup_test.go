@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -22,7 +23,7 @@ func TestServer_Backup(t *testing.T) {
 	var list []listedBackup
 	testkit.AwaitState(t, "a backup", func() (bool, string) {
 		o := r.run(t.Context(), "snapshot", "list", place, "-o", "json")
-		return o.code == exitOK && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
+		return o.code == command.ExitOK && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
 	})
 
 	r.must(t, "database", "create", "later")
@@ -40,7 +41,11 @@ func TestServer_BackupFlags(t *testing.T) {
 		{"--backup-interval 5m", "no effect without --backup-to"},
 		{"--backup-to ftp://b", "must be a directory or s3://BUCKET/PREFIX"},
 	} {
-		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
+		runner{}.fails(
+			t,
+			command.ExitUsage,
+			[]string{c.want},
+			append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
 	}
 }
 
@@ -48,29 +53,7 @@ func TestServer_RejectsUnwritableBackupDirectory(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	o := runner{}.run(ctx, append(oneNode(t, "n1", t.TempDir()), "--backup-to", "/dev/null/backups")...)
-	if o.code != exitFailure || !strings.Contains(o.errs, "--backup-to cannot be written") {
+	if o.code != command.ExitFailure || !strings.Contains(o.errs, "--backup-to cannot be written") {
 		t.Errorf("exit code %d: %s", o.code, o.errs)
-	}
-}
-
-func TestOpenBackups_InvalidURL(t *testing.T) {
-	for url, want := range map[string]string{
-		"ftp://x": "must be a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`,
-		"s3://b?endpoint=a b": "s3://b",
-	} {
-		if _, err := openBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", url, err)
-		}
-	}
-
-	if p, name, remote, err := openBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote ||
-		name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
-		t.Errorf("%v %q %t %v", p, name, remote, err)
-	}
-	if _, _, remote, err := openBackupFile("s3://b/some/where"); !remote || err == nil {
-		t.Errorf("openBackupFile(directory URL) error = %v, want an error because the URL does not name a backup", err)
-	}
-	if _, _, remote, err := openBackupFile("backup.stave"); remote || err != nil {
-		t.Errorf("for a local file, remote = %t and err = %v, want false and nil", remote, err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -16,7 +17,7 @@ func TestCertCopy(t *testing.T) {
 	ca := t.TempDir()
 	to := t.TempDir()
 	from := ca + "/n1"
-	r.fails(t, exitFailure, []string{from}, "cert", "copy", from, to)
+	r.fails(t, command.ExitFailure, []string{from}, "cert", "copy", from, to)
 	r.must(t, "cert", "ca", "--dir", ca)
 	r.must(t, "cert", "node", "n1", "--dir", ca, "--days", "1")
 	r.must(t, "cert", "copy", from, to)
@@ -29,7 +30,8 @@ func TestCertCopy(t *testing.T) {
 	}
 
 	b := r.background(t, "cert", "copy", from, to, "--follow")
-	testkit.AwaitState(t, "a warning", func() (bool, string) { return strings.Contains(b.errs.String(), "tls.key"), b.errs.String() })
+	testkit.AwaitState(t, "a warning",
+		func() (bool, string) { return strings.Contains(b.errs.String(), "tls.key"), b.errs.String() })
 	if _, err := certs.Open(certs.InDir(to)); err != nil {
 		t.Errorf("a corrupt key was copied: %v", err)
 	}
@@ -40,7 +42,7 @@ func TestCertCopy(t *testing.T) {
 		return err == nil && time.Until(c.Expiry()) > 48*time.Hour, b.errs.String()
 	})
 
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

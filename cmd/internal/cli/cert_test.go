@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -37,9 +38,9 @@ func TestServer_Certificates(t *testing.T) {
 	}
 
 	runner{}.must(t, "cert", "node", "n1", "--dir", ours)
-	runner{}.fails(t, exitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir",
+	runner{}.fails(t, command.ExitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir",
 		filepath.Join(dir, "none"))
-	runner{}.fails(t, exitFailure, []string{"tls.key", "replace it with --overwrite"}, "cert", "client",
+	runner{}.fails(t, command.ExitFailure, []string{"tls.key", "replace it with --overwrite"}, "cert", "client",
 		"alice", "--dir", ours)
 	ended := certs.Issue{Dir: ours, ValidFor: -time.Minute}
 	if _, err := ended.Client("bob"); err != nil {
@@ -52,7 +53,7 @@ func TestServer_Certificates(t *testing.T) {
 	alice := r.withCerts(filepath.Join(ours, "alice"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitOK, o.errs + b.errs.String()
+		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 
 	alice.must(t, "database", "create", "shop")
@@ -79,11 +80,11 @@ func TestServer_Certificates(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			c.r.failsInTime(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
+			c.r.failsInTime(t, command.ExitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
 		})
 	}
 
-	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database",
+	alice.fails(t, command.ExitUsage, []string{"USAGE: certificates: open", "no such file"}, "database",
 		"list", "--certs-dir", dir)
 
 	web := "https://" + flagOf(args, "--http-addr")
@@ -160,7 +161,7 @@ func TestServer_Certificates(t *testing.T) {
 		actors); d != "" {
 		t.Errorf("the databases were created by unexpected principals: %s", d)
 	}
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

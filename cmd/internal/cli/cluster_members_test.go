@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -44,16 +45,17 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	}
 
 	wantVoters(r.must(t, "cluster", "resize", "n1,"+member(second), "n3"), "n1", "n2", "n3")
-	r.fails(t, exitFailure, []string{"n9 is not a member"}, "cluster", "resize", "--yes", "n1", "n9")
-	r.fails(t, exitUsage, []string{"twice"}, "cluster", "resize", "--yes", "n1,n1")
-	r.fails(t, exitUsage, []string{`member ""`}, "cluster", "resize", "--yes", "n1,")
-	r.fails(t, exitUsage, []string{"--yes"}, "cluster", "resize", member(first))
-	r.fails(t, exitUsage, []string{"twice"}, "cluster", "resize", member(first), member(first))
-	r.fails(t, exitUsage, []string{"ID=HOST:PORT"}, "cluster", "replace", "n3=host")
-	r.fails(t, exitUsage, []string{"--wait 0s"}, "cluster", "replace", "n3", "--wait", "0")
-	r.fails(t, exitFailure, []string{"n3 is reachable"}, "cluster", "replace", "n3")
-	r.fails(t, exitFailure, []string{"n9 is not a member"}, "cluster", "replace", "n9")
-	r.fails(t, exitFailure, []string{"expected node xn3"}, "cluster", "resize", "--yes", member(first), "x"+member(third))
+	r.fails(t, command.ExitFailure, []string{"n9 is not a member"}, "cluster", "resize", "--yes", "n1", "n9")
+	r.fails(t, command.ExitUsage, []string{"twice"}, "cluster", "resize", "--yes", "n1,n1")
+	r.fails(t, command.ExitUsage, []string{`member ""`}, "cluster", "resize", "--yes", "n1,")
+	r.fails(t, command.ExitUsage, []string{"--yes"}, "cluster", "resize", member(first))
+	r.fails(t, command.ExitUsage, []string{"twice"}, "cluster", "resize", member(first), member(first))
+	r.fails(t, command.ExitUsage, []string{"ID=HOST:PORT"}, "cluster", "replace", "n3=host")
+	r.fails(t, command.ExitUsage, []string{"--wait 0s"}, "cluster", "replace", "n3", "--wait", "0")
+	r.fails(t, command.ExitFailure, []string{"n3 is reachable"}, "cluster", "replace", "n3")
+	r.fails(t, command.ExitFailure, []string{"n9 is not a member"}, "cluster", "replace", "n9")
+	r.fails(t, command.ExitFailure, []string{"expected node xn3"}, "cluster", "resize", "--yes", member(first),
+		"x"+member(third))
 	wantVoters(r.must(t, "cluster", "status"), "n1", "n2", "n3")
 
 	n3.end(t)

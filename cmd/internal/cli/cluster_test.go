@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // If a member already has the requested role, the command prints a notice and exits with 0. Adding
@@ -27,12 +28,12 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 		{"promote", m.GetNodeId(), "notice: nothing changed: node " + m.GetNodeId() + " is already a voter\n"},
 	} {
 		o := r.run(t.Context(), "cluster", tt.subcommand, tt.arg)
-		if o.code != exitOK || o.errs != tt.want || !strings.Contains(o.out, m.GetRaftAddress()) {
+		if o.code != command.ExitOK || o.errs != tt.want || !strings.Contains(o.out, m.GetRaftAddress()) {
 			t.Errorf("%s: exit code = %d, stderr = %q, stdout = %s; want success with a notice and the status", tt.subcommand,
 				o.code, o.errs, o.out)
 		}
 		o = r.run(t.Context(), "cluster", tt.subcommand, tt.arg, "-o", "json")
-		if o.code != exitOK || o.errs != "" {
+		if o.code != command.ExitOK || o.errs != "" {
 			t.Fatalf("%s -o json: exit code = %d, stderr = %q, want success and no stderr output", tt.subcommand, o.code, o.errs)
 		}
 		if got := message[pb.StatusResponse](t, o.out); got.Changed == nil || *got.Changed || len(got.Members) != 3 {
@@ -40,6 +41,6 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 		}
 	}
 
-	r.fails(t, exitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add",
+	r.fails(t, command.ExitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add",
 		m.GetNodeId()+"=127.0.0.1:9")
 }

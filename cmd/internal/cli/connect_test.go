@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -23,7 +24,7 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 		both.must(t, "kv", "put", "k", "v")
 	}
 
-	accidental.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "k")
+	accidental.fails(t, command.ExitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "k")
 	if t.Failed() {
 		return
 	}

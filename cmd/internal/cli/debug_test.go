@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -65,13 +66,13 @@ func TestDebug_Collect(t *testing.T) {
 		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
 	})
 
-	if err := d.nodes[2].Close(); err != nil {
+	if err := d.Nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	d.nodes[2] = nil
+	d.Nodes[2] = nil
 	file := filepath.Join(t.TempDir(), "debug.tar.gz")
-	one := runner{endpoints: d.endpoints[:1]}
+	one := runner{endpoints: d.Endpoints[:1]}
 	one.must(t, "debug", "collect", file)
 	f, err := os.Open(file)
 	if err != nil {
@@ -109,21 +110,21 @@ func TestDebug_Collect(t *testing.T) {
 	}
 
 	want := map[string]int{
-		"n1 " + d.endpoints[0]: len(debugFiles), "n2 " + d.endpoints[1]: len(debugFiles), "n3 " + d.endpoints[2]: 0,
+		"n1 " + d.Endpoints[0]: len(debugFiles), "n2 " + d.Endpoints[1]: len(debugFiles), "n3 " + d.Endpoints[2]: 0,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("files by node (-want +got):\n%s", diff)
 	}
 
 	// Each node appears once in the archive, even if it is also listed as an endpoint.
-	r.endpoints = append(r.endpoints, strings.Replace(d.endpoints[1], devHost, "localhost", 1))
+	r.endpoints = append(r.endpoints, strings.Replace(d.Endpoints[1], "127.0.0.1", "localhost", 1))
 	again := readArchive(t, strings.NewReader(r.must(t, "debug", "collect", "-")))
 	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
 		t.Errorf("collecting from all endpoints returned %d nodes and %d files, "+
 			"but collecting from one endpoint returned %d files", n, len(again), len(files))
 	}
 
-	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"},
+	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, command.ExitUnavailable, []string{"connection refused"},
 		"debug", "collect", file)
 }
 
@@ -143,7 +144,7 @@ func TestDebug_Secrets(t *testing.T) {
 	bob := r.withCerts(filepath.Join(dir, "bob"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitOK, o.errs + b.errs.String()
+		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 
 	alice.must(t, "access", "grant", "alice", "operator")
@@ -155,9 +156,9 @@ func TestDebug_Secrets(t *testing.T) {
 	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- canary-comment", "--column", "day STRING",
 		"--partition-key", "day", "--property", "owner=canary-owner")
 	alice.must(t, "partition", "create", "shop.t", "day=canary-day")
-	alice.fails(t, exitFailure, []string{"canary-day"}, "partition", "create", "shop.t", "day=canary-day")
+	alice.fails(t, command.ExitFailure, []string{"canary-day"}, "partition", "create", "shop.t", "day=canary-day")
 
-	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect",
+	bob.fails(t, command.ExitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect",
 		filepath.Join(dir, "none"))
 	if _, err := os.Stat(filepath.Join(dir, "none")); err == nil {
 		t.Error("an archive was written for bob, who is not an operator")
@@ -185,7 +186,7 @@ func TestDebug_Secrets(t *testing.T) {
 		}
 	}
 
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

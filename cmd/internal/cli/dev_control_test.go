@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -35,7 +36,7 @@ func TestReadme_Commands(t *testing.T) {
 					r.must(t, words(t, c[1])...)
 				}
 			}
-			if code := dev.end(t); code != exitOK {
+			if code := dev.end(t); code != command.ExitOK {
 				t.Errorf("stave dev exited with %d: %s", code, dev.errs.String())
 			}
 		})
@@ -51,7 +52,7 @@ func TestDev_Controls(t *testing.T) {
 		t.Helper()
 		var said strings.Builder
 		say := func(format string, args ...any) { fmt.Fprintf(&said, format+"\n", args...) }
-		if err := d.execute(t.Context(), line, say); err != nil {
+		if err := d.Execute(t.Context(), line, say); err != nil {
 			say("%v", err)
 		}
 		if !regexp.MustCompile(want).MatchString(said.String()) {
@@ -72,14 +73,14 @@ func TestDev_Controls(t *testing.T) {
 		{"stop", "restart"}, {"isolate", "heal"}, {"isolate", "restart %s"},
 	} {
 		status(healthy)
-		leader, err := d.awaitLeader(t.Context())
+		leader, err := d.AwaitLeader(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		execute(c.fail+" "+leader.ID(), `failover took \d+ ms`)
 		status(`\Aunhealthy: 2 of 3 voters working, tolerates 0 more failures\nproblem +` + leader.ID() + ": UNREACHABLE")
-		other := slices.IndexFunc(d.endpoints, func(addr string) bool { return addr != leader.APIAddr() })
-		majority := runner{endpoints: []string{d.endpoints[other]}}
+		other := slices.IndexFunc(d.Endpoints, func(addr string) bool { return addr != leader.APIAddr() })
+		majority := runner{endpoints: []string{d.Endpoints[other]}}
 		majority.must(t, "kv", "put", "k", "v", "--expect-version", fmt.Sprint(version), "--timeout", "1m")
 		execute(strings.ReplaceAll(c.repair, "%s", leader.ID()), "the leader")
 	}
@@ -104,8 +105,14 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 	for _, terminal := range []bool{false, true} {
 		in := strings.NewReader("stop\nrestart\n")
 		b := inBackground(t, func(ctx context.Context, out, errs io.Writer) int {
-			a := &app{in: in, atTerminal: terminal, out: out, errs: errs, env: func(string) (string, bool) { return "", false }}
-			return a.run(ctx, []string{"dev", "--nodes", "1", "--base-port", "0"})
+			inv := &command.Invocation{
+				Stdin:      in,
+				AtTerminal: terminal,
+				Stdout:     out,
+				Stderr:     errs,
+				LookupEnv:  func(string) (string, bool) { return "", false },
+			}
+			return run(ctx, inv, []string{"dev", "--nodes", "1", "--base-port", "0"})
 		})
 		b.awaitText(t, "ready: ")
 		if terminal {
@@ -116,7 +123,7 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 
 		_, endpoint, _ := strings.Cut(strings.TrimSpace(b.out.String()), "=")
 		runner{endpoints: []string{endpoint}}.must(t, "kv", "put", "k", "v")
-		if code := b.end(t); code != exitOK || strings.Contains(b.errs.String(), devHint) != terminal {
+		if code := b.end(t); code != command.ExitOK || strings.Contains(b.errs.String(), "hint: type stop") != terminal {
 			t.Errorf("terminal = %t: exit code = %d, stderr = %s; want 0, and a hint only at a terminal", terminal, code,
 				b.errs.String())
 		}
@@ -131,6 +138,6 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 // The replaced network of the nodes does not disable the check for ports that other machines can reach.
 func TestDev_RejectsExposedPort(t *testing.T) {
 	t.Parallel()
-	runner{}.fails(t, exitFailure, []string{"--zookeeper-addr", "other machines"},
+	runner{}.fails(t, command.ExitFailure, []string{"--zookeeper-addr", "other machines"},
 		"dev", "--nodes", "1", "--base-port", "0", "--zookeeper-addr", "0.0.0.0:0")
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -10,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -18,6 +18,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -93,7 +94,7 @@ func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
 		b = inBackground(t, func(ctx context.Context, _, _ io.Writer) int {
 			<-ctx.Done()
 			time.Sleep(time.Second)
-			return exitOK
+			return command.ExitOK
 		})
 	})
 }
@@ -116,14 +117,14 @@ func TestDev_DataDir(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	args := []string{"--nodes", "3", "--data-dir", dir, "--base-port", "0"}
-	current := func(r runner) incarnation {
-		return incarnationOf(message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")))
+	current := func(r runner) command.Incarnation {
+		return command.IncarnationOf(message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")))
 	}
 
 	b, r := devUp(t, args...)
 	r.must(t, "kv", "put", "a", "kept")
 	first := current(r)
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Fatalf("dev exited with %d: %s", code, b.errs.String())
 	}
 
@@ -136,17 +137,17 @@ func TestDev_DataDir(t *testing.T) {
 	}
 
 	checkAdvertised(t, r, 3)
-	runner{}.fails(t, exitFailure, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
+	runner{}.fails(t, command.ExitFailure, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
 	taken := fmt.Sprint(netip.MustParseAddrPort(r.endpoints[0]).Port() - 1)
-	runner{}.fails(t, exitFailure, []string{"is in use", "--base-port"}, "dev", "--base-port", taken)
+	runner{}.fails(t, command.ExitFailure, []string{"is in use", "--base-port"}, "dev", "--base-port", taken)
 	b.end(t)
-	runner{}.fails(t, exitFailure, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
+	runner{}.fails(t, command.ExitFailure, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
 
 	if err := os.RemoveAll(filepath.Join(dir, "n2")); err != nil {
 		t.Fatal(err)
 	}
 
-	runner{}.fails(t, exitFailure, []string{
+	runner{}.fails(t, command.ExitFailure, []string{
 		"n1, n3", "the data for n2 is missing", "restore " + filepath.Join(dir, "n2"), "delete " + dir,
 	}, append([]string{"dev"}, args...)...)
 
@@ -158,7 +159,7 @@ func TestDev_DataDir(t *testing.T) {
 	}
 
 	b, r = devUp(t, args...)
-	r.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
+	r.fails(t, command.ExitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
 	if again := current(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
 		t.Errorf("incarnation of a new directory = %s, want one higher than %s", again, first)
 	}
@@ -171,7 +172,7 @@ func TestDev_Temporary(t *testing.T) {
 	t.Setenv("TMPDIR", tmp)
 	b, r := devUp(t, "--nodes", "1", "--base-port", "0")
 	r.must(t, "database", "create", "shop")
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("dev exited with %d: %s", code, b.errs.String())
 	}
 	if left, err := os.ReadDir(tmp); err != nil || len(left) > 0 {
@@ -189,7 +190,7 @@ func TestDev_Insecure(t *testing.T) {
 	for _, insecure := range []bool{false, true} {
 		b, r := devUp(t, "--nodes", "1", "--base-port", "0", fmt.Sprint("--insecure=", insecure))
 		checkAdvertised(t, r, 1)
-		c, err := net.Dial("tcp", "127.0.0.2:"+devPort(r.endpoints[0]))
+		c, err := net.Dial("tcp", strings.Replace(r.endpoints[0], "127.0.0.1", "127.0.0.2", 1))
 		if err == nil {
 			c.Close()
 		}
@@ -211,12 +212,12 @@ func TestWatch_LeaderStops(t *testing.T) {
 	w.awaitText(t, `"command":"CreateTable"`)
 	leader := message[pb.StatusResponse](t,
 		r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
-	for i, n := range d.nodes {
-		if n != nil && devID(i) == leader {
+	for i, n := range d.Nodes {
+		if n != nil && n.ID() == leader {
 			if err := n.Close(); err != nil {
 				t.Fatal(err)
 			}
-			d.nodes[i] = nil
+			d.Nodes[i] = nil
 		}
 	}
 
@@ -225,7 +226,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 	}
 
 	w.awaitText(t, `"name":"4"`)
-	if code := w.end(t); code != exitOK {
+	if code := w.end(t); code != command.ExitOK {
 		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
 	}
 
@@ -276,35 +277,10 @@ func TestServer_Waiting(t *testing.T) {
 			strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
 	})
 
-	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a",
+	runner{endpoints: []string{addrs[0]}}.fails(t, command.ExitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a",
 		"--timeout", "300ms")
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("an interrupted server exited with %d: %s", code, b.errs.String())
-	}
-}
-
-// The exit code depends on the kind of failure.
-func TestExitCode(t *testing.T) {
-	for _, c := range []struct {
-		err  error
-		want int
-	}{
-		{&catalog.Error{Code: catalog.ErrTableNotExist}, exitFailure},
-		{&catalog.Error{Code: catalog.ErrVersionConflict}, exitFailure},
-		{errors.New("unclassified error"), exitFailure},
-		{local("disk: %w", os.ErrPermission), exitFailure},
-		{usagef("wrong"), exitUsage},
-		{fmt.Errorf("flags: %w", usagef("wrong")), exitUsage},
-		{&catalog.Error{Code: catalog.ErrUnavailable}, exitUnavailable},
-		{&catalog.NotLeaderError{}, exitUnavailable},
-		{&catalog.Error{Code: catalog.ErrBusy}, exitUnavailable},
-		{context.DeadlineExceeded, exitUnavailable},
-		{fmt.Errorf("put: %w: %w", catalog.ErrOutcomeUnknown, context.DeadlineExceeded), exitOutcomeUnknown},
-	} {
-		a := &app{errs: io.Discard}
-		if got := a.report(c.err); got != c.want {
-			t.Errorf("exit code of %v is %d, want %d", c.err, got, c.want)
-		}
 	}
 }
 
@@ -314,8 +290,8 @@ func TestBench(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))
-	if len(results) != len(benchKinds) {
-		t.Fatalf("got results for %d workloads, want %d", len(results), len(benchKinds))
+	if len(results) != 4 {
+		t.Fatalf("got results for %d workloads, want 4", len(results))
 	}
 
 	for _, b := range results {
@@ -341,12 +317,16 @@ func TestDev_Demo(t *testing.T) {
 			t.Errorf("stave dev did not print the console URL: %s", dev.errs.String())
 		}
 
-		for _, tip := range demoTips {
-			r.must(t, words(t, strings.TrimPrefix(tip, "stave"))...)
+		tips := regexp.MustCompile(`(?m)^try: stave (.*)$`).FindAllStringSubmatch(dev.errs.String(), -1)
+		if len(tips) == 0 {
+			t.Errorf("stave dev suggested no commands: %s", dev.errs.String())
+		}
+		for _, tip := range tips {
+			r.must(t, words(t, tip[1])...)
 		}
 
 		sessions := r.must(t, "session", "list", "-o", "json")
-		for _, want := range []string{demoLock, `"held":true`, "/demo/workers/worker-"} {
+		for _, want := range []string{"demo-compaction", `"held":true`, "/demo/workers/worker-"} {
 			if !strings.Contains(sessions, want) {
 				t.Errorf("the sessions do not include %s: %s", want, sessions)
 			}
@@ -355,7 +335,7 @@ func TestDev_Demo(t *testing.T) {
 		r.must(t, "kv", "get", "demo/config/retention")
 		for day, want := range map[string]int32{"2026-01-04": 4, "2026-01-05": 6} {
 			testkit.AwaitState(t, "a leader", func() (bool, string) {
-				out := r.must(t, "route", demoTable, "--row", `{"id":1,"dt":"`+day+`"}`, "-o", "json")
+				out := r.must(t, "route", "demo.orders", "--row", `{"id":1,"dt":"`+day+`"}`, "-o", "json")
 				route := message[pb.RouteResponse](t, out).GetOutcomes()[0].GetRoute()
 				return route.GetBucketCount() == want && route.GetLeader() != nil, out
 			})

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -104,9 +105,7 @@ func (s *site) through(id, stdin string, code int, text string, args ...string) 
 	s.t.Helper()
 	var out, errs syncBuffer
 	got := Run(s.t.Context(), Process{
-		Stdin: strings.NewReader(
-			stdin,
-		),
+		Stdin:     strings.NewReader(stdin),
 		Stdout:    &out,
 		Stderr:    &errs,
 		LookupEnv: func(string) (string, bool) { return "", false },
@@ -137,12 +136,12 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 				s.lookupTime.Store(int64(lookupTime))
 				time.Sleep(25 * time.Second)
 				leader, followers := s.roles()
-				s.through(followers[0], "", exitFailure, "DNS", "health")
+				s.through(followers[0], "", command.ExitFailure, "DNS", "health")
 				s.network.Crash(leader)
 				s.network.Reset(followers[0], followers[1])
 				s.stop(leader)
 				start := time.Now()
-				s.through(followers[0], "", exitOK, "", "kv", "put", "k", "v")
+				s.through(followers[0], "", command.ExitOK, "", "kv", "put", "k", "v")
 				if time.Since(start) > 2*time.Second {
 					t.Errorf("the failover took %s", time.Since(start))
 				}
@@ -162,47 +161,43 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 			return w.Body.String()
 		}
 
-		s.through(via, "", exitOK, "3 of 3 voters working, tolerates 1 more failure", "health")
+		s.through(via, "", command.ExitOK, "3 of 3 voters working, tolerates 1 more failure", "health")
 		for _, addr := range []string{strings.ToUpper(leader) + ".TEST:07601", leader + ":7601"} {
-			s.through(via, "", exitOK, "nothing changed", "cluster", "add", leader+"="+addr)
+			s.through(via, "", command.ExitOK, "nothing changed", "cluster", "add", leader+"="+addr)
 		}
 
 		for _, id := range []string{lost, "new"} {
-			s.through(via, "", exitFailure, "found node "+leader, "cluster", "add", id+"="+leader+":7601")
+			s.through(via, "", command.ExitFailure, "found node "+leader, "cluster", "add", id+"="+leader+":7601")
 		}
 
 		s.stop(lost)
-		s.through(via, "", exitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
-		s.through(via, "", exitOK, "", "cluster", "remove", lost)
+		s.through(via, "", command.ExitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
+		s.through(via, "", command.ExitOK, "", "cluster", "remove", lost)
 		cfg := s.configs[lost]
 		cfg.Dir = t.TempDir()
 		s.configs[lost] = cfg
 		s.start(lost)
-		s.through(via, "", exitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
+		s.through(via, "", command.ExitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
 		time.Sleep(3 * time.Second)
-		s.through(via, "", exitFailure, "NO_REDUNDANCY", "health")
-		if got := readyz(
-			lost,
-		) + readyz(
-			via,
-		); !strings.Contains(got, "not a voter") ||
+		s.through(via, "", command.ExitFailure, "NO_REDUNDANCY", "health")
+		if got := readyz(lost) + readyz(via); !strings.Contains(got, "not a voter") ||
 			!strings.Contains(got, "tolerance: 0") {
 			t.Errorf("before the promotion, readiness is %q", got)
 		}
 
 		time.Sleep(15 * time.Second)
-		s.through(via, "", exitOK, "tolerates 1 more failure", "health")
+		s.through(via, "", command.ExitOK, "tolerates 1 more failure", "health")
 		if got := readyz(lost); !strings.Contains(got, "tolerance: 1") {
 			t.Errorf("after the promotion, readiness is %q", got)
 		}
 
-		s.through(via, "", exitOK, "", "cluster", "transfer", lost)
-		s.through(via, "", exitOK, "", "cluster", "remove", lost) // the leader
+		s.through(via, "", command.ExitOK, "", "cluster", "transfer", lost)
+		s.through(via, "", command.ExitOK, "", "cluster", "remove", lost) // the leader
 		leader, _ = s.roles()
 		if via == leader {
 			via = slices.DeleteFunc([]string{"a", "b", "c"}, func(id string) bool { return id == lost || id == leader })[0]
 		}
-		s.through(via, "", exitOK, "", "cluster", "remove", via) // the node that forwards the request
+		s.through(via, "", command.ExitOK, "", "cluster", "remove", via) // the node that forwards the request
 	})
 }
 
@@ -213,11 +208,11 @@ func TestSite_PromotesMemberThatIsAddedBack(t *testing.T) {
 		leader, followers := s.roles()
 		back := followers[0]
 		s.stop(back)
-		s.through(leader, "", exitOK, "", "cluster", "remove", back)
+		s.through(leader, "", command.ExitOK, "", "cluster", "remove", back)
 		s.start(back)
-		s.through(leader, "", exitOK, "non_voter", "cluster", "add", back+"="+back+".test:7601")
+		s.through(leader, "", command.ExitOK, "non_voter", "cluster", "add", back+"="+back+".test:7601")
 		time.Sleep(30 * time.Second)
-		s.through(leader, "", exitOK, "3 of 3 voters", "health")
+		s.through(leader, "", command.ExitOK, "3 of 3 voters", "health")
 	})
 }
 
@@ -227,16 +222,16 @@ func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 		_, followers := s.roles()
 		via := followers[0]
 		for i := range 12 { // the snapshot needs several messages
-			s.through(via, "", exitOK, "", "kv", "put", fmt.Sprint("k", i), strings.Repeat(fmt.Sprint(i%10), 60_000))
+			s.through(via, "", command.ExitOK, "", "kv", "put", fmt.Sprint("k", i), strings.Repeat(fmt.Sprint(i%10), 60_000))
 		}
 
-		saved := s.through(via, "", exitOK, "", "snapshot", "save", "-")
-		s.through(via, "", exitOK, "", "kv", "put", "k3", "later")
-		s.through(via, saved, exitUsage, "--yes", "snapshot", "restore", "-")
-		s.through(via, saved[:len(saved)/2], exitFailure, "", "snapshot", "restore", "-", "--yes")
-		s.through(via, "", exitOK, "later", "kv", "get", "k3")
-		s.through(via, saved, exitOK, "INCARNATION", "snapshot", "restore", "-", "--yes")
-		s.through(via, "", exitOK, "3333", "kv", "get", "k3")
+		saved := s.through(via, "", command.ExitOK, "", "snapshot", "save", "-")
+		s.through(via, "", command.ExitOK, "", "kv", "put", "k3", "later")
+		s.through(via, saved, command.ExitUsage, "--yes", "snapshot", "restore", "-")
+		s.through(via, saved[:len(saved)/2], command.ExitFailure, "", "snapshot", "restore", "-", "--yes")
+		s.through(via, "", command.ExitOK, "later", "kv", "get", "k3")
+		s.through(via, saved, command.ExitOK, "INCARNATION", "snapshot", "restore", "-", "--yes")
+		s.through(via, "", command.ExitOK, "3333", "kv", "get", "k3")
 	})
 }
 
@@ -256,10 +251,10 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 			t.Errorf("the log has no warning:\n%s", log.String())
 		}
 
-		s.through("a", "", exitOK, "", "cluster", "remove", "c") // follow the advice
-		s.through("a", "", exitOK, "", "cluster", "add", "c=c:7601")
+		s.through("a", "", command.ExitOK, "", "cluster", "remove", "c") // follow the advice
+		s.through("a", "", command.ExitOK, "", "cluster", "add", "c=c:7601")
 		time.Sleep(20 * time.Second)
-		s.through("a", "", exitFailure, "2 of 2 voters", "health")
+		s.through("a", "", command.ExitFailure, "2 of 2 voters", "health")
 	})
 }
 
@@ -270,17 +265,17 @@ func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 		alone.Peers = map[string]string{"a": three.Peers["a"]}
 		s.configs["a"] = alone
 		s.start("a")
-		s.through("a", "", exitOK, "tolerates 0 more failures", "health")
+		s.through("a", "", command.ExitOK, "tolerates 0 more failures", "health")
 		s.stop("a")
 		s.configs["a"] = three
 		s.start("a", "b", "c")
-		s.through("a", "", exitFailure, "stave cluster add", "health")
+		s.through("a", "", command.ExitFailure, "stave cluster add", "health")
 		for _, id := range []string{"b", "c"} { // follow the advice
-			s.through("a", "", exitOK, "", "cluster", "add", id+"="+three.Peers[id])
+			s.through("a", "", command.ExitOK, "", "cluster", "add", id+"="+three.Peers[id])
 		}
 
 		time.Sleep(20 * time.Second)
-		s.through("a", "", exitOK, "3 of 3 voters", "health")
+		s.through("a", "", command.ExitOK, "3 of 3 voters", "health")
 	})
 }
 
@@ -294,9 +289,9 @@ func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		s.through("a", "", exitOK, "", "kv", "put", "k", "v")
+		s.through("a", "", command.ExitOK, "", "kv", "put", "k", "v")
 		time.Sleep(10 * time.Second)
-		s.through("a", "", exitFailure, "BACKUP_FAILED", "health")
+		s.through("a", "", command.ExitFailure, "BACKUP_FAILED", "health")
 		s.stop("c")
 		if _, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), Backup: cfg.Backup}); err == nil ||
 			!strings.Contains(err.Error(), "Backup.Dir cannot be written") {
@@ -373,7 +368,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 			return stave.Start(seams.With(ctx, seams.Set{Network: network.Host("127.0.0.1")}), cfg)
 		}
 
-		if code := Run(ctx, p, []string{"server", "--data-dir", t.TempDir()}); code != exitOK ||
+		if code := Run(ctx, p, []string{"server", "--data-dir", t.TempDir()}); code != command.ExitOK ||
 			!strings.Contains(errs.String(), "waiting for a listen address") || time.Since(booted) > time.Minute {
 			t.Errorf("exit code %d after %s: %s", code, time.Since(booted), errs.String())
 		}
@@ -411,7 +406,7 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 			r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 			testkit.AwaitState(t, "the server", func() (bool, string) {
 				o := r.run(t.Context(), "cluster", "limits", "--buckets", "9")
-				return o.code == exitOK, o.errs
+				return o.code == command.ExitOK, o.errs
 			})
 
 			_ = node.Process.Signal(syscall.SIGHUP)
@@ -436,41 +431,7 @@ func TestMigrate_OutlivesItsLogReader(t *testing.T) {
 	c.Env = append(os.Environ(), programEnv+"=1")
 	c.Stderr = write
 	err = c.Run()
-	if c.ProcessState.ExitCode() != exitUsage {
-		t.Errorf("the command ended with %v, want exit code %d", err, exitUsage)
+	if c.ProcessState.ExitCode() != command.ExitUsage {
+		t.Errorf("the command ended with %v, want exit code %d", err, command.ExitUsage)
 	}
-}
-
-func TestLossyWriter_DropsWholeRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		read, write := io.Pipe()
-		l := &lossyWriter{w: write, note: true}
-		record := []byte(strings.Repeat("x", 999) + "\n")
-		dropped := 0
-		start := time.Now()
-		for range 2000 {
-			if _, err := l.Write(record); err != nil {
-				dropped++
-			}
-		}
-
-		if time.Since(start) != outputPatience || dropped == 0 {
-			t.Errorf("the writes took %s, and %d were dropped", time.Since(start), dropped)
-		}
-
-		go func() { l.flush(); write.Close() }()
-		all, _ := io.ReadAll(read)
-		if want := strings.Repeat(
-			string(record),
-			2000-dropped,
-		) + fmt.Sprint(
-			dropped,
-			" log records",
-		); !bytes.HasPrefix(
-			all,
-			[]byte(want),
-		) {
-			t.Errorf("the output ends with %q", all[len(all)-100:])
-		}
-	})
 }

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 func TestGlobalFlags_RejectedIfUnused(t *testing.T) {
@@ -19,21 +19,6 @@ func TestGlobalFlags_RejectedIfUnused(t *testing.T) {
 		"kv put k v":                        "--max-age=1s",
 	} {
 		name, _, _ := strings.Cut(flag, "=")
-		runner{}.fails(t, exitUsage, []string{name + " does not apply"}, append(strings.Fields(line), flag)...)
-	}
-}
-
-func TestParseIncarnation(t *testing.T) {
-	for _, i := range []catalog.Incarnation{{}, {Number: 1_764_500_000_000, Random: 1<<64 - 1}, {Number: 1}, {Random: 1}} {
-		if got, err := parseIncarnation(incarnation(i).String()); err != nil || got != i {
-			t.Errorf("parseIncarnation() = %v, %v, want %v", got, err, i)
-		}
-	}
-	for _, s := range []string{
-		"1", "1-", "-1", "1-2", "01-0000000000000002", "1-000000000000000A", "1-0000000000000002 ",
-	} {
-		if got, err := parseIncarnation(s); err == nil {
-			t.Errorf("parseIncarnation(%q) = %v, want an error", s, got)
-		}
+		runner{}.fails(t, command.ExitUsage, []string{name + " does not apply"}, append(strings.Fields(line), flag)...)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -12,15 +14,15 @@ import (
 // RESTORED. If --follow-restore is set, they continue in the new cluster instead.
 func TestFollowRestore(t *testing.T) {
 	t.Parallel()
-	f := devFlags{nodes: 1, addrs: testkit.Addrs(t, 3)}
-	open := func() *devCluster {
+	f := node.DevConfig{Nodes: 1, Addrs: testkit.Addrs(t, 3)}
+	open := func() *node.DevCluster {
 		t.Helper()
-		f.dir = t.TempDir()
-		d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+		f.Dir = t.TempDir()
+		d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := d.awaitReads(t.Context()); err != nil {
+		if err := d.AwaitReads(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		return d
@@ -28,12 +30,12 @@ func TestFollowRestore(t *testing.T) {
 
 	d := open()
 	t.Cleanup(func() { // runs after the commands have exited
-		if err := d.close(); err != nil {
+		if err := d.Close(); err != nil {
 			t.Error(err)
 		}
 	})
 
-	r := runner{endpoints: d.endpoints}
+	r := runner{endpoints: d.Endpoints}
 	commands := [][]string{
 		{"watch", "--snapshot"},
 		{"tablet", "register", "1", "--listener", "h:1", "--ttl", "3s", "--keep"},
@@ -48,7 +50,7 @@ func TestFollowRestore(t *testing.T) {
 		testkit.AwaitState(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
 	}
 
-	if err := d.close(); err != nil {
+	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -57,7 +59,8 @@ func TestFollowRestore(t *testing.T) {
 		testkit.AwaitState(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
 			return p.exited(), p.errs.String()
 		})
-		if code, text := p.wait(t), p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
+		if code, text := p.wait(t), p.errs.String(); code != command.ExitFailure ||
+			!strings.Contains(text, "error: RESTORED: ") {
 			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
 		}
 	}

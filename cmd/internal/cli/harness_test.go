@@ -14,6 +14,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -55,24 +57,29 @@ func (r runner) run(ctx context.Context, args ...string) output {
 }
 
 func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) int {
-	a := &app{in: strings.NewReader(r.in), out: out, errs: errs, env: func(k string) (string, bool) {
-		if k == "STAVE_ENDPOINTS" && len(r.endpoints) > 0 {
-			return strings.Join(r.endpoints, ","), true
-		}
-		v, ok := r.env[k]
-		if k == "STAVE_ENDPOINTS" && !ok {
-			return "127.0.0.1:1", true // avoid the default endpoint, where the developer may run a cluster
-		}
-		return v, ok || k == "GOGC" // keep the server from changing the GC settings of the test process
-	}}
-	return a.run(ctx, args)
+	inv := &command.Invocation{
+		Stdin:  strings.NewReader(r.in),
+		Stdout: out,
+		Stderr: errs,
+		LookupEnv: func(k string) (string, bool) {
+			if k == "STAVE_ENDPOINTS" && len(r.endpoints) > 0 {
+				return strings.Join(r.endpoints, ","), true
+			}
+			v, ok := r.env[k]
+			if k == "STAVE_ENDPOINTS" && !ok {
+				return "127.0.0.1:1", true // avoid the default endpoint, where the developer may run a cluster
+			}
+			return v, ok || k == "GOGC" // keep the server from changing the GC settings of the test process
+		},
+	}
+	return run(ctx, inv, args)
 }
 
 // must runs a command that is expected to succeed, and returns its output.
 func (r runner) must(t testing.TB, args ...string) string {
 	t.Helper()
 	o := r.run(t.Context(), args...)
-	if o.code != exitOK {
+	if o.code != command.ExitOK {
 		t.Fatalf("stave %s: exit code %d: %s", strings.Join(args, " "), o.code, o.errs)
 	}
 	return o.out
@@ -102,40 +109,44 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 // because on a busy machine the limit can expire before the command has learned the cause.
 func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
-	testkit.AwaitState(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
-		o := r.run(t.Context(), args...)
-		ok := o.code == code
-		timedOut := o.code == exitUnavailable || o.code == exitOutcomeUnknown
-		unexpected := !ok && !timedOut
-		if unexpected || strings.Contains(o.errs, "goroutine ") {
-			t.Fatalf("stave %s exited with %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
-		}
-		for _, s := range texts {
-			ok = ok && strings.Contains(o.errs, s)
-		}
-		return ok, fmt.Sprintf("exit code %d: %s", o.code, o.errs)
-	})
+	testkit.AwaitState(
+		t,
+		fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts),
+		func() (bool, string) {
+			o := r.run(t.Context(), args...)
+			ok := o.code == code
+			timedOut := o.code == command.ExitUnavailable || o.code == command.ExitOutcomeUnknown
+			unexpected := !ok && !timedOut
+			if unexpected || strings.Contains(o.errs, "goroutine ") {
+				t.Fatalf("stave %s exited with %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
+			}
+			for _, s := range texts {
+				ok = ok && strings.Contains(o.errs, s)
+			}
+			return ok, fmt.Sprintf("exit code %d: %s", o.code, o.errs)
+		},
+	)
 }
 
 // newDev starts a cluster in this process and returns a runner for it. The cluster's addresses are
 // reserved, so that another test's cluster can never take over a stopped node's endpoint.
-func newDev(t testing.TB, nodes int) (runner, *devCluster) {
+func newDev(t testing.TB, nodes int) (runner, *node.DevCluster) {
 	t.Helper()
-	f := devFlags{nodes: nodes, addrs: testkit.Addrs(t, 3*nodes), dir: t.TempDir(), disableLeaderBalancing: true}
-	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+	f := node.DevConfig{Nodes: nodes, Addrs: testkit.Addrs(t, 3*nodes), Dir: t.TempDir(), DisableLeaderBalancing: true}
+	d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := d.close(); err != nil {
+		if err := d.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
 	})
 
-	if err := d.awaitReads(t.Context()); err != nil {
+	if err := d.AwaitReads(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return runner{endpoints: d.endpoints}, d
+	return runner{endpoints: d.Endpoints}, d
 }
 
 // message parses one JSON document as a protobuf message. Unknown fields fail the test.

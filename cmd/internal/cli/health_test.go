@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -49,7 +50,7 @@ func TestHealth_DataOutage(t *testing.T) {
 	})
 
 	o := r.run(t.Context(), "health")
-	if o.code != exitFailure || o.errs != "" {
+	if o.code != command.ExitFailure || o.errs != "" {
 		t.Errorf("health: exit code = %d, stderr = %q, want 1 and no error message", o.code, o.errs)
 	}
 
@@ -79,14 +80,6 @@ func TestHealth_DataOutage(t *testing.T) {
 	wantLines(t, r.must(t, "tablet", "list"), "^1 temporary-offline ")
 	wantLines(t, r.must(t, "watch", "--from", fmt.Sprint(status.GetHeader().GetRevision()), "--until",
 		fmt.Sprint(tagged.GetHeader().GetRevision())), `tablet server 1 \(temporary-offline\)$`)
-}
-
-// The bucket counts are incomplete during a failover, so the failover itself is a problem.
-func TestHealth_FailoverIsAProblem(t *testing.T) {
-	t.Parallel()
-	if got := dataProblems(&pb.StateCounts{Servers: 3, FailingOverServers: 1}); len(got) != 1 {
-		t.Errorf("problems = %+v, want one for the failover", got)
-	}
 }
 
 // scrape returns the metrics of the node with the given HTTP address.
@@ -125,8 +118,8 @@ func TestHealth_NetworkPartition(t *testing.T) {
 		var out, errs syncBuffer
 		var dials atomic.Int32
 		retried := make(chan struct{})
-		a := &app{out: &out, errs: &errs, env: func(string) (string, bool) { return "", false }}
-		a.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		inv := &command.Invocation{Stdout: &out, Stderr: &errs, LookupEnv: func(string) (string, bool) { return "", false }}
+		inv.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			if !strings.HasPrefix(addr, alone+":") {
 				select {
 				case <-retried:
@@ -138,17 +131,21 @@ func TestHealth_NetworkPartition(t *testing.T) {
 			return c.Dial(ctx, addr)
 		}
 
-		code := a.run(t.Context(), append(args, "--timeout", "1m", "--endpoints", strings.Join(endpoints, ",")))
+		code := run(t.Context(), inv, append(args, "--timeout", "1m", "--endpoints", strings.Join(endpoints, ",")))
 		return output{code, out.String(), errs.String()}
 	}
 
 	wantLines(t, run([]string{alone + ":7401"}, "cluster", "status").out,
 		`\Awarning NO_MAJORITY: `+alone+" reaches only 1 of 3 voters")
-	testkit.AwaitState(t, "the majority's view", func() (bool, string) { // a member may miss the query timeout on a loaded machine
-		o := run(c.Endpoints(), "health")
-		return o.code == exitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
-			!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
-	})
+	testkit.AwaitState(
+		t,
+		"the majority's view",
+		func() (bool, string) { // a member may miss the query timeout on a loaded machine
+			o := run(c.Endpoints(), "health")
+			return o.code == command.ExitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
+				!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
+		},
+	)
 
 	testkit.AwaitState(t, "the majority's view", func() (bool, string) {
 		o := run(c.Endpoints(), "cluster", "status", "-o", "json")
@@ -166,14 +163,19 @@ func TestHealth_ShortTimeout(t *testing.T) {
 		c.Isolate(alone)
 		run := func(args ...string) output {
 			var out, errs syncBuffer
-			a := &app{out: &out, errs: &errs, dial: c.Dial, env: func(string) (string, bool) { return "", false }}
-			code := a.run(t.Context(), append(args, "--timeout", "1s", "--endpoints", strings.Join(c.Endpoints(), ",")))
+			inv := &command.Invocation{
+				Stdout:    &out,
+				Stderr:    &errs,
+				Dial:      c.Dial,
+				LookupEnv: func(string) (string, bool) { return "", false },
+			}
+			code := run(t.Context(), inv, append(args, "--timeout", "1s", "--endpoints", strings.Join(c.Endpoints(), ",")))
 			return output{code, out.String(), errs.String()}
 		}
 
 		unreachable := regexp.MustCompile("UNREACHABLE +" + alone)
 		for range 12 { // the client selects the first node at random
-			if o := run("health"); o.code != exitFailure || !unreachable.MatchString(o.out) ||
+			if o := run("health"); o.code != command.ExitFailure || !unreachable.MatchString(o.out) ||
 				strings.Contains(o.out, "NO_MAJORITY") {
 				t.Fatalf("health = %+v, want exit code 1 and the majority's view", o)
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -24,9 +25,9 @@ func eachSubcommand(c *cobra.Command, f func(*cobra.Command)) {
 
 // Every subcommand has a description and an example, and every flag has a description.
 func TestHelp(t *testing.T) {
-	a := &app{}
+	inv := &command.Invocation{}
 	subcommands := 0
-	eachSubcommand(a.root(), func(c *cobra.Command) {
+	eachSubcommand(newRoot(inv), func(c *cobra.Command) {
 		subcommands++
 		path := c.CommandPath()
 		if c.Short == "" || !strings.Contains(c.Example, "stave "+strings.TrimPrefix(path, "stave ")) {
@@ -57,7 +58,7 @@ func TestHelp_WriteError(t *testing.T) {
 		var errs syncBuffer
 		code := runner{}.start(t.Context(), full, &errs, strings.Fields(line)...)
 		_ = full.Close()
-		if code != exitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
+		if code != command.ExitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
 			t.Errorf("%s: exit code = %d, stderr = %s, want a LOCAL write error", line, code, errs.String())
 		}
 	}
@@ -104,7 +105,7 @@ func TestCompletion(t *testing.T) {
 		{r, "tablet drain", []string{"7"}},
 		{r, "cluster remove", []string{"n1"}},
 		{offline, "table get", nil},
-		{offline, "tablet tag", []string{tagPermanent, tagTemporary}},
+		{offline, "tablet tag", []string{command.TagPermanent, command.TagTemporary}},
 		{offline, "completion", []string{"bash", "zsh", "fish", "powershell"}},
 		{offline, "table list -o", []string{"table", "json"}},
 	} {
@@ -149,7 +150,7 @@ func TestVersion(t *testing.T) {
 func TestHelp_ServerFlagsByTopic(t *testing.T) {
 	help := runner{}.must(t, "server", "--help")
 	_, topics, _ := strings.Cut(help, "\nNode:\n")
-	server, _, err := new(app).root().Find([]string{"server"})
+	server, _, err := newRoot(new(command.Invocation)).Find([]string{"server"})
 	testkit.NoError(t, err)
 	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 		if !strings.Contains(topics, "  --"+f.Name+" ") {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,11 +9,10 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -33,11 +31,8 @@ func twoBatches(t *testing.T) string {
 
 	partition := func(i int) string {
 		return fmt.Sprintf(
-			`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`,
-			i,
-			i%2 == 0,
-			i%2*4,
-		)
+			`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`, i,
+			i%2 == 0, i%2*4)
 	}
 
 	for i := range 60 {
@@ -105,7 +100,7 @@ func TestImport_Resume(t *testing.T) {
 		{"partition", "create", "shop.orders", "dt=2026-12-01"},
 		{"table", "alter", "shop.orders", "--comment", "x"},
 	} {
-		r.fails(t, exitFailure, []string{"TABLE_IMPORTING"}, args...)
+		r.fails(t, command.ExitFailure, []string{"TABLE_IMPORTING"}, args...)
 	}
 
 	r.must(t, "database", "create", "own")
@@ -139,7 +134,7 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.must(t, "kv", "put", "k/014", "mine")
 	sendFirstBatch(t, r, path)
 	before := r.must(t, "export")
-	r.fails(t, exitFailure, []string{
+	r.fails(t, command.ExitFailure, []string{
 		path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`,
 	}, "import", path)
 
@@ -151,37 +146,6 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.must(t, "import", path)
 	if n := counts(t, r); n.Partitions != 120 || n.Keys != 15 {
 		t.Errorf("counts after the import = %+v, want 120 partitions and 15 keys", n)
-	}
-}
-
-// failingImport is a catalog client that accepts a fixed number of import batches and then reports
-// that it is unavailable.
-type failingImport struct {
-	pb.CatalogClient
-	accept int
-}
-
-func (f *failingImport) Import(context.Context, *pb.ImportRequest, ...grpc.CallOption) (*pb.WriteResponse, error) {
-	f.accept--
-	if f.accept < 0 {
-		return nil, catalog.ErrUnavailable
-	}
-	return &pb.WriteResponse{Result: &pb.Result{Changed: true}}, nil
-}
-
-// Exit code 3 guarantees that nothing was changed, so a partial import must exit with a different
-// code.
-func TestImport_PartialIsUnknown(t *testing.T) {
-	a := &app{}
-	f, err := a.openImport(sample)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for accept, want := range []int{exitUnavailable, exitOutcomeUnknown} {
-		_, err := a.sendImport(t.Context(), &connection{catalog: &failingImport{accept: accept}}, f)
-		if got := exitCode(err); got != want {
-			t.Errorf("after %d batches: exit code %d, want %d: %v", accept, got, want, err)
-		}
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 const sample = "../../../testdata/sample/catalog.jsonl"
@@ -152,7 +152,7 @@ func TestImport_InvalidFile(t *testing.T) {
 			if err := os.WriteFile(path, []byte(c.file), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			r.fails(t, exitFailure, append(c.want, path), "import", path)
+			r.fails(t, command.ExitFailure, append(c.want, path), "import", path)
 			if d := cmp.Diff(withoutCluster(t, before), withoutCluster(t, r.must(t, "export"))); d != "" {
 				t.Errorf("a rejected import changed the cluster (-before +after):\n%s", d)
 			}
@@ -180,44 +180,5 @@ func TestImport_Stdin(t *testing.T) {
 		if table.GetImport() != nil {
 			t.Errorf("table %s is still marked as importing after the import completed", table.GetPath())
 		}
-	}
-}
-
-// Batches are as large as allowed, and keep the order of the file.
-func TestImportFile_Batches(t *testing.T) {
-	in, err := os.Open(sample)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer in.Close()
-
-	f, err := readImport(sample, in)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	next := 2
-	skip := uint64(0)
-	all := f.batches()
-	for i, b := range all {
-		if b.req.Skip != skip || b.req.Last != (i == len(all)-1) || (b.req.GetCounters() != nil) != (i == 0) {
-			t.Errorf("batch %d has unexpected fields: Skip = %d, Last = %t, has counters = %t", i, b.req.Skip, b.req.Last,
-				(b.req.GetCounters() != nil))
-		}
-		if _, _, err := wire.CommandFromRequest(b.req); err != nil {
-			t.Errorf("batch %d is not a valid request: %v", i, err)
-		}
-
-		for _, l := range b.lines {
-			if l.number != next {
-				t.Fatalf("batch %d: line number = %d, want %d", i, l.number, next)
-			}
-			next++
-		}
-		skip += uint64(len(b.lines))
-	}
-
-	if next != 5010 {
-		t.Errorf("last line number = %d, want 5009", next-1)
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // startWrapper runs "stave lock" as a process, and waits for the first line of the script's output.
@@ -118,53 +120,6 @@ func TestLock_WaitsForProcessGroup(t *testing.T) {
 	}
 }
 
-// timeout(1) moves itself and its command to a new process group.
-func TestJob_IncludesNestedProcessGroups(t *testing.T) {
-	t.Parallel()
-	if _, err := exec.LookPath("timeout"); err != nil || runtime.GOOS != "linux" {
-		t.Skip("the test needs Linux and timeout(1)")
-	}
-
-	const inner = `timeout 300 sh -c 'echo; exec sleep 300'`
-	for _, script := range []string{"exec " + inner, inner + "; true"} {
-		for name, end := range map[string]func(*job){
-			"kill":  (*job).kill,
-			"crash": func(j *job) { _ = j.watchdog.pipe.Close() },
-		} {
-			out, in, err := os.Pipe()
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			w, err := startWatchdog()
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			cmd := exec.Command("sh", "-c", script)
-			cmd.Stdout = in
-			j, err := startJob(cmd, w)
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			_ = in.Close()
-			_ = out.SetReadDeadline(time.Now().Add(time.Minute))
-			if _, err := out.Read(make([]byte, 1)); err != nil || !j.scan() {
-				t.Fatalf("%s did not start: %v", script, err)
-			}
-
-			end(j)
-			if _, err := io.Copy(io.Discard, out); err != nil {
-				t.Errorf("%s is still running after a %s: %v", script, name, err)
-			}
-
-			j.close()
-			_ = out.Close()
-		}
-	}
-}
-
 // A short --wait must not cause a failure if the lock is free.
 func TestLock_ShortWait(t *testing.T) {
 	t.Parallel()
@@ -172,6 +127,6 @@ func TestLock_ShortWait(t *testing.T) {
 	startWrapper(t, r, "busy", "1s", "echo; exec sleep 300")
 	for _, wait := range []string{"0", "1ms"} {
 		r.must(t, "lock", "free", "--wait", wait, "--", "true")
-		r.fails(t, exitFailure, []string{"lock not acquired within"}, "lock", "busy", "--wait", wait, "--", "true")
+		r.fails(t, command.ExitFailure, []string{"lock not acquired within"}, "lock", "busy", "--wait", wait, "--", "true")
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -31,7 +32,7 @@ func TestServer_Join(t *testing.T) {
 
 	b := runner{}.background(t, second...)
 	role("non_voter")
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Fatalf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 
@@ -44,7 +45,7 @@ func TestServer_Join(t *testing.T) {
 	})
 
 	role("")
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -15,7 +16,7 @@ func checkAdvertised(t *testing.T, r runner, members int) {
 	t.Helper()
 	testkit.AwaitState(t, "working advertised addresses", func() (bool, string) {
 		o := r.run(t.Context(), "cluster", "status", "-o", "json")
-		if o.code != exitOK {
+		if o.code != command.ExitOK {
 			return false, o.errs
 		}
 
@@ -65,7 +66,7 @@ func TestServer_InheritedListeners(t *testing.T) {
 	cmd.Stderr = t.Output()
 	var addrs []string
 	for range 3 {
-		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(devHost)})
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP("127.0.0.1")})
 		if err != nil {
 			t.Fatal(err)
 		}

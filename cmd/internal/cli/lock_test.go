@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -95,7 +96,7 @@ func TestLock_PausedHolder(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
-	c, err := client.New(d.endpoints)
+	c, err := client.New(d.Endpoints)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,12 +133,13 @@ func TestLock_PausedHolder(t *testing.T) {
 	}
 
 	first.signal(syscall.SIGCONT)
-	first.awaitExit(exitFailure)
+	first.awaitExit(command.ExitFailure)
 	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("the replaced holder printed %q, want SESSION_EXPIRED", first.errs.String())
 	}
 
-	testkit.AwaitState(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
+	testkit.AwaitState(t, "the command to exit",
+		func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
 	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +151,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
 	_, d := newDev(t, 1)
-	c, err := client.New(d.endpoints)
+	c, err := client.New(d.Endpoints)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,15 +159,20 @@ func TestLock_PartitionedHolder(t *testing.T) {
 
 	first := &lockedCommand{t: t, dir: t.TempDir(), ttl: "3s"}
 	var link cutLink
-	a := &app{out: io.Discard, errs: &first.errs, dial: link.dial, env: func(k string) (string, bool) {
-		if k != "STAVE_ENDPOINTS" {
-			return "", false
-		}
-		return strings.Join(d.endpoints, ","), true
-	}}
+	inv := &command.Invocation{
+		Stdout: io.Discard,
+		Stderr: &first.errs,
+		Dial:   link.dial,
+		LookupEnv: func(k string) (string, bool) {
+			if k != "STAVE_ENDPOINTS" {
+				return "", false
+			}
+			return strings.Join(d.Endpoints, ","), true
+		},
+	}
 
 	ended := make(chan int, 1)
-	go func() { ended <- a.run(t.Context(), first.args()) }()
+	go func() { ended <- run(t.Context(), inv, first.args()) }()
 	token, _, pid := first.awaitHeld()
 	link.cut()
 	s, err := c.OpenSession(t.Context(), time.Minute)
@@ -183,7 +190,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 			next.Token(), token)
 	}
 
-	if code := <-ended; code != exitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
+	if code := <-ended; code != command.ExitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, first.errs.String())
 	}
 }
@@ -231,7 +238,7 @@ func TestLock_Interrupted(t *testing.T) {
 func TestLock_Busy(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
-	c, err := client.New(d.endpoints)
+	c, err := client.New(d.Endpoints)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,8 +252,9 @@ func TestLock_Busy(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r.failsInTime(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "},
-		"lock", "job", "--wait", "1s", "--", "true")
+	r.failsInTime(t, command.ExitFailure,
+		[]string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "}, "lock", "job", "--wait", "1s",
+		"--", "true")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 

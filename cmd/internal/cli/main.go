@@ -1,4 +1,5 @@
-// Package cli implements the commands of the stave binary.
+// Package cli assembles the commands of the stave binary, and has their end-to-end tests. Each topic has a package
+// below this one. These do not import each other: what they share is in package command.
 package cli
 
 import (
@@ -10,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // Process is the environment of a command.
@@ -27,8 +29,15 @@ type Process struct {
 // Run executes a command line and returns the exit code. The arguments must not include the name of
 // the binary.
 func Run(ctx context.Context, p Process, args []string) int {
-	a := &app{in: p.Stdin, out: p.Stdout, errs: p.Stderr, env: p.LookupEnv, dial: p.Dial, start: p.Start}
-	return a.run(ctx, args)
+	inv := &command.Invocation{
+		Stdin:     p.Stdin,
+		Stdout:    p.Stdout,
+		Stderr:    p.Stderr,
+		LookupEnv: p.LookupEnv,
+		Dial:      p.Dial,
+		Start:     p.Start,
+	}
+	return run(ctx, inv, args)
 }
 
 // Main executes the command line of this process until it is done or interrupted, and returns the

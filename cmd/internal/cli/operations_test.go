@@ -18,7 +18,7 @@ func TestOperations_Metrics(t *testing.T) {
 
 	_, d := newDev(t, 1)
 	// The request goes to this test's own server.
-	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics")
+	resp, err := http.Get("http://" + d.HTTPAddrs[0] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

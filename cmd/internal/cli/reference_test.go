@@ -12,6 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // The reference pages are generated from the command tree. Run the test with -update to rewrite
@@ -23,7 +25,7 @@ func TestReference(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join("..", "..", "..", "docs", "reference", name)
-			want := generatedNotice + generate((&app{}).root())
+			want := generatedNotice + generate(newRoot(&command.Invocation{}))
 			if *update {
 				if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 					t.Fatal(err)
@@ -119,7 +121,8 @@ func cliReference(root *cobra.Command) string {
 
 	return markdown(cliIntro) + "\n| Purpose | Commands |\n| --- | --- |\n" + index.String() +
 		markdown(cliGlobalFlags) + flagTable(root.PersistentFlags()) +
-		fmt.Sprintf(markdown(cliOutput), exitOK, exitFailure, exitUsage, exitUnavailable, exitOutcomeUnknown) +
+		fmt.Sprintf(markdown(cliOutput), command.ExitOK, command.ExitFailure, command.ExitUsage, command.ExitUnavailable,
+			command.ExitOutcomeUnknown) +
 		commands.String()
 }
 
@@ -254,11 +257,11 @@ func configReference(root *cobra.Command) string {
 	server, _, _ := root.Find([]string{"server"}) // the command exists
 	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 		key := "`" + strings.ReplaceAll(f.Name, "-", "_") + "`"
-		if f.Name == configFlag {
+		if f.Name == "config" {
 			key = ""
 		}
 		syntax, value, description := flagCells(f)
-		variable := "`" + envVar(f.Name) + "`"
+		variable := "`" + command.EnvVar(f.Name) + "`"
 		description = strings.TrimSuffix(description, " (env "+variable+")")
 		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", syntax, variable, key, value, description)
 	})

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // A full file system and a read-only file system cause different startup errors.
@@ -29,7 +31,11 @@ func TestServer_BadFileSystem(t *testing.T) {
 					t.Skipf("cannot remount the file system read-only: %v", err)
 				}
 			}
-			runner{}.fails(t, exitFailure, []string{"LOCAL", dir, c.want}, oneNode(t, "n1", filepath.Join(dir, "data"))...)
+			runner{}.fails(
+				t,
+				command.ExitFailure,
+				[]string{"LOCAL", dir, c.want},
+				oneNode(t, "n1", filepath.Join(dir, "data"))...)
 		})
 	}
 }

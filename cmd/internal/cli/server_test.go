@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -40,10 +41,10 @@ func serve(t *testing.T, args []string) (r runner, stop func()) {
 	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := r.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitOK, o.errs + b.errs.String()
+		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 	return r, func() {
-		if code := b.end(t); code != exitOK {
+		if code := b.end(t); code != command.ExitOK {
 			t.Errorf("the interrupted server exited with code %d, want 0: %s", code, b.errs.String())
 		}
 	}
@@ -57,10 +58,14 @@ func TestServer_Directory(t *testing.T) {
 	args := oneNode(t, "n1", dir)
 	r, stop := serve(t, args)
 	r.must(t, "database", "create", "shop")
-	runner{}.fails(t, exitFailure, []string{"LOCAL", dir, "stop it, or change --data-dir"}, oneNode(t, "n1", dir)...)
+	runner{}.fails(
+		t,
+		command.ExitFailure,
+		[]string{"LOCAL", dir, "stop it, or change --data-dir"},
+		oneNode(t, "n1", dir)...)
 	stop()
 
-	runner{}.fails(t, exitFailure, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
+	runner{}.fails(t, command.ExitFailure, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
 
 	r, stop = serve(t, args)
 	if got := r.must(t, "database", "list"); !strings.Contains(got, "shop") {
@@ -72,7 +77,7 @@ func TestServer_Directory(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	runner{}.fails(t, exitFailure, []string{"identity.json", "corrupt"}, args...)
+	runner{}.fails(t, command.ExitFailure, []string{"identity.json", "corrupt"}, args...)
 }
 
 // If a port is in use, the error identifies the flag that sets it.
@@ -85,7 +90,7 @@ func TestServer_PortInUse(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			runner{}.fails(t, exitFailure, []string{"LOCAL", "port " + flagOf(args, flag) + " is in use", flag}, args...)
+			runner{}.fails(t, command.ExitFailure, []string{"LOCAL", "port " + flagOf(args, flag) + " is in use", flag}, args...)
 		})
 	}
 }
@@ -104,7 +109,7 @@ func TestServer_BadDirectory(t *testing.T) {
 		{"below a device", "/dev/null/stave", "cannot be created"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			runner{}.fails(t, exitFailure, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
+			runner{}.fails(t, command.ExitFailure, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
 		})
 	}
 }
@@ -119,8 +124,41 @@ func TestServer_FatalErrorAsJSON(t *testing.T) {
 		o := runner{}.run(t.Context(), append(args, "--log-format", "json")...)
 		var line struct{ Level, Msg, Code string }
 		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" ||
-			line.Code == "" || o.code == exitOK {
+			line.Code == "" || o.code == command.ExitOK {
 			t.Errorf("server exited with code %d; want one line of JSON on stderr (parse error: %v): %s", o.code, err, o.errs)
 		}
+	}
+}
+
+// The server reports all invalid flags and exits with 2.
+func TestServer_Usage(t *testing.T) {
+	good := []string{
+		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:2",
+		"--http-addr", "127.0.0.1:3",
+		"--initial-cluster", "n1=127.0.0.1:1",
+	}
+	with := func(more ...string) []string { return append(append([]string{}, good...), more...) }
+	for _, c := range []struct {
+		name string
+		args []string
+		want []string
+	}{
+		{"nothing", []string{"server"}, []string{"--data-dir is required"}},
+		{"only a cluster", []string{"server", "--initial-cluster", "n1=127.0.0.1:1"}, []string{
+			"--id is required", "--data-dir is required", "--raft-addr", "--api-addr", "--http-addr",
+		}},
+		{"id", with("--id", "a b"), []string{`--id "a b" is invalid`}},
+		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense": expected ID=HOST:PORT`}},
+		{"duplicate member", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"more than once"}},
+		{"own address", with("--advertise-raft", "10.0.0.1:9"), []string{"address of n1 is 127.0.0.1:1"}},
+		{"wildcard", with("--api-addr", "0.0.0.0:2"), []string{"--advertise-api", "wildcard"}},
+		{"level", with("--log-level", "loud"), []string{`--log-level "loud"`}},
+		{"format", with("--log-format", "xml"), []string{`--log-format "xml"`}},
+		{"time", with("--heartbeat-timeout", "1ns"), []string{"--heartbeat-timeout 1ns"}},
+		{"argument", with("extra"), []string{"takes no arguments, got 1"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			runner{}.fails(t, command.ExitUsage, c.want, c.args...)
+		})
 	}
 }

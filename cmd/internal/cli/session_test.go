@@ -11,13 +11,14 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
-	c := d.nodes[0].Client()
+	c := d.Nodes[0].Client()
 	holder, err := c.OpenSession(t.Context(), time.Minute)
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +44,7 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 func TestLock_NamesHolderOnTerminal(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
-	holder, err := d.nodes[0].Client().OpenSession(t.Context(), time.Minute)
+	holder, err := d.Nodes[0].Client().OpenSession(t.Context(), time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,10 +56,15 @@ func TestLock_NamesHolderOnTerminal(t *testing.T) {
 		}
 
 		var errs syncBuffer
-		a := &app{atTerminal: true, out: io.Discard, errs: &errs, env: func(string) (string, bool) { return "", false }}
+		inv := &command.Invocation{
+			AtTerminal: true,
+			Stdout:     io.Discard,
+			Stderr:     &errs,
+			LookupEnv:  func(string) (string, bool) { return "", false },
+		}
 		args := append([]string{"lock", "job", "--endpoints", strings.Join(r.endpoints, ",")}, flags...)
 		code := make(chan int, 1)
-		go func() { code <- a.run(t.Context(), append(args, "--", "true")) }()
+		go func() { code <- run(t.Context(), inv, append(args, "--", "true")) }()
 		testkit.AwaitState(t, "a notice", func() (bool, string) { return errs.String() != "", "" })
 		if err := l.Unlock(t.Context()); err != nil {
 			t.Fatal(err)
@@ -75,7 +81,8 @@ func TestKVPut_TTL(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "kv", "put", "long", "1", "--ttl", "1h")
-	r.fails(t, exitFailure, []string{"VERSION_CONFLICT"}, "kv", "put", "long", "2", "--ttl", "1h", "--expect-version", "0")
+	r.fails(t, command.ExitFailure, []string{"VERSION_CONFLICT"}, "kv", "put", "long", "2", "--ttl", "1h",
+		"--expect-version", "0")
 	if out := r.must(t, "session", "list", "--all"); strings.Count(out, "kv put") != 1 {
 		t.Errorf("sessions after a successful and a failed put:\n%swant one", out)
 	}
@@ -96,7 +103,7 @@ func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 		for i := range 128 {
 			txn.Ops = append(txn.Ops, catalog.Op{Key: "p/" + strconv.Itoa(first+i)})
 		}
-		if _, err := d.nodes[0].Client().Do(t.Context(), txn); err != nil {
+		if _, err := d.Nodes[0].Client().Do(t.Context(), txn); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -105,7 +112,7 @@ func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 	if out := r.must(t, "kv", "delete", "p/", "--prefix"); !strings.Contains(out, "\n"+strconv.Itoa(keys)+" ") {
 		t.Errorf("kv delete printed:\n%swant %d deleted keys", out, keys)
 	}
-	if n := d.nodes[0].Node().State().Counts().Keys; n != 2 {
+	if n := d.Nodes[0].Node().State().Counts().Keys; n != 2 {
 		t.Errorf("%d keys remain, want the 2 keys without the prefix", n)
 	}
 }

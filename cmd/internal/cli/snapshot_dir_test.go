@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -74,7 +75,8 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			}
 
 			want := r.must(t, "export")
-			runner{}.fails(t, exitFailure, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir", dir)
+			runner{}.fails(t, command.ExitFailure, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir",
+				dir)
 			stop()
 
 			before := fingerprint(t, dir)
@@ -115,7 +117,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 		})
 	}
 
-	runner{}.fails(t, exitFailure, []string{"is not a node's data directory"}, "snapshot", "save",
+	runner{}.fails(t, command.ExitFailure, []string{"is not a node's data directory"}, "snapshot", "save",
 		filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }
 

@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
@@ -26,7 +28,7 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	old.must(t, "snapshot", "save", file)
 	for _, listed := range []bool{true, false} { // the second restore keeps the cluster's access list
 		o := fresh.run(t.Context(), "snapshot", "restore", file, "--yes", "--timeout", "1m")
-		if o.code != exitOK || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
+		if o.code != command.ExitOK || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
 			t.Errorf("exit code %d, output %q; want token listed: %v", o.code, o.errs, listed)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -80,7 +81,7 @@ func TestServer_Notifies(t *testing.T) {
 	if got := notified(t, l, time.Minute); got != "READY=1" {
 		t.Errorf("notification after the node was added = %q, want READY=1: %s", got, b.errs.String())
 	}
-	if code := b.end(t); code != exitOK {
+	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 	if got := notified(t, l, time.Millisecond); got != "" {
@@ -101,22 +102,22 @@ func TestServer_StartedOneByOne(t *testing.T) {
 	dir := t.TempDir()
 	cluster := ""
 	for i := range size {
-		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
+		cluster += fmt.Sprintf(",%s=%s", nodeID(i), raftAddrs[i])
 	}
 
 	for _, when := range []string{"new", "stopped"} {
 		var nodes []*running
 		for i := range size {
 			manager, l := serviceManager(t) // systemctl start waits for READY=1
-			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)),
+			nodes = append(nodes, manager.background(t, "server", "--id", nodeID(i), "--data-dir", filepath.Join(dir, nodeID(i)),
 				"--raft-addr", raftAddrs[i],
 				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
 			if got := notified(t, l, time.Minute); got != "READY=1" {
-				t.Errorf("node %s sent notification %q, want READY=1: %s", devID(i), got, nodes[i].errs.String())
+				t.Errorf("node %s sent notification %q, want READY=1: %s", nodeID(i), got, nodes[i].errs.String())
 			}
 
 			for k := range i + 1 { // all earlier nodes are ready
-				testkit.AwaitState(t, fmt.Sprintf("%s to be ready in a %s cluster with %d nodes running", devID(k), when, i+1),
+				testkit.AwaitState(t, fmt.Sprintf("%s to be ready in a %s cluster with %d nodes running", nodeID(k), when, i+1),
 					func() (bool, string) {
 						code, text := probe(httpAddrs[k], "/readyz?exclude=peers")
 						return code == http.StatusOK, text
@@ -129,7 +130,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 		}
 
 		for i := range size {
-			testkit.AwaitState(t, devID(i)+" to be ready", func() (bool, string) {
+			testkit.AwaitState(t, nodeID(i)+" to be ready", func() (bool, string) {
 				code, text := probe(httpAddrs[i], "/readyz")
 				return code == http.StatusOK, text
 			})
@@ -140,9 +141,11 @@ func TestServer_StartedOneByOne(t *testing.T) {
 		}
 
 		for _, b := range nodes {
-			if code := b.end(t); code != exitOK {
+			if code := b.end(t); code != command.ExitOK {
 				t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 			}
 		}
 	}
 }
+
+func nodeID(index int) string { return fmt.Sprintf("n%d", index+1) }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -29,15 +30,15 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			r.must(t, "tablet", "tag", "permanent-offline", "1")
 			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
 			plan := message[pb.RebalanceResponse](t, o.out)
-			if o.code != exitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED ||
+			if o.code != command.ExitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED ||
 				len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
 				t.Errorf("unexpected plan for buckets that have no copy left: %+v", plan)
 			}
 		} else {
-			r.fails(t, exitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
+			r.fails(t, command.ExitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
 		}
 
-		r.fails(t, exitFailure, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
+		r.fails(t, command.ExitFailure, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
 		r.must(t, "tablet", "unregister", "1", "--abandon")
 		r.must(t, create...)
 		if !others {

@@ -3,6 +3,8 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // The error for an invalid command line names the flag or argument, the invalid value and the
@@ -35,7 +37,7 @@ func TestUsage_InvalidInput(t *testing.T) {
 		{"help nope", []string{`"nope"`, "available commands"}},
 		{"help table nope", []string{`"nope"`, "'stave table'"}},
 	} {
-		r.fails(t, exitUsage, append(tt.texts, "USAGE"), strings.Fields(tt.line)...)
+		r.fails(t, command.ExitUsage, append(tt.texts, "USAGE"), strings.Fields(tt.line)...)
 		json := r.run(t.Context(), append(strings.Fields(tt.line), "-o", "json")...)
 		if !strings.Contains(tt.line, "-o ") && !strings.HasPrefix(json.errs, `{"error":{"code":"USAGE"`) {
 			t.Errorf("%s -o json printed %s, want a JSON USAGE error", tt.line, json.errs)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -116,7 +117,7 @@ func TestWatch_Until(t *testing.T) {
 	})
 
 	t.Run("different incarnation", func(t *testing.T) {
-		r.fails(t, exitFailure, []string{"RESTORED"}, "watch", "--from", fmt.Sprintf("%d@1-00000000000000aa", before))
+		r.fails(t, command.ExitFailure, []string{"RESTORED"}, "watch", "--from", fmt.Sprintf("%d@1-00000000000000aa", before))
 	})
 }
 
@@ -135,7 +136,7 @@ func TestTablet_Keep(t *testing.T) {
 	lost := keep("2")
 	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
-	if code := lost.wait(t); code != exitFailure ||
+	if code := lost.wait(t); code != command.ExitFailure ||
 		!strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
 		t.Errorf("the replaced registration exited with code %d, want a SESSION_EXPIRED error: %s", code, lost.errs.String())
 	}
@@ -154,7 +155,7 @@ func TestTablet_Keep(t *testing.T) {
 	}
 
 	// On a busy machine, a late renewal may print a warning, so check only for errors.
-	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") {
+	if code := kept.end(t); code != command.ExitOK || strings.Contains(kept.errs.String(), "error:") {
 		t.Errorf("the interrupted registration exited with code %d, want 0 and no error: %s", code, kept.errs.String())
 	}
 }
@@ -182,16 +183,16 @@ func TestSnapshot(t *testing.T) {
 	}
 
 	r.must(t, "database", "create", "ads")
-	r.fails(t, exitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
+	r.fails(t, command.ExitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
 	for _, answer := range []string{"", "no\n", "y\n"} {
 		var errs syncBuffer
-		a := &app{
-			in: strings.NewReader(answer), atTerminal: true, out: io.Discard, errs: &errs,
-			env: func(k string) (string, bool) {
+		inv := &command.Invocation{
+			Stdin: strings.NewReader(answer), AtTerminal: true, Stdout: io.Discard, Stderr: &errs,
+			LookupEnv: func(k string) (string, bool) {
 				return strings.Join(r.endpoints, ","), k == "STAVE_ENDPOINTS"
 			},
 		}
-		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitFailure ||
+		if code := run(t.Context(), inv, []string{"snapshot", "restore", "backup.stave"}); code != command.ExitFailure ||
 			!strings.Contains(errs.String(), "Type yes") {
 			t.Errorf("with input %q, restore exited with code %d, want a prompt and a failure: %s", answer, code, errs.String())
 		}
@@ -202,7 +203,7 @@ func TestSnapshot(t *testing.T) {
 		t.Errorf("unconfirmed restores changed the databases: %+v", got)
 	}
 
-	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
+	back := decode[restoreResult](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
 	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
 		back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
 		t.Errorf("restore reported %+v for snapshot %+v, want a new incarnation at a higher revision", back, saved)
@@ -223,8 +224,9 @@ func TestSnapshot(t *testing.T) {
 		if err := os.WriteFile("broken.stave", data, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		r.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
-		runner{}.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
+		r.fails(t, command.ExitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
+		runner{}.fails(t, command.ExitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify",
+			"broken.stave")
 		if got := message[pb.ListDatabasesResponse](t,
 			r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
 			t.Errorf("the rejected restore of a %s file changed the databases: %+v", name, got)
@@ -259,7 +261,7 @@ func TestWatch_Notices(t *testing.T) {
 		testkit.AwaitState(t, "the notice", func() (bool, string) {
 			return strings.HasPrefix(b.errs.String(), c.notice), c.name + ": " + b.errs.String()
 		})
-		if code := b.end(t); code != exitOK {
+		if code := b.end(t); code != command.ExitOK {
 			t.Errorf("%s: exit code = %d, want 0: %s", c.name, code, b.errs.String())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -39,8 +40,13 @@ func (c *repairCluster) Write(record []byte) (int, error) {
 func (c *repairCluster) run(code int, line string) string {
 	c.t.Helper()
 	var out syncBuffer
-	a := &app{out: &out, errs: &out, dial: c.Dial, env: func(string) (string, bool) { return "", false }}
-	if got := a.run(c.t.Context(), strings.Fields("zookeeper "+line+" --endpoints "+c.Endpoints()[0])); got != code {
+	inv := &command.Invocation{
+		Stdout:    &out,
+		Stderr:    &out,
+		Dial:      c.Dial,
+		LookupEnv: func(string) (string, bool) { return "", false },
+	}
+	if got := run(c.t.Context(), inv, strings.Fields("zookeeper "+line+" --endpoints "+c.Endpoints()[0])); got != code {
 		c.t.Errorf("%s: exit code %d, want %d: %s", line, got, code, out.String())
 	}
 	return out.String()
@@ -67,7 +73,7 @@ func (c *repairCluster) afterListings(calls ...func()) {
 func (c *repairCluster) wantSecured(paths ...string) {
 	c.t.Helper()
 	for _, path := range paths {
-		if out := c.run(exitOK, "get "+path); !strings.Contains(out, "sasl:app:r") {
+		if out := c.run(command.ExitOK, "get "+path); !strings.Contains(out, "sasl:app:r") {
 			c.t.Errorf("znode %s does not have the new ACL:\n%s", path, out)
 		}
 	}
@@ -75,7 +81,7 @@ func (c *repairCluster) wantSecured(paths ...string) {
 
 func TestSetACL_RecursiveOnNewCluster(t *testing.T) {
 	inRepairCluster(t, func(c *repairCluster) {
-		c.run(exitOK, "set-acl / sasl:app:r --recursive")
+		c.run(command.ExitOK, "set-acl / sasl:app:r --recursive")
 		c.wantSecured("/")
 	})
 }
@@ -84,16 +90,14 @@ func TestSetACL_RecursiveCoversNewZnodes(t *testing.T) {
 	inRepairCluster(t, func(c *repairCluster) {
 		c.apply(znode.Create, "/a")
 		c.apply(znode.Create, "/a/gone")
-		c.afterListings(
-			func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
-			func() { c.apply(znode.Create, "/a/b/c"); c.apply(znode.Create, "/a/gone") },
-		)
-		c.run(exitOK, "set-acl /a sasl:app:r --recursive")
+		c.afterListings(func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
+			func() { c.apply(znode.Create, "/a/b/c"); c.apply(znode.Create, "/a/gone") })
+		c.run(command.ExitOK, "set-acl /a sasl:app:r --recursive")
 		c.wantSecured("/a", "/a/b", "/a/b/c", "/a/gone")
 
 		path := "/a"
 		c.listed = func() { path += "/x"; c.apply(znode.Create, path) }
-		if out := c.run(exitFailure, "set-acl /a sasl:app:r --recursive"); !strings.Contains(out, "keep creating") {
+		if out := c.run(command.ExitFailure, "set-acl /a sasl:app:r --recursive"); !strings.Contains(out, "keep creating") {
 			t.Errorf("the error is %q, want it to report the new znodes", out)
 		}
 	})
@@ -103,11 +107,9 @@ func TestDelete_RecursiveCoversNewZnodes(t *testing.T) {
 	inRepairCluster(t, func(c *repairCluster) {
 		c.apply(znode.Create, "/a")
 		c.apply(znode.Create, "/a/gone")
-		c.afterListings(
-			func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
-			func() { c.apply(znode.Create, "/a/b/c") },
-		)
-		c.run(exitOK, "delete /a --recursive")
-		c.run(exitFailure, "get /a")
+		c.afterListings(func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
+			func() { c.apply(znode.Create, "/a/b/c") })
+		c.run(command.ExitOK, "delete /a --recursive")
+		c.run(command.ExitFailure, "get /a")
 	})
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 )
@@ -20,22 +22,22 @@ import (
 func newZooKeeperDev(t *testing.T) (runner, string) {
 	t.Helper()
 	addrs := testkit.Addrs(t, 4)
-	f := devFlags{nodes: 1, addrs: addrs[:3], dir: t.TempDir()}
-	f.zookeeper.Addr = addrs[3]
-	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+	f := node.DevConfig{Nodes: 1, Addrs: addrs[:3], Dir: t.TempDir()}
+	f.ZooKeeper.Addr = addrs[3]
+	d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := d.close(); err != nil {
+		if err := d.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
 	})
 
-	if err := d.awaitReads(t.Context()); err != nil {
+	if err := d.AwaitReads(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return runner{endpoints: d.endpoints}, addrs[3]
+	return runner{endpoints: d.Endpoints}, addrs[3]
 }
 
 func TestZooKeeper_CopyAndInspect(t *testing.T) {
@@ -64,7 +66,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	}
 
 	open := zk.WorldACL(zk.PermAll)
-	large := strings.Repeat("x", shownDataBytes+1)
+	large := strings.Repeat("x", 4097) // one byte more than a table shows
 	create("/app", nil, 0, open)
 	create("/app/binary", []byte("\x1b[2J"), 0, open)
 	create("/app/large", []byte(large), 0, open)
@@ -80,7 +82,11 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	}
 
 	args := []string{"zookeeper", "copy", "zk://" + sourceAddr + "/app", "stave://" + target.endpoints[0], "--settle", "0"}
-	runner{}.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: read the source: read znode /app/private"}, args...)
+	runner{}.fails(
+		t,
+		command.ExitFailure,
+		[]string{"AUTHORIZATION_EXCEPTION: read the source: read znode /app/private"},
+		args...)
 	o := runner{}.run(t.Context(), append(args, "--zookeeper-digest-file", digests)...)
 	contains(o.out, "verified znodes  4", "written znodes  4", "not preserved  any container and TTL znodes")
 	contains(o.errs, "read source: 4 of 4 znodes\n", "write: 4 of 4 znodes\n", "verify: 4 of 4 znodes\n")
@@ -95,12 +101,13 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("--raw printed %d bytes and JSON has %d, want %d", len(raw), len(z.GetData()), len(large))
 	}
 
-	report := decode[zkmigrate.Report](t, runner{}.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
+	report := decode[zkmigrate.Report](t,
+		runner{}.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
 	if report.Znodes != 4 || len(report.NotPreserved) != 1 {
 		t.Errorf("report = %+v, want 4 znodes, with modes reported as not preserved", report)
 	}
 
-	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},
+	target.fails(t, command.ExitUnavailable, []string{"connect to ZooKeeper"},
 		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
 	for want, flags := range map[string][]string{
 		"--zookeeper-jaas-file " + digests + ": line": {"--zookeeper-jaas-file", digests},
@@ -108,7 +115,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		"must be used together":                       {"--zookeeper-tls-cert", digests},
 		"requires --zookeeper-tls-ca":                 {"--zookeeper-tls-cert", digests, "--zookeeper-tls-key", digests},
 	} {
-		runner{}.fails(t, exitUsage, []string{want}, append(args, flags...)...)
+		runner{}.fails(t, command.ExitUsage, []string{want}, append(args, flags...)...)
 	}
 }
 
@@ -126,10 +133,10 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	first.fails(t, exitFailure, []string{"log.7: offset"}, "zookeeper", "import", damaged)
+	first.fails(t, command.ExitFailure, []string{"log.7: offset"}, "zookeeper", "import", damaged)
 	first.must(t, "zookeeper", "import", "../../../internal/zookeeper/zkdata/testdata/3.9", "--allow-unusable-acls")
 	first.must(t, "zookeeper", "export", exported, "--with-sessions")
-	first.fails(t, exitFailure, []string{"is not empty"}, "zookeeper", "export", exported, "--with-sessions")
+	first.fails(t, command.ExitFailure, []string{"is not empty"}, "zookeeper", "export", exported, "--with-sessions")
 	files, _ := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
 	second.must(t, "zookeeper", "import", files[0], "--allow-unusable-acls")
 	lasting := func(r runner) (paths string) { // ephemeral and TTL znodes may expire during the test
@@ -143,19 +150,5 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 
 	if want, got := lasting(first), lasting(second); got != want || !strings.Contains(got, "container") {
 		t.Errorf("after an export and an import, the znodes are\n%s\nwant\n%s", got, want)
-	}
-}
-
-func TestParseACL_SplitsAtCommasBetweenEntries(t *testing.T) {
-	acl, err := parseACL([]string{"sasl:app:cdrwa,x509:O=a,CN=b:r,ip:::1:", "world:anyone:r"})
-	var got []string
-	for _, e := range acl {
-		got = append(got, e.GetScheme()+" "+e.GetId())
-	}
-	if want := "sasl app|x509 O=a,CN=b|ip ::1|world anyone"; err != nil || strings.Join(got, "|") != want {
-		t.Errorf("parseACL returned %q and %v, want %q", got, err, want)
-	}
-	if _, err := parseACL([]string{"digest:bob:hunter2:r"}); err == nil || strings.Contains(err.Error(), "hunter2") {
-		t.Errorf("a password instead of a digest gives the error %v", err)
 	}
 }

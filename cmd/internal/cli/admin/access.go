@@ -1,0 +1,232 @@
+package admin
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+)
+
+const day = 24 * time.Hour
+
+// AccessCommand returns 'stave access'.
+func AccessCommand(inv *command.Invocation) *cobra.Command {
+	c := command.Group("access", "Manage permissions and tokens", accessGrant(inv), accessRevoke(inv),
+		accessList(inv), accessToken(inv))
+	c.Long = `Manage permissions and tokens. A principal is the common name of a certificate, or a name
+for which tokens were issued. Until the first grant, every certificate signed by the
+cluster's CA has full access. After that, a principal is limited to its roles:
+
+  reader DATABASE     read, list and watch
+  writer DATABASE     as reader, and manage partitions and lake snapshots
+  admin DATABASE      as writer, and create, alter and drop the database and its tables
+  tablet              register tablet servers, and modify the ones it registered
+  operator            full access, including membership, snapshots and permissions
+
+Use '*' as DATABASE for all databases. It also covers keys and exports, which do not belong
+to a database. The certificates of members always have full access.`
+	return c
+}
+
+// showPrincipals prints principals with their permissions and tokens.
+func showPrincipals(inv *command.Invocation, v any, list ...*pb.Principal) error {
+	g := command.NewGrid("PRINCIPAL", "ROLES", "TOKENS", "REVISION")
+	for _, p := range list {
+		var permissions, tokens []string
+		for _, r := range p.GetPermissions() {
+			role := catalog.Role(r.GetRole())
+			text := role.String()
+			if r.GetDatabase() != catalog.AllDatabases || !role.ClusterWide() {
+				text += " " + r.GetDatabase()
+			}
+			permissions = append(permissions, text)
+		}
+
+		for _, t := range p.GetTokens() {
+			tokens = append(tokens,
+				t.GetTokenId()+" until "+time.UnixMilli(t.GetExpireTimeMs()).UTC().Format("2006-01-02 15:04"))
+		}
+		g.Add(p.GetName(), strings.Join(permissions, ", "), strings.Join(tokens, ", "), p.GetModRevision())
+	}
+	return inv.Show(v, g)
+}
+
+// showPrincipal prints a principal after a write.
+func showPrincipal(inv *command.Invocation, name string, r *pb.PrincipalResponse) error {
+	p := r.GetPrincipal()
+	if p == nil { // the principal lost its last permission
+		p = &pb.Principal{Name: name, ModRevision: r.GetHeader().GetRevision()}
+	}
+	return showPrincipals(inv, r, p)
+}
+
+// parsePermission parses ROLE [DATABASE].
+func parsePermission(args []string) (*pb.Permission, error) {
+	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(args[0])])
+	everywhere := catalog.Role(role).ClusterWide()
+	switch {
+	case role == pb.Role_ROLE_UNSPECIFIED:
+		return nil, command.Usagef("invalid role %q: must be reader, writer, admin, tablet or operator", args[0])
+	case len(args) == 1 && !everywhere:
+		return nil, command.Usagef("role %s requires a database: specify its name, or '*' (quoted) for all databases",
+			args[0])
+	case len(args) == 1:
+		return &pb.Permission{Role: role, Database: catalog.AllDatabases}, nil
+	case everywhere && args[1] != catalog.AllDatabases:
+		return nil, command.Usagef("role %s applies to the whole cluster: remove the argument %s", args[0], args[1])
+	}
+	return &pb.Permission{Role: role, Database: args[1]}, nil
+}
+
+func accessGrant(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "grant NAME ROLE [DATABASE]", Short: "Grant a role to a principal",
+		Long: `Grant a role to a principal. The roles reader, writer and admin apply to a database, which
+does not have to exist yet. The roles tablet and operator apply to the whole cluster.
+
+The first grant in a cluster must be the operator role, and you should grant it to
+yourself. From then on, all other principals need a role, and the cluster always has at
+least one operator.`,
+		Example: `  stave access grant alice operator
+  stave access grant etl writer shop
+  stave access grant bob reader '*'`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		permission, err := parsePermission(args[1:])
+		if err != nil {
+			return err
+		}
+
+		r, err := conn.Access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Permission: permission})
+		if err != nil {
+			return err
+		}
+		if name := permission.GetDatabase(); name != catalog.AllDatabases && !inv.WantsJSON() {
+			_, err := conn.Catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name})
+			if command.IsCode(err, catalog.ErrDatabaseNotExist) {
+				inv.Notice("database %s does not exist yet", name)
+			}
+		}
+		return showPrincipal(inv, args[0], r)
+	})
+}
+
+func accessRevoke(inv *command.Invocation) *cobra.Command {
+	var token *string
+	c := inv.Subcommand(&cobra.Command{
+		Use: "revoke NAME [ROLE [DATABASE]]", Short: "Revoke roles or tokens from a principal",
+		Long: `Revoke a role or a token from a principal. If neither is specified, all of its roles and
+tokens are revoked. Streams that depend on a revoked role are canceled. Revoking something
+that the principal does not have is not an error.
+
+A principal that loses its last role also loses its tokens. The last operator cannot be
+revoked.`,
+		Example: `  stave access revoke bob reader shop
+  stave access revoke bob --token 1f8a0c22d9be
+  stave access revoke bob`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
+		req := &pb.RevokeRequest{Principal: args[0]}
+		switch {
+		case token != nil && *token == "":
+			// A request with an empty token ID would revoke all of the principal's roles and
+			// tokens.
+			return command.Usagef("--token must not be empty: specify a token ID from 'stave access list'")
+		case token != nil && len(args) > 1:
+			return command.Usagef("--token cannot be combined with a role")
+		case token != nil:
+			req.TokenId = *token
+		case len(args) > 1:
+			req.Permission, err = parsePermission(args[1:])
+			if err != nil {
+				return err
+			}
+		}
+
+		r, err := conn.Access.Revoke(ctx, req)
+		if err != nil {
+			return err
+		}
+		if !r.GetResult().GetChanged() && !inv.WantsJSON() {
+			inv.Notice("nothing changed: %s has no such role or token", args[0])
+		}
+		return showPrincipal(inv, args[0], r)
+	})
+
+	command.OptionalFlag(c.Flags(), c.Flags().StringVar, &token, "token", "", "ID of the token to revoke")
+	return c
+}
+
+func accessList(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "list", Short: "List principals with their roles and tokens",
+		Annotations: command.ReadsCluster(),
+		Long:        "List principals with their roles and tokens, sorted by name. Only operators can see other\nprincipals.",
+		Example:     "  stave access list",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		req := &pb.ListPrincipalsRequest{Consistency: inv.ReadConsistency()}
+		list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName, req)
+		if err != nil {
+			return err
+		}
+		if len(list.GetPrincipals()) == 0 && !inv.WantsJSON() {
+			inv.Notice("no permissions found: either you have none, " +
+				"or none have been granted yet and every certificate has full access")
+		}
+		return showPrincipals(inv, list, list.GetPrincipals()...)
+	})
+}
+
+// issuedToken is the JSON output of 'stave access token'.
+type issuedToken struct {
+	Principal    string `json:"principal"`
+	ID           string `json:"token_id"`
+	ExpireTimeMs int64  `json:"expire_time_ms,string"`
+	Token        string `json:"token"`
+}
+
+func accessToken(inv *command.Invocation) *cobra.Command {
+	var ttl time.Duration
+	c := inv.Subcommand(&cobra.Command{
+		Use: "token NAME", Short: "Create a token for a client that has no certificate",
+		Long: `Create and print a token that authenticates a client as the given principal, which must
+already have a role. The cluster stores only a hash, so the token cannot be shown again.
+
+The client also needs the cluster's ca.crt. Over HTTP, send the token in the header
+'Authorization: Bearer TOKEN'.`,
+		Example: `  stave access token etl --ttl 720h > etl.token
+  stave table list shop --certs-dir certs --token-file etl.token`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		if maximum := time.Duration(catalog.MaxTokenTTL) * time.Millisecond; ttl < time.Second || ttl > maximum {
+			return command.Usagef("invalid --ttl %s: must be between 1s and %s", ttl, maximum)
+		}
+
+		text, hash := api.NewToken(args[0])
+		r, err := conn.Access.AddToken(ctx, &pb.AddTokenRequest{Principal: args[0], Hash: hash, TtlMs: ttl.Milliseconds()})
+		if err != nil {
+			return err
+		}
+
+		created := issuedToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
+		for _, t := range r.GetPrincipal().GetTokens() {
+			if t.GetTokenId() == created.ID {
+				created.ExpireTimeMs = t.GetExpireTimeMs()
+			}
+		}
+
+		if inv.WantsJSON() {
+			return inv.Show(created, nil)
+		}
+
+		inv.Notice("token %s for %s expires on %s; to revoke it earlier, run 'stave access revoke %s --token %s'",
+			created.ID, args[0], time.UnixMilli(created.ExpireTimeMs).UTC().Format("2006-01-02 15:04 MST"), args[0], created.ID)
+		return inv.Print(text + "\n")
+	})
+
+	c.Flags().DurationVar(&ttl, "ttl", 90*day, "lifetime of the token, up to ten years")
+	return c
+}

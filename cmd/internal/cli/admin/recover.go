@@ -1,0 +1,141 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// recovery is the JSON output of 'stave recover plan'.
+type recovery struct {
+	Voters int `json:"voters"`
+	// Reachable is the number of voters that responded.
+	Reachable int `json:"reachable"`
+	// Lost reports whether the cluster has lost its quorum.
+	Lost bool `json:"majority_lost"`
+	// Best is the member with the most complete log.
+	Best string `json:"best,omitempty"`
+	// Missing describes the writes that Best may not have.
+	Missing string             `json:"may_be_missing,omitempty"`
+	Steps   []string           `json:"steps"`
+	Members []wire.JSONMessage `json:"members"`
+}
+
+// RecoverCommand returns 'stave recover'.
+func RecoverCommand(inv *command.Invocation) *cobra.Command {
+	return command.Group("recover", "Recover from the loss of cluster members", recoverPlan(inv))
+}
+
+func recoverPlan(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
+		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
+be missing, and the commands to recover the cluster. This command makes no changes. It
+contacts one node, which queries the others, so set --endpoints to a surviving node.`,
+		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
+		if err != nil {
+			return err
+		}
+		if command.HasCondition(r, "REMOVED") {
+			return command.Localf("node %s was removed from the cluster and does not know its current state: "+
+				"specify another node with --endpoints", r.GetNodeId())
+		}
+
+		p := planRecovery(r)
+		g := command.NewGrid("NODE", "ROLE", "REACHABLE", "LOG TERM", "LOG INDEX", "LAST LEADER CONTACT")
+		for _, m := range r.GetMembers() {
+			lastContact := "-"
+			if m.LastContactMs != nil {
+				lastContact = command.Millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
+			}
+			g.Add(m.GetMember().GetNodeId(), command.EnumText(m.GetRole(), "unknown"), m.GetReachable(),
+				command.OrDash(m.LogTerm), command.OrDash(m.LogIndex), lastContact)
+		}
+
+		if err := inv.Show(p, g); err != nil {
+			return err
+		}
+		if inv.WantsJSON() {
+			return nil
+		}
+		return inv.Print("\n" + strings.Join(p.Steps, "\n") + "\n")
+	})
+}
+
+// planRecovery derives recovery steps from a status response. The request must have set
+// QueryMembers.
+func planRecovery(st *pb.StatusResponse) recovery {
+	members := st.GetMembers()
+	var p recovery
+	p.Voters, p.Reachable = countReachableVoters(st)
+	var unreachable []string
+	for _, m := range members {
+		p.Members = append(p.Members, wire.JSONMessage{Message: m})
+		if !m.GetReachable() {
+			unreachable = append(unreachable, m.GetMember().GetNodeId())
+		}
+	}
+
+	counted := fmt.Sprintf("%d of %d voters are reachable", p.Reachable, p.Voters)
+	p.Lost = 2*p.Reachable <= p.Voters
+	switch {
+	case p.Lost:
+		p.Steps = []string{
+			fmt.Sprintf("%s, but a quorum requires %d. The cluster cannot accept writes.", counted, p.Voters/2+1),
+			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, "+
+				"and no other steps are needed.", strings.Join(unreachable, ", ")),
+		}
+	case st.GetHeader().GetLeader().GetNodeId() == "":
+		p.Steps = []string{
+			counted + ", which is a quorum, but there is no leader. If this lasts longer than a minute, " +
+				"run 'stave cluster status' to see what prevents an election.",
+			"If it shows no cause, restart the unreachable members with their data directories: " +
+				"a member removal may have been interrupted.",
+		}
+	case len(unreachable) == 0:
+		p.Steps = []string{counted + ". There is nothing to recover."}
+		return p
+	default:
+		p.Steps = []string{
+			counted + ", which is a quorum, so no data is lost. If a member is permanently lost, remove it and add a new node:",
+		}
+		for _, id := range unreachable {
+			p.Steps = append(p.Steps, "  stave cluster remove "+id)
+		}
+		return p
+	}
+
+	best := slices.MaxFunc(members, func(a, b *pb.MemberStatus) int {
+		return cmp.Or(cmp.Compare(a.GetLogTerm(), b.GetLogTerm()), cmp.Compare(a.GetLogIndex(), b.GetLogIndex()))
+	})
+	if !best.GetReachable() {
+		return p
+	}
+
+	p.Best = best.GetMember().GetNodeId()
+	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
+	p.Steps = append(p.Steps,
+		fmt.Sprintf("If that does not help, or they are permanently lost, recover from %s, "+
+			"which has the most up-to-date log. It may be missing %s.", p.Best, p.Missing),
+		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
+		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: "+
+			"stave snapshot save left.stave --data-dir DIR", p.Best),
+		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
+		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore left.stave --yes")
+	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
+		p.Steps = append(p.Steps,
+			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
+	}
+	return p
+}

@@ -1,0 +1,265 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/snapshots"
+)
+
+// snapshotChunk is the number of bytes of a snapshot file sent per message.
+const snapshotChunk = 256 << 10
+
+// SnapshotCommand returns 'stave snapshot'.
+func SnapshotCommand(inv *command.Invocation) *cobra.Command {
+	return command.Group("snapshot", "Save, verify and restore cluster snapshots",
+		snapshotSave(inv),
+		snapshotCheck(inv, "inspect FILE",
+			"Show the header of a snapshot file without verifying its rows (offline)", snapshots.Inspect),
+		snapshotCheck(inv, "verify FILE",
+			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
+				return snapshots.Verify(r, state.CurrentLevel)
+			}),
+		snapshotRestore(inv),
+		snapshotList(inv))
+}
+
+func snapshotSave(inv *command.Invocation) *cobra.Command {
+	var dir string
+	c := &cobra.Command{
+		Use: "save FILE", Short: "Save a snapshot of the cluster state to a file",
+		Annotations: command.ReadsCluster(),
+		Long: `Save a snapshot of the cluster state to FILE, or to standard output if FILE is -. The
+snapshot includes every write that was acknowledged before the command started. An existing
+file is replaced atomically once the snapshot is complete.
+
+If the cluster has permanently lost its quorum, use --data-dir to save the state from the
+data directory of a stopped node, including its entire log. The directory is not modified;
+a temporary copy is created next to FILE, or in TMPDIR. If several directories are available,
+choose the one whose log has the highest term, and then the highest index.
+
+If the node cannot be stopped, set --endpoints to that node only and use --consistency
+at-least:REV to save the state that it has applied.`,
+		Example: "  stave snapshot save backup.stave\n  stave snapshot save left.stave --data-dir /var/lib/stave",
+		RunE: func(c *cobra.Command, args []string) error {
+			write := func(f func(io.Writer) error) error { return command.WriteFile(args[0], f) }
+			if args[0] == "-" {
+				if command.IsTerminal(inv.Stdout) {
+					return command.Usagef("cannot write a binary snapshot to a terminal: specify a file or redirect the output")
+				}
+				write = inv.WriteOut
+			}
+			if c.Flags().Changed("data-dir") {
+				return saveDirectory(c.Context(), inv, args[0], dir, write)
+			}
+
+			var first *pb.SnapshotChunk
+			err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+				err := write(func(w io.Writer) (err error) {
+					first, err = conn.SaveSnapshot(ctx, inv.ReadConsistency(), w)
+					return err
+				})
+				if err != nil && command.ExitCode(err) == command.ExitUnavailable {
+					return withQuorumHint(ctx, conn, err, args[0])
+				}
+				return err
+			})
+			if args[0] == "-" {
+				return err
+			}
+			if err != nil {
+				return err
+			}
+			return inv.ShowSaved(first)
+		},
+	}
+
+	c.Flags().StringVar(&dir, "data-dir", "",
+		"read from the data directory of a stopped node instead of a running cluster")
+	return c
+}
+
+// savedDirectory is the JSON output of 'stave snapshot save --data-dir'.
+type savedDirectory struct {
+	Incarnation command.Incarnation `json:"incarnation"`
+	Revision    uint64              `json:"revision,string"`
+	LogTerm     uint64              `json:"log_term,string"`
+	LogIndex    uint64              `json:"log_index,string"`
+	// CommittedIndex is the last log index that is known to be committed.
+	CommittedIndex uint64 `json:"committed_index,string"`
+}
+
+// saveDirectory writes the state of a stopped node to a file.
+func saveDirectory(
+	ctx context.Context, inv *command.Invocation, path, dir string, write func(func(io.Writer) error) error,
+) error {
+	scratch := filepath.Dir(path)
+	info, err := os.Stat(path)
+	isSpecial := err == nil && !info.Mode().IsRegular()
+	if path == "-" || isSpecial {
+		scratch = "" // path is a pipe or a device, so use the system's temporary directory
+	}
+
+	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
+	switch {
+	case errors.Is(err, raftnode.ErrDirInUse):
+		return command.Localf("%w: stop the node, or omit --data-dir and specify the node with --endpoints", err)
+	case err != nil:
+		return command.Localf("read data directory: %w", err)
+	case st.Incarnation().IsZero():
+		return command.Localf("%s contains no state: the node was never part of a cluster with a leader", dir)
+	}
+
+	if err := write(func(w io.Writer) error {
+		return snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()})
+	}); err != nil {
+		return err
+	}
+	if log.Last > log.Snapshot {
+		inv.Notice("entries %d to %d were replayed from the log: "+
+			"the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
+	}
+
+	v := savedDirectory{
+		Incarnation:    command.Incarnation(st.Incarnation()),
+		Revision:       uint64(st.Revision()),
+		LogTerm:        log.Term,
+		LogIndex:       log.Last,
+		CommittedIndex: log.Snapshot,
+	}
+	g := command.NewGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
+	g.Add(v.Incarnation, v.Revision, v.LogTerm, v.LogIndex, v.CommittedIndex)
+	if path == "-" {
+		return g.Write(inv.Stderr)
+	}
+	return inv.Show(v, g)
+}
+
+// snapshotHeader is the JSON output of 'stave snapshot inspect' and 'stave snapshot verify'.
+type snapshotHeader struct {
+	File         string              `json:"file"`
+	Version      uint8               `json:"version"`
+	FeatureLevel uint32              `json:"feature_level"`
+	ClusterID    string              `json:"cluster_id"`
+	Incarnation  command.Incarnation `json:"incarnation"`
+	Revision     uint64              `json:"revision,string"`
+	WallClockMs  int64               `json:"wall_clock_ms,string"`
+	Hash         string              `json:"hash"`
+	Rows         snapshotRows        `json:"rows"`
+}
+
+// snapshotRows holds the row counts of a snapshot file.
+type snapshotRows struct {
+	Databases     uint64 `json:"databases,string"`
+	Tables        uint64 `json:"tables,string"`
+	Partitions    uint64 `json:"partitions,string"`
+	Servers       uint64 `json:"servers,string"`
+	Members       uint64 `json:"members,string"`
+	Keys          uint64 `json:"keys,string"`
+	Counters      uint64 `json:"counters,string"`
+	Imports       uint64 `json:"imports,string"`
+	Dropped       uint64 `json:"dropped,string"`
+	Rebalances    uint64 `json:"rebalances,string"`
+	Clients       uint64 `json:"clients,string"`
+	Results       uint64 `json:"results,string"`
+	RemoteStorage uint64 `json:"storage_records,string"`
+	Principals    uint64 `json:"principals,string"`
+	Past          uint64 `json:"past_partitions,string"`
+	Events        uint64 `json:"events,string"`
+	Restores      uint64 `json:"restores,string"`
+	Restored      uint64 `json:"restored,string"`
+	Znodes        uint64 `json:"znodes,string"`
+}
+
+func snapshotCheck(
+	inv *command.Invocation, use, short string, check func(io.Reader) (snapshots.Header, error),
+) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: short, Annotations: command.WorksOffline()}
+	c.Example = fmt.Sprintf("  stave snapshot %s backup.stave", c.Name())
+	c.RunE = func(c *cobra.Command, args []string) error {
+		var h snapshots.Header
+		if err := withSnapshot(c.Context(), inv, args[0], func(path string) (err error) {
+			h, err = checkSnapshot(path, check)
+			return err
+		}); err != nil {
+			return err
+		}
+
+		r := h.Rows
+		v := snapshotHeader{
+			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID,
+			Incarnation: command.Incarnation(h.Incarnation),
+			Revision:    uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash),
+			Rows: snapshotRows(r),
+		}
+
+		g := command.NewGrid()
+		g.Add("file", v.File)
+		g.Add("format version", v.Version)
+		g.Add("feature level", v.FeatureLevel)
+		g.Add("cluster", v.ClusterID)
+		g.Add("incarnation", v.Incarnation)
+		g.Add("revision", v.Revision)
+		g.Add("state hash", v.Hash)
+		g.Add("rows", fmt.Sprintf(
+			"%d databases, %d tables, %d partitions, %d keys, %d znodes, %d tablet servers, %d clients, %d events",
+			r.Databases, r.Tables, r.Partitions, r.Keys, r.Znodes, r.Servers, r.Clients, r.Events))
+		return inv.Show(v, g)
+	}
+	return c
+}
+
+// checkSnapshot runs the check function on a snapshot file. It maps failures to the error codes
+// that a restore of the file would return.
+func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error)) (snapshots.Header, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return snapshots.Header{}, command.Localf("open snapshot: %w", err)
+	}
+	defer f.Close() //nolint:errcheck // the file is read-only
+
+	h, err := check(f)
+	switch {
+	case err == nil:
+		return h, nil
+	case errors.Is(err, snapshots.ErrLevel):
+		return h, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf("%s: %s", path, err)}
+	case errors.Is(err, snapshots.ErrCorrupt), errors.Is(err, snapshots.ErrTruncated):
+		return h, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf("%s: %s", path, err)}
+	default:
+		return h, command.Localf("read %s: %w", path, err)
+	}
+}
+
+// withQuorumHint adds a hint to err if too few voters are reachable to form a quorum. The hint
+// explains how to save a snapshot from a stopped node.
+func withQuorumHint(ctx context.Context, conn *command.Connection, err error, file string) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+
+	r, serr := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
+	if serr != nil {
+		return err
+	}
+
+	voters, reachable := countReachableVoters(r)
+	if 2*reachable > voters {
+		return err
+	}
+
+	return command.Advise(err, "%d of %d voters are reachable: if the others are permanently lost, "+
+		"stop the remaining nodes and run 'stave snapshot save %s --data-dir DIR' to save the state from a data directory",
+		reachable, voters, file)
+}

@@ -1,0 +1,240 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/snapshots"
+)
+
+// restoreResult is the JSON output of 'stave snapshot restore'.
+type restoreResult struct {
+	Incarnation       command.Incarnation `json:"incarnation"`
+	Revision          uint64              `json:"revision,string"`
+	SourceIncarnation command.Incarnation `json:"source_incarnation"`
+	SourceRevision    uint64              `json:"source_revision,string"`
+	SessionGraceMs    int64               `json:"session_grace_ms,string"`
+	ServerGraceMs     int64               `json:"server_grace_ms,string"`
+	// Tokens lists the unexpired tokens that were restored from the snapshot.
+	Tokens []restoredToken `json:"restored_tokens,omitempty"`
+}
+
+type restoredToken struct {
+	Principal string `json:"principal"`
+	ID        string `json:"token_id"`
+}
+
+func unexpiredTokens(st *state.State) (out []restoredToken) {
+	for p := range st.Principals() {
+		for _, t := range p.Tokens {
+			if time.Now().UnixMilli() < int64(t.ExpireTime) {
+				out = append(out, restoredToken{Principal: p.Name, ID: t.ID()})
+			}
+		}
+	}
+	return out
+}
+
+// hasAccessList reports whether the cluster has any principals. It returns false if the query
+// fails. If the cluster has principals, a restore keeps them and ignores the snapshot's principals.
+func hasAccessList(ctx context.Context, conn *command.Connection) bool {
+	list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName,
+		&pb.ListPrincipalsRequest{})
+	return err == nil && len(list.GetPrincipals()) > 0
+}
+
+func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
+	inv.Notice("permissions and tokens were restored from the snapshot, " +
+		"including any that were revoked after it was taken: review them with 'stave access list'")
+	for _, t := range tokens {
+		inv.Notice("restored token: to revoke it, run 'stave access revoke %s --token %s'", t.Principal, t.ID)
+	}
+}
+
+func snapshotRestore(inv *command.Invocation) *cobra.Command {
+	var yes bool
+	var grace *time.Duration
+	c := &cobra.Command{
+		Use: "restore FILE", Short: "Replace the cluster state with a snapshot",
+		Long: `Replace the state of the entire cluster with a snapshot. The restore starts a new
+incarnation, so all watches, cached layouts and registered clients fail with RESTORED. The
+file is verified locally before it is sent, and again by the leader before anything is
+changed. FILE can also be - for standard input, or the URL of a backup, such as
+s3://BUCKET/PREFIX/NAME.
+
+All sessions and tablet server leases are revoked. No lock or lease is granted during a
+grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
+that they do not repeat. See docs/guides/restore.md.
+
+The current state of the cluster is lost. The command prompts for confirmation, and
+requires --yes if standard input is not a terminal.`,
+		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
+		RunE: func(c *cobra.Command, args []string) error {
+			var graceMs *uint32
+			if grace != nil {
+				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
+					return command.Usagef("invalid --grace-period %s: must be between 0 and 1h", grace)
+				}
+				ms := uint32(grace.Milliseconds())
+				graceMs = &ms
+			}
+			if args[0] == "-" && !yes {
+				return command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
+			}
+
+			return withSnapshot(c.Context(), inv, args[0], func(path string) error {
+				return restoreFile(c.Context(), inv, args[0], path, yes, graceMs)
+			})
+		},
+	}
+
+	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
+		"time during which no locks or leases are granted (default: computed from their TTLs)")
+	return c
+}
+
+// restoreFile verifies and restores the snapshot file at path. The name argument identifies the
+// snapshot in the confirmation prompt.
+func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, yes bool, graceMs *uint32) error {
+	var hasPrincipals bool
+	var tokens []restoredToken
+	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
+		s, err := snapshots.Read(r, state.CurrentLevel)
+		if err != nil {
+			return snapshots.Header{}, err
+		}
+		hasPrincipals = s.State.AuthorizationEnabled()
+		tokens = unexpiredTokens(s.State)
+		return s.Header, nil
+	})
+	if err != nil {
+		return err
+	}
+
+	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
+		"%d databases, %d tables, %d keys)?",
+		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
+	if err := inv.Confirm(ctx, yes, question); err != nil {
+		return err
+	}
+
+	return inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
+		retryCtx, cancel := inv.WithTimeout(ctx)
+		defer cancel()
+
+		restoresAccess := hasPrincipals && !hasAccessList(retryCtx, conn)
+		r, err := restoreSnapshot(ctx, retryCtx, conn, path, graceMs)
+		if err != nil {
+			return err
+		}
+
+		v := restoreResult{
+			Incarnation: command.IncarnationOf(r), Revision: r.GetHeader().GetRevision(),
+			SourceIncarnation: command.Incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
+			SessionGraceMs: r.GetSessionGraceMs(), ServerGraceMs: r.GetServerGraceMs(),
+		}
+		if restoresAccess {
+			v.Tokens = tokens
+			if !inv.WantsJSON() {
+				warnRestoredAccess(inv, tokens)
+			}
+		}
+		if v.SessionGraceMs+v.ServerGraceMs > 0 && !inv.WantsJSON() {
+			inv.Notice("grace period: new locks are delayed by %s, and tablet server leases by %s",
+				time.Duration(v.SessionGraceMs)*time.Millisecond, time.Duration(v.ServerGraceMs)*time.Millisecond)
+		}
+
+		g := command.NewGrid("INCARNATION", "REVISION", "SOURCE INCARNATION", "SOURCE REVISION")
+		g.Add(v.Incarnation, v.Revision, v.SourceIncarnation, v.SourceRevision)
+		return inv.Show(v, g)
+	})
+}
+
+// restoreSnapshot sends a snapshot file to the leader. It retries after NOT_LEADER until retryCtx
+// is done, because that error guarantees that nothing was restored. It does not retry after other
+// errors, because the cluster cannot detect a duplicate restore.
+func restoreSnapshot(
+	ctx, retryCtx context.Context, conn *command.Connection, path string, graceMs *uint32,
+) (*pb.SnapshotRestoreResponse, error) {
+	for {
+		r, err := sendSnapshot(ctx, conn.Cluster, path, graceMs)
+		err = command.APIError(err)
+		if !errors.Is(err, catalog.ErrNotLeader) {
+			return r, err
+		}
+		if expired := platform.Sleep(retryCtx, restorePause); expired != nil {
+			return nil, err
+		}
+	}
+}
+
+// restorePause is the pause before the next attempt to find a leader.
+const restorePause = 100 * time.Millisecond
+
+// restoreOutcome classifies the error from a restore. If the connection was lost before the whole
+// file was sent, the restore did not take effect. If the connection was lost later, the outcome is
+// unknown.
+func restoreOutcome(err error, whole bool) error {
+	err = command.APIError(err)
+	rpc, connectionLost := errors.AsType[*api.RPCError](err)
+	switch {
+	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && connectionLost:
+		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the restore was not confirmed: " + err.Error() +
+			"; if it took effect, 'stave cluster status' shows a new incarnation"}
+	case !connectionLost:
+		return err
+	}
+
+	return &catalog.Error{
+		Code:    catalog.ErrUnavailable,
+		Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message,
+	}
+}
+
+func sendSnapshot(
+	ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32,
+) (*pb.SnapshotRestoreResponse, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, command.Localf("open snapshot: %w", err)
+	}
+	defer f.Close() //nolint:errcheck // the file is read-only
+
+	stream, err := c.SnapshotRestore(ctx)
+	if err != nil {
+		return nil, restoreOutcome(err, false)
+	}
+
+	buf := make([]byte, snapshotChunk)
+	for {
+		n, err := io.ReadFull(f, buf)
+		last := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+		if err != nil && !last {
+			return nil, command.Localf("read %s: %w", path, err)
+		}
+
+		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
+		closedByServer := errors.Is(err, io.EOF)
+		sentAll := last && err == nil
+		if closedByServer || sentAll {
+			r, err := stream.CloseAndRecv() // CloseAndRecv also returns the error that closed the stream
+			return r, restoreOutcome(err, last)
+		}
+		if err != nil {
+			return nil, restoreOutcome(err, false)
+		}
+	}
+}

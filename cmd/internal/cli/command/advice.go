@@ -1,0 +1,116 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+)
+
+// advice wraps an error with a hint about which flag or command to use next.
+type advice struct {
+	err  error
+	text string
+}
+
+func (e *advice) Error() string { return e.err.Error() + "; " + e.text }
+
+func (e *advice) Unwrap() error { return e.err }
+
+// Advise appends a hint to the message of err, and keeps its code.
+func Advise(err error, format string, args ...any) error {
+	return &advice{err: APIError(err), text: fmt.Sprintf(format, args...)}
+}
+
+// reasonHints maps a rejection reason to a hint that names the flag or command to use. The CLI adds
+// these hints because server messages refer only to the API.
+var reasonHints = map[catalog.Reason]string{
+	catalog.ReasonTokenLimit:         "use 'stave access revoke PRINCIPAL --token ID'",
+	catalog.ReasonOperatorRequired:   "use 'stave access grant PRINCIPAL operator'",
+	catalog.ReasonPermissionRequired: "use 'stave access grant PRINCIPAL ROLE DATABASE'",
+	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
+	catalog.ReasonDataLoss:           "to elect it anyway and lose those rows, add --accept-data-loss",
+	catalog.ReasonLakeNotRescaled:    "after rescaling the lake table, rerun this command with --no-propagate",
+	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
+	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
+}
+
+// withHint appends the command-line hint for err, if there is one.
+func withHint(err error) error {
+	var rejected *catalog.Error
+	switch {
+	case errors.Is(err, catalog.ErrSecurityDisabled):
+		return Advise(err, "create certificates with 'stave cert ca', and start all nodes with --certs-dir")
+	case errors.Is(err, catalog.ErrBucketMaxNum), errors.Is(err, catalog.ErrPartitionMaxNum):
+		return Advise(err, "use 'stave cluster limits' to raise the limit")
+	case errors.As(err, &rejected) && reasonHints[rejected.Reason] != "":
+		return Advise(err, "%s", reasonHints[rejected.Reason])
+	}
+	return err
+}
+
+// withEndpointHint rewrites the error from a call that did not reach any node. The new error
+// reports where the endpoints came from and how to override them.
+func (inv *Invocation) withEndpointHint(err error) error {
+	var call *client.CallError
+	var noNode *client.NoNodeError
+	if !errors.As(err, &call) || call.Attempts > 0 || !errors.As(err, &noNode) {
+		return err
+	}
+	if call.Code == catalog.ErrAuthenticate { // a node responded, so the endpoints are correct
+		return &catalog.Error{Code: call.Code, Message: call.Last.Error()}
+	}
+
+	endpoints, from := inv.ResolveEndpoints()
+	if len(inv.Endpoints) == 0 && from == "--endpoints" {
+		from = "default"
+	}
+
+	plain := &catalog.Error{Code: call.Code, Message: noNode.Error()}
+	if errors.Is(noNode, client.ErrTLSRequired) {
+		return Advise(plain, "set --certs-dir or STAVE_CERTS_DIR")
+	}
+	if !noNode.DialFailed() {
+		return plain
+	}
+
+	return Advise(plain,
+		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, "+
+			"or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
+}
+
+// RecoverAdvice is the hint for errors caused by a missing leader.
+const RecoverAdvice = "run 'stave recover plan' to see which nodes are reachable and how to recover"
+
+// withRecoverHint adds RecoverAdvice to err if the responding nodes do not know a leader.
+func withRecoverHint(err error) error {
+	var given *advice
+	if ExitCode(err) != ExitUnavailable || errors.As(err, &given) || !noLeaderKnown(err) {
+		return err
+	}
+	return Advise(err, RecoverAdvice)
+}
+
+// noLeaderKnown reports whether a node rejected a call because it does not know a leader.
+func noLeaderKnown(err error) bool {
+	var notLeader *catalog.NotLeaderError
+	if errors.As(err, &notLeader) && notLeader.Leader == "" {
+		return true
+	}
+	var call *client.CallError
+	if !errors.As(err, &call) {
+		return false
+	}
+	return slices.ContainsFunc(call.AddressErrors, func(r client.AddressError) bool {
+		return errors.As(r.Err, &notLeader) && notLeader.Leader == ""
+	})
+}
+
+// HasCondition reports whether the responding node has the condition with the given code.
+func HasCondition(st *pb.StatusResponse, code string) bool {
+	return slices.ContainsFunc(st.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == code })
+}

@@ -1,0 +1,157 @@
+package command
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// Grid is a text table.
+type Grid struct {
+	head []string
+	rows [][]string
+}
+
+// NewGrid returns a table with the given column titles, which are optional.
+func NewGrid(head ...string) *Grid { return &Grid{head: head} }
+
+// Add appends a row; values are formatted as fmt.Sprint does.
+func (g *Grid) Add(values ...any) {
+	row := make([]string, len(values))
+	for i, v := range values {
+		row[i] = OneLine(fmt.Sprint(v))
+		if row[i] == "" {
+			row[i] = "-"
+		}
+	}
+	g.rows = append(g.rows, row)
+}
+
+// Write prints the grid with aligned columns and no trailing spaces.
+func (g *Grid) Write(w io.Writer) error {
+	var in, b strings.Builder
+	if len(g.head) > 0 {
+		in.WriteString(strings.Join(g.head, "\t") + "\n")
+	}
+
+	for _, row := range g.rows {
+		in.WriteString(strings.Join(row, "\t") + "\n")
+	}
+
+	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	if _, err := io.WriteString(t, in.String()); err != nil {
+		return err
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+
+	for line := range strings.Lines(b.String()) {
+		if _, err := fmt.Fprintln(w, strings.TrimRight(line, " \n")); err != nil {
+			return Localf("write output: %w", err)
+		}
+	}
+	return nil
+}
+
+// Print writes a string to standard output.
+func (inv *Invocation) Print(text string) error {
+	if _, err := io.WriteString(inv.Stdout, text); err != nil {
+		return Localf("write output: %w", err)
+	}
+	return nil
+}
+
+// Warn writes a line to standard error.
+func (inv *Invocation) Warn(format string, args ...any) {
+	// There is nowhere else to report the error.
+	_, _ = fmt.Fprintln(inv.Stderr, OneLine(fmt.Sprintf(format, args...)))
+}
+
+// Show prints v if the output format is JSON, and prints the grid otherwise. If a command
+// corresponds to an API call, v is the response message, so that the JSON output matches the HTTP
+// API.
+func (inv *Invocation) Show(v any, g *Grid) error {
+	if !inv.WantsJSON() {
+		return g.Write(inv.Stdout)
+	}
+	if err := wire.WriteJSON(inv.Stdout, v); err != nil {
+		return Localf("write output: %w", err)
+	}
+	return nil
+}
+
+// ShowResult prints the incarnation and revision of a response that contains no object.
+func (inv *Invocation) ShowResult(r Response) error {
+	g := NewGrid("INCARNATION", "REVISION")
+	g.Add(IncarnationOf(r), r.GetHeader().GetRevision())
+	return inv.Show(r, g)
+}
+
+// savedState is the JSON output of a command that saves the state to a file.
+type savedState struct {
+	Incarnation Incarnation `json:"incarnation"`
+	Revision    uint64      `json:"revision,string"`
+}
+
+// ShowSaved prints the incarnation and revision of a saved snapshot or export. It reads both from
+// the last message of the stream.
+func (inv *Invocation) ShowSaved(last Response) error {
+	v := savedState{Incarnation: IncarnationOf(last), Revision: last.GetHeader().GetRevision()}
+	g := NewGrid("INCARNATION", "REVISION")
+	g.Add(v.Incarnation, v.Revision)
+	return inv.Show(v, g)
+}
+
+// Response is a response message of the API.
+type Response interface {
+	proto.Message
+	GetHeader() *pb.ResponseHeader
+}
+
+// Incarnation is the form of catalog.Incarnation that commands print. It has the same JSON encoding
+// as pb.Incarnation.
+type Incarnation struct {
+	Number uint64 `json:"number,string"`
+	Random uint64 `json:"random,string"`
+}
+
+// IncarnationOf returns the incarnation in the header of a response.
+func IncarnationOf(r Response) Incarnation {
+	return Incarnation(api.IncarnationFromProto(r.GetHeader().GetIncarnation()))
+}
+
+// String returns the form that flags accept, or "" for the zero incarnation.
+func (i Incarnation) String() string {
+	if i == (Incarnation{}) {
+		return ""
+	}
+	return catalog.Incarnation(i).String()
+}
+
+// NewProgress returns a progress callback that prints a line every two seconds and at the end of
+// each step. Unlike a progress bar, this output is also readable in a log file.
+func (inv *Invocation) NewProgress(unit string) func(step string, done, total int) {
+	last := time.Now()
+	return func(step string, done, total int) {
+		due := done == total || time.Since(last) >= 2*time.Second
+		if due && !inv.WantsJSON() {
+			inv.Warn("%s: %d of %d %s", step, done, total, unit)
+			last = time.Now()
+		}
+	}
+}
+
+// Notice prints a message that is not an error.
+func (inv *Invocation) Notice(format string, args ...any) {
+	inv.Warn("notice: "+format, args...)
+}

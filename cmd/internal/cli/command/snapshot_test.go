@@ -1,0 +1,28 @@
+package command
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestOpenBackups_InvalidURL(t *testing.T) {
+	for url, want := range map[string]string{
+		"ftp://x": "must be a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`,
+		"s3://b?endpoint=a b": "s3://b",
+	} {
+		if _, err := OpenBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", url, err)
+		}
+	}
+
+	if p, name, remote, err := OpenBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote ||
+		name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
+		t.Errorf("%v %q %t %v", p, name, remote, err)
+	}
+	if _, _, remote, err := OpenBackupFile("s3://b/some/where"); !remote || err == nil {
+		t.Errorf("openBackupFile(directory URL) error = %v, want an error because the URL does not name a backup", err)
+	}
+	if _, _, remote, err := OpenBackupFile("backup.stave"); remote || err != nil {
+		t.Errorf("for a local file, remote = %t and err = %v, want false and nil", remote, err)
+	}
+}

@@ -1,0 +1,2 @@
+// Package node implements the commands that run nodes: server and dev.
+package node

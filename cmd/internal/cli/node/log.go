@@ -1,0 +1,70 @@
+package node
+
+import (
+	"io"
+	"log/slog"
+	"os"
+
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+)
+
+// newLogger returns a logger that writes to standard error.
+func newLogger(inv *command.Invocation, level slog.Level, format string) (*slog.Logger, error) {
+	o := &slog.HandlerOptions{Level: level}
+	switch format {
+	case "text":
+		return slog.New(slog.NewTextHandler(inv.Stderr, o)), nil
+	case "json":
+		return slog.New(slog.NewJSONHandler(inv.Stderr, o)), nil
+	}
+	return nil, command.Usagef("invalid --log-format %q: must be text or json", format)
+}
+
+func parseLevel(s string) (slog.Level, error) {
+	var l slog.Level
+	if err := l.UnmarshalText([]byte(s)); err != nil {
+		return 0, command.Usagef("invalid --log-level %q: must be debug, info, warn or error", s)
+	}
+	return l, nil
+}
+
+// openAudit opens the audit log for appending. If path is "-", the log goes to the given writer
+// instead. If path is empty, audit logging is disabled.
+func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
+	switch path {
+	case "":
+		return nil, io.NopCloser(nil), nil
+	case "-":
+		return auditHandler(out), io.NopCloser(nil), nil
+	}
+
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, nil, command.Localf("--audit-log: %w", err)
+	}
+	if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 { // for example, /dev/stdout
+		pipe := command.NewLossyWriter(f)
+		flushAndClose := func() error {
+			pipe.Flush()
+			return f.Close()
+		}
+		return auditHandler(pipe), closerFunc(flushAndClose), nil
+	}
+	return auditHandler(f), f, nil
+}
+
+type closerFunc func() error
+
+// Close implements io.Closer.
+func (f closerFunc) Close() error { return f() }
+
+// auditHandler returns a JSON handler that omits the level and the message, which are the same in
+// all audit records.
+func auditHandler(w io.Writer) slog.Handler {
+	return slog.NewJSONHandler(w, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.LevelKey || a.Key == slog.MessageKey {
+			return slog.Attr{}
+		}
+		return a
+	}})
+}

@@ -1,0 +1,53 @@
+package node
+
+import (
+	"runtime"
+	"testing"
+)
+
+func TestGCPercent_KeepsHeadroom(t *testing.T) {
+	for _, c := range []struct{ live, headroom uint64 }{
+		{0, minHeadroom},
+		{1 << 20, minHeadroom},
+		{16 << 20, minHeadroom},
+		{256 << 20, minHeadroom},
+		{1 << 30, 512 << 20},
+		{64 << 30, 32 << 30},
+	} {
+		percent := uint64(heapStats{live: c.live}.gcPercent())
+		if got := max(c.live, runtimeMinHeap) * percent / 100; got != c.headroom {
+			t.Errorf("a live heap of %d bytes has a headroom of %d at GOGC=%d, want %d", c.live, got, percent, c.headroom)
+		}
+	}
+}
+
+func TestShouldRelease_OnlyWhenIdleAndWorthwhile(t *testing.T) {
+	previous := heapStats{allocated: 1 << 30}
+	for name, c := range map[string]struct {
+		live, spare, allocated uint64
+		want                   bool
+	}{
+		"after a burst":         {8 << 20, 100 << 20, 100 << 10, true},
+		"under load":            {8 << 20, 100 << 20, 50 << 20, false},
+		"little to free":        {8 << 20, 1 << 20, 0, false},
+		"little for large heap": {4 << 30, 100 << 20, 0, false},
+		"much for large heap":   {4 << 30, 1 << 30, 0, true},
+	} {
+		now := heapStats{live: c.live, spare: c.spare, allocated: previous.allocated + c.allocated}
+		if got := now.shouldRelease(previous); got != c.want {
+			t.Errorf("%s: shouldRelease = %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestNextGC_ReportsCycle(t *testing.T) {
+	const size = 32 << 20
+	kept := make([]byte, size)
+	collected := nextGC()
+	runtime.GC()
+	<-collected
+	if h := readHeap(); h.live < size || h.allocated < size {
+		t.Errorf("heap is %+v, want at least %d live bytes", h, size)
+	}
+	runtime.KeepAlive(kept)
+}

@@ -1,0 +1,163 @@
+package tables
+
+import (
+	"cmp"
+	"context"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// DatabaseCommand returns 'stave database'.
+func DatabaseCommand(inv *command.Invocation) *cobra.Command {
+	return command.Group("database", "Manage databases",
+		databaseCreate(inv), databaseList(inv), databaseGet(inv), databaseAlter(inv), databaseDrop(inv))
+}
+
+func showDatabases(inv *command.Invocation, v any, list ...*pb.Database) error {
+	g := command.NewGrid("NAME", "PROPERTIES", "COMMENT", "REVISION")
+	for _, d := range list {
+		g.Add(d.GetName(), command.PropertiesText(wire.PropertiesFromProto(d.GetProperties())), d.GetComment(),
+			d.GetModRevision())
+	}
+	return inv.Show(v, g)
+}
+
+func showDatabase(inv *command.Invocation, r *pb.DatabaseResponse) error {
+	if r.GetDatabase() == nil {
+		return inv.ShowResult(r)
+	}
+	return showDatabases(inv, r, r.GetDatabase())
+}
+
+func databaseCreate(inv *command.Invocation) *cobra.Command {
+	var r pb.CreateDatabaseRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "create NAME", Short: "Create a database",
+		Example: "  stave database create shop --comment 'orders and clicks' --property owner=web",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		r.Name = args[0]
+		resp, err := conn.Catalog.CreateDatabase(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return showDatabase(inv, resp)
+	})
+	c.Flags().StringVar(&r.Comment, "comment", "", "free-form description")
+	propertyFlag(c.Flags(), &r.Properties, "set a property, as `KEY=VALUE` (can be repeated)")
+	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the database already exists")
+	return c
+}
+
+func databaseList(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "list", Short: "List all databases",
+		Annotations: command.ReadsCluster(),
+		Example:     "  stave database list -o json",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		req := &pb.ListDatabasesRequest{Consistency: inv.ReadConsistency()}
+		list, err := command.Collect[pb.ListDatabasesResponse](ctx, conn, pb.Catalog_ListDatabases_FullMethodName, req)
+		if err != nil {
+			return err
+		}
+		return showDatabases(inv, list, list.GetDatabases()...)
+	})
+}
+
+func databaseGet(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "get NAME", Short: "Show a database",
+		Annotations: command.ReadsCluster(),
+		Example:     "  stave database get shop",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		resp, err := conn.Catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{
+			Consistency: inv.ReadConsistency(), Name: args[0],
+		})
+		if err != nil {
+			return err
+		}
+		return showDatabase(inv, resp)
+	})
+}
+
+func databaseAlter(inv *command.Invocation) *cobra.Command {
+	var r pb.AlterDatabaseRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "alter NAME", Short: "Change a database's comment and properties",
+		Example: "  stave database alter shop --property owner=data --reset tier",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		if len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
+			return command.Usagef("nothing to change: specify --comment, --property or --reset")
+		}
+		r.Name = args[0]
+		resp, err := conn.Catalog.AlterDatabase(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return showDatabase(inv, resp)
+	})
+
+	f := c.Flags()
+	command.OptionalFlag(f, f.StringVar, &r.Comment, "comment", "", "new comment")
+	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
+	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
+	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
+	command.OptionalFlag(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0,
+		"fail unless the database is at this revision")
+	return c
+}
+
+func databaseDrop(inv *command.Invocation) *cobra.Command {
+	var r pb.DropDatabaseRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "drop NAME", Short: "Drop a database",
+		Example: "  stave database drop shop --cascade",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		r.Name = args[0]
+		w, err := conn.Catalog.DropDatabase(ctx, &r)
+		if command.IsCode(err, catalog.ErrTooLarge) {
+			if err := dropTables(ctx, conn, r.Name); err != nil {
+				return err
+			}
+			w, err = conn.Catalog.DropDatabase(ctx, &r)
+		}
+		if command.IsCode(err, catalog.ErrDatabaseNotEmpty) {
+			return command.Advise(err, "use --cascade to drop its tables as well")
+		}
+		if err != nil {
+			return err
+		}
+		return inv.ShowResult(w)
+	})
+
+	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
+	return c
+}
+
+// dropTables drops the tables of a database that is too large to drop with one command.
+func dropTables(ctx context.Context, conn *command.Connection, database string) error {
+	req := &pb.ListTablesRequest{Database: database}
+	list, err := command.Collect[pb.ListTablesResponse](ctx, conn, pb.Catalog_ListTables_FullMethodName, req)
+	if err != nil {
+		return err
+	}
+
+	var wg sync.WaitGroup
+	errs := make([]error, 64) // concurrent commands share log entries
+	for worker := range errs {
+		wg.Go(func() {
+			for i := worker; i < len(list.GetTables()) && errs[worker] == nil; i += len(errs) {
+				errs[worker] = conn.DropTable(ctx, list.GetTables()[i].GetPath())
+			}
+		})
+	}
+
+	wg.Wait()
+	return cmp.Or(errs...)
+}

@@ -1,0 +1,74 @@
+package tables
+
+import (
+	"bufio"
+	"context"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// ExportCommand returns 'stave export'.
+func ExportCommand(inv *command.Invocation) *cobra.Command {
+	var file string
+	c := &cobra.Command{
+		Use: "export", Short: "Export the catalog as JSON lines",
+		Annotations: command.ReadsCluster(),
+		Long: `Export a consistent view of the catalog as JSON lines. The output contains the cluster and
+its counters, then the databases, tables, partitions and keys, and finally an end record
+with the row count. Use 'stave import' to load the file into another cluster.`,
+		Example: "  stave export --file catalog.jsonl",
+		RunE: func(c *cobra.Command, _ []string) error {
+			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+				if file == "" || file == "-" {
+					return inv.WriteOut(func(w io.Writer) error {
+						_, err := exportRows(ctx, conn, inv.ReadConsistency(), w)
+						return err
+					})
+				}
+				var last *pb.ExportResponse
+				err := command.WriteFile(file, func(w io.Writer) (err error) {
+					last, err = exportRows(ctx, conn, inv.ReadConsistency(), w)
+					return err
+				})
+				if err != nil {
+					return err
+				}
+				return inv.ShowSaved(last)
+			})
+		},
+	}
+
+	c.Flags().StringVar(&file, "file", "",
+		"write atomically to this file instead of standard output (- for standard output)")
+	return c
+}
+
+// exportRows writes all rows at one revision to w, and returns the last message of the stream.
+func exportRows(
+	ctx context.Context, conn *command.Connection, read *pb.Consistency, w io.Writer,
+) (last *pb.ExportResponse, err error) {
+	out := bufio.NewWriterSize(w, 64<<10)
+	stream, err := conn.Catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
+	if err != nil {
+		return nil, err
+	}
+
+	err = command.Receive(stream, func(r *pb.ExportResponse) error {
+		last = r
+		for _, row := range r.GetRows() {
+			if err := wire.WriteJSON(out, row); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return last, out.Flush()
+}

@@ -1,0 +1,121 @@
+package tables
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+)
+
+// LakeCommand returns 'stave lake'.
+func LakeCommand(inv *command.Invocation) *cobra.Command {
+	return command.Group("lake", "Manage the lake snapshots of tables", lakeGet(inv), lakeCommit(inv))
+}
+
+func lakeGet(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "get DB.T", Short: "Show the latest lake snapshot of a table and its log offsets",
+		Annotations: command.ReadsCluster(),
+		Example:     "  stave lake get shop.orders",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		req := &pb.GetLakeSnapshotRequest{Consistency: inv.ReadConsistency(), Table: args[0]}
+		v, err := command.Collect[pb.GetLakeSnapshotResponse](ctx, conn, pb.Storage_GetLakeSnapshot_FullMethodName, req)
+		if err != nil {
+			return err
+		}
+
+		g := command.NewGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS")
+		for _, p := range v.GetOffsets() {
+			var offsets []int64
+			for _, b := range p.GetBuckets() {
+				offsets = append(offsets, b.GetLogOffset())
+			}
+			g.Add(v.GetSnapshotId(), command.OrDash(p.PartitionId), offsets)
+		}
+
+		if len(v.GetOffsets()) == 0 {
+			g.Add(v.GetSnapshotId(), "", "")
+		}
+		return inv.Show(v, g)
+	})
+}
+
+func lakeCommit(inv *command.Invocation) *cobra.Command {
+	var r pb.CommitLakeSnapshotRequest
+	var offsets []string
+	c := inv.Subcommand(&cobra.Command{
+		Use: "commit DB.T SNAPSHOT --offset [PARTITION:]BUCKET=OFFSET", Short: "Commit a lake snapshot of a table",
+		Long: `Atomically record a snapshot as the latest lake snapshot of a table, along with the log
+offset that it covers for each bucket. Buckets that are not specified keep their offsets.
+Tiering services do this through the API. Use this command for repairs and testing.`,
+		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
+	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
+		r.Table = args[0]
+		r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64)
+		if err != nil || r.SnapshotId == 0 {
+			return command.Usagef("invalid snapshot ID %q: must be a positive integer", args[1])
+		}
+
+		named, err := parseOffsets(offsets)
+		if err != nil {
+			return err
+		}
+
+		for name, buckets := range named {
+			o := &pb.LakeOffsets{Buckets: buckets}
+			if name != "" {
+				p, err := conn.Catalog.GetPartition(ctx, &pb.GetPartitionRequest{Table: r.Table, Name: name})
+				if err != nil {
+					return err
+				}
+				o.PartitionId = &p.GetPartition().PartitionId
+			}
+			r.Offsets = append(r.Offsets, o)
+		}
+
+		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int {
+			return cmp.Compare(a.GetPartitionId(), b.GetPartitionId())
+		})
+		resp, err := conn.Storage.CommitLakeSnapshot(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return inv.ShowResult(resp)
+	})
+
+	c.Flags().StringArrayVar(&offsets, "offset", nil,
+		"log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
+	command.OptionalFlag(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0,
+		"fail unless this is the latest snapshot (0 means that there must be none)")
+	return c
+}
+
+// parseOffsets parses [PARTITION:]BUCKET=OFFSET, and returns the offsets by partition name.
+func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
+	out := map[string][]*pb.BucketOffset{}
+	for _, arg := range args {
+		name, rest, ok := strings.Cut(arg, ":")
+		if !ok {
+			name = ""
+			rest = arg
+		}
+		bucket, offset, _ := strings.Cut(rest, "=")
+		b, err1 := strconv.ParseInt(bucket, 10, 32)
+		o, err2 := strconv.ParseInt(offset, 10, 64)
+		if err1 != nil || err2 != nil {
+			return nil, command.Usagef("invalid --offset %q: expected [PARTITION:]BUCKET=OFFSET, such as 2026-11-30:0=1200", arg)
+		}
+		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o})
+	}
+
+	for _, list := range out {
+		slices.SortFunc(list, func(a, b *pb.BucketOffset) int { return cmp.Compare(a.GetBucket(), b.GetBucket()) })
+	}
+	return out, nil
+}

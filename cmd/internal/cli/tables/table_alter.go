@@ -1,0 +1,112 @@
+package tables
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+)
+
+func historyText(h *pb.LayoutEntry) string {
+	return fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
+}
+
+func replicasText(b *pb.BucketState) string {
+	leader := "no leader"
+	if b.Leader != nil {
+		leader = "leader " + command.IntText(b.GetLeader())
+	}
+	return fmt.Sprintf("replicas %v, %s", b.GetReplicas(), leader)
+}
+
+func tableAlter(inv *command.Invocation) *cobra.Command {
+	var r pb.AlterTableRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "alter DB.T", Short: "Add columns to a table, or change its properties and comment",
+		Long: "Append columns to the schema of a table, " +
+			"or change its properties and comment. The two kinds\nof change cannot be combined in one command.",
+		Example: `  stave table alter shop.orders --add-column 'note STRING'
+  stave table alter shop.orders --property owner=web --reset tier`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		if len(r.AddColumns)+len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
+			return command.Usagef("nothing to change: specify --add-column, --property, --reset or --comment")
+		}
+		r.Table = args[0]
+		resp, err := conn.Catalog.AlterTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return showTable(inv, resp)
+	})
+
+	f := c.Flags()
+	columnFlag(f, &r.AddColumns, "add-column", "column to append, as '`NAME TYPE` [-- COMMENT]' (can be repeated)")
+	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
+	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
+	command.OptionalFlag(f, f.StringVar, &r.Comment, "comment", "", "new comment")
+	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
+	command.OptionalFlag(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0,
+		"fail unless the table is at this revision")
+	return c
+}
+
+func tableRescale(inv *command.Invocation) *cobra.Command {
+	var r pb.RescaleTableRequest
+	var buckets *int32
+	var txn command.TxnFlags
+	c := inv.Subcommand(&cobra.Command{
+		Use: "rescale DB.T --buckets N", Short: "Change the bucket count for new partitions",
+		Long: `Atomically set the bucket count for new partitions and increment the layout epoch. Existing
+partitions keep their bucket count. Legacy partitions keep the count that the table had
+before its first rescale. Rescaling to the current count has no effect. The flags of
+'stave kv txn' add conditions and writes to the same atomic step.
+
+If the table has a bucket key and is tiered to Paimon, rescale the lake table first. Then
+pass --no-propagate to confirm that this is done or not needed. Tables that are tiered to
+Iceberg, Hudi or Lance cannot be rescaled.`,
+		Example: "  stave table rescale shop.orders --buckets 8 --expect-epoch 0",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		if buckets == nil {
+			return command.Usagef("--buckets is required")
+		}
+		r.Table = args[0]
+		r.Buckets = *buckets
+		if txn.IsSet() {
+			return inv.RunTxn(ctx, conn, &txn, &pb.TxnRequest{RescaleTable: &r})
+		}
+		resp, err := conn.Catalog.RescaleTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return showTable(inv, resp)
+	})
+
+	f := c.Flags()
+	command.OptionalFlag(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
+	command.OptionalFlag(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0,
+		"fail unless the table is at this layout epoch")
+	f.BoolVar(&r.Propagated, "no-propagate", false,
+		"confirm that the lake table is already rescaled or does not need to be")
+	txn.Define(f)
+	return c
+}
+
+func tableDrop(inv *command.Invocation) *cobra.Command {
+	var r pb.DropTableRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "drop DB.T", Short: "Drop a table and its partitions",
+		Example: "  stave table drop shop.orders --if-exists",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		r.Table = args[0]
+		resp, err := conn.Catalog.DropTable(ctx, &r)
+		if err != nil {
+			return err
+		}
+		return inv.ShowResult(resp)
+	})
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
+	return c
+}

@@ -1,0 +1,265 @@
+package tablets
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+)
+
+// RebalanceCommand returns 'stave rebalance'.
+func RebalanceCommand(inv *command.Invocation) *cobra.Command {
+	return command.Group("rebalance", "Move buckets to balance or decommission tablet servers",
+		rebalancePlan(inv), rebalanceApply(inv), rebalanceStatus(inv), rebalanceCancel(inv))
+}
+
+func rebalancePlan(inv *command.Invocation) *cobra.Command {
+	var limit int32
+	var moves bool
+	c := inv.Subcommand(&cobra.Command{
+		Use: "plan", Short: "Preview a rebalance without changing anything",
+		Annotations: command.ReadsCluster(),
+		Long: `Compute a rebalance plan without applying it. The plan moves all replicas off tablet servers
+tagged permanent-offline, moves leadership off servers with any tag, and balances replicas
+and preferred leaders across the remaining servers. It keeps the number of moves low and
+never reduces the number of racks that a bucket spans. Replicas on untagged servers that
+are down are not moved.`,
+		Example: "  stave rebalance plan --moves",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		r, err := conn.Placement.PlanRebalance(ctx,
+			&pb.PlanRebalanceRequest{Consistency: inv.ReadConsistency(), MaxMoves: limit})
+		if err != nil {
+			return err
+		}
+		return showPlan(inv, r, moves)
+	})
+
+	definePlanFlags(c, &limit, &moves)
+	return c
+}
+
+func definePlanFlags(c *cobra.Command, limit *int32, moves *bool) {
+	c.Flags().Int32Var(limit, "max-moves", 0,
+		fmt.Sprintf("maximum number of buckets to move (0 defaults to %d)", catalog.MaxMoves))
+	c.Flags().BoolVar(moves, "moves", false, "list the individual moves")
+}
+
+func showPlan(inv *command.Invocation, r *pb.PlanRebalanceResponse, moves bool) error {
+	g := command.NewGrid("SERVER", "REPLICAS", "AFTER", "PREFERRED LEADERS", "AFTER")
+	for _, l := range r.GetLoad() {
+		g.Add(l.GetServerId(), l.GetReplicas(), l.GetReplicasAfter(), l.GetLeaders(), l.GetLeadersAfter())
+	}
+
+	if moves {
+		g = movesGrid(r.GetMoves(), make([]string, len(r.GetMoves())))
+	}
+	if err := inv.Show(r, g); err != nil {
+		return err
+	}
+	if inv.WantsJSON() {
+		return nil
+	}
+
+	more := ""
+	if n := len(r.GetElections()); n > 0 {
+		more = fmt.Sprintf(", %s to return to the preferred leader", command.CountOf(uint64(n), "bucket"))
+	}
+	if r.GetMore() {
+		more += "; the plan was truncated, and the remaining moves need another rebalance"
+	}
+	return inv.Print(fmt.Sprintf("%d moves, %d replicas to copy%s\n", len(r.GetMoves()), r.GetCopies(), more))
+}
+
+// movesGrid returns a grid with one row per move. phases[i] is the phase of moves[i].
+func movesGrid(moves []*pb.Move, phases []string) *command.Grid {
+	g := command.NewGrid("TABLE ID", "PARTITION ID", "BUCKET", "FROM", "TO", "PHASE")
+	for i, m := range moves {
+		b := cmp.Or(m.GetBucket(), &pb.BucketRef{})
+		g.Add(b.GetTableId(), command.OrDash(b.PartitionId), b.GetBucket(), m.GetFrom(), m.GetTo(), phases[i])
+	}
+	return g
+}
+
+// movePhases returns the phase of each move. Once a plan has finished, every phase is either "done"
+// or "not_done".
+func movePhases(r *pb.RebalanceResponse) []string {
+	var out []string
+	for i, m := range r.GetRebalance().GetMoves() {
+		switch {
+		case i < len(r.GetPhases()):
+			out = append(out, command.EnumText(r.GetPhases()[i], ""))
+		case m.GetDone():
+			out = append(out, "done")
+		default:
+			out = append(out, "not_done")
+		}
+	}
+	return out
+}
+
+// planAttempts limits how many times applyPlan computes a plan. A plan must be recomputed if the
+// affected buckets change before the plan starts.
+const planAttempts = 3
+
+func rebalanceApply(inv *command.Invocation) *cobra.Command {
+	var limit int32
+	var moves bool
+	var r pb.StartRebalanceRequest
+	c := inv.Subcommand(&cobra.Command{
+		Use: "apply", Short: "Compute a rebalance plan and start it",
+		Long: `Compute a plan, as 'stave rebalance plan' does, and start it. The cluster runs the plan in
+the background, across leader changes, with a limited number of concurrent moves. Each move
+adds the new replicas of a bucket, and removes the old ones once the new ones are in sync.
+Leadership of the other buckets returns to their preferred replicas immediately.
+
+Only one plan runs at a time. If the plan was truncated, a notice tells you to run the
+command again.`,
+		Example: "  stave rebalance apply --max-in-flight-moves 8",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		started, plan, err := applyPlan(ctx, conn, limit, &r)
+		if err != nil {
+			return err
+		}
+
+		codes, err := elect(ctx, conn, plan.GetElections())
+		if err != nil {
+			return err
+		}
+
+		none := "nothing to do"
+		succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
+		if n := len(succeeded); n > 0 {
+			none = "no replicas to move"
+			inv.Notice("returned %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
+		}
+		if plan.GetMore() {
+			inv.Notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))
+		}
+		return showRebalance(inv, started, moves, none)
+	})
+
+	definePlanFlags(c, &limit, &moves)
+	c.Flags().Uint32Var(&r.InFlight, "max-in-flight-moves", 0,
+		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
+			catalog.DefaultInFlight))
+	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")
+	return c
+}
+
+// applyPlan computes a plan and starts it. If there is nothing to move, the first result contains
+// no rebalance.
+func applyPlan(
+	ctx context.Context, conn *command.Connection, limit int32, req *pb.StartRebalanceRequest,
+) (*pb.RebalanceResponse, *pb.PlanRebalanceResponse, error) {
+	if req.Id == "" {
+		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
+	}
+
+	for try := 1; ; try++ {
+		plan, err := conn.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: limit})
+		if err != nil {
+			return nil, nil, err
+		}
+		if len(plan.GetMoves()) == 0 {
+			return &pb.RebalanceResponse{Header: plan.GetHeader()}, plan, nil
+		}
+		req.Moves = plan.GetMoves()
+		r, err := conn.Placement.StartRebalance(ctx, req)
+		outdated := command.IsCode(err, catalog.ErrVersionConflict)
+		if !outdated || try == planAttempts {
+			return r, plan, err
+		}
+	}
+}
+
+// showRebalance prints a plan. If there is no plan, it prints the given message instead.
+func showRebalance(inv *command.Invocation, r *pb.RebalanceResponse, moves bool, none string) error {
+	if r.GetRebalance() == nil {
+		g := command.NewGrid()
+		g.Add(none)
+		return inv.Show(r, g)
+	}
+
+	plan := r.GetRebalance()
+	phases := movePhases(r)
+	showProblems(inv, r.GetProblems(),
+		"%d more moves have problems: run 'stave rebalance status -o json' to see all of them")
+	if moves {
+		return inv.Show(r, movesGrid(plan.GetMoves(), phases))
+	}
+
+	n := map[string]int{}
+	for _, phase := range phases {
+		n[phase]++
+	}
+
+	g := command.NewGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "IN FLIGHT", "REVISION")
+	g.Add(plan.GetId(), command.RebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"],
+		n["not_done"], plan.GetInFlight(), plan.GetModRevision())
+	return inv.Show(r, g)
+}
+
+// maxProblems is the maximum number of problems that are printed individually.
+const maxProblems = 5
+
+// showProblems prints the first few problems that are not empty, and then the number of the others
+// in the given format.
+func showProblems(inv *command.Invocation, problems []string, more string) {
+	if inv.WantsJSON() {
+		return
+	}
+
+	n := 0
+	for _, problem := range problems {
+		if problem == "" {
+			continue
+		}
+		n++
+		if n <= maxProblems {
+			inv.Notice("%s", problem)
+		}
+	}
+
+	if n > maxProblems {
+		inv.Notice(more, n-maxProblems)
+	}
+}
+
+func rebalanceStatus(inv *command.Invocation) *cobra.Command {
+	var moves bool
+	c := inv.Subcommand(&cobra.Command{
+		Use: "status", Short: "Show the current or most recent rebalance",
+		Annotations: command.ReadsCluster(),
+		Example:     "  stave rebalance status --moves",
+	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
+		r, err := conn.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: inv.ReadConsistency()})
+		if err != nil {
+			return err
+		}
+		return showRebalance(inv, r, moves, "no rebalance has been started")
+	})
+	c.Flags().BoolVar(&moves, "moves", false, "list the individual moves")
+	return c
+}
+
+func rebalanceCancel(inv *command.Invocation) *cobra.Command {
+	return inv.Subcommand(&cobra.Command{
+		Use: "cancel [ID]", Short: "Cancel the running rebalance",
+		Long: `Cancel the running rebalance. Completed moves are kept, and in-flight moves are rolled back.
+If ID is specified, only the rebalance with that ID is canceled.`,
+		Example: "  stave rebalance cancel",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		r, err := conn.Placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{Id: command.OptionalArg(args)})
+		if err != nil {
+			return err
+		}
+		return showRebalance(inv, r, false, "")
+	})
+}

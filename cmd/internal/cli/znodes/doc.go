@@ -1,0 +1,2 @@
+// Package znodes implements the zookeeper command, which inspects, repairs and migrates znodes.
+package znodes
