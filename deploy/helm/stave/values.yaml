@@ -39,8 +39,8 @@ zookeeper:
 
 backup:
   to: "" # s3://BUCKET/PREFIX
-  every: 1h
-  keep: 720h
+  interval: 1h
+  retention: 720h
   credentialsSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
 
 # A PodMonitor and the alerting rules, for the Prometheus Operator.

@@ -246,7 +246,7 @@ func TestInvalidValuesAreExplained(t *testing.T) {
 		"a --set tls.clients={My_App}":                       "clients My_App a-z",
 		"a --set tls.issuerRef.name=ca":                      "tls.source helm cert-manager",
 		"a --set backup.to=/backups":                         "backup/to /backups s3://",
-		"a --set backup.keep=30d":                            "keep 30d hms",
+		"a --set backup.retention=30d":                       "retention 30d hms",
 		"a --set backup.credentialsSecret=s3":                "backup.to s3://",
 		"a --set zookeeper.jaasSecret=users":                 "zookeeper.enabled false jaasSecret",
 		"a --set storage.size=10GB":                          "size 10GB MGT",

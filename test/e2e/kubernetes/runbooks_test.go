@@ -237,7 +237,7 @@ func (c *cluster) firstPodsLost() {
 
 // releaseLost recovers from a backup after losing the release and every volume.
 func (c *cluster) releaseLost() {
-	c.sh("change --set backup.every=1m")
+	c.sh("change --set backup.interval=1m")
 	url, revision := c.lastBackup()
 	c.sh(`helm get values stave -o yaml >values.yaml
 		helm uninstall stave --wait --cascade foreground

@@ -73,8 +73,8 @@ spec:
             {{- end }}
             {{- if .Values.backup.to }}
             - {{ print "--backup-to=" .Values.backup.to | quote }}
-            - --backup-interval={{ .Values.backup.every }}
-            - --backup-retention={{ .Values.backup.keep }}
+            - --backup-interval={{ .Values.backup.interval }}
+            - --backup-retention={{ .Values.backup.retention }}
             {{- end }}
             {{- if $zookeeper.enabled }}
             - --zookeeper-addr=:2181
