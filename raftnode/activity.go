@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -41,10 +42,15 @@ type Activity struct {
 	Health             []HealthIssue `limit:"100"` // the limit must equal maxIssues
 }
 
-// activity stores this node's Activity, except for the Health field.
+// activity samples this node's counters, and serves the result to the other members.
 type activity struct {
-	mu  sync.Mutex
-	now Activity
+	*core
+	health *healthMonitor
+
+	reads atomic.Uint64 // reads served since the node started
+
+	mu  sync.Mutex // protects now
+	now Activity   // without Health
 }
 
 // totals are the cumulative counters from which intervals are computed.
@@ -55,39 +61,45 @@ type totals struct {
 	reads       uint64
 }
 
-// The since method returns the difference between t and earlier totals. An interval that includes a
+// subtract returns the difference between t and earlier totals. An interval that includes a
 // restore reports no writes or elections.
-func (t totals) since(was totals) Interval {
-	out := Interval{Reads: bounded(t.reads - was.reads)}
+func (t totals) subtract(was totals) Interval {
+	out := Interval{Reads: clampUint32(t.reads - was.reads)}
 	if t.incarnation == was.incarnation && t.revision >= was.revision && t.epoch >= was.epoch {
-		out.Writes = bounded(uint64(t.revision - was.revision))
-		out.Elections = bounded(uint64(t.epoch - was.epoch))
+		out.Writes = clampUint32(uint64(t.revision - was.revision))
+		out.Elections = clampUint32(uint64(t.epoch - was.epoch))
 	}
 	return out
 }
 
-func bounded(n uint64) uint32 { return uint32(min(n, math.MaxUint32)) }
+func clampUint32(n uint64) uint32 { return uint32(min(n, math.MaxUint32)) }
 
-func (n *Node) totals() totals {
-	st := n.fsm.State()
-	return totals{st.Incarnation(), st.Revision(), int64(st.Cluster().Coordinator), n.reads.Load()}
+func (a *activity) readTotals() totals {
+	st := a.fsm.State()
+	return totals{
+		incarnation: st.Incarnation(),
+		revision:    st.Revision(),
+		epoch:       int64(st.Cluster().Coordinator),
+		reads:       a.reads.Load(),
+	}
 }
 
 // CountReads adds reads to the node's Activity. Package server calls CountReads for client reads.
 // Node.Read does not count reads itself, because an application may call Read millions of times per
 // second.
-func (n *Node) CountReads(reads int) { n.reads.Add(uint64(reads)) }
+func (n *Node) CountReads(reads int) { n.activity.reads.Add(uint64(reads)) }
 
 // countActivity closes an interval whenever the wall clock reaches a multiple of ActivityInterval,
 // so that intervals are aligned across nodes.
-func (n *Node) countActivity() {
-	was := n.totals()
-	n.measureDisk()
-	for n.replica.Sleep(untilNext(n.cfg.Clock.Wall())) {
-		now := n.totals()
-		n.activity.add(catalog.Millis(n.cfg.Clock.Wall().Round(ActivityInterval).UnixMilli()), now.since(was))
+func (a *activity) countActivity() {
+	was := a.readTotals()
+	a.measureDisk()
+	for a.replica.Sleep(untilNext(a.cfg.Clock.Wall())) {
+		now := a.readTotals()
+		end := a.cfg.Clock.Wall().Round(ActivityInterval)
+		a.add(catalog.Millis(end.UnixMilli()), now.subtract(was))
 		was = now
-		n.measureDisk()
+		a.measureDisk()
 	}
 }
 
@@ -113,44 +125,54 @@ func (a *activity) add(end catalog.Millis, i Interval) {
 	a.now.Intervals = append(kept[:len(kept):len(kept)], i)
 }
 
-func (n *Node) measureDisk() {
-	free, size := platform.DiskSpace(n.cfg.Dir)
-	n.activity.mu.Lock()
-	defer n.activity.mu.Unlock()
-	n.activity.now.DiskFree = free
-	n.activity.now.DiskSize = size
+func (a *activity) measureDisk() {
+	free, size := platform.DiskSpace(a.cfg.Dir)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.now.DiskFree = free
+	a.now.DiskSize = size
 }
 
 // Activity returns the activity of this node.
 func (n *Node) Activity() Activity {
-	n.activity.mu.Lock()
-	out := n.activity.now
-	n.activity.mu.Unlock()
-	out.Health = n.health()
+	return n.activity.snapshot()
+}
+
+// snapshot implements Node.Activity.
+func (a *activity) snapshot() Activity {
+	a.mu.Lock()
+	out := a.now
+	a.mu.Unlock()
+	out.Health = a.health.issues()
 	return out
 }
 
 // QueryActivity returns the Activity of every member that responds within one second, including
 // this node.
 func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
+	return n.activity.queryAll(ctx)
+}
+
+// queryAll implements Node.QueryActivity.
+func (a *activity) queryAll(ctx context.Context) map[string]Activity {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+a.replica.Slack())
 	defer cancel()
 
-	out := map[string]Activity{n.cfg.ID: n.Activity()}
-	for a := range n.replica.Broadcast(ctx, n.replica.Members(), methodActivity, nil) {
-		if a.Err != nil {
+	out := map[string]Activity{a.cfg.ID: a.snapshot()}
+	for reply := range a.replica.Broadcast(ctx, a.replica.Members(), methodActivity, nil) {
+		if reply.Err != nil {
 			continue
 		}
 		var theirs Activity
-		if codec.Unmarshal(a.Data, &theirs) == nil {
-			out[a.Member.ID] = theirs
+		if codec.Unmarshal(reply.Data, &theirs) == nil {
+			out[reply.Member.ID] = theirs
 		}
 	}
 	return out
 }
 
-func (n *Node) serveActivity(context.Context, consensus.Member, []byte) ([]byte, error) {
-	a := n.Activity()
-	a.Health = a.Health[:min(len(a.Health), maxIssues)]
-	return codec.Marshal(&a)
+func (a *activity) serveActivity(context.Context, consensus.Member, []byte) ([]byte, error) {
+	own := a.snapshot()
+	own.Health = own.Health[:min(len(own.Health), maxIssues)]
+	return codec.Marshal(&own)
 }

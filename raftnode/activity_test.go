@@ -25,9 +25,9 @@ func TestNode_QueryActivity(t *testing.T) {
 		for id, a := range got {
 			var writes, reads, elections uint32
 			for _, i := range a.Intervals[1:] { // the cluster was bootstrapped during the first interval
-				writes = writes + i.Writes
-				reads = reads + i.Reads
-				elections = elections + i.Elections
+				writes += i.Writes
+				reads += i.Reads
+				elections += i.Elections
 			}
 
 			wantReads := uint32(0)
@@ -78,8 +78,8 @@ func TestTotals_Since(t *testing.T) {
 		"restored": {totals{catalog.Incarnation{Number: 2}, 500, 9, 6}, Interval{Reads: 1}},
 		"bounded":  {totals{was.incarnation, math.MaxInt64, 3, 5}, Interval{Writes: math.MaxUint32}},
 	} {
-		if got := tt.now.since(was); got != tt.want {
-			t.Errorf("%s: since() = %+v, want %+v", name, got, tt.want)
+		if got := tt.now.subtract(was); got != tt.want {
+			t.Errorf("%s: subtract() = %+v, want %+v", name, got, tt.want)
 		}
 	}
 }

@@ -38,17 +38,27 @@ type adminResponse struct {
 	Incarnation catalog.Incarnation
 }
 
-// admin executes an operation on the leader. The snapshot is only used by a restore.
-func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (catalog.Incarnation, error) {
-	leader, remote := n.replica.RemoteLeader()
-	if !remote || n.Err() != nil {
-		return n.executeAdmin(ctx, r, snapshot)
+// admin passes an operator's requests to the leader, and executes them there.
+type admin struct {
+	*core
+	reader     *reader
+	membership *membership
+	restorer   *restorer
+
+	uploads sync.Map // of *upload, by ID
+}
+
+// runOnLeader executes an operation on the leader. The snapshot is only used by a restore.
+func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Reader) (catalog.Incarnation, error) {
+	leader, remote := a.replica.RemoteLeader()
+	if !remote || a.replica.Err() != nil {
+		return a.executeAdmin(ctx, r, snapshot)
 	}
 	if snapshot != nil {
-		u := &upload{r: snapshot}
+		u := &upload{source: snapshot}
 		r.Upload = rand.Uint64()
-		n.uploads.Store(r.Upload, u)
-		defer n.uploads.Delete(r.Upload)
+		a.uploads.Store(r.Upload, u)
+		defer a.uploads.Delete(r.Upload)
 		defer u.close()
 	}
 
@@ -58,117 +68,147 @@ func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (c
 	}
 
 	// Unlike leader.Call, this call survives the change of leader that a transfer or a removal causes.
-	data, err := n.replica.Call(ctx, leader.Member, methodAdmin, req)
-	if r.Op == adminRemove && r.ID == n.cfg.ID && errors.Is(err, consensus.ErrOutcomeUnknown) && n.awaitRemoval(ctx) {
-		return catalog.Incarnation{}, nil
+	data, err := a.replica.Call(ctx, leader.Member, methodAdmin, req)
+	removesSelf := r.Op == adminRemove && r.ID == a.cfg.ID
+	if removesSelf && errors.Is(err, consensus.ErrOutcomeUnknown) {
+		if a.awaitRemoval(ctx) {
+			return catalog.Incarnation{}, nil
+		}
 	}
-
-	var out adminResponse
 	if errors.Is(err, consensus.ErrUnavailable) { // nothing was executed, and callers wait for the next leader
-		return out.Incarnation, n.notLeader()
-	} else if err != nil {
-		return out.Incarnation, n.callError(err)
+		return catalog.Incarnation{}, a.notLeader()
+	}
+	if err != nil {
+		return catalog.Incarnation{}, a.callError(err)
 	}
 
-	switch err := codec.Unmarshal(data, &out); {
-	case err != nil:
-		return out.Incarnation, outcomeUnknown("response from "+leader.ID, err)
-	case out.Result.Rejection.Code == catalog.ErrNotLeader:
-		return out.Incarnation, n.notLeader()
-	case out.Result.Rejection.Code == catalog.ErrOutcomeUnknown:
-		return out.Incarnation, outcomeUnknown("on "+leader.ID, errors.New(out.Result.Rejection.Message))
-	case out.Result.Err() == nil && r.Op != adminRestore && (r.Op != adminRemove || r.ID != n.cfg.ID):
+	incarnation, err := a.decodeResponse(leader.ID, data)
+	if err != nil {
+		return incarnation, err
+	}
+
+	if r.Op != adminRestore && !removesSelf {
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
-		_, _ = n.Read(ctx, Linearizable) // best effort, so that this node's status shows the change
+		_, _ = a.reader.read(ctx, Linearizable) // best effort, so that this node's status shows the change
 	}
-	return out.Incarnation, out.Result.Err()
+	return incarnation, nil
+}
+
+// decodeResponse returns the outcome that an encoded adminResponse reports.
+func (a *admin) decodeResponse(leaderID string, data []byte) (catalog.Incarnation, error) {
+	var out adminResponse
+	if err := codec.Unmarshal(data, &out); err != nil {
+		return out.Incarnation, outcomeUnknown("response from "+leaderID, err)
+	}
+
+	switch out.Result.Rejection.Code {
+	case catalog.ErrNotLeader:
+		return out.Incarnation, a.notLeader()
+	case catalog.ErrOutcomeUnknown:
+		return out.Incarnation, outcomeUnknown("on "+leaderID, errors.New(out.Result.Rejection.Message))
+	default:
+		return out.Incarnation, out.Result.Err()
+	}
 }
 
 // awaitRemoval reports whether this node learns that it was removed. The leader disconnects it before responding.
-func (n *Node) awaitRemoval(ctx context.Context) bool {
+func (a *admin) awaitRemoval(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	for n.replica.Removed() == "" && n.pause(ctx) == nil {
+	for a.replica.Removed() == "" {
+		if a.pause(ctx) != nil {
+			break
+		}
 	}
-	return n.replica.Removed() != ""
+	return a.replica.Removed() != ""
 }
 
-func (n *Node) executeAdmin(
+func (a *admin) executeAdmin(
 	ctx context.Context,
 	r adminRequest,
 	snapshot io.Reader,
 ) (none catalog.Incarnation, _ error) {
 	switch r.Op {
 	case adminAdd:
-		return none, n.addMember(ctx, r.ID, r.Addr)
+		return none, a.membership.addMember(ctx, r.ID, r.Addr)
 	case adminPromote:
-		return none, n.promoteMember(ctx, r.ID)
+		return none, a.membership.promoteMember(ctx, r.ID)
 	case adminRemove:
-		return none, n.removeMember(ctx, r.ID)
+		return none, a.membership.removeMember(ctx, r.ID)
 	case adminTransfer:
-		return none, n.transferLeadership(ctx, r.ID)
+		return none, a.membership.transferLeadership(ctx, r.ID)
 	case adminFinalize:
-		return none, n.finalizeUpgrade(ctx)
+		return none, a.membership.finalizeUpgrade(ctx)
 	case adminRestore:
-		return n.restore(ctx, snapshot, r.Grace)
+		return a.restorer.restore(ctx, snapshot, r.Grace)
 	}
 	return none, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unknown operation %d", r.Op)}
 }
 
 // serveAdmin never forwards a request again.
-func (n *Node) serveAdmin(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
+func (a *admin) serveAdmin(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
 	var r adminRequest
 	if err := codec.Unmarshal(req, &r); err != nil {
 		return nil, fmt.Errorf("forwarded operation: %w", err)
 	}
 
-	var out adminResponse
-	var err error
-	out.Incarnation, err = n.executeAdmin(ctx, r, &download{fetch: func() ([]byte, error) {
-		id, err := codec.Marshal(&r.Upload)
-		if err != nil {
-			return nil, err
-		}
-		data, err := n.replica.Call(ctx, from, methodReadUpload, id)
-		if err != nil {
-			return nil, unavailable("read the snapshot from %s: %s", from.ID, err)
-		}
-		return data, nil
-	}})
-	if err != nil && r.Op == adminRestore && !errors.As(err, new(catalog.Code)) && n.Err() == nil {
+	snapshot := &download{fetch: func() ([]byte, error) { return a.fetchPart(ctx, from, r.Upload) }}
+	incarnation, err := a.executeAdmin(ctx, r, snapshot)
+	out := adminResponse{Incarnation: incarnation}
+	if err == nil {
+		return codec.Marshal(&out)
+	}
+
+	// On a running node, the only restore errors without a code come from decoding the snapshot.
+	hasCode := errors.As(err, new(catalog.Code))
+	if r.Op == adminRestore && !hasCode && a.replica.Err() == nil {
 		out.Result.Rejection = catalog.Error{Code: catalog.ErrCorruptMessage, Message: err.Error()}
-	} else if err != nil {
+	} else {
 		out.Result = resultOf(err)
 	}
 	return codec.Marshal(&out)
 }
 
+// fetchPart requests the next part of an upload from the member that has it.
+func (a *admin) fetchPart(ctx context.Context, from consensus.Member, uploadID uint64) ([]byte, error) {
+	req, err := codec.Marshal(&uploadID)
+	if err != nil {
+		return nil, err
+	}
+
+	data, err := a.replica.Call(ctx, from, methodReadUpload, req)
+	if err != nil {
+		return nil, unavailable("read the snapshot from %s: %s", from.ID, err)
+	}
+	return data, nil
+}
+
 // upload is a snapshot that the leader is reading from this node.
 type upload struct {
-	mu sync.Mutex
-	r  io.Reader // nil once the restore has returned
+	mu     sync.Mutex
+	source io.Reader // nil once the restore has returned
 }
 
 func (u *upload) close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.r = nil
+	u.source = nil
 }
 
 // serveReadUpload returns the next part of an upload, which is empty at its end.
-func (n *Node) serveReadUpload(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+func (a *admin) serveReadUpload(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	var id uint64
 	if err := codec.Unmarshal(req, &id); err != nil {
 		return nil, fmt.Errorf("upload ID: %w", err)
 	}
 
-	found, _ := n.uploads.Load(id)
+	found, _ := a.uploads.Load(id)
 	if u, ok := found.(*upload); ok {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		if u.r != nil {
-			return io.ReadAll(io.LimitReader(u.r, partBytes))
+		if u.source != nil {
+			return io.ReadAll(io.LimitReader(u.source, partBytes))
 		}
 	}
 	return nil, errors.New("the restore was canceled")
@@ -186,7 +226,8 @@ func (d *download) Read(p []byte) (n int, err error) {
 		d.part, err = d.fetch()
 		if err != nil {
 			return 0, err
-		} else if len(d.part) == 0 {
+		}
+		if len(d.part) == 0 {
 			return 0, io.EOF
 		}
 	}

@@ -16,19 +16,26 @@ import (
 // below Config.HeartbeatTimeout plus a round trip. If limit is positive and a healthy node's age
 // exceeds it, Age tries another linearizable read, for at most limit.
 func (n *Node) Age(ctx context.Context, limit time.Duration) (time.Duration, bool) {
-	age, ok := n.age()
-	if limit <= 0 || !ok || age <= limit || age > 2*n.cfg.HeartbeatTimeout {
+	return n.reader.refreshAge(ctx, limit)
+}
+
+// refreshAge implements Node.Age.
+func (r *reader) refreshAge(ctx context.Context, limit time.Duration) (time.Duration, bool) {
+	age, ok := r.age()
+	healthy := ok && age <= 2*r.cfg.HeartbeatTimeout
+	overLimit := limit > 0 && age > limit
+	if !healthy || !overLimit {
 		return age, ok
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_, _ = n.linearizable(ctx) // a failure leaves the age as it is
-	return n.age()
+	_, _ = r.readLinearizable(ctx) // a failure leaves the age as it is
+	return r.age()
 }
 
 // Behind reports whether the node's Age is unknown, or higher than that of a healthy node.
 func (n *Node) Behind() bool {
-	age, ok := n.age()
+	age, ok := n.reader.age()
 	return !ok || age > 2*n.cfg.HeartbeatTimeout
 }
 
@@ -44,11 +51,11 @@ func (n *Node) TryRead(ctx context.Context) *state.State {
 	return st
 }
 
-func (n *Node) age() (time.Duration, bool) {
-	if n.Leads() && len(n.replica.Members()) == 1 { // no other node can acknowledge a write
+func (r *reader) age() (time.Duration, bool) {
+	if r.role.isLeading() && len(r.replica.Members()) == 1 { // no other node can acknowledge a write
 		return 0, true
 	}
-	at := n.upToDate.Load()
+	at := r.upToDate.Load()
 	if at == nil {
 		return 0, false
 	}
@@ -56,23 +63,29 @@ func (n *Node) age() (time.Duration, bool) {
 }
 
 // markUpToDate records that the node has applied every write that was acknowledged before at.
-func (n *Node) markUpToDate(at time.Time) {
+func (r *reader) markUpToDate(at time.Time) {
 	for {
-		if last := n.upToDate.Load(); last != nil && last.After(at) || n.upToDate.CompareAndSwap(last, &at) {
+		last := r.upToDate.Load()
+		if last != nil && last.After(at) {
+			return
+		}
+		if r.upToDate.CompareAndSwap(last, &at) {
 			return
 		}
 	}
 }
 
 // keepAgeLow performs a linearizable read whenever there has been none for a heartbeat timeout.
-func (n *Node) keepAgeLow() {
-	interval := n.cfg.HeartbeatTimeout
-	for wait := time.Duration(0); n.replica.Sleep(wait); {
-		if age, ok := n.age(); (!ok || age >= interval) && n.Leader() != "" {
-			_, _ = n.linearizable(n.replica.Context()) // the age grows until a read succeeds
+func (r *reader) keepAgeLow() {
+	interval := r.cfg.HeartbeatTimeout
+	for wait := time.Duration(0); r.replica.Sleep(wait); {
+		age, known := r.age()
+		due := !known || age >= interval
+		if due && r.replica.Leader() != "" {
+			_, _ = r.readLinearizable(r.replica.Context()) // the age grows until a read succeeds
 		}
 		wait = interval / 10
-		if age, ok := n.age(); ok {
+		if age, ok := r.age(); ok {
 			wait = max(wait, interval-age)
 		}
 	}

@@ -27,7 +27,10 @@ const (
 // determine which commands are due. A delayed command from a previous leader is harmless, because
 // the commands use IDs and IfNotExists.
 type autoPartitions struct {
-	n        *Node
+	*core
+	proposer   *proposer
+	taskErrors *taskErrors
+
 	lastScan time.Duration // monotonic time of the last full scan, or 0 if a scan is due
 	seen     catalog.Revision
 	// the last failure of each table, which is logged once and reported until it is resolved
@@ -40,26 +43,26 @@ type autoCommand struct {
 	cmd   catalog.Command
 }
 
-func newAutoPartitions(n *Node) *autoPartitions {
-	return &autoPartitions{n: n, failures: map[catalog.TableID]*catalog.Error{}}
+func newAutoPartitions(p *proposer, errs *taskErrors) *autoPartitions {
+	return &autoPartitions{core: p.core, proposer: p, taskErrors: errs, failures: map[catalog.TableID]*catalog.Error{}}
 }
 
 func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
-	st := a.n.fsm.State()
-	now := a.n.cfg.Clock.Monotonic()
+	st := a.fsm.State()
+	now := a.cfg.Clock.Monotonic()
 	all := a.lastScan == 0 || now-a.lastScan >= autoPartitionInterval
 	if !all && st.Revision() == a.seen {
 		return nil
 	}
 
-	list, more := a.due(st, l.clocksAfter(st), all)
+	list, more := a.planCommands(st, l.clocksAfter(st), all)
 	if err := a.proposeAll(ctx, l, list); err != nil {
 		a.lastScan = 0 // the commands for the remaining tables are still due
 		return err
 	}
 
 	a.seen = st.Revision()
-	a.n.taskErrors.set("automatic partitions", a.failureSummary(st))
+	a.taskErrors.set("automatic partitions", a.failureSummary(st))
 	switch {
 	case more:
 		a.lastScan = 0
@@ -69,12 +72,17 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 	return nil
 }
 
-// The due method returns the commands that are due. If the "all" argument is false, it considers
+// planCommands returns the commands that are due. If the "all" argument is false, it considers
 // only the tables that changed since the last check. For each table, partitions are dropped before
 // new ones are created. No partition is dropped while deletions are suspended after a clock jump.
-func (a *autoPartitions) due(st *state.State, clocks catalog.Clocks, all bool) (list []autoCommand, more bool) {
+func (a *autoPartitions) planCommands(
+	st *state.State,
+	clocks catalog.Clocks,
+	all bool,
+) (list []autoCommand, more bool) {
 	for t := range st.TablesByID() {
-		if !t.AutoPartitioned() || !all && t.Revision <= a.seen {
+		needsCheck := all || t.Revision > a.seen
+		if !t.AutoPartitioned() || !needsCheck {
 			continue
 		}
 
@@ -91,8 +99,11 @@ func (a *autoPartitions) due(st *state.State, clocks catalog.Clocks, all bool) (
 
 		// When the quota is exhausted, replanning immediately would only fill the log with rejected
 		// commands.
-		full := a.failures[t.ID] != nil && a.failures[t.ID].Code == catalog.ErrNoSpace && len(steps.Drop) == 0
-		more = more || steps.More && !full
+		failure := a.failures[t.ID]
+		full := failure != nil && failure.Code == catalog.ErrNoSpace && len(steps.Drop) == 0
+		if steps.More && !full {
+			more = true
+		}
 		list = append(list, commandsOf(t, steps)...)
 		switch {
 		case steps.Held:
@@ -119,11 +130,11 @@ func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand
 		for _, p := range steps.Drop {
 			drop.IDs = append(drop.IDs, p.ID)
 		}
-		list = append(list, autoCommand{t, drop})
+		list = append(list, autoCommand{table: t, cmd: drop})
 	}
 
 	for _, value := range steps.Create { // separate commands, so that one rejection does not affect the others
-		list = append(list, autoCommand{t, catalog.CreatePartitions{
+		list = append(list, autoCommand{table: t, cmd: catalog.CreatePartitions{
 			Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Automatic: true,
 			Specs: []catalog.PartitionSpec{{{Key: t.PartitionKeys[0], Value: value}}},
 		}})
@@ -139,7 +150,7 @@ func (c autoCommand) split(rejection *catalog.Error) (parts []autoCommand) {
 	}
 	for ids := range slices.Chunk(drop.IDs, max(1, int(rejection.Limit))) {
 		drop.IDs = ids
-		parts = append(parts, autoCommand{c.table, drop})
+		parts = append(parts, autoCommand{table: c.table, cmd: drop})
 	}
 	return parts
 }
@@ -153,21 +164,31 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 			together = append(together, l.fenced(o.cmd))
 		}
 
-		for i, o := range a.n.submitLocal(ctx, l, together) {
-			var rejection *catalog.Error
-			switch {
-			case o.Err == nil, errors.Is(o.Err, catalog.ErrTableNotExist): // the table was dropped in the meantime
-			case !isFinal(o.Err), errors.Is(o.Err, catalog.ErrFenced):
-				return o.Err
-			case errors.As(o.Err, &rejection):
-				if parts := window[i].split(rejection); parts == nil {
-					a.recordFailure(window[i].table, rejection)
-				} else if err := a.proposeAll(ctx, l, parts); err != nil {
-					return err
-				}
+		outcomes := a.proposer.submitLocal(ctx, l, together)
+		for i, o := range outcomes {
+			if err := a.handleOutcome(ctx, l, window[i], o.Err); err != nil {
+				return err
 			}
 		}
 	}
+	return nil
+}
+
+// handleOutcome records a command's rejection, or retries the command in parts. It returns an error if
+// the run must stop.
+func (a *autoPartitions) handleOutcome(ctx context.Context, l *leadership, cmd autoCommand, err error) error {
+	if err == nil || errors.Is(err, catalog.ErrTableNotExist) { // the table was dropped in the meantime
+		return nil
+	}
+	if !isFinal(err) || errors.Is(err, catalog.ErrFenced) {
+		return err
+	}
+
+	rejection, _ := errors.AsType[*catalog.Error](err) // every final error is a rejection
+	if parts := cmd.split(rejection); parts != nil {
+		return a.proposeAll(ctx, l, parts)
+	}
+	a.recordFailure(cmd.table, rejection)
 	return nil
 }
 
@@ -178,7 +199,7 @@ func (a *autoPartitions) recordFailure(t *catalog.Table, e *catalog.Error) {
 		return
 	}
 	a.failures[t.ID] = e
-	a.n.log.Warn("automatic partitioning failed; retrying", "table", t.Path, "error", e)
+	a.log.Warn("automatic partitioning failed; retrying", "table", t.Path, "error", e)
 }
 
 // failureSummary returns an error that lists the tables for which automatic partitioning is

@@ -158,15 +158,15 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 1, useClock(clock))
 		n := c.leader()
-		l := n.leading()
+		l := n.role.currentLeadership()
 		c.propose(n, catalog.CreateDatabase{Name: "d"})
 		c.propose(n, timeTable("d.create", "HOUR", 4, 1))
 		c.propose(n, timeTable("d.drop", "HOUR", 0, 0))
 		old := catalog.PartitionSpec{{Key: "dt", Value: clock.Wall().Format("2006010215")}}
 		c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		late := catalog.Millis(clock.Wall().Add(time.Hour).UnixMilli())
-		a := newAutoPartitions(n)
-		commands, _ := a.due(n.fsm.State(), catalog.Clocks{Wall: late}, true)
+		a := newAutoPartitions(n.proposer, &n.duties.taskErrors)
+		commands, _ := a.planCommands(n.fsm.State(), catalog.Clocks{Wall: late}, true)
 		if len(commands) != 5 {
 			t.Fatalf("got %d commands, want four creations and a drop", len(commands))
 		}

@@ -16,7 +16,7 @@ type Build struct {
 // ReadBuild returns the build information of the running binary.
 func ReadBuild() Build {
 	const unknown = "unknown"
-	b := Build{unknown, unknown, unknown}
+	b := Build{Version: unknown, Commit: unknown, Date: unknown}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
@@ -45,7 +45,12 @@ var testedModules = map[string]string{
 func warnUntested(log *slog.Logger, info *debug.BuildInfo) {
 	for _, m := range info.Deps {
 		tested, ok := testedModules[m.Path]
-		if linked := cmp.Or(m.Replace, m); ok && (linked.Path != m.Path || linked.Version != tested) {
+		if !ok {
+			continue
+		}
+
+		linked := cmp.Or(m.Replace, m)
+		if linked.Path != m.Path || linked.Version != tested {
 			log.Warn("the application links an untested version of a consensus library; pin it with a replace directive",
 				"module", m.Path, "linked", linked.Path+" "+linked.Version, "tested", tested)
 		}

@@ -62,16 +62,17 @@ func (t *termClock) now() (lease, wall catalog.Millis) {
 
 // setOffset sets how far this node's wall clock is ahead of the median.
 func (t *termClock) setOffset(offset time.Duration) {
-	t.now()
+	t.now() // consumes the elapsed time, which the next reading would otherwise add to the new wall time
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.wall = time.Duration(t.clock.Wall().UnixNano()) - offset
 	t.offset = offset
 }
 
-// The ahead method returns how far this node's wall clock was ahead of the median at the last
+// lastOffset returns how far this node's wall clock was ahead of the median at the last
 // comparison.
-func (t *termClock) ahead() time.Duration {
+func (t *termClock) lastOffset() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.offset
@@ -80,7 +81,7 @@ func (t *termClock) ahead() time.Duration {
 // offsetWarning returns a warning if this node's wall clock is too far from the median, and an
 // empty string otherwise.
 func (t *termClock) offsetWarning() string {
-	off := t.ahead()
+	off := t.lastOffset()
 	if off.Abs() <= maxClockOffset {
 		return ""
 	}
@@ -95,7 +96,7 @@ func (t *termClock) offsetWarning() string {
 
 // compareClocks compares the leader's wall clock with the clocks of the voters that responded. It
 // does nothing unless a quorum responded.
-func (n *Node) compareClocks(l *leadership, members []memberReport) {
+func (rp *reporter) compareClocks(l *leadership, members []memberReport) {
 	voters := 0
 	var offsets []time.Duration
 	for _, r := range members {
@@ -115,13 +116,13 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 	// The expected offset is how far this node's clock is ahead of the cluster time currently in
 	// use.
 	_, wall := l.clock.now()
-	expected := n.cfg.Clock.Wall().Sub(time.UnixMilli(int64(wall)))
+	expected := rp.cfg.Clock.Wall().Sub(time.UnixMilli(int64(wall)))
 	l.clock.setOffset(medianOffset(offsets, expected))
 	switch after := l.clock.offsetWarning(); {
 	case after != "" && before == "":
-		n.log.Warn("wall clock differs from the cluster time", "reason", after)
+		rp.log.Warn("wall clock differs from the cluster time", "reason", after)
 	case after == "" && before != "":
-		n.log.Info("wall clock is back in sync with the cluster time")
+		rp.log.Info("wall clock is back in sync with the cluster time")
 	}
 }
 

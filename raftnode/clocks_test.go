@@ -89,8 +89,8 @@ func TestNode_ClockJump(t *testing.T) {
 			if returned != jumped {
 				t.Errorf("%s: unexpected health issues: %v", when, l.Status().Health)
 			}
-			if l.leading().clock.ahead().Abs() > maxClockOffset != jumped {
-				t.Errorf("%s: unexpected clock offset %s", when, l.leading().clock.ahead())
+			if l.role.currentLeadership().clock.lastOffset().Abs() > maxClockOffset != jumped {
+				t.Errorf("%s: unexpected clock offset %s", when, l.role.currentLeadership().clock.lastOffset())
 			}
 		}
 
@@ -210,7 +210,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 			t.Errorf("unexpected health issues: %v", h)
 		}
 
-		l := c.leader().leading()
+		l := c.leader().role.currentLeadership()
 		synctest.Wait() // now advance both clocks past the delay
 		clock.ahead.Add(int64(state.AgeHold) * int64(time.Millisecond))
 		l.clock.setOffset(0)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -14,16 +15,14 @@ import (
 
 // Membership changes are forwarded to the leader. They fail with ErrNotLeader while there is none.
 
-// requireLeader returns this node's current leadership, or an error if it is not serving as leader.
-func (n *Node) requireLeader() (*leadership, error) {
-	if err := n.Err(); err != nil {
-		return nil, err
-	}
-	l := n.leading()
-	if l == nil {
-		return nil, n.notLeader()
-	}
-	return l, nil
+// membership changes the members, the leader and the feature level. These changes run on the leader.
+type membership struct {
+	*core
+	role     *role
+	proposer *proposer
+	reporter *reporter
+
+	outlook atomic.Pointer[outlook] // result of the leader's last member poll
 }
 
 // AddMember adds a node as a non-voter. The node must be running at raftAddr, and its ID must match
@@ -32,12 +31,12 @@ func (n *Node) requireLeader() (*leadership, error) {
 // Adding an existing member at the same address has no effect. If a member with this ID exists but
 // has a different data directory, the call fails. Remove that member first.
 func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
-	_, err := n.admin(ctx, adminRequest{Op: adminAdd, ID: id, Addr: raftAddr}, nil)
+	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminAdd, ID: id, Addr: raftAddr}, nil)
 	return err
 }
 
-func (n *Node) addMember(ctx context.Context, id, raftAddr string) error {
-	if _, err := n.requireLeader(); err != nil {
+func (ms *membership) addMember(ctx context.Context, id, raftAddr string) error {
+	if _, err := ms.role.requireLeader(); err != nil {
 		return err
 	}
 	if !validID.MatchString(id) {
@@ -50,7 +49,7 @@ func (n *Node) addMember(ctx context.Context, id, raftAddr string) error {
 	if err := checkAdvertised("raft address", raftAddr); err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
-	return n.callError(n.replica.AddMember(ctx, id, raftAddr))
+	return ms.callError(ms.replica.AddMember(ctx, id, raftAddr))
 }
 
 // catchUpTimeout is how long a promotion waits for the node to catch up.
@@ -74,53 +73,55 @@ func withMemberWait(ctx context.Context, limit time.Duration) (context.Context, 
 // It returns ErrUnavailable if the node does not respond or has not announced itself, and ErrBusy if the
 // node is still catching up.
 func (n *Node) PromoteMember(ctx context.Context, id string) error {
-	_, err := n.admin(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
+	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
 	return err
 }
 
-func (n *Node) promoteMember(ctx context.Context, id string) error {
-	l, err := n.requireLeader()
+func (ms *membership) promoteMember(ctx context.Context, id string) error {
+	l, err := ms.role.requireLeader()
 	if err != nil {
 		return err
 	}
-	if m, known := n.replica.Member(id); !known || m.Voter {
-		return n.callError(n.replica.PromoteMember(id)) // fails if the member is unknown
+	if m, known := ms.replica.Member(id); !known || m.Voter {
+		return ms.callError(ms.replica.PromoteMember(id)) // fails if the member is unknown
 	}
 
 	// The node's disk may have failed since the last entry, so require it to store a new entry
 	// first.
-	if _, err := n.proposeFenced(ctx, l, state.Checksum{}); err != nil {
+	if _, err := ms.proposer.proposeFenced(ctx, l, state.Checksum{}); err != nil {
 		return err
 	}
-	if err := n.caughtUp(ctx, id); err != nil {
+	if err := ms.awaitCatchUp(ctx, id); err != nil {
 		return err
 	}
-	return n.callError(n.replica.PromoteMember(id))
+	return ms.callError(ms.replica.PromoteMember(id))
 }
 
-// caughtUp waits until a member has announced itself and has applied everything that this node had
+// awaitCatchUp waits until a member has announced itself and has applied everything that this node had
 // applied at the time of the call.
-func (n *Node) caughtUp(ctx context.Context, id string) error {
-	want := n.fsm.Index()
-	ctx, cancel := withMemberWait(ctx, catchUpTimeout+n.replica.Slack())
+func (ms *membership) awaitCatchUp(ctx context.Context, id string) error {
+	want := ms.fsm.Index()
+	ctx, cancel := withMemberWait(ctx, catchUpTimeout+ms.replica.Slack())
 	defer cancel()
 
 	var last MemberProgress
 	for {
-		a := n.QueryMembers(ctx)[id]
+		a := ms.reporter.queryProgress(ctx)[id]
 		if a.Reachable {
 			last = a
 		}
 
 		applied := last.Reachable && last.Index >= want
-		if m, ok := n.fsm.State().Member(id); applied && ok && m.Build != "" {
+		record, ok := ms.fsm.State().Member(id)
+		announced := ok && record.Build != ""
+		if applied && announced {
 			return nil
 		}
-		if n.pause(ctx) == nil {
+		if ms.pause(ctx) == nil {
 			continue
 		}
 
-		switch err := n.Err(); {
+		switch err := ms.replica.Err(); {
 		case err != nil:
 			return err
 		case !last.Reachable:
@@ -143,41 +144,43 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 // A leader cannot remove itself. Instead, it transfers leadership and returns a *catalog.NotLeaderError
 // that identifies the new leader. Repeat the call.
 func (n *Node) RemoveMember(ctx context.Context, id string) error {
-	_, err := n.admin(ctx, adminRequest{Op: adminRemove, ID: id}, nil)
+	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminRemove, ID: id}, nil)
 	return err
 }
 
-func (n *Node) removeMember(ctx context.Context, id string) error {
-	l, err := n.requireLeader()
+func (ms *membership) removeMember(ctx context.Context, id string) error {
+	l, err := ms.role.requireLeader()
 	if err != nil {
 		return err
 	}
 
-	_, known := n.replica.Member(id)
-	switch members := n.replica.Members(); {
+	_, known := ms.replica.Member(id)
+	switch members := ms.replica.Members(); {
 	case known && len(members) == 1:
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only member"}
-	case known && id == n.cfg.ID && len(consensus.Voters(members)) == 1:
+	case known && id == ms.cfg.ID && len(consensus.Voters(members)) == 1:
 		return &catalog.Error{
 			Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter; promote another member first",
 		}
-	case known && id == n.cfg.ID:
-		if err := n.transferLeadership(ctx, ""); err != nil && n.leading() == l {
+	case known && id == ms.cfg.ID:
+		if err := ms.transferLeadership(ctx, ""); err != nil && ms.role.currentLeadership() == l {
 			return unavailable("cannot remove node %s: it is the leader and the leadership transfer failed: %s", id, err)
 		}
-		return n.notLeader()
+		return ms.notLeader()
 	}
 
 	// After an interrupted removal, the node is no longer in the Raft configuration, but its member
 	// record is still in the state.
-	if _, left := n.fsm.State().Member(id); known || !left {
-		if err := n.replica.RemoveMember(id); err != nil {
-			return n.callError(err)
+	_, hasRecord := ms.fsm.State().Member(id)
+	interrupted := !known && hasRecord
+	if !interrupted {
+		if err := ms.replica.RemoveMember(id); err != nil {
+			return ms.callError(err)
 		}
 	}
 
-	_, err = n.proposeFenced(ctx, l, state.ForgetMember{NodeID: id})
-	n.outlook.Store(nil) // the cached list of planned changes may still mention the removed member
+	_, err = ms.proposer.proposeFenced(ctx, l, state.ForgetMember{NodeID: id})
+	ms.clearOutlook() // the cached list of planned changes may still mention the removed member
 	if err != nil && known {
 		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
 	}
@@ -189,15 +192,18 @@ func (n *Node) removeMember(ctx context.Context, id string) error {
 // TransferLeadership returns nil, that voter is the leader. The new leader serves requests once it
 // has committed the first command of its term.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {
-	_, err := n.admin(ctx, adminRequest{Op: adminTransfer, ID: id}, nil)
+	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminTransfer, ID: id}, nil)
 	return err
 }
 
-func (n *Node) transferLeadership(ctx context.Context, id string) error {
-	if _, err := n.requireLeader(); err != nil || id == n.cfg.ID {
+func (ms *membership) transferLeadership(ctx context.Context, id string) error {
+	if _, err := ms.role.requireLeader(); err != nil {
 		return err
 	}
-	return n.callError(n.replica.TransferLeadership(ctx, id))
+	if id == ms.cfg.ID {
+		return nil
+	}
+	return ms.callError(ms.replica.TransferLeadership(ctx, id))
 }
 
 // Snapshot reads the state with the given consistency, writes a snapshot of that state to w, and

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // cluster is a set of nodes connected by an in-memory network. Inside a synctest bubble, its
@@ -103,7 +104,7 @@ func (c *cluster) leaderExcept(id string) *Node {
 	deadline := time.Now().Add(30 * time.Second)
 	for time.Now().Before(deadline) {
 		for nid, n := range c.nodes {
-			if nid != id && n.leading() != nil {
+			if nid != id && n.Leads() {
 				return n
 			}
 		}
@@ -207,11 +208,7 @@ func (c *cluster) caughtUp(n, with *Node) {
 // The "until" method waits until a condition holds.
 func (c *cluster) until(what string, holds func() bool) {
 	c.t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			c.t.Fatalf("timed out after 30s waiting until %s", what)
-		}
-	}
+	testkit.Poller{Timeout: 30 * time.Second, Interval: 10 * time.Millisecond}.Await(c.t, what, holds)
 }
 
 // join adds a node that is not in the initial cluster, and opens it.

@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -35,36 +36,58 @@ func (d *divergence) String() string {
 
 // marker is the last checksum marker that this node applied.
 type marker struct {
-	revision catalog.Revision
-	at       time.Duration // monotonic time at which it was applied
+	revision  catalog.Revision
+	appliedAt time.Duration // monotonic time at which it was applied
+}
+
+// comparer detects that this node's state differs from that of the other voters.
+type comparer struct {
+	*core
+	role       *role
+	dispatcher *dispatcher
+	reporter   *reporter
+
+	marker atomic.Pointer[marker] // the last checksum marker applied
+	split  atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
+}
+
+// recordMarker notes that the state machine has applied a checksum marker.
+func (c *comparer) recordMarker(rev catalog.Revision, _ uint64) {
+	c.marker.Store(&marker{revision: rev, appliedAt: c.cfg.Clock.Monotonic()})
 }
 
 // writeMarker is the leader task that writes checksum markers.
-func (n *Node) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (c *comparer) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	var last marker
-	if m := n.marker.Load(); m != nil {
+	if m := c.marker.Load(); m != nil {
 		last = *m
 	}
 	now := st.Revision()
-	if now < last.revision+checksumEvery &&
-		(now <= last.revision+1 || n.cfg.Clock.Monotonic()-last.at < checksumInterval) {
-		return nil, false
+	if now >= last.revision+checksumEvery {
+		return state.Checksum{}, false
 	}
-	return state.Checksum{}, false
+
+	changed := now > last.revision+1
+	if changed && c.cfg.Clock.Monotonic()-last.appliedAt >= checksumInterval {
+		return state.Checksum{}, false
+	}
+	return nil, false
 }
 
 // compareStates compares this node's state with the other members' states at each checksum marker.
 // If the node has not applied a marker since startup, compareStates proposes a marker.
-func (n *Node) compareStates() {
+func (c *comparer) compareStates() {
 	var done catalog.Revision
-	for n.replica.Sleep(taskInterval) {
-		switch m := n.marker.Load(); {
+	for c.replica.Sleep(taskInterval) {
+		switch m := c.marker.Load(); {
 		case m == nil:
-			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, _ = n.submitInternal(ctx, state.Checksum{}) // retried until a marker is applied
+			ctx, cancel := context.WithTimeout(c.replica.Context(), announceTimeout)
+			_, _ = c.dispatcher.submitInternal(ctx, state.Checksum{}) // retried until a marker is applied
 			cancel()
-		case m.revision != done && n.compareAt(m.revision):
-			done = m.revision
+		case m.revision != done:
+			if c.compareAt(m.revision) {
+				done = m.revision
+			}
 		}
 	}
 }
@@ -72,19 +95,21 @@ func (n *Node) compareStates() {
 // compareAt compares the members' state hashes at a marker. It fences this node if a majority of
 // the voters agree on a hash that differs from this node's hash. It reports whether any hash had a
 // majority. A voter that does not respond is not counted toward any hash.
-func (n *Node) compareAt(rev catalog.Revision) bool {
-	votes, agreed, ok := countHashes(n.queryReports(n.replica.Context(), rev))
-	if own, known := n.fsm.HashAt(rev); ok && known && own != agreed {
-		n.fence(&divergence{revision: rev, own: own, agreed: agreed})
+func (c *comparer) compareAt(rev catalog.Revision) bool {
+	reports := c.reporter.queryReports(c.replica.Context(), rev)
+	votes, agreed, ok := countHashes(reports)
+	if own, known := c.fsm.HashAt(rev); ok && known && own != agreed {
+		c.role.fence(&divergence{revision: rev, own: own, agreed: agreed})
 	}
 	if ok || len(votes) < 2 {
-		n.split.Store(nil)
+		c.split.Store(nil)
 		return ok
 	}
 
 	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority", len(votes), rev)
-	if n.split.Swap(&message) == nil {
-		n.log.Error("voter states differ and none has a majority", "revision", rev, "hashes", len(votes))
+	previous := c.split.Swap(&message)
+	if previous == nil {
+		c.log.Error("voter states differ and none has a majority", "revision", rev, "hashes", len(votes))
 	}
 	return false
 }
@@ -109,15 +134,4 @@ func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, o
 		}
 	}
 	return votes, 0, false
-}
-
-// fence stops the node from serving reads and from campaigning. If the node is the leader, it first
-// transfers leadership. The node still votes and acknowledges entries, because its log is intact.
-// It remains fenced until it is reopened, which rebuilds its state from a snapshot and the log.
-func (n *Node) fence(d *divergence) {
-	if n.diverged.CompareAndSwap(nil, d) {
-		n.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own,
-			"majority_hash", d.agreed)
-		n.replica.ForbidLeading()
-	}
 }

@@ -57,7 +57,11 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				name.Store(&bad.cfg.ID)
 				c.writeRaw(c.leader(), 3)
 				l := c.leader()
-				if _, err := l.proposeFenced(c.timeout(5*time.Second), l.leading(), state.Checksum{}); err != nil {
+				if _, err := l.proposer.proposeFenced(
+					c.timeout(5*time.Second),
+					l.role.currentLeadership(),
+					state.Checksum{},
+				); err != nil {
 					t.Fatal(err)
 				}
 
@@ -78,7 +82,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				}
 
 				for id, n := range c.nodes {
-					if n != bad && n.diverged.Load() != nil {
+					if n != bad && n.role.diverged.Load() != nil {
 						t.Errorf("%s was also fenced, want only the diverged node fenced", id)
 					}
 				}

@@ -122,7 +122,7 @@ type Config struct {
 	// QuotaBytes is the maximum state size that this node supports. The default is
 	// QuotaFor(MemoryBytes). The cluster's quota is the smallest value among the voters, unless
 	// catalog.SetLimits overrides it. Commands that would exceed the quota fail with
-	// catalog.ErrNoSpace; see catalog.Usage.
+	// catalog.ErrNoSpace; see state.Usage.
 	QuotaBytes int64
 
 	// OnWait reports progress while Open initializes a new directory. The "what" argument describes
@@ -166,7 +166,7 @@ func (c Config) withDefaults() Config {
 	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
-		c.Network = (raftnet.TCP{})
+		c.Network = raftnet.TCP{}
 		if c.LookupHost == nil {
 			c.LookupHost = net.DefaultResolver.LookupHost
 		}
@@ -271,14 +271,19 @@ func checkAdvertised(what, addr string) error {
 // checkAddress is like checkAdvertised, but accepts port 0 if allowZero is true.
 func checkAddress(addr string, allowZero bool) error {
 	host, port, err := net.SplitHostPort(addr)
-	switch {
-	case err != nil:
+	if err != nil {
 		return fmt.Errorf("%q: %w", addr, err)
-	case host == "" || port == "" || port == "0" && !allowZero:
+	}
+
+	forbiddenZero := port == "0" && !allowZero
+	if host == "" || port == "" || forbiddenZero {
 		return fmt.Errorf("%q: must include a host and a port", addr)
 	}
 
-	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 && port != "0" || errors.Is(err, strconv.ErrRange) {
+	// A port that is not a number may be a service name.
+	number, err := strconv.ParseUint(port, 10, 16)
+	paddedZero := err == nil && number == 0 && port != "0"
+	if paddedZero || errors.Is(err, strconv.ErrRange) {
 		return fmt.Errorf("%q: port %q must be between 1 and 65535", addr, port)
 	}
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {

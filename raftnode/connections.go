@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
@@ -26,13 +27,20 @@ type connectionsQuery struct {
 	Sessions []catalog.ClientID `limit:"2048"` // the limit must equal MaxQueriedSessions
 }
 
-// SetConnections registers the function that describes a session's connection to this node, if it has one.
-func (n *Node) SetConnections(find func(catalog.ClientID) (Connection, bool)) {
-	n.findConnection.Store(&find)
+// connectionFinder locates the connections of ZooKeeper sessions on all members.
+type connectionFinder struct {
+	*core
+
+	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)] // see Node.SetConnections
 }
 
-func (n *Node) connections(sessions []catalog.ClientID) (out []Connection) {
-	if find := n.findConnection.Load(); find != nil {
+// SetConnections registers the function that describes a session's connection to this node, if it has one.
+func (n *Node) SetConnections(find func(catalog.ClientID) (Connection, bool)) {
+	n.connections.findConnection.Store(&find)
+}
+
+func (f *connectionFinder) findLocal(sessions []catalog.ClientID) (out []Connection) {
+	if find := f.findConnection.Load(); find != nil {
 		for _, id := range sessions {
 			if c, ok := (*find)(id); ok {
 				out = append(out, c)
@@ -44,28 +52,36 @@ func (n *Node) connections(sessions []catalog.ClientID) (out []Connection) {
 
 // QueryConnections returns the connections of the given sessions to the members that respond within one second.
 func (n *Node) QueryConnections(ctx context.Context, sessions []catalog.ClientID) []Connection {
-	out := n.connections(sessions)
-	req, err := codec.Marshal(&connectionsQuery{sessions})
+	return n.connections.query(ctx, sessions)
+}
+
+// query implements Node.QueryConnections.
+func (f *connectionFinder) query(ctx context.Context, sessions []catalog.ClientID) []Connection {
+	out := f.findLocal(sessions)
+	req, err := codec.Marshal(&connectionsQuery{Sessions: sessions})
 	if err != nil || len(out) == len(sessions) {
 		return out
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+f.replica.Slack())
 	defer cancel()
 
-	for a := range n.replica.Broadcast(ctx, n.replica.Members(), methodConnections, req) {
+	for reply := range f.replica.Broadcast(ctx, f.replica.Members(), methodConnections, req) {
+		if reply.Err != nil {
+			continue
+		}
 		var theirs []Connection
-		if a.Err == nil && codec.Unmarshal(a.Data, &theirs) == nil {
+		if codec.Unmarshal(reply.Data, &theirs) == nil {
 			out = append(out, theirs...)
 		}
 	}
 	return out
 }
 
-func (n *Node) serveConnections(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+func (f *connectionFinder) serveConnections(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	var q connectionsQuery
 	if err := codec.Unmarshal(req, &q); err != nil {
 		return nil, fmt.Errorf("connections query: %w", err)
 	}
-	return codec.Marshal(n.connections(q.Sessions))
+	return codec.Marshal(f.findLocal(q.Sessions))
 }

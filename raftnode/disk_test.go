@@ -120,7 +120,7 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 				c.propose(next, catalog.CreateDatabase{Name: "after"})
 				term := old.Status().Term
 				for range 200 {
-					if old.leading() != nil || old.Status().Role == "leader" {
+					if old.role.currentLeadership() != nil || old.Status().Role == "leader" {
 						t.Fatal("the unhealthy node is the leader, want another node")
 					}
 					time.Sleep(100 * time.Millisecond)

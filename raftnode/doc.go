@@ -28,5 +28,33 @@
 // see docs/internals/consensus.md. This package adds the catalog state machine, exactly-once commands, three
 // read consistency modes, the leader's background tasks, and state comparison between replicas.
 //
+// # Components
+//
+// Node starts and stops the node, and delegates everything else to unexported components. All of them
+// embed core: the configuration, logger, state machine and replica. A component's struct lists the
+// components that it uses, and then its own state. There are no cycles; see Node.createComponents.
+//
+//	role              whether this node leads, and whether it is fenced
+//	reader            read consistency, ReadIndex rounds and the age of the state
+//	isolation         interrupts reads and watches on an isolated node
+//	proposer          admits and encodes commands on the leader, and waits for their results
+//	dispatcher        passes commands to the proposer, or forwards them to the leader
+//	clientSession     exactly-once retries for Propose
+//	keepalives        batches lease renewals
+//	reporter          exchanges progress, clocks and state hashes with the members
+//	announcer         keeps this node's member record current
+//	comparer          compares state hashes, and fences a diverged node
+//	membership        changes the members, the leader and the feature level
+//	restorer          replicates a snapshot through the log
+//	admin             passes the operations of the previous two to the leader
+//	leaderDuties      opens a term, and runs the leader's periodic tasks
+//	healthMonitor     collects health issues
+//	activity          samples the counters of the last hour
+//	connectionFinder  locates the connections of ZooKeeper sessions
+//	collector         exports metrics
+//
+// What lasts for one term belongs to a leadership: the fence, the termClock, and the packer, which builds
+// log entries with its scheduler and pacer.
+//
 // This package is unstable: its API may change in any release.
 package raftnode

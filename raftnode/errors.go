@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
@@ -67,7 +66,7 @@ func withCause(ctx context.Context, err error) error {
 	if err == nil || ctx.Err() == nil {
 		return err
 	}
-	return &contextError{err, context.Cause(ctx)}
+	return &contextError{error: err, cause: context.Cause(ctx)}
 }
 
 func outcomeUnknown(what string, cause error) error {
@@ -79,26 +78,4 @@ func outcomeUnknown(what string, cause error) error {
 // that nothing was changed.
 func partlyApplied(format string, args ...any) error {
 	return &catalog.Error{Code: ErrOutcomeUnknown, Message: fmt.Sprintf(format, args...)}
-}
-
-// callError translates a replica error to one of the errors that this package documents.
-func (n *Node) callError(err error) error {
-	for _, m := range []struct {
-		is error
-		as catalog.Code
-	}{{consensus.ErrInvalid, catalog.ErrInvalidArgument}, {consensus.ErrUnavailable, catalog.ErrUnavailable}, {
-		consensus.ErrBusy, catalog.ErrBusy,
-	}} {
-		if errors.Is(err, m.is) {
-			return &catalog.Error{Code: m.as, Message: err.Error()}
-		}
-	}
-
-	switch {
-	case errors.Is(err, consensus.ErrNotLeader):
-		return n.notLeader()
-	case errors.Is(err, consensus.ErrOutcomeUnknown):
-		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
-	}
-	return err
 }

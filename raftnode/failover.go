@@ -7,7 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // failoverInterval is how often the leader checks for a tablet server failover that needs more
@@ -17,13 +17,13 @@ const failoverInterval = 100 * time.Millisecond
 // failOver proposes failover steps, one at a time, so that other commands wait for at most one
 // step. After each step, it pauses for as long as the step took. This leaves followers and replica
 // feeds time to keep up: a tablet server's lease is only extended once its feed is current.
-func (n *Node) failOver(ctx context.Context, l *leadership) error {
-	for n.fsm.State().FailingOver() {
+func (d *leaderDuties) failOver(ctx context.Context, l *leadership) error {
+	for d.fsm.State().FailingOver() {
 		start := time.Now()
-		if _, err := n.proposeFenced(ctx, l, state.StepFailover{}); err != nil {
+		if _, err := d.proposer.proposeFenced(ctx, l, state.StepFailover{}); err != nil {
 			return err
 		}
-		if err := consensus.Sleep(ctx, min(time.Since(start), failoverInterval)); err != nil {
+		if err := platform.Sleep(ctx, min(time.Since(start), failoverInterval)); err != nil {
 			return err
 		}
 	}
@@ -32,15 +32,17 @@ func (n *Node) failOver(ctx context.Context, l *leadership) error {
 
 // balanceLeaders returns a leader task that gradually returns bucket leadership to the preferred
 // replicas.
-func (n *Node) balanceLeaders() func(context.Context, *leadership) error {
+func (d *leaderDuties) balanceLeaders() func(context.Context, *leadership) error {
 	var balancer state.LeaderBalancer
 	return func(ctx context.Context, l *leadership) error {
-		if n.cfg.DisableLeaderBalancing {
+		if d.cfg.DisableLeaderBalancing {
 			return nil
 		}
-		st := n.fsm.State()
-		for refs := range slices.Chunk(balancer.Next(st, l.clocksAfter(st).Wall), catalog.MaxBucketChanges) {
-			if _, err := n.proposeFenced(ctx, l, catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: refs}); err != nil {
+		st := d.fsm.State()
+		buckets := balancer.Next(st, l.clocksAfter(st).Wall)
+		for refs := range slices.Chunk(buckets, catalog.MaxBucketChanges) {
+			elect := catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: refs}
+			if _, err := d.proposer.proposeFenced(ctx, l, elect); err != nil {
 				return err
 			}
 		}

@@ -57,7 +57,7 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 					}
 
 					c.net.HealAll()
-					c.until("the old leader steps down", func() bool { return l.leading() == nil })
+					c.until("the old leader steps down", func() bool { return l.role.currentLeadership() == nil })
 				}
 
 				if len(late) > tt.late {
@@ -84,7 +84,7 @@ func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 		}
 
 		time.Sleep(time.Minute)
-		if got := l.Status().Term; got != term || l.leading() == nil {
+		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
 			t.Errorf("term changed from %d to %d while responses took 300ms", term, got)
 		}
 	})

@@ -35,10 +35,10 @@ type forwardedRequest struct {
 	id, term uint64
 	results  []catalog.Result // zero for a command that was not applied
 	missing  int              // number of results that are still zero
-	// The done channel is closed once the other fields are final. The known field is false if the
-	// node installed a snapshot and may therefore have skipped the entries that contain the
-	// commands.
-	done  chan struct{}
+	// done is closed once the other fields are final.
+	done chan struct{}
+	// known is false if the node installed a snapshot, and may therefore have skipped the entries that
+	// contain the commands.
 	known bool
 }
 
@@ -70,9 +70,9 @@ func (t *forwardTracker) forget(r *forwardedRequest) {
 	delete(t.requests, r.id)
 }
 
-// The applied method records the results of applied entries. The term argument is the term of the
+// recordApplied records the results of applied entries. The term argument is the term of the
 // last applied NewTerm command.
-func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64) {
+func (t *forwardTracker) recordApplied(logs []*raft.Log, responses []any, term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -93,7 +93,11 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 				break
 			}
 			rest = rest[size:]
-			if r := t.requests[tag.Request]; r != nil && int(tag.InRequest) < len(r.results) && int(tag.InEntry) < len(results) {
+			r := t.requests[tag.Request]
+			if r == nil { // another node's request, or one whose caller gave up
+				continue
+			}
+			if int(tag.InRequest) < len(r.results) && int(tag.InEntry) < len(results) {
 				r.results[tag.InRequest] = results[tag.InEntry]
 				r.missing--
 			}
@@ -109,9 +113,9 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 	}
 }
 
-// The skipped method notifies the tracker that a snapshot was installed, which leaves the outcome
+// abandonAll notifies the tracker that a snapshot was installed, which leaves the outcome
 // of all pending requests unknown.
-func (t *forwardTracker) skipped() {
+func (t *forwardTracker) abandonAll() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, r := range t.requests {
@@ -126,19 +130,28 @@ const failoverTimeouts = 4
 
 // forwardUnsequenced forwards commands that have no client sequence number to the leader. During a
 // failover, it resubmits the commands that are known not to have been executed.
-func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
+func (d *dispatcher) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	out := make([]Outcome, len(list))
 	deadline := sync.OnceValue(func() time.Time { // measured from the first failure
-		return time.Now().Add(failoverTimeouts * n.replica.ElectionTimeout())
+		return time.Now().Add(failoverTimeouts * d.replica.ElectionTimeout())
 	})
 	for next := 0; ; {
-		copy(out[next:], n.attemptUnsequenced(ctx, list[next:], encoded[next:], deadline))
+		outcomes := d.attemptUnsequenced(ctx, list[next:], encoded[next:], deadline)
+		copy(out[next:], outcomes)
+
 		// Only a suffix can be retried without reordering the commands.
 		next = len(out)
-		for next > 0 && notExecuted(out[next-1].Err) {
+		for next > 0 && wasNotExecuted(out[next-1].Err) {
 			next--
 		}
-		if next == len(out) || slices.ContainsFunc(out, isUnknown) || !time.Now().Before(deadline()) || n.pause(ctx) != nil {
+		if next == len(out) || slices.ContainsFunc(out, isUnknown) {
+			return out
+		}
+
+		if !time.Now().Before(deadline()) {
+			return out
+		}
+		if d.pause(ctx) != nil {
 			return out
 		}
 	}
@@ -146,28 +159,31 @@ func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encode
 
 func isUnknown(o Outcome) bool { return errors.Is(o.Err, ErrOutcomeUnknown) }
 
-func notExecuted(err error) bool {
-	return !errors.Is(err, ErrOutcomeUnknown) && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable))
+func wasNotExecuted(err error) bool {
+	if errors.Is(err, ErrOutcomeUnknown) {
+		return false
+	}
+	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable)
 }
 
 // attemptUnsequenced submits commands once. If any outcome is unknown, it waits until the log
 // reveals the outcome or the deadline passes.
-func (n *Node) attemptUnsequenced(
+func (d *dispatcher) attemptUnsequenced(
 	ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time,
 ) []Outcome {
-	if l := n.leading(); l != nil {
-		return n.submitLocal(ctx, l, list)
+	if l := d.role.currentLeadership(); l != nil {
+		return d.proposer.submitLocal(ctx, l, list)
 	}
 
-	leader, ok := n.replica.RemoteLeader()
+	leader, ok := d.replica.RemoteLeader()
 	if !ok {
-		return failAll(len(list), n.notLeader())
+		return failAll(len(list), d.notLeader())
 	}
 
-	r := n.forwarded.track(leader.Term, len(list))
-	defer n.forwarded.forget(r)
+	r := d.forwarded.track(leader.Term, len(list))
+	defer d.forwarded.forget(r)
 
-	out := n.sendForward(ctx, leader, forwardMessage{Request: r.id, Term: leader.Term, Commands: encoded})
+	out := d.sendForward(ctx, leader, forwardMessage{Request: r.id, Term: leader.Term, Commands: encoded})
 	if !slices.ContainsFunc(out, isUnknown) {
 		return out
 	}
@@ -175,17 +191,20 @@ func (n *Node) attemptUnsequenced(
 	select {
 	case <-r.done:
 		for i, res := range r.results {
-			switch {
-			case !r.known || !isUnknown(out[i]):
-			case res.Revision != 0 && res.Rejection.Code != catalog.ErrFenced: // see Node.encode
-				out[i] = Outcome{res, res.Err()}
-			default:
-				out[i].Err = n.notLeader()
+			if !r.known || !isUnknown(out[i]) {
+				continue
+			}
+
+			executed := res.Revision != 0 && res.Rejection.Code != catalog.ErrFenced // see proposer.encode
+			if executed {
+				out[i] = newOutcome(res)
+			} else {
+				out[i].Err = d.notLeader()
 			}
 		}
 	case <-time.After(time.Until(deadline())):
 	case <-ctx.Done():
-	case <-n.Done():
+	case <-d.replica.Done():
 	}
 	return out
 }

@@ -14,13 +14,15 @@ import (
 // fsmAdapter adapts fsm.FSM to the interface that consensus.Replica requires.
 type fsmAdapter struct {
 	*fsm.FSM
-	n *Node
+	role      *role
+	forwarded *forwardTracker
+	applyHook func(machine func([]*raft.Log) []any, logs []*raft.Log) []any // Config.apply
 }
 
 // Restore implements raft.FSM. It translates failures to the errors documented for Open.
 func (m *fsmAdapter) Restore(source io.ReadCloser) error {
 	err := m.FSM.Restore(source)
-	m.n.forwarded.skipped()
+	m.forwarded.abandonAll()
 	switch {
 	case err == nil:
 		return nil
@@ -34,13 +36,13 @@ func (m *fsmAdapter) Restore(source io.ReadCloser) error {
 // ApplyBatch implements raft.BatchingFSM.
 func (m *fsmAdapter) ApplyBatch(logs []*raft.Log) []any {
 	responses := m.apply(logs)
-	m.n.forwarded.applied(logs, responses, m.State().Cluster().Term)
+	m.forwarded.recordApplied(logs, responses, m.State().Cluster().Term)
 	return responses
 }
 
 func (m *fsmAdapter) apply(logs []*raft.Log) []any {
-	if m.n.cfg.apply != nil {
-		return m.n.cfg.apply(m.FSM.ApplyBatch, logs)
+	if m.applyHook != nil {
+		return m.applyHook(m.FSM.ApplyBatch, logs)
 	}
 	return m.FSM.ApplyBatch(logs)
 }
@@ -48,7 +50,7 @@ func (m *fsmAdapter) apply(logs []*raft.Log) []any {
 // Snapshot implements raft.FSM. It fails while the node is fenced, so that the node does not
 // restart from a diverged state.
 func (m *fsmAdapter) Snapshot() (raft.FSMSnapshot, error) {
-	if d := m.n.diverged.Load(); d != nil {
+	if d := m.role.diverged.Load(); d != nil {
 		return nil, d.err()
 	}
 	return m.FSM.Snapshot()

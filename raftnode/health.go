@@ -6,11 +6,62 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 )
+
+// healthMonitor collects the health issues of the replica, the components and the state.
+type healthMonitor struct {
+	*core
+	role       *role
+	comparer   *comparer
+	taskErrors *taskErrors
+
+	conditions      atomic.Pointer[func() []HealthIssue] // see Node.SetConditions
+	largestConsumer consumerCache                        // of the cluster quota
+	largestZnodes   consumerCache                        // of the znode quota
+}
+
+// issues returns the current health issues.
+func (h *healthMonitor) issues() []HealthIssue {
+	var out []HealthIssue
+	if err := h.replica.Err(); err != nil {
+		out = append(out, HealthIssue{Code: "STOPPED", Message: err.Error()})
+	}
+
+	out = append(out, h.replica.Conditions()...)
+	if d := h.role.diverged.Load(); d != nil {
+		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
+	}
+	if split := h.comparer.split.Load(); split != nil {
+		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
+	}
+	if l := h.role.currentLeadership(); l != nil {
+		if what := l.clock.offsetWarning(); what != "" {
+			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
+		}
+		out = append(out, l.packer.health()...)
+	}
+	if h.cfg.TLS != nil {
+		if p := h.cfg.TLS.Problem(h.cfg.APIAddr, h.cfg.HTTPAddr); p != "" {
+			out = append(out, HealthIssue{Code: "CERTIFICATE", Message: p})
+		}
+	}
+
+	out = append(out, h.quotaHealth(h.fsm.State())...)
+	out = append(out, stateHealth(h.fsm.State())...)
+	for _, err := range h.taskErrors.messages() {
+		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})
+	}
+
+	if more := h.conditions.Load(); more != nil {
+		out = append(out, (*more)()...)
+	}
+	return out
+}
 
 // stateHealth returns the health issues derived from the replicated state. Every node reports them.
 func stateHealth(st *state.State) (out []HealthIssue) {

@@ -69,7 +69,7 @@ func TestNode_HealthAfterLeading(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
-		l.taskErrors.set("purge", errors.New("disk on fire"))
+		l.duties.taskErrors.set("purge", errors.New("disk on fire"))
 		if h := l.Status().Health; len(h) != 1 {
 			t.Errorf("unexpected health issues on the leader: %v", h)
 		}

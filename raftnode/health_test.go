@@ -45,22 +45,26 @@ func TestNode_FailingTask(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			n.runTask(ctx, n.leading(), leaderTask{"test", time.Second, func(context.Context, *leadership) error {
-				tries.Add(1)
-				if good.Load() {
-					return nil
-				}
-				return errors.New("injected failure")
-			}})
+			n.duties.runTask(
+				ctx,
+				n.role.currentLeadership(),
+				leaderTask{"test", time.Second, func(context.Context, *leadership) error {
+					tries.Add(1)
+					if good.Load() {
+						return nil
+					}
+					return errors.New("injected failure")
+				}},
+			)
 		}()
 
 		time.Sleep(100 * time.Second)
 		if got := tries.Load(); got < 5 || got > 8 {
 			t.Errorf("task ran %d times in 100s, want 5 to 8", got)
 		}
-		if !hasHealth(n, "TASK_FAILED") || n.leading() == nil {
+		if !hasHealth(n, "TASK_FAILED") || !n.Leads() {
 			t.Errorf("health issues = %v, leading = %t; want TASK_FAILED on a node that is still leading",
-				n.Status().Health, n.leading() != nil)
+				n.Status().Health, n.Leads())
 		}
 
 		good.Store(true)

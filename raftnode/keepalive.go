@@ -49,7 +49,12 @@ type LostLease struct {
 // start of the call. After an error, the leases may or may not have been renewed, and the holder
 // must retry until its TTL elapses.
 func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLease, error) {
-	if err := n.Err(); err != nil {
+	return n.keepalives.renewLeases(ctx, leases)
+}
+
+// renewLeases implements Node.KeepAlive.
+func (k *keepalives) renewLeases(ctx context.Context, leases []catalog.Lease) ([]LostLease, error) {
+	if err := k.replica.Err(); err != nil {
 		return nil, err
 	}
 	if len(leases) > maxLeases {
@@ -58,8 +63,8 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 			Message: fmt.Sprintf("keepalive contains %d leases, which exceeds the limit of %d", len(leases), maxLeases),
 		}
 	}
-	if n.leading() == nil && n.Leader() == "" {
-		return nil, n.notLeader()
+	if !k.role.isLeading() && k.replica.Leader() == "" {
+		return nil, k.notLeader()
 	}
 
 	holders := make([]holder, len(leases))
@@ -67,7 +72,7 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 		holders[i].lease = l
 	}
 
-	errs, err := n.keepalives.renew(ctx, holders)
+	errs, err := k.renew(ctx, holders)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +80,7 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 	var lost []LostLease
 	for _, h := range holders {
 		if err := errs[h]; err != nil {
-			lost = append(lost, LostLease{h.lease, err})
+			lost = append(lost, LostLease{Lease: h.lease, Err: err})
 		}
 	}
 	return lost, nil
@@ -85,18 +90,23 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 // returns catalog.ErrSessionExpired if the client has expired. After any other error, the client
 // may or may not have been renewed.
 func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
-	if err := n.Err(); err != nil {
+	return n.keepalives.renewClient(ctx, id)
+}
+
+// renewClient implements Node.RenewClient.
+func (k *keepalives) renewClient(ctx context.Context, id catalog.ClientID) error {
+	if err := k.replica.Err(); err != nil {
 		return err
 	}
 	if id == 0 {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "client ID is 0; use the ID of a registered client"}
 	}
-	if n.leading() == nil && n.Leader() == "" {
-		return n.notLeader()
+	if !k.role.isLeading() && k.replica.Leader() == "" {
+		return k.notLeader()
 	}
 
 	h := holder{client: id}
-	lost, err := n.keepalives.renew(ctx, []holder{h})
+	lost, err := k.renew(ctx, []holder{h})
 	if err != nil {
 		return err
 	}
@@ -112,7 +122,11 @@ type holder struct {
 
 // keepalives batches the keepalives of each renewInterval into one command.
 type keepalives struct {
-	n  *Node
+	*core
+	role       *role
+	dispatcher *dispatcher
+	reader     *reader
+
 	mu struct {
 		sync.Mutex
 		next *renewal // the batch being collected, or nil if none is pending
@@ -122,12 +136,11 @@ type keepalives struct {
 // renewal is a batch of keepalives that are sent as one command.
 type renewal struct {
 	holders map[holder]bool
-	// The timer fires at the time in the due field. The mutex of keepalives guards both.
-	timer *time.Timer
-	due   time.Time
-	done  chan struct{} // closed once the lost and err fields are set
-	lost  map[holder]error
-	err   error
+	timer   *time.Timer   // fires at due; protected by keepalives.mu
+	due     time.Time     // protected by keepalives.mu
+	done    chan struct{} // closed once the lost and err fields are set
+	lost    map[holder]error
+	err     error
 }
 
 // renew adds holders to the next renewal and waits for the renewal to complete. The returned map
@@ -147,7 +160,7 @@ func (k *keepalives) renew(ctx context.Context, holders []holder) (lost map[hold
 
 func (k *keepalives) join(holders []holder) (*renewal, error) {
 	wait := renewInterval
-	st := k.n.fsm.State()
+	st := k.fsm.State()
 	for _, h := range holders {
 		if c, ok := st.Client(h.client); ok {
 			wait = min(wait, time.Duration(c.TTL)*time.Millisecond/renewShare)
@@ -163,13 +176,16 @@ func (k *keepalives) join(holders []holder) (*renewal, error) {
 	r := k.mu.next
 	if r == nil || len(r.holders)+len(holders) > maxLeases {
 		r = &renewal{holders: map[holder]bool{}, done: make(chan struct{}), timer: time.NewTimer(wait), due: due}
-		if !k.n.replica.Go(func() { k.send(r) }) {
+		if !k.replica.Go(func() { k.send(r) }) {
 			return nil, ErrClosed
 		}
 		k.mu.next = r
-	} else if due.Before(r.due) && r.timer.Stop() {
-		r.due = due
-		r.timer.Reset(wait)
+	} else if due.Before(r.due) {
+		pending := r.timer.Stop() // otherwise, the batch is about to be sent
+		if pending {
+			r.due = due
+			r.timer.Reset(wait)
+		}
 	}
 
 	for _, h := range holders {
@@ -185,7 +201,7 @@ func (k *keepalives) send(r *renewal) {
 	open := true
 	select {
 	case <-r.timer.C:
-	case <-k.n.replica.Done():
+	case <-k.replica.Done():
 		open = false
 	}
 
@@ -199,8 +215,13 @@ func (k *keepalives) send(r *renewal) {
 		return
 	}
 
+	r.lost, r.err = k.submitRenewal(r.holders)
+}
+
+// submitRenewal renews the holders, and returns an error for each one that could not be renewed.
+func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, error) {
 	var renew state.RenewLeases
-	for _, h := range slices.SortedFunc(maps.Keys(r.holders), holder.compare) {
+	for _, h := range slices.SortedFunc(maps.Keys(holders), holder.compare) {
 		if h.client != 0 {
 			renew.Clients = append(renew.Clients, h.client)
 		} else {
@@ -208,35 +229,32 @@ func (k *keepalives) send(r *renewal) {
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(k.n.replica.Context(), renewTimeout)
+	ctx, cancel := context.WithTimeout(k.replica.Context(), renewTimeout)
 	defer cancel()
 
-	res, err := k.n.submitInternal(ctx, renew)
-	var st *state.State
-	if err == nil {
-		st, err = k.n.Read(ctx, AtLeast(res.Revision))
-		if err != nil {
-			err = partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
-		}
-	}
-
-	r.err = err
+	res, err := k.dispatcher.submitInternal(ctx, renew)
 	if err != nil {
-		return
+		return nil, err
 	}
 
-	r.lost = map[holder]error{}
+	st, err := k.reader.read(ctx, AtLeast(res.Revision))
+	if err != nil {
+		return nil, partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
+	}
+
+	lost := map[holder]error{}
 	for _, l := range renew.Leases {
 		if err := st.RenewalError(l, res.Revision); err != nil {
-			r.lost[holder{lease: l}] = err
+			lost[holder{lease: l}] = err
 		}
 	}
 
 	for _, id := range renew.Clients {
 		if err := st.SessionError(id, res.Revision); err != nil {
-			r.lost[holder{client: id}] = err
+			lost[holder{client: id}] = err
 		}
 	}
+	return lost, nil
 }
 
 func (h holder) compare(o holder) int {
@@ -258,26 +276,34 @@ func expire(st *state.State, now catalog.Clocks) (cmd catalog.Command, again boo
 		return state.ExpireClients{Clients: due}, true
 	}
 
-	was := st.Cluster()
-	lag := now.Lease - was.Lease
-	behind := lag >= clockLag || now.Wall-was.Wall >= clockLag || now.Wall < was.Wall
-	behind = behind || lag >= graceClockLag && was.Lease < max(was.SessionGrace.Until, was.ServerGrace.Until)
-	for v := range st.Servers() {
-		behind = behind || v.Live && lag >= v.TTL/clockShare
-		if behind {
-			break
-		}
+	if areClocksStale(st, now) {
+		return state.RenewLeases{}, false
+	}
+	return nil, false
+}
+
+// areClocksStale reports whether the clocks in the state differ too much from the leader's.
+func areClocksStale(st *state.State, now catalog.Clocks) bool {
+	recorded := st.Cluster()
+	lag := now.Lease - recorded.Lease
+	if lag >= clockLag || now.Wall-recorded.Wall >= clockLag || now.Wall < recorded.Wall {
+		return true
 	}
 
-	for c := range st.Clients() {
-		behind = behind || lag >= c.TTL/clockShare
-		if behind {
-			break
-		}
+	inGracePeriod := recorded.Lease < max(recorded.SessionGrace.Until, recorded.ServerGrace.Until)
+	if inGracePeriod && lag >= graceClockLag {
+		return true
 	}
 
-	if !behind {
-		return nil, false
+	for server := range st.Servers() {
+		if server.Live && lag >= server.TTL/clockShare {
+			return true
+		}
 	}
-	return state.RenewLeases{}, false
+	for client := range st.Clients() {
+		if lag >= client.TTL/clockShare {
+			return true
+		}
+	}
+	return false
 }

@@ -132,9 +132,13 @@ func (r *leaseRound) observe(ctx context.Context) {
 	for ; ctx.Err() == nil; time.Sleep(step) {
 		leads, ended := false, false
 		for _, n := range *r.running.Load() {
-			leads = leads || n.leading() != nil && n != r.cut.Load()
+			if n.Leads() && n != r.cut.Load() {
+				leads = true
+			}
 			v, ok := n.fsm.State().Server(silentServer)
-			ended = ended || ok && !v.Live
+			if ok && !v.Live {
+				ended = true
+			}
 		}
 
 		r.mu.Lock()

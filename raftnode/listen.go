@@ -28,7 +28,7 @@ func (c Config) listen() (_ Config, err error) {
 	}
 	if c.RaftListener != nil {
 		c = c.boundTo(c.RaftListener.Addr().String())
-		c.Network = listening{network, c.RaftListener}
+		c.Network = boundNetwork{Network: network, listener: c.RaftListener}
 	}
 	return c.withDefaults(), nil
 }
@@ -44,11 +44,11 @@ func (c Config) boundTo(addr string) Config {
 	return c
 }
 
-// The listening type is a Network whose listener is already open.
-type listening struct {
+// boundNetwork is a Network whose listener is already open.
+type boundNetwork struct {
 	Network
 	listener net.Listener
 }
 
 // Listen implements Network.
-func (n listening) Listen(string) (net.Listener, error) { return n.listener, nil }
+func (n boundNetwork) Listen(string) (net.Listener, error) { return n.listener, nil }

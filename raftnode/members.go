@@ -13,6 +13,12 @@ const (
 	announceInterval = 500 * time.Millisecond
 )
 
+// announcer keeps this node's member record up to date.
+type announcer struct {
+	*core
+	dispatcher *dispatcher
+}
+
 // HasMember reports whether the given node ID is in the latest Raft configuration known to this
 // node.
 func (n *Node) HasMember(id string) bool {
@@ -22,21 +28,21 @@ func (n *Node) HasMember(id string) bool {
 
 // announcement returns the command that records this node's addresses and build in
 // the state.
-func (n *Node) announcement() state.AnnounceMember {
+func (an *announcer) announcement() state.AnnounceMember {
 	a := state.AnnounceMember{
-		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr,
-		HTTPAddr: n.cfg.HTTPAddr, ZooKeeperAddr: n.cfg.ZooKeeperAddr,
-		Level: n.cfg.featureLevel, Build: ReadBuild().Version,
+		NodeID: an.cfg.ID, DirectoryID: an.replica.DirectoryID(), RaftAddr: an.cfg.AdvertiseRaft, APIAddr: an.cfg.APIAddr,
+		HTTPAddr: an.cfg.HTTPAddr, ZooKeeperAddr: an.cfg.ZooKeeperAddr,
+		Level: an.cfg.featureLevel, Build: ReadBuild().Version,
 	}
-	if m, _ := n.replica.Member(n.cfg.ID); m.Voter {
-		a.Quota = uint64(n.cfg.QuotaBytes)
+	if m, _ := an.replica.Member(an.cfg.ID); m.Voter {
+		a.Quota = uint64(an.cfg.QuotaBytes)
 	}
 	return a
 }
 
-// The announced method reports whether the state already reflects the given announcement.
-func (n *Node) announced(a state.AnnounceMember) bool {
-	m, ok := n.fsm.State().Member(a.NodeID)
+// isAnnounced reports whether the state already reflects the given announcement.
+func (an *announcer) isAnnounced(a state.AnnounceMember) bool {
+	m, ok := an.fsm.State().Member(a.NodeID)
 	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr &&
 		m.HTTPAddr == a.HTTPAddr && m.ZooKeeperAddr == a.ZooKeeperAddr &&
 		m.Level == a.Level && m.Build == a.Build && m.Quota == a.Quota
@@ -46,27 +52,27 @@ func (n *Node) announced(a state.AnnounceMember) bool {
 // address change or a restore. It also records the cluster's feature level in the data directory,
 // so that an older build cannot open the directory. In addition, it logs a warning if the node has
 // too little memory for the quota.
-func (n *Node) keepAnnounced() {
+func (an *announcer) keepAnnounced() {
 	for warned := int64(0); ; {
-		a := n.announcement()
-		if quota := cmp.Or(n.fsm.State().Quota(), n.cfg.QuotaBytes); quota != warned && n.tooSmallFor(quota) {
+		a := an.announcement()
+		if quota := cmp.Or(an.fsm.State().Quota(), an.cfg.QuotaBytes); quota != warned && an.isTooSmallFor(quota) {
 			warned = quota
-			n.log.Warn("not enough memory for the quota", "memory_bytes", n.cfg.MemoryBytes, "quota_bytes", quota,
-				"supported_quota_bytes", QuotaFor(n.cfg.MemoryBytes))
+			an.log.Warn("not enough memory for the quota", "memory_bytes", an.cfg.MemoryBytes, "quota_bytes", quota,
+				"supported_quota_bytes", QuotaFor(an.cfg.MemoryBytes))
 		}
-		if err := n.replica.RequireBuild(uint32(n.fsm.State().Cluster().Level)); err != nil {
-			n.log.Warn("failed to record feature level; retrying", "error", err)
+		if err := an.replica.RequireBuild(uint32(an.fsm.State().Cluster().Level)); err != nil {
+			an.log.Warn("failed to record feature level; retrying", "error", err)
 		}
 
-		if _, member := n.replica.Member(n.cfg.ID); member && !n.announced(a) {
-			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, err := n.submitInternal(ctx, a)
+		if _, member := an.replica.Member(an.cfg.ID); member && !an.isAnnounced(a) {
+			ctx, cancel := context.WithTimeout(an.replica.Context(), announceTimeout)
+			_, err := an.dispatcher.submitInternal(ctx, a)
 			cancel()
 			if err != nil {
-				n.log.Debug("failed to announce member; retrying", "error", err)
+				an.log.Debug("failed to announce member; retrying", "error", err)
 			}
 		}
-		if !n.replica.Sleep(announceInterval) {
+		if !an.replica.Sleep(announceInterval) {
 			return
 		}
 	}

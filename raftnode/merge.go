@@ -17,7 +17,9 @@ const maxMergedBytes = 256 << 10
 // for a caller that is not runnable. Queues do not share a message, because the leader may delay one
 // queue's commands for seconds.
 type merger struct {
-	mu   sync.Mutex // also guards the messages, until they are done
+	*core
+
+	mu   sync.Mutex // also protects the messages, until they are done
 	open map[mergeKey]*mergedMessage
 }
 
@@ -37,40 +39,16 @@ type mergedMessage struct {
 }
 
 // forwardMerged sends encoded commands of one queue to the leader.
-func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader, q queueKey, list [][]byte) []Outcome {
-	g := &n.merger
-	key := mergeKey{q, leader.Term}
-	size := 0
-	for _, c := range list {
-		size += len(c)
+func (g *merger) forwardMerged(
+	ctx context.Context,
+	leader consensus.RemoteLeader,
+	q queueKey,
+	list [][]byte,
+) []Outcome {
+	m, first, err := g.join(ctx, leader, mergeKey{queueKey: q, term: leader.Term}, list)
+	if err != nil {
+		return failAll(len(list), err)
 	}
-
-	g.mu.Lock()
-	m := g.open[key]
-	if m == nil || m.waiting == 0 || m.bytes+size > maxMergedBytes || len(m.commands)+len(list) > maxForwarded {
-		shared, cancel := context.WithCancel(context.Background()) // the call ends if the leader is lost
-		fresh := &mergedMessage{cancel: cancel, done: make(chan struct{})}
-		if !n.replica.Go(func() { n.sendMerged(shared, leader, key, fresh) }) {
-			g.mu.Unlock()
-			cancel()
-			return failAll(len(list), ErrClosed)
-		}
-		m = fresh
-		if g.open == nil {
-			g.open = map[mergeKey]*mergedMessage{}
-		}
-		g.open[key] = m
-	}
-
-	first := len(m.commands)
-	if d, ok := ctx.Deadline(); first == 0 || !ok || !m.deadline.IsZero() && d.After(m.deadline) {
-		m.deadline = d
-	}
-
-	m.commands = append(m.commands, list...)
-	m.bytes = m.bytes + size
-	m.waiting = m.waiting + 1
-	g.mu.Unlock()
 
 	select {
 	case <-m.done:
@@ -78,6 +56,56 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 	case <-ctx.Done():
 	}
 
+	g.leave(m)
+	return failAll(len(list), outcomeUnknown("forward to "+leader.ID, context.Cause(ctx)))
+}
+
+// join adds commands to the open message for key, or to a new one. It returns the message and the
+// position of the first of the commands.
+func (g *merger) join(
+	ctx context.Context, leader consensus.RemoteLeader, key mergeKey, list [][]byte,
+) (m *mergedMessage, first int, err error) {
+	size := 0
+	for _, c := range list {
+		size += len(c)
+	}
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	m = g.open[key]
+	if m == nil || !m.canAdd(len(list), size) {
+		shared, cancel := context.WithCancel(context.Background()) // the call ends if the leader is lost
+		fresh := &mergedMessage{cancel: cancel, done: make(chan struct{})}
+		if !g.replica.Go(func() { g.sendMerged(shared, leader, key, fresh) }) {
+			cancel()
+			return nil, 0, ErrClosed
+		}
+		m = fresh
+		g.open[key] = m
+	}
+
+	first = len(m.commands)
+	deadline, hasDeadline := ctx.Deadline()
+	extends := !m.deadline.IsZero() && deadline.After(m.deadline)
+	if first == 0 || !hasDeadline || extends {
+		m.deadline = deadline
+	}
+
+	m.commands = append(m.commands, list...)
+	m.bytes += size
+	m.waiting++
+	return m, first, nil
+}
+
+// canAdd reports whether the message can take more commands with the given total size.
+func (m *mergedMessage) canAdd(commands, size int) bool {
+	canceled := m.waiting == 0
+	return !canceled && m.bytes+size <= maxMergedBytes && len(m.commands)+commands <= maxForwarded
+}
+
+// leave records that a caller no longer waits for a message.
+func (g *merger) leave(m *mergedMessage) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
@@ -85,12 +113,11 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 	if m.waiting == 0 {
 		m.cancel()
 	}
-	return failAll(len(list), outcomeUnknown("forward to "+leader.ID, context.Cause(ctx)))
 }
 
-func (n *Node) sendMerged(ctx context.Context, leader consensus.RemoteLeader, key mergeKey, m *mergedMessage) {
+func (g *merger) sendMerged(ctx context.Context, leader consensus.RemoteLeader, key mergeKey, m *mergedMessage) {
 	defer m.cancel()
-	g := &n.merger
+
 	latency.Gather(func() int {
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -108,6 +135,6 @@ func (n *Node) sendMerged(ctx context.Context, leader consensus.RemoteLeader, ke
 		defer cancel()
 	}
 
-	m.outcomes = n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: m.commands})
+	m.outcomes = g.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: m.commands})
 	close(m.done)
 }

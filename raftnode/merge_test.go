@@ -38,13 +38,13 @@ func (f *forwarder) put(ctx context.Context, key string, size int) <-chan Outcom
 // would decide which callers share it.
 func (f *forwarder) hold() (m *mergedMessage, send func()) {
 	leader, _ := f.node.replica.RemoteLeader()
-	key := mergeKey{f.node.queueOf([]Submission{{Envelope: f.env, Command: catalog.PutKV{}}}), leader.Term}
+	key := mergeKey{f.node.proposer.queueOf([]Submission{{Envelope: f.env, Command: catalog.PutKV{}}}), leader.Term}
 	ctx, cancel := context.WithCancel(f.t.Context())
 	m = &mergedMessage{waiting: 1, cancel: cancel, done: make(chan struct{})}
-	f.node.merger.open = map[mergeKey]*mergedMessage{key: m}
+	f.node.dispatcher.merger.open = map[mergeKey]*mergedMessage{key: m}
 	return m, func() {
 		m.waiting--
-		go f.node.sendMerged(ctx, leader, key, m)
+		go f.node.dispatcher.merger.sendMerged(ctx, leader, key, m)
 		synctest.Wait()
 	}
 }

@@ -8,20 +8,30 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
 // collector implements prometheus.Collector for a node.
-type collector struct{ n *Node }
+type collector struct {
+	*core
+	role       *role
+	membership *membership
+	inFlight   *admission.Budget
+	status     func() Status
 
-// The appends type contains the histograms for log appends.
-type appends struct {
+	appends    appendHistograms
+	registerer prometheus.Registerer // nil unless register has succeeded
+}
+
+// appendHistograms contains the histograms for log appends.
+type appendHistograms struct {
 	duration, entries prometheus.Histogram
 }
 
-func newAppends(node string) appends {
+func newAppendHistograms(node string) appendHistograms {
 	labels := prometheus.Labels{"node": node}
-	return appends{
+	return appendHistograms{
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "stave_raft_append_duration_seconds", Help: "Latency of Raft log appends, including fsync.",
 			ConstLabels: labels, Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 13),
@@ -33,7 +43,7 @@ func newAppends(node string) appends {
 	}
 }
 
-func (a appends) observe(entries int, took time.Duration) {
+func (a appendHistograms) observe(entries int, took time.Duration) {
 	a.duration.Observe(took.Seconds())
 	a.entries.Observe(float64(entries))
 }
@@ -44,8 +54,9 @@ type metricValue struct {
 	value      float64 // NaN if the metric is currently not exported
 }
 
-func (c collector) values() []metricValue {
-	n, s, counts := c.n, c.n.Status(), c.n.fsm.State().Counts()
+func (c *collector) values() []metricValue {
+	s := c.status()
+	counts := c.fsm.State().Counts()
 	flag := func(b bool) float64 {
 		if b {
 			return 1
@@ -59,16 +70,16 @@ func (c collector) values() []metricValue {
 	}
 
 	offset := math.NaN()
-	ends := math.NaN()
+	expiry := math.NaN()
 	tolerance := math.NaN()
-	if l := n.leading(); l != nil {
-		if o := n.outlook.Load(); o != nil {
+	if l := c.role.currentLeadership(); l != nil {
+		if o := c.membership.outlook.Load(); o != nil {
 			tolerance = float64(o.Tolerance)
 		}
-		offset = l.clock.ahead().Seconds()
+		offset = l.clock.lastOffset().Seconds()
 	}
-	if n.cfg.TLS != nil {
-		ends = float64(n.cfg.TLS.Expiry().Unix())
+	if c.cfg.TLS != nil {
+		expiry = float64(c.cfg.TLS.Expiry().Unix())
 	}
 
 	return []metricValue{
@@ -79,15 +90,15 @@ func (c collector) values() []metricValue {
 		{"stave_raft_leading", "1 if this node is serving as leader, 0 otherwise.", flag(s.Role == "leader")},
 		{
 			"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.",
-			flag(n.replica.Status().DiskBlocked),
+			flag(c.replica.Status().DiskBlocked),
 		},
 		{
 			"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.",
-			flag(n.diverged.Load() != nil),
+			flag(c.role.diverged.Load() != nil),
 		},
 		{
 			"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, " +
-				"or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil),
+				"or has had no leader for several election timeouts, 0 otherwise.", flag(c.role.checkIsolated() != nil),
 		},
 		{"stave_raft_members", "Number of members, including non-voters.", float64(len(s.Members))},
 		{
@@ -109,7 +120,7 @@ func (c collector) values() []metricValue {
 		},
 		{
 			"stave_raft_proposals_in_flight_bytes", "Total size of the commands that were accepted and have not completed.",
-			float64(n.inFlight.Used()),
+			float64(c.inFlight.Used()),
 		},
 		{
 			installedMetric, "Total number of snapshots installed from a leader since the node started.",
@@ -117,21 +128,21 @@ func (c collector) values() []metricValue {
 		},
 		{
 			"stave_raft_quota_bytes", "Cluster quota. Commands that would exceed it fail with NO_SPACE.",
-			float64(n.fsm.State().Quota()),
+			float64(c.fsm.State().Quota()),
 		},
 		{
 			"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.",
-			float64(n.fsm.State().QuotaUsed()),
+			float64(c.fsm.State().QuotaUsed()),
 		},
-		{"stave_catalog_znode_bytes", "Size of the znodes.", float64(n.fsm.State().Usage().Znodes)},
-		{"stave_catalog_znode_quota_bytes", "Current quota of the znodes.", float64(n.fsm.State().ZnodeQuota())},
+		{"stave_catalog_znode_bytes", "Size of the znodes.", float64(c.fsm.State().Usage().Znodes)},
+		{"stave_catalog_znode_quota_bytes", "Current quota of the znodes.", float64(c.fsm.State().ZnodeQuota())},
 		{
 			"stave_catalog_client_bytes", "Size of client records and their stored results.",
-			float64(n.fsm.State().Usage().Clients),
+			float64(c.fsm.State().Usage().Clients),
 		},
 		{
 			"stave_tls_certificate_end_timestamp_seconds",
-			"Expiration time of this node's certificate or its CA, whichever is earlier.", ends,
+			"Expiration time of this node's certificate or its CA, whichever is earlier.", expiry,
 		},
 		{"stave_catalog_revision", "Current revision of the state.", float64(s.Revision)},
 		{"stave_catalog_tables", "Number of tables.", float64(counts.Tables)},
@@ -158,55 +169,61 @@ func (c collector) values() []metricValue {
 
 const installedMetric = "stave_raft_snapshots_installed_total"
 
-// registerMetrics registers the node's metrics with Config.Registerer.
-func (n *Node) registerMetrics() error {
-	if n.cfg.Registerer == nil {
+// register registers the node's metrics with Config.Registerer.
+func (c *collector) register() error {
+	if c.cfg.Registerer == nil {
 		return nil
 	}
-	reg := prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": n.replica.ClusterID()}, n.cfg.Registerer)
-	if err := reg.Register(collector{n}); err != nil {
-		return fmt.Errorf("register metrics of node %s: %w", n.cfg.ID, err)
+	reg := prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": c.replica.ClusterID()}, c.cfg.Registerer)
+	if err := reg.Register(c); err != nil {
+		return fmt.Errorf("register metrics of node %s: %w", c.cfg.ID, err)
 	}
-	n.unregister = func() { reg.Unregister(collector{n}) }
+	c.registerer = reg
 	return nil
 }
 
-func (c collector) desc(f metricValue) *prometheus.Desc {
-	return prometheus.NewDesc(f.name, f.help, nil, prometheus.Labels{"node": c.n.cfg.ID})
+func (c *collector) unregister() {
+	if c.registerer != nil {
+		c.registerer.Unregister(c)
+	}
 }
 
-func (c collector) databaseDesc() *prometheus.Desc {
+func (c *collector) desc(f metricValue) *prometheus.Desc {
+	return prometheus.NewDesc(f.name, f.help, nil, prometheus.Labels{"node": c.cfg.ID})
+}
+
+func (c *collector) databaseDesc() *prometheus.Desc {
 	return prometheus.NewDesc("stave_catalog_database_bytes",
-		"Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.n.cfg.ID})
+		"Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.cfg.ID})
 }
 
 // build returns the stave_build_info metric. Its value is always 1, and its labels describe the
 // binary.
-func (c collector) build() prometheus.Metric {
+func (c *collector) build() prometheus.Metric {
 	b := ReadBuild()
 	return prometheus.MustNewConstMetric(prometheus.NewDesc("stave_build_info",
 		"Always 1. The labels give the version, commit, commit time and Go version of the binary.", nil,
 		prometheus.Labels{
-			"node": c.n.cfg.ID, "version": b.Version, "commit": b.Commit, "date": b.Date, "go": runtime.Version(),
+			"node": c.cfg.ID, "version": b.Version, "commit": b.Commit, "date": b.Date, "go": runtime.Version(),
 		}), prometheus.GaugeValue, 1)
 }
 
 // Describe implements prometheus.Collector.
-func (c collector) Describe(ch chan<- *prometheus.Desc) {
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.build().Desc()
 	ch <- c.databaseDesc()
 	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
-	c.n.appends.duration.Describe(ch)
-	c.n.appends.entries.Describe(ch)
+	c.appends.duration.Describe(ch)
+	c.appends.entries.Describe(ch)
 }
 
 // Collect implements prometheus.Collector.
-func (c collector) Collect(ch chan<- prometheus.Metric) {
+func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- c.build()
 	desc := c.databaseDesc()
-	for _, d := range c.n.fsm.State().LargestDatabases(nil) {
+	for _, d := range c.fsm.State().LargestDatabases(nil) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(d.Used), d.Name)
 	}
 
@@ -220,6 +237,6 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 
-	c.n.appends.duration.Collect(ch)
-	c.n.appends.entries.Collect(ch)
+	c.appends.duration.Collect(ch)
+	c.appends.entries.Collect(ch)
 }

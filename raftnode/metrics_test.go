@@ -30,7 +30,8 @@ func TestNode_Metrics(t *testing.T) {
 			}
 
 			for _, m := range f.GetMetric() {
-				switch h := m.GetHistogram(); f.GetName() {
+				h := m.GetHistogram()
+				switch f.GetName() {
 				case "stave_raft_append_entries":
 					if h.GetSampleSum() != float64(last) || h.GetSampleCount() == 0 {
 						t.Errorf("histogram counts %v entries in %d appends, want %d entries", h.GetSampleSum(), h.GetSampleCount(), last)

@@ -11,15 +11,15 @@ import (
 	"github.com/stavedb/stave/fsm"
 )
 
-// nextTasks returns the task that writes this build's marker command as soon as the cluster's
+// nextBuildTasks returns the task that writes this build's marker command as soon as the cluster's
 // feature level allows it. If STAVE_NEXT_UNGATED is set, the task ignores the feature level, which
 // simulates the bug that feature levels prevent.
-func (n *Node) nextTasks() []leaderTask {
-	return []leaderTask{{"next", 500 * time.Millisecond, n.proposeMarker}}
+func (d *leaderDuties) nextBuildTasks() []leaderTask {
+	return []leaderTask{{name: "next", every: 500 * time.Millisecond, run: d.proposeMarker}}
 }
 
-func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
-	m := state.NextMarker{Text: n.cfg.ID}
+func (d *leaderDuties) proposeMarker(ctx context.Context, l *leadership) error {
+	m := state.NextMarker{Text: d.cfg.ID}
 	if os.Getenv("STAVE_NEXT_UNGATED") != "" {
 		data, err := fsm.AppendCommand(nil, l.envelope(state.Envelope{}), m)
 		if err != nil {
@@ -27,15 +27,15 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		}
 		// Only the state machine rejects the command, so it enters the log.
 		c := &call{commands: []encodedCommand{{data: data}}, done: make(chan struct{})}
-		if err := l.packer.add(c, n.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
+		if err := l.packer.add(c, d.proposer.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
 			return err
 		}
-		return n.wait(ctx, l, c)
+		return d.proposer.wait(ctx, l, c)
 	}
-	if n.fsm.State().Allows(m) != nil {
+	if d.fsm.State().Allows(m) != nil {
 		return nil
 	}
 
-	_, err := n.proposeFenced(ctx, l, m)
+	_, err := d.proposer.proposeFenced(ctx, l, m)
 	return err
 }

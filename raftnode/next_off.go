@@ -2,5 +2,5 @@
 
 package raftnode
 
-// nextTasks returns no tasks. Only builds with the stave_next tag have additional tasks.
-func (n *Node) nextTasks() []leaderTask { return nil }
+// nextBuildTasks returns no tasks. Only builds with the stave_next tag have additional tasks.
+func (d *leaderDuties) nextBuildTasks() []leaderTask { return nil }

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime/debug"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
@@ -20,39 +17,36 @@ import (
 
 // Node is a running cluster node. Its methods are safe for concurrent use.
 type Node struct {
-	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)]
-	conditions     atomic.Pointer[func() []HealthIssue]
-	uploads        sync.Map // of *upload, by ID
+	*core
+	role *role
 
-	cfg     Config
-	log     *slog.Logger
-	history *watch.History
-	znodes  ZnodeFeed
-	fsm     *fsm.FSM
-	replica *consensus.Replica
+	// Writes.
+	proposer   *proposer
+	dispatcher *dispatcher
+	session    *clientSession
+	keepalives *keepalives
 
-	current    atomic.Pointer[leadership] // see the leading method
-	diverged   atomic.Pointer[divergence] // non-nil if this node is fenced
-	upToDate   atomic.Pointer[time.Time]  // see Age
-	readRounds readRounds
-	forwarded  forwardTracker
-	merger     merger
-	session    clientSession
-	keepalives keepalives
-	marker     atomic.Pointer[marker] // the last checksum marker applied
-	split      atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
-	isolation  *isolation
-	taskErrors taskErrors
-	outlook    atomic.Pointer[outlook] // result of the leader's last member poll
-	inFlight   *admission.Budget       // total size of the commands that have not completed
-	// These fields cache the results of the scans for quotaHealth.
-	largestConsumer, largestZnodes consumerCache
-	restoring                      chan struct{} // semaphore held during a restore
-	appends                        appends
-	unregister                     func()        // set by Open to a function that unregisters the metrics
-	started                        atomic.Bool   // true if the start has been logged but the stop has not
-	reads                          atomic.Uint64 // reads served since the node started
-	activity                       activity
+	// Reads and watches.
+	reader    *reader
+	history   *watch.History
+	znodes    ZnodeFeed
+	isolation *isolation
+
+	// Cluster management.
+	reporter   *reporter
+	announcer  *announcer
+	comparer   *comparer
+	membership *membership
+	admin      *admin
+	duties     *leaderDuties
+
+	// Monitoring.
+	health      *healthMonitor
+	activity    *activity
+	connections *connectionFinder
+	metrics     *collector
+
+	started atomic.Bool // true if the start has been logged but the stop has not
 }
 
 // Open starts a node. If the directory is new, Open blocks until the node has bootstrapped or
@@ -90,12 +84,12 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 
-	n.replica.Go(n.keepAnnounced)
-	n.replica.Go(n.watchIsolation)
-	n.replica.Go(n.keepAgeLow)
-	n.replica.Go(n.compareStates)
-	n.replica.Go(n.countActivity)
-	if err := n.registerMetrics(); err != nil {
+	n.replica.Go(n.announcer.keepAnnounced)
+	n.replica.Go(n.isolation.watchIsolation)
+	n.replica.Go(n.reader.keepAgeLow)
+	n.replica.Go(n.comparer.compareStates)
+	n.replica.Go(n.activity.countActivity)
+	if err := n.metrics.register(); err != nil {
 		_ = n.Close() // as above
 		return nil, err
 	}
@@ -106,48 +100,112 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	return n, nil
 }
 
+// newNode assembles a node without starting anything. The state machine and the replica come last,
+// because they call back into the components.
 func newNode(cfg Config) *Node {
-	n := &Node{
-		cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation(),
-	}
-	n.inFlight = admission.NewBudget(cfg.MaxInFlight)
-	n.readRounds.n = n
-	n.session.n, n.session.registering = n, make(chan struct{}, 1)
-	n.keepalives.n = n
-	n.history = watch.New(watch.Config{TablePath: func(id catalog.TableID) (string, bool) {
-		t, ok := n.fsm.State().TableByID(id)
-		if !ok {
-			return "", false
-		}
-		return t.Path, true
-	}})
+	n := &Node{core: &core{cfg: cfg, log: cfg.Logger}}
+	n.createComponents()
 
 	n.fsm = fsm.New(fsm.Config{
-		MaxLevel: cfg.featureLevel, Publisher: publisher{n.history, n},
-		OnStop:     n.stopped,
-		OnChecksum: func(rev catalog.Revision, _ uint64) { n.marker.Store(&marker{rev, cfg.Clock.Monotonic()}) },
+		MaxLevel:   cfg.featureLevel,
+		Publisher:  publisher{History: n.history, znodes: &n.znodes, state: n.State},
+		OnStop:     n.handleStop,
+		OnChecksum: n.comparer.recordMarker,
 	})
 	n.znodes.state = n.fsm.State()
 	n.znodes.published = make(chan struct{}, 1)
-	n.replica = consensus.New(consensus.Config{
-		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
-		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.featureLevel),
-		Machine: &fsmAdapter{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
-		OnNewDirectory: cfg.OnNewDirectory,
-		// The cluster may be the successor of another cluster if it was restored from a snapshot. A
-		// leader cannot rule that out until it is serving and has the full state.
-		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
-		Timeout:        cfg.HeartbeatTimeout,
-		Snapshots:      n.snapshotPolicy(),
-		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
-		Network: cfg.Network, LookupHost: cfg.LookupHost, TLS: cfg.TLS, Logger: cfg.Logger,
-	})
+
+	n.replica = consensus.New(n.replicaConfig())
 	return n
 }
 
-// The stopped method shuts the node down when its state machine cannot continue.
-func (n *Node) stopped(e *fsm.StopError) {
-	if level := (*fsm.LevelError)(nil); errors.As(e, &level) {
+// createComponents creates the components. Each depends only on those before it.
+func (n *Node) createComponents() {
+	c := n.core
+	n.role = &role{core: c}
+
+	n.reader = newReader(c, n.role)
+	n.history = watch.New(watch.Config{TablePath: n.tablePath})
+	n.isolation = newIsolation(c, n.role, n.history)
+
+	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlight)}
+	merger := &merger{core: c, open: map[mergeKey]*mergedMessage{}}
+	n.dispatcher = &dispatcher{core: c, role: n.role, proposer: n.proposer, merger: merger}
+	n.session = &clientSession{core: c, dispatcher: n.dispatcher, registering: make(chan struct{}, 1)}
+	n.keepalives = &keepalives{core: c, role: n.role, dispatcher: n.dispatcher, reader: n.reader}
+
+	n.reporter = &reporter{core: c, role: n.role}
+	n.announcer = &announcer{core: c, dispatcher: n.dispatcher}
+	n.comparer = &comparer{core: c, role: n.role, dispatcher: n.dispatcher, reporter: n.reporter}
+	n.membership = &membership{core: c, role: n.role, proposer: n.proposer, reporter: n.reporter}
+	restorer := &restorer{core: c, role: n.role, proposer: n.proposer, restoring: make(chan struct{}, 1)}
+	n.admin = &admin{core: c, reader: n.reader, membership: n.membership, restorer: restorer}
+	n.duties = &leaderDuties{
+		core: c, role: n.role, proposer: n.proposer, reporter: n.reporter, announcer: n.announcer,
+		comparer: n.comparer, membership: n.membership, restorer: restorer,
+	}
+
+	n.health = &healthMonitor{core: c, role: n.role, comparer: n.comparer, taskErrors: &n.duties.taskErrors}
+	n.activity = &activity{core: c, health: n.health}
+	n.connections = &connectionFinder{core: c}
+	n.metrics = &collector{
+		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
+		appends: newAppendHistograms(c.cfg.ID),
+	}
+}
+
+// replicaConfig connects the replica to the state machine and the components.
+func (n *Node) replicaConfig() consensus.Config {
+	cfg := n.cfg
+	return consensus.Config{
+		ID:             cfg.ID,
+		Dir:            cfg.Dir,
+		Listen:         cfg.RaftAddr,
+		Advertise:      cfg.AdvertiseRaft,
+		NewAddress:     cfg.newAddress,
+		InitialCluster: cfg.InitialCluster,
+		Build:          uint32(cfg.featureLevel),
+		Timeout:        cfg.HeartbeatTimeout,
+		OnWait:         cfg.OnWait,
+		OnNewDirectory: cfg.OnNewDirectory,
+		Faults:         cfg.Faults,
+		Network:        cfg.Network,
+		LookupHost:     cfg.LookupHost,
+		TLS:            cfg.TLS,
+		Logger:         cfg.Logger,
+
+		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, forwarded: &n.dispatcher.forwarded, applyHook: cfg.apply},
+		Verify:    fsm.VerifyEntry,
+		Snapshots: n.snapshotPolicy(),
+		Lead:      n.duties.lead,
+		OnAppend:  n.metrics.appends.observe,
+		// The cluster may be the successor of another cluster if it was restored from a snapshot. A
+		// leader cannot rule that out until it is serving and has the full state.
+		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
+		Handlers: map[uint8]consensus.Handler{
+			methodReadIndex:   n.reader.serveReadIndex,
+			methodForward:     n.dispatcher.serveForward,
+			methodReport:      n.reporter.serveReport,
+			methodActivity:    n.activity.serveActivity,
+			methodNextChanges: n.membership.serveNextChanges,
+			methodConnections: n.connections.serveConnections,
+			methodAdmin:       n.admin.serveAdmin,
+			methodReadUpload:  n.admin.serveReadUpload,
+		},
+	}
+}
+
+func (n *Node) tablePath(id catalog.TableID) (string, bool) {
+	t, ok := n.fsm.State().TableByID(id)
+	if !ok {
+		return "", false
+	}
+	return t.Path, true
+}
+
+// handleStop shuts the node down when its state machine cannot continue.
+func (n *Node) handleStop(e *fsm.StopError) {
+	if errors.As(e, new(*fsm.LevelError)) {
 		n.replica.Fail(fmt.Errorf("%w: %w", ErrOldBuild, e))
 		return
 	}
@@ -168,11 +226,10 @@ func (n *Node) Err() error { return n.replica.Err() }
 func (n *Node) Close() error {
 	err := n.replica.Close()
 	n.history.Close()
-	if n.unregister != nil {
-		n.unregister()
-	}
+	n.metrics.unregister()
 	// If the node stopped with any other error, the replica has already logged the reason.
-	if n.started.Swap(false) && errors.Is(n.Err(), ErrClosed) {
+	wasStarted := n.started.Swap(false)
+	if wasStarted && errors.Is(n.Err(), ErrClosed) {
 		n.log.Info("node stopped")
 	}
 	return err
@@ -187,25 +244,8 @@ func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	if err := n.Err(); err != nil {
 		return nil, err
 	}
-	if err := n.excluded(); err != nil {
+	if err := n.role.checkServing(); err != nil {
 		return nil, err
 	}
 	return n.history.Subscribe(o)
-}
-
-// retryInterval is the delay between retries.
-const retryInterval = 20 * time.Millisecond
-
-// pause waits for retryInterval. It returns an error if ctx is done or the node stops first.
-func (n *Node) pause(ctx context.Context) error {
-	t := time.NewTimer(retryInterval)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-n.Done():
-		return n.Err()
-	}
 }

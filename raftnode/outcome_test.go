@@ -15,7 +15,7 @@ func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		id := c.followers()[0].cfg.ID
-		full, _ := l.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
+		full, _ := l.proposer.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
 		full.Force(l.cfg.MaxInFlight)
 		err := l.RemoveMember(c.timeout(5*time.Second), id)
 		full.Release()

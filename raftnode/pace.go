@@ -6,19 +6,25 @@ import (
 	"github.com/stavedb/stave/internal/base/latency"
 )
 
+// These constants affect only latency and throughput. Check a change with test/latency.
 const (
-	// entryCost is roughly the CPU time that an entry takes on three nodes, apart from its commands.
+	// entryCost is roughly the CPU time that an entry takes on three nodes, apart from its commands. It is
+	// the most that sharing an entry saves on a fast disk, so it sets the scale of the waits there.
 	entryCost = time.Millisecond
-	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates.
+	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates, so that
+	// waiting for more would add latency for little throughput.
 	fullEntry = 64
-	// Nothing waits if the disk is fast, an entry takes less than fastEntry, and two consecutive entries have
-	// less than fewCommands. An idle process's timers fire up to a millisecond late, which would cost more
-	// than it saves.
-	fastEntry   = 5 * time.Millisecond
+	// fastEntry is the latency of an entry below which a light load does not wait. An idle process's timers
+	// fire up to a millisecond late, which would cost such an entry more than it saves.
+	fastEntry = 5 * time.Millisecond
+	// fewCommands is the number of commands in two consecutive entries below which the load is light: there
+	// is little to merge, and CPU time to spare. Two entries count, because callers may take turns.
 	fewCommands = 8
 	// maxGathering limits the wait for callers, because the estimates stay high after a disk has stalled.
 	maxGathering = 10 * time.Millisecond
-	// After callers have not returned in time, the leader does not wait for them for this many entries.
+	// skipGathering is the number of entries for which the leader does not wait for callers after they have
+	// not returned in time. Callers that do not write in a loop then rarely pay for a useless wait, and the
+	// leader still notices soon when the load changes.
 	skipGathering = 16
 )
 
@@ -55,7 +61,9 @@ func (p *pacer) arrive(commands int) {
 // delay returns how long the waiting commands should still wait. The sync argument is the duration of a
 // log sync.
 func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.Duration) {
-	if !p.backlog && sync < entryCost && p.latency.Get() < fastEntry && p.size+p.arrived < fewCommands {
+	fastHardware := sync < entryCost && p.latency.Get() < fastEntry
+	lightLoad := !p.backlog && p.size+p.arrived < fewCommands
+	if fastHardware && lightLoad {
 		return 0
 	}
 
@@ -70,7 +78,8 @@ func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.D
 
 	// Many callers do better in two groups, because one can use the CPU while the other waits for the disk.
 	divide := inFlight == 0 && full && p.missing <= p.responded/2
-	if left := p.deadline.Sub(now); p.missing > 0 && !p.backlog && !divide && left > max(d, 0) {
+	gathering := p.missing > 0 && !p.backlog && !divide
+	if left := p.deadline.Sub(now); gathering && left > max(d, 0) {
 		d = left
 		p.waited = true
 	}
@@ -79,7 +88,8 @@ func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.D
 
 // propose records an entry. The backlog argument is true if commands did not fit in it.
 func (p *pacer) propose(now time.Time, backlog bool) {
-	if p.waited && !now.Before(p.deadline) && p.missing > p.responded/4 {
+	timedOut := p.waited && !now.Before(p.deadline)
+	if timedOut && p.missing > p.responded/4 {
 		p.skip = skipGathering
 	}
 	p.size = p.arrived
@@ -98,5 +108,9 @@ func (p *pacer) complete(now, proposed time.Time, commands int, sync time.Durati
 		return
 	}
 	p.responded = max(p.missing, 0) + commands
-	p.missing, p.deadline = p.responded, now.Add(min(p.latency.Get()/2, (sync+entryCost)/2, maxGathering))
+	p.missing = p.responded
+
+	// Waiting pays only while it is shorter than the extra entry that it avoids.
+	patience := min(p.latency.Get()/2, (sync+entryCost)/2, maxGathering)
+	p.deadline = now.Add(patience)
 }

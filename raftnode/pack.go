@@ -28,11 +28,13 @@ const forwardedBytes = 8 << 10
 // packer batches the concurrently pending commands of one term into log entries, in the order that
 // its scheduler chooses. Its pacer decides when an entry is proposed.
 type packer struct {
-	n  *Node
-	mu sync.Mutex // guards the fields below, and all calls and queues
-	// The closed flag is set once the term has ended. No further commands are accepted.
+	replica *consensus.Replica
+	budget  *admission.Budget // Config.MaxInFlight, which all terms share
+
+	mu sync.Mutex // protects the fields below, and all calls and queues
+	// closed is set once the term has ended. No further commands are accepted.
 	closed bool
-	// The proposing flag is set while a goroutine runs proposeLocked.
+	// proposing is set while a goroutine runs proposeLocked.
 	proposing bool
 	inFlight  int
 	sched     scheduler
@@ -48,7 +50,7 @@ type call struct {
 	request  uint64 // for forwardTag, or 0
 	reserved int64  // the part of Config.MaxInFlight that the call holds
 	queued   time.Time
-	// The results field has one element for each command that was executed. Once done is closed,
+	// results has one element for each command that was executed. Once done is closed,
 	// the fields do not change, and err applies to all other commands.
 	results []catalog.Result
 	err     error
@@ -60,11 +62,11 @@ type encodedCommand struct {
 	index int // position in the submission
 }
 
-// segment is the next n commands of a call. A call has only one segment in flight, because the
+// segment is the next count commands of a call. A call has only one segment in flight, because the
 // state machine may skip the end of an entry; see fsm.MaxEntryWork.
 type segment struct {
 	*call
-	n       int
+	count   int
 	charged time.Duration // the estimate that was charged to the queue
 }
 
@@ -80,12 +82,13 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 	}
 
 	c.queued = time.Now()
-	c.queue = p.sched.queue(key, c.queued, p.n.inFlight)
+	c.queue = p.sched.queue(key, c.queued, p.budget)
 	for i, cmd := range c.commands {
 		size := int64(len(cmd.data)) + overhead
-		if e, full := errors.AsType[*admission.Error](c.queue.reserved.Grow(size, admission.High)); full {
+		growErr := c.queue.reserved.Grow(size, admission.High)
+		if e, full := errors.AsType[*admission.Error](growErr); full {
 			c.commands = c.commands[:i]
-			p.sched.overloaded = c.queued
+			p.sched.lastOverload = c.queued
 			err = &catalog.Error{
 				Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
 				Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, "+
@@ -94,8 +97,8 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 			break
 		}
 
-		c.reserved = c.reserved + size
-		overhead = 0
+		c.reserved += size
+		overhead = 0 // charged once per call
 	}
 
 	if len(c.commands) > 0 {
@@ -119,7 +122,7 @@ func (p *packer) proposeLocked() {
 
 	for !p.closed && p.inFlight < maxEntriesInFlight && len(p.sched.ready) > 0 {
 		now := time.Now()
-		if delay := p.pace.delay(now, p.inFlight, p.n.replica.SyncLatency()); delay > 0 {
+		if delay := p.pace.delay(now, p.inFlight, p.replica.SyncLatency()); delay > 0 {
 			p.resumeAt(now.Add(delay))
 			return
 		}
@@ -139,12 +142,8 @@ func (p *packer) proposeLocked() {
 		tags := b.tags()
 		p.mu.Unlock()
 
-		err := p.n.replica.ProposeLog(raft.Log{Data: entry.Seal(), Extensions: tags}, func(response any, err error) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.pace.complete(time.Now(), now, p.complete(b, response, err), p.n.replica.SyncLatency())
-			p.proposeLocked()
-		})
+		sealed := raft.Log{Data: entry.Seal(), Extensions: tags}
+		err := p.replica.ProposeLog(sealed, func(response any, err error) { p.handleOutcome(b, now, response, err) })
 
 		p.mu.Lock()
 		if err != nil {
@@ -153,10 +152,24 @@ func (p *packer) proposeLocked() {
 	}
 }
 
+// handleOutcome completes the calls of an entry that was in flight, and proposes the next entry.
+func (p *packer) handleOutcome(b batch, proposed time.Time, response any, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	now := time.Now()
+	ended := p.complete(b, response, err)
+	p.pace.complete(now, proposed, ended, p.replica.SyncLatency())
+	p.proposeLocked()
+}
+
 // resumeAt sets the time at which resume is called. The zero time cancels the call.
 func (p *packer) resumeAt(at time.Time) {
+	if at.Equal(p.wakeAt) {
+		return
+	}
+
 	switch {
-	case at.Equal(p.wakeAt):
 	case at.IsZero():
 		p.wake.Stop()
 	case p.wake == nil:
@@ -178,12 +191,12 @@ func (p *packer) resume() {
 func (b *batch) tags() (tags []byte) {
 	inEntry := 0
 	for _, s := range b.segments {
-		for i := 0; i < s.n && s.request != 0; i++ {
+		for i := 0; i < s.count && s.request != 0; i++ {
 			tags, _ = binary.Append(tags, binary.BigEndian, forwardTag{ // the type has a fixed size
 				Request: s.request, InRequest: uint32(s.commands[len(s.results)+i].index), InEntry: uint32(inEntry + i),
 			})
 		}
-		inEntry += s.n
+		inEntry += s.count
 	}
 	return tags
 }
@@ -202,20 +215,15 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 		}
 	}
 
-	p.sched.measured(b, r.Durations, time.Now())
+	p.sched.settle(b, r.Durations, time.Now())
 	results := r.Results
 	for _, s := range b.segments {
-		n := min(s.n, len(results))
-		switch {
-		case s.err != nil: // the call was abandoned, and its caller is reading the results
-		case n == len(s.commands):
-			s.results = results[:n:n]
-		default:
-			s.results = append(s.results, results[:n]...)
-		}
+		n := min(s.count, len(results))
+		s.addResults(results[:n:n])
 		results = results[n:]
 	}
 
+	// Going backward keeps the order of the calls that return to the front of their queue.
 	for _, s := range slices.Backward(b.segments) {
 		switch {
 		case s.err != nil || err != nil || len(s.results) == len(s.commands):
@@ -229,6 +237,18 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 		}
 	}
 	return ended
+}
+
+// addResults records the results of the call's next commands. It may retain the slice.
+func (c *call) addResults(results []catalog.Result) {
+	if c.err != nil { // the call was abandoned, and its caller is reading the results
+		return
+	}
+	if len(results) == len(c.commands) { // the common case needs no copy
+		c.results = results
+		return
+	}
+	c.results = append(c.results, results...)
 }
 
 // finish releases a call that is neither queued nor in flight, and wakes its caller.
@@ -273,9 +293,9 @@ func (p *packer) close() {
 func (p *packer) health() []HealthIssue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.sched.overloaded.IsZero() || time.Since(p.sched.overloaded) > time.Minute {
+	if p.sched.lastOverload.IsZero() || time.Since(p.sched.lastOverload) > time.Minute {
 		return nil
 	}
 	return []HealthIssue{{Code: "OVERLOADED", Message: fmt.Sprintf(
-		"writes arrive faster than they can be applied; the commands of %s took the most time", p.sched.largest())}}
+		"writes arrive faster than they can be applied; the commands of %s took the most time", p.sched.busiestAccount())}}
 }

@@ -26,23 +26,15 @@ const (
 	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
 )
 
-func (n *Node) handlers() map[uint8]consensus.Handler {
-	return map[uint8]consensus.Handler{
-		methodReadIndex: n.serveReadIndex, methodForward: n.serveForward, methodReport: n.serveReport,
-		methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges, methodConnections: n.serveConnections,
-		methodAdmin: n.serveAdmin, methodReadUpload: n.serveReadUpload,
+func (r *reader) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
+	if !r.role.isLeading() {
+		return nil, r.notLeader()
 	}
-}
-
-func (n *Node) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
-	if n.leading() == nil {
-		return nil, n.notLeader()
-	}
-	index, err := n.readRounds.join(ctx)
+	index, err := r.rounds.join(ctx)
 	if err != nil {
 		return nil, err
 	}
-	n.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
+	r.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
 	return binary.BigEndian.AppendUint64(nil, index), nil
 }
 
@@ -58,14 +50,14 @@ type forwardMessage struct {
 }
 
 // serveForward executes commands forwarded by another node. It never forwards them again.
-func (n *Node) serveForward(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
+func (d *dispatcher) serveForward(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
 	var m forwardMessage
 	if err := codec.Unmarshal(req, &m); err != nil {
 		return nil, fmt.Errorf("forwarded commands: %w", err)
 	}
 
-	outcomes := n.executeForwarded(ctx, m)
-	n.replica.NotifyCommit(from) // a ZooKeeper write is acknowledged only after its own node has applied it
+	outcomes := d.executeForwarded(ctx, m)
+	d.replica.NotifyCommit(from) // a ZooKeeper write is acknowledged only after its own node has applied it
 	results := make([]catalog.Result, len(outcomes))
 	for i, o := range outcomes {
 		results[i] = o.Result
@@ -83,9 +75,14 @@ func (n *Node) serveForward(ctx context.Context, from consensus.Member, req []by
 // number.
 func encodeResults(results []catalog.Result) ([]byte, error) {
 	for whole := len(results); ; {
-		if data, err := codec.Marshal(results); err != nil || len(data) <= raftnet.MaxPayload || whole == 0 {
-			return data, err
+		data, err := codec.Marshal(results)
+		if err != nil {
+			return nil, err
 		}
+		if len(data) <= raftnet.MaxPayload || whole == 0 {
+			return data, nil
+		}
+
 		whole /= 2
 		for i := whole; i < len(results); i++ {
 			results[i] = catalog.Result{
@@ -95,18 +92,18 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 	}
 }
 
-func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome {
-	l := n.leading()
+func (d *dispatcher) executeForwarded(ctx context.Context, m forwardMessage) []Outcome {
+	l := d.role.currentLeadership()
 	commands := m.Commands
 	if l == nil || l.term != m.Term {
-		return failAll(len(commands), n.notLeader())
+		return failAll(len(commands), d.notLeader())
 	}
 
 	list := make([]Submission, 0, len(commands))
-	var d fsm.Decoder
+	var decoder fsm.Decoder
 	unknown := map[int]error{} // by position; the other commands may belong to other callers
 	for i, data := range commands {
-		one, err := d.Decode(data)
+		one, err := decoder.Decode(data)
 		if err == nil && len(one) != 1 {
 			err = fmt.Errorf("%d commands in one entry", len(one))
 		}
@@ -121,12 +118,13 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 		list = append(list, one...)
 	}
 
-	out := n.submitTagged(ctx, l, list, m.Request, forwardedBytes)
+	out := d.proposer.submitTagged(ctx, l, list, m.Request, forwardedBytes)
 	for i, o := range out {
 		// Check whether the command was rejected because of the fence that this leader attached.
-		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Rejection.Code == catalog.ErrFenced &&
-			n.currentFence() != l.fence {
-			out[i] = Outcome{Err: n.notLeader()}
+		attachedFence := m.Request != 0 && !list[i].Envelope.Fence.Set
+		fenced := o.Result.Rejection.Code == catalog.ErrFenced
+		if attachedFence && fenced && d.currentFence() != l.fence {
+			out[i] = Outcome{Err: d.notLeader()}
 		}
 	}
 
@@ -158,7 +156,7 @@ func codeOf(err error) catalog.Code {
 
 // forward sends commands to the leader. A command that cannot be encoded is rejected individually,
 // as it would be on the leader.
-func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
+func (d *dispatcher) forward(ctx context.Context, list []Submission) []Outcome {
 	out := make([]Outcome, len(list))
 	var commands [][]byte
 	var valid []Submission // parallel to the commands slice
@@ -176,12 +174,12 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 
 	var err error // error of the previous command
 	for len(commands) > 0 {
-		k := fitting(commands)
+		k := countFitting(commands)
 		var outcomes []Outcome
 		if EndsBatch(err) {
 			outcomes = failAll(k, err)
 		} else {
-			outcomes = n.executeAtLeader(ctx, valid[:k], commands[:k])
+			outcomes = d.executeAtLeader(ctx, valid[:k], commands[:k])
 		}
 
 		for i, o := range outcomes {
@@ -196,13 +194,14 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	return out
 }
 
-// The fitting function returns how many of the encoded commands fit in one message.
-func fitting(commands [][]byte) int {
+// countFitting returns how many of the encoded commands fit in one message.
+func countFitting(commands [][]byte) int {
 	const overhead = 8 // bytes per command
 	size := 32         // bytes for the other fields of a forwardMessage
 	for i, c := range commands {
 		size += len(c) + overhead
-		if i == maxForwarded || i > 0 && size > raftnet.MaxPayload {
+		overflows := i > 0 && size > raftnet.MaxPayload // the first command is always sent
+		if i == maxForwarded || overflows {
 			return i
 		}
 	}
@@ -211,19 +210,19 @@ func fitting(commands [][]byte) int {
 
 // executeAtLeader sends commands to the leader in one message. encoded[i] is the encoded entry for
 // list[i].
-func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
-	leader, ok := n.replica.RemoteLeader()
+func (d *dispatcher) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
+	leader, ok := d.replica.RemoteLeader()
 	if !ok {
-		return failAll(len(list), n.notLeader())
+		return failAll(len(list), d.notLeader())
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
 		// These commands have sequence numbers, so the client can safely retry them on any node.
-		return n.forwardMerged(ctx, leader, n.queueOf(list), encoded)
+		return d.merger.forwardMerged(ctx, leader, d.proposer.queueOf(list), encoded)
 	}
-	return n.forwardUnsequenced(ctx, list, encoded)
+	return d.forwardUnsequenced(ctx, list, encoded)
 }
 
-func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {
+func (c *core) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {
 	count := len(m.Commands)
 	req, err := codec.Marshal(&m)
 	if err != nil {
@@ -232,14 +231,15 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 
 	data, err := leader.Call(ctx, methodForward, req)
 	if err != nil {
-		return failAll(count, n.callError(err))
+		return failAll(count, c.callError(err))
 	}
 
 	var results []catalog.Result
-	if err = codec.Unmarshal(data, &results); err == nil && len(results) != count {
-		err = fmt.Errorf("%d results for %d commands", len(results), count)
+	if err := codec.Unmarshal(data, &results); err != nil {
+		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
 	}
-	if err != nil {
+	if len(results) != count {
+		err := fmt.Errorf("%d results for %d commands", len(results), count)
 		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
 	}
 
@@ -247,11 +247,11 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 	for i, res := range results {
 		switch res.Rejection.Code {
 		case catalog.ErrNotLeader:
-			out[i].Err = n.notLeader()
+			out[i].Err = c.notLeader()
 		case catalog.ErrOutcomeUnknown:
 			out[i].Err = outcomeUnknown("forwarded command", errors.New(res.Rejection.Message))
 		default:
-			out[i] = Outcome{res, res.Err()}
+			out[i] = newOutcome(res)
 		}
 	}
 	return out

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
 
@@ -24,10 +25,9 @@ import (
 // follower waits for the next leader and determines the outcome from the log. Such a command is
 // still executed at most once.
 //
-// Internal commands, such as catalog.NewTerm, are rejected with catalog.ErrInvalidArgument.
+// Internal commands, such as state.NewTerm, are rejected with catalog.ErrInvalidArgument.
 func (n *Node) Submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
-	o := n.SubmitAll(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
-	return o.Result, o.Err
+	return n.dispatcher.submit(ctx, env, cmd)
 }
 
 // Submission is a command and its envelope, as passed to SubmitAll.
@@ -45,12 +45,28 @@ type Outcome struct {
 // proposed and fail with the same error. The whole batch counts toward the account of its first
 // command; see state.Envelope.Account.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
+	return n.dispatcher.submitPublic(ctx, list)
+}
+
+// dispatcher passes commands to the leader: to the proposer if this node leads, and otherwise over the
+// peer connection. It also serves the commands that other nodes forward.
+type dispatcher struct {
+	*core
+	role     *role
+	proposer *proposer
+
+	merger    *merger
+	forwarded forwardTracker
+}
+
+// submitPublic implements Node.SubmitAll.
+func (d *dispatcher) submitPublic(ctx context.Context, list []Submission) []Outcome {
 	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
 	if !slices.ContainsFunc(list, rejected) {
-		return n.submitAll(ctx, list)
+		return d.submitAll(ctx, list)
 	}
 
-	submitted := n.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
+	submitted := d.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
 	out := make([]Outcome, len(list))
 	for i, s := range list {
 		out[i].Err = checkPublic(s.Envelope, s.Command)
@@ -62,41 +78,55 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	return out
 }
 
+// submit implements Node.Submit.
+func (d *dispatcher) submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
+	o := d.submitPublic(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
+	return o.Result, o.Err
+}
+
 // submitInternal is like Submit, but for the node's internal commands.
-func (n *Node) submitInternal(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	o := n.submitAll(ctx, []Submission{{Command: cmd}})[0]
+func (d *dispatcher) submitInternal(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
+	o := d.submitAll(ctx, []Submission{{Command: cmd}})[0]
 	return o.Result, o.Err
 }
 
 // submitAll is like SubmitAll, but skips checkPublic.
-func (n *Node) submitAll(ctx context.Context, list []Submission) []Outcome {
-	if l := n.leading(); l != nil {
-		return n.submitLocal(ctx, l, list)
+func (d *dispatcher) submitAll(ctx context.Context, list []Submission) []Outcome {
+	if l := d.role.currentLeadership(); l != nil {
+		return d.proposer.submitLocal(ctx, l, list)
 	}
-	if err := n.Err(); err != nil {
+	if err := d.replica.Err(); err != nil {
 		return failAll(len(list), err)
 	}
-	return n.forward(ctx, list)
+	return d.forward(ctx, list)
+}
+
+// proposer executes commands on the leader. The caller provides the leadership, so that a decision from
+// one term is never proposed in another.
+type proposer struct {
+	*core
+
+	inFlight *admission.Budget // total size of the commands that have not completed
 }
 
 // submitLocal proposes commands on this node, which must be the leader, and waits for their
 // outcomes. Concurrent callers share log entries.
-func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
-	return n.submitTagged(ctx, l, list, 0, 0)
+func (p *proposer) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
+	return p.submitTagged(ctx, l, list, 0, 0)
 }
 
 // submitTagged is like submitLocal, but for a forwarded request. If the request ID is not 0, it
 // tags the commands in the log. The overhead is added to the size of the commands.
-func (n *Node) submitTagged(
+func (p *proposer) submitTagged(
 	ctx context.Context, l *leadership, list []Submission, request uint64, overhead int64,
 ) []Outcome {
 	out := make([]Outcome, len(list))
 	c := &call{request: request, commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
 	for i, s := range list {
 		var data []byte
-		data, out[i].Err = n.encode(l, s.Envelope, s.Command, request)
+		data, out[i].Err = p.encode(l, s.Envelope, s.Command, request)
 		if out[i].Err == nil {
-			c.commands = append(c.commands, encodedCommand{data, i})
+			c.commands = append(c.commands, encodedCommand{data: data, index: i})
 		}
 	}
 
@@ -104,24 +134,26 @@ func (n *Node) submitTagged(
 	if len(valid) == 0 {
 		return out
 	}
-	if err := l.packer.add(c, n.queueOf(list[valid[0].index:]), overhead); err != nil {
+	if err := l.packer.add(c, p.queueOf(list[valid[0].index:]), overhead); err != nil {
 		first := valid[len(c.commands)].index
-		copy(out[first:], failAll(len(list)-first, n.callError(err)))
+		copy(out[first:], failAll(len(list)-first, p.callError(err)))
 	}
 	if len(c.commands) == 0 {
 		return out
 	}
 
-	err := n.wait(ctx, l, c)
+	err := p.wait(ctx, l, c)
 	for i, cmd := range c.commands {
 		if i < len(c.results) {
-			out[cmd.index] = Outcome{c.results[i], c.results[i].Err()}
+			out[cmd.index] = newOutcome(c.results[i])
 		} else {
 			out[cmd.index].Err = err
 		}
 	}
 	return out
 }
+
+func newOutcome(res catalog.Result) Outcome { return Outcome{Result: res, Err: res.Err()} }
 
 func failAll(n int, err error) []Outcome {
 	out := make([]Outcome, n)
@@ -134,14 +166,17 @@ func failAll(n int, err error) []Outcome {
 // EndsBatch reports whether a command that fails with err also prevents the commands after it from
 // being proposed; see SubmitAll.
 func EndsBatch(err error) bool {
-	return err != nil && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) ||
-		errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable))
+	if err == nil {
+		return false
+	}
+	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) ||
+		errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable)
 }
 
 // encode returns a command as it enters the log. The request is as in submitTagged.
-func (n *Node) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
+func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
 	env = l.envelope(env)
-	if err := n.admitCommand(env, cmd); err != nil {
+	if err := p.admitCommand(env, cmd); err != nil {
 		var rejection *catalog.Error
 		if env.Client == 0 || !errors.As(err, &rejection) {
 			return nil, err
@@ -158,14 +193,14 @@ func (n *Node) encode(l *leadership, env state.Envelope, cmd catalog.Command, re
 	return fsm.AppendCommand(nil, env, cmd)
 }
 
-// outcomeTimeout is how long Node.wait waits for a command's outcome after the term has ended.
+// outcomeTimeout is how long proposer.wait waits for a command's outcome after the term has ended.
 const outcomeTimeout = time.Second
 
 // wait waits until a call has ended, and returns the error for its commands that have no result. It
 // returns ErrOutcomeUnknown if ctx is done first. It also returns ErrOutcomeUnknown if this node
 // loses leadership and hashicorp/raft does not report an outcome within outcomeTimeout, for example
 // because the disk is hung. The caller can then retry on the next leader.
-func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
+func (p *proposer) wait(ctx context.Context, l *leadership, c *call) error {
 	var late <-chan time.Time
 	ended := l.ended
 	for {
@@ -175,7 +210,7 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 			if c.err == nil {
 				return nil
 			}
-			return n.callError(c.err)
+			return p.callError(c.err)
 		case <-ended:
 			ended = nil
 			late = time.After(outcomeTimeout)
@@ -186,7 +221,9 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 			cause = context.Cause(ctx)
 		}
 
-		if err := outcomeUnknown("propose", cause); l.packer.abandon(c, err) {
+		// If the call has just ended, the next iteration returns its real outcome.
+		err := outcomeUnknown("propose", cause)
+		if l.packer.abandon(c, err) {
 			return err
 		}
 	}
@@ -198,15 +235,33 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 //
 // Partitions created by the autoPartitions task are exempt from the time check, because time has
 // passed since the task planned them.
-func (n *Node) admitCommand(env state.Envelope, cmd catalog.Command) error {
-	st := n.fsm.State()
+func (p *proposer) admitCommand(env state.Envelope, cmd catalog.Command) error {
+	st := p.fsm.State()
 	if err := st.Allows(cmd); err != nil {
 		return err
 	}
-	if c, ok := cmd.(catalog.CreatePartitions); !ok || !c.Automatic || !env.Fence.Set {
-		if err := autopartition.CheckCommand(st, cmd, state.ClocksAfter(st.Cluster().Clocks, env).Wall); err != nil {
-			return err
-		}
+	if c, ok := cmd.(catalog.CreatePartitions); ok && c.Automatic && env.Fence.Set {
+		return nil
+	}
+
+	clocks := state.ClocksAfter(st.Cluster().Clocks, env)
+	if err := autopartition.CheckCommand(st, cmd, clocks.Wall); err != nil {
+		return err
 	}
 	return nil
+}
+
+// proposeUnfenced proposes a command on behalf of a leader that is not serving yet. The clocks do
+// not advance until the leader starts serving.
+func (p *proposer) proposeUnfenced(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
+	l := p.newLeadership(ctx, 0)
+	defer l.packer.close()
+	o := p.submitLocal(ctx, l, []Submission{{Command: cmd}})[0]
+	return o.Result, o.Err
+}
+
+// proposeFenced proposes a command that can take effect only in the term of the given leadership.
+func (p *proposer) proposeFenced(ctx context.Context, l *leadership, cmd catalog.Command) (catalog.Result, error) {
+	o := p.submitLocal(ctx, l, []Submission{l.fenced(cmd)})[0]
+	return o.Result, o.Err
 }

@@ -122,7 +122,7 @@ func TestNode_UnknownOutcome(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
-		packer := l.leading().packer
+		packer := l.role.currentLeadership().packer
 		c.until("no other command is in flight (it would keep this one out of the log)", func() bool {
 			packer.mu.Lock()
 			defer packer.mu.Unlock()
@@ -166,7 +166,7 @@ func TestNode_Busy(t *testing.T) {
 
 		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": state.RenewLeases{}} {
 			list := []Submission{{Envelope: state.Envelope{Actor: actor}, Command: cmd}}
-			if err := l.submitAll(c.timeout(time.Millisecond), list)[0].Err; !errors.Is(err, ErrOutcomeUnknown) {
+			if err := l.dispatcher.submitAll(c.timeout(time.Millisecond), list)[0].Err; !errors.Is(err, ErrOutcomeUnknown) {
 				t.Errorf("%T from %q returned %v, want it to be accepted", cmd, actor, err)
 			}
 		}

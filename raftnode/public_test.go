@@ -62,7 +62,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 		}
 
 		l := c.leader()
-		task := l.leading().fenced(catalog.CreatePartitions{Table: "shop.orders", Automatic: true})
+		task := l.role.currentLeadership().fenced(catalog.CreatePartitions{Table: "shop.orders", Automatic: true})
 		if res, err := l.Submit(c.timeout(time.Second), task.Envelope, task.Command); !isCode(err,
 			catalog.ErrInvalidArgument) || res.Revision != 0 {
 			t.Errorf("the partition task's command returned an unexpected result: revision %d, error %v", res.Revision, err)

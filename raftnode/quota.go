@@ -55,12 +55,12 @@ func (n *Node) RequestBytes() int64 { return requestBytesFor(n.cfg.MemoryBytes) 
 // amount by which ReplacedBytes has grown since the state was read.
 func (n *Node) ReplacedBytes() int64 { return n.fsm.Replaced() }
 
-// nearlyFull reports whether at least 90% of the quota is used.
-func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
+// isNearlyFull reports whether at least 90% of the quota is used.
+func isNearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
 
 // consumerCache holds the result of a scan for the largest consumer of a quota.
 type consumerCache struct {
-	mu      sync.Mutex // guards the fields below
+	mu      sync.Mutex // protects the fields below
 	scanned time.Time
 	used    int64 // of the quota at that time
 	largest state.Consumer
@@ -71,7 +71,9 @@ type consumerCache struct {
 func (c *consumerCache) describe(used int64, scan func() state.Consumer) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.scanned) > 10*time.Second || max(used-c.used, c.used-used) > used/16 {
+	expired := time.Since(c.scanned) > 10*time.Second
+	change := max(used-c.used, c.used-used)
+	if expired || change > used/16 {
 		c.largest = scan()
 		c.scanned = time.Now()
 		c.used = used
@@ -80,28 +82,28 @@ func (c *consumerCache) describe(used int64, scan func() state.Consumer) string 
 }
 
 // quotaHealth returns the health issues related to the quota.
-func (n *Node) quotaHealth(st *state.State) (out []HealthIssue) {
-	if used, quota := st.QuotaUsed(), st.Quota(); nearlyFull(used, quota) {
+func (h *healthMonitor) quotaHealth(st *state.State) (out []HealthIssue) {
+	if used, quota := st.QuotaUsed(), st.Quota(); isNearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
 			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE; %s",
-			used, quota, n.largestConsumer.describe(used, st.LargestConsumer))})
+			used, quota, h.largestConsumer.describe(used, st.LargestConsumer))})
 	}
-	if used, quota := st.Usage().Znodes, st.ZnodeQuota(); nearlyFull(used, quota) {
+	if used, quota := st.Usage().Znodes, st.ZnodeQuota(); isNearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
 			"znodes are using %d of their %d quota bytes; writes that would exceed the quota fail with QuotaExceeded; %s",
-			used, quota, n.largestZnodes.describe(used, st.LargestZnodes))})
+			used, quota, h.largestZnodes.describe(used, st.LargestZnodes))})
 	}
-	if n.tooSmallFor(st.Quota()) {
+	if h.isTooSmallFor(st.Quota()) {
 		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(
 			"node %s has %d MiB of memory, which supports a quota of %d MiB, but the quota is %d MiB; "+
 				"add memory or lower the quota",
-			n.cfg.ID, n.cfg.MemoryBytes>>20, QuotaFor(n.cfg.MemoryBytes)>>20, st.Quota()>>20)})
+			h.cfg.ID, h.cfg.MemoryBytes>>20, QuotaFor(h.cfg.MemoryBytes)>>20, st.Quota()>>20)})
 	}
 	return out
 }
 
-func (n *Node) tooSmallFor(quota int64) bool {
-	return n.cfg.MemoryBytes > 0 && quota > QuotaFor(n.cfg.MemoryBytes)
+func (c *core) isTooSmallFor(quota int64) bool {
+	return c.cfg.MemoryBytes > 0 && quota > QuotaFor(c.cfg.MemoryBytes)
 }
 
 // reclaimDropped purges the records of dropped objects early, before dropRetention has elapsed.
@@ -111,19 +113,25 @@ func (n *Node) tooSmallFor(quota int64) bool {
 //   - They use at least an eighth of the cluster quota.
 //   - More than half of the cluster quota or of any database quota is used.
 func reclaimDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
-	usage := st.Usage()
-	quota := st.Quota()
-	if usage.Dropped == 0 {
-		return nil, false
-	}
-
-	needed := quota > 0 && (usage.Dropped >= quota/8 || usage.Data > quota/2)
-	for d := range st.DatabaseUsages() {
-		needed = needed || d.Quota > 0 && d.Used > d.Quota/2
-	}
-
-	if !needed {
+	if st.Usage().Dropped == 0 || !needsSpace(st) {
 		return nil, false
 	}
 	return forgetBefore(st, now.Wall)
+}
+
+// needsSpace reports whether one of the cases of reclaimDropped applies.
+func needsSpace(st *state.State) bool {
+	if quota := st.Quota(); quota > 0 {
+		usage := st.Usage()
+		if usage.Dropped >= quota/8 || usage.Data > quota/2 {
+			return true
+		}
+	}
+
+	for d := range st.DatabaseUsages() {
+		if d.Quota > 0 && d.Used > d.Quota/2 {
+			return true
+		}
+	}
+	return false
 }

@@ -93,7 +93,7 @@ func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if _, err := l.submitInternal(c.timeout(time.Minute), state.AnnounceMember{
+		if _, err := l.dispatcher.submitInternal(c.timeout(time.Minute), state.AnnounceMember{
 			NodeID: "removed", Level: state.CurrentLevel, Quota: 1,
 		}); err != nil {
 			t.Fatal(err)

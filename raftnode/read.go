@@ -1,12 +1,12 @@
 package raftnode
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -61,7 +61,31 @@ func (n *Node) State() *state.State { return n.fsm.State() }
 //   - catalog.ErrDiverged, while the node is fenced.
 //   - ErrClosed, after Close.
 func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State, error) {
-	if err := cmp.Or(n.Err(), n.excluded()); err != nil {
+	return n.reader.read(ctx, consistency)
+}
+
+// reader serves reads, and tracks how stale this node's state may be.
+type reader struct {
+	*core
+	role *role
+
+	rounds   readRounds
+	upToDate atomic.Pointer[time.Time] // see Node.Age
+}
+
+func newReader(c *core, role *role) *reader {
+	r := &reader{core: c, role: role}
+	r.rounds.fetchIndex = r.roundIndex
+	r.rounds.core = c
+	return r
+}
+
+// read implements Node.Read.
+func (r *reader) read(ctx context.Context, consistency Consistency) (*state.State, error) {
+	if err := r.replica.Err(); err != nil {
+		return nil, err
+	}
+	if err := r.role.checkServing(); err != nil {
 		return nil, err
 	}
 
@@ -69,15 +93,15 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	var err error
 	switch consistency.kind {
 	case kindStale:
-		st = n.fsm.State()
+		st = r.fsm.State()
 	case kindAtLeast:
-		st, err = n.fsm.WaitRevision(ctx, consistency.revision)
+		st, err = r.fsm.WaitRevision(ctx, consistency.revision)
 		if err != nil {
-			err = n.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)",
-				consistency.revision, n.fsm.State().Revision()), err)
+			err = r.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)",
+				consistency.revision, r.fsm.State().Revision()), err)
 		}
 	default:
-		st, err = n.linearizable(ctx)
+		st, err = r.readLinearizable(ctx)
 	}
 
 	if err != nil {
@@ -89,36 +113,38 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	return st, nil
 }
 
-func (n *Node) linearizable(ctx context.Context) (*state.State, error) {
+func (r *reader) readLinearizable(ctx context.Context) (*state.State, error) {
 	for {
 		start := time.Now()
-		index, err := n.readRounds.join(ctx)
-		if err == nil {
-			st, err := n.await(ctx, index)
-			if err == nil {
-				n.markUpToDate(start)
+		index, err := r.rounds.join(ctx)
+		if errors.Is(err, ErrNotLeader) {
+			if err := r.pause(ctx); err != nil {
+				return nil, unavailable("read: no leader found: %s", causeMessage(err))
 			}
-			return st, err
+			continue
 		}
-		if !errors.Is(err, ErrNotLeader) {
+		if err != nil {
 			return nil, err
 		}
 
-		if err := n.pause(ctx); err != nil {
-			return nil, unavailable("read: no leader found: %s", causeMessage(err))
+		st, err := r.awaitIndex(ctx, index)
+		if err != nil {
+			return nil, err
 		}
+		r.markUpToDate(start)
+		return st, nil
 	}
 }
 
 // leaderIndex requests a read index from the leader on behalf of all waiting readers.
-func (n *Node) leaderIndex() (uint64, error) {
-	leader, ok := n.replica.RemoteLeader()
+func (r *reader) leaderIndex() (uint64, error) {
+	leader, ok := r.replica.RemoteLeader()
 	if !ok {
-		return 0, n.notLeader()
+		return 0, r.notLeader()
 	}
-	data, err := leader.Call(n.replica.Context(), methodReadIndex, nil)
+	data, err := leader.Call(r.replica.Context(), methodReadIndex, nil)
 	if err != nil {
-		return 0, n.notLeader() // the read is retried until its deadline
+		return 0, r.notLeader() // the read is retried until its deadline
 	}
 	if len(data) != 8 {
 		return 0, unavailable("read index response from %s is %d bytes, want 8", leader.ID, len(data))
@@ -126,20 +152,20 @@ func (n *Node) leaderIndex() (uint64, error) {
 	return binary.BigEndian.Uint64(data), nil
 }
 
-// await waits until all entries up to the given Raft index have been applied.
-func (n *Node) await(ctx context.Context, index uint64) (*state.State, error) {
-	st, err := n.fsm.Wait(ctx, index)
+// awaitIndex waits until all entries up to the given Raft index have been applied.
+func (r *reader) awaitIndex(ctx context.Context, index uint64) (*state.State, error) {
+	st, err := r.fsm.Wait(ctx, index)
 	if err != nil {
-		return nil, n.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index,
-			n.fsm.Index()), err)
+		return nil, r.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index,
+			r.fsm.Index()), err)
 	}
 	return st, nil
 }
 
 // notAppliedError returns the error for a read that timed out waiting for this node to apply
 // entries.
-func (n *Node) notAppliedError(what string, err error) error {
-	if e := n.Err(); e != nil {
+func (r *reader) notAppliedError(what string, err error) error {
+	if e := r.replica.Err(); e != nil {
 		return e
 	}
 	return unavailable("read: %s: %s", what, causeMessage(err))
@@ -159,7 +185,9 @@ func causeMessage(err error) string {
 // queued when a round starts share that round. Readers that arrive during a round wait for the next
 // one.
 type readRounds struct {
-	n  *Node
+	*core
+	fetchIndex func() (uint64, error) // executes one round
+
 	mu struct {
 		sync.Mutex
 		next    *readRound
@@ -184,7 +212,7 @@ func (r *readRounds) join(ctx context.Context) (uint64, error) {
 	own := r.mu.next
 	if !r.mu.running {
 		r.mu.running = true
-		if !r.n.replica.Go(r.run) {
+		if !r.replica.Go(r.run) {
 			r.mu.running = false
 			r.mu.Unlock()
 			return 0, ErrClosed
@@ -212,20 +240,20 @@ func (r *readRounds) run() {
 			return
 		}
 		r.mu.Unlock()
-		cur.index, cur.err = r.n.roundIndex()
+		cur.index, cur.err = r.fetchIndex()
 		close(cur.done)
 	}
 }
 
 // roundIndex returns the read index for one round.
-func (n *Node) roundIndex() (uint64, error) {
-	l := n.leading()
+func (r *reader) roundIndex() (uint64, error) {
+	l := r.role.currentLeadership()
 	if l == nil {
-		return n.leaderIndex()
+		return r.leaderIndex()
 	}
-	index, err := n.replica.ReadIndex(n.replica.Context(), l.term)
+	index, err := r.replica.ReadIndex(r.replica.Context(), l.term)
 	if err != nil {
-		return 0, n.callError(err)
+		return 0, r.callError(err)
 	}
 	return index, nil
 }

@@ -79,12 +79,12 @@ func TestNode_Read_Confirmed(t *testing.T) {
 		l := c.leader()
 		c.propose(l, catalog.PutKV{Key: "x", Value: []byte("1")})
 		c.converge()
-		term := l.leading().term
+		term := l.role.currentLeadership().term
 		c.isolate(l.cfg.ID)
 		if st, err := l.Read(c.timeout(l.cfg.HeartbeatTimeout/3), Linearizable); err == nil {
 			t.Errorf("a partitioned leader returned %q", value(st))
 		}
-		if lead := l.leading(); lead == nil || lead.term != term {
+		if lead := l.role.currentLeadership(); lead == nil || lead.term != term {
 			t.Error("the leader stepped down before the read, so the test is inconclusive")
 		}
 	})
@@ -138,12 +138,12 @@ func TestNode_Read_Linearizable(t *testing.T) {
 	for range 3 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) { linearizable(t, seed) })
+			inBubble(t, func(t *testing.T) { readLinearizable(t, seed) })
 		})
 	}
 }
 
-func linearizable(t *testing.T, seed uint64) {
+func readLinearizable(t *testing.T, seed uint64) {
 	c := newCluster(t, 3, nil)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	ids := []string{"n1", "n2", "n3"}
@@ -224,7 +224,7 @@ func linearizable(t *testing.T, seed uint64) {
 // leaderNow returns the leader, or any node if there is none.
 func (c *cluster) leaderNow() string {
 	for id, n := range c.nodes {
-		if n.leading() != nil {
+		if n.Leads() {
 			return id
 		}
 	}

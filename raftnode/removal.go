@@ -32,8 +32,8 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 	for _, m := range members {
 		switch {
 		case m.Voter && m.unreachableFor == 0:
-			voters = voters + 1
-			reachable = reachable + 1
+			voters++
+			reachable++
 		case m.Voter:
 			voters++
 		case m.unreachableFor == 0:
@@ -77,23 +77,24 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 
 // memberWatch is the leader task that polls the members.
 type memberWatch struct {
-	n    *Node
+	*membership
+
 	lost map[string]catalog.Millis // maps a directory ID to the lease clock reading when that member first missed a poll
 }
 
 func (w *memberWatch) run(ctx context.Context, l *leadership) error {
-	reports := w.n.queryReports(ctx, 0)
+	reports := w.reporter.queryReports(ctx, 0)
 	if ctx.Err() != nil {
 		return ctx.Err() // the members did not have enough time to respond
 	}
 
-	w.n.compareClocks(l, reports)
+	w.reporter.compareClocks(l, reports)
 	now, _ := l.clock.now() // excludes time during which this machine was suspended
-	st := w.n.fsm.State()
+	st := w.fsm.State()
 	lost := map[string]catalog.Millis{}
 	var members []memberView
 	for _, r := range reports {
-		if _, known := w.n.replica.Member(r.ID); !known {
+		if _, known := w.replica.Member(r.ID); !known {
 			continue // the member was removed during the poll
 		}
 		m := memberView{Member: r.Member, diskBlocked: r.DiskBlocked}
@@ -102,7 +103,8 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 			if !known {
 				since = now
 			}
-			lost[r.Directory], m.unreachableFor = since, max(time.Duration(now-since)*time.Millisecond, 1)
+			lost[r.Directory] = since
+			m.unreachableFor = max(time.Duration(now-since)*time.Millisecond, 1) // 0 would mean reachable
 		}
 		members = append(members, m)
 	}
@@ -113,13 +115,13 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 		next = append(next, step)
 	}
 
-	w.n.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
+	w.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
 	if remove == "" {
 		return nil
 	}
 
-	w.n.log.Warn("removing unreachable member", "member", remove)
-	return w.n.removeMember(ctx, remove)
+	w.log.Warn("removing unreachable member", "member", remove)
+	return w.removeMember(ctx, remove)
 }
 
 // tolerance returns the number of further voters that can fail before the quorum is lost.
@@ -142,45 +144,51 @@ type outlook struct {
 	Tolerance int32
 }
 
+// clearOutlook discards the result of the last poll, after a change that makes it misleading.
+func (ms *membership) clearOutlook() { ms.outlook.Store(nil) }
+
 // NextChanges returns messages that describe the membership changes that the leader will make
 // automatically, anything that blocks those changes, and the next step of an upgrade. It waits about one
 // second for the leader. It returns nil if no changes are pending or the leader does not respond.
 func (n *Node) NextChanges(ctx context.Context) []string {
-	o, _ := n.leaderOutlook(ctx)
+	o, _ := n.membership.leaderOutlook(ctx)
 	return o.Next
 }
 
 // FailureTolerance returns how many more voters can fail before the cluster loses its quorum, as of the leader's
 // latest poll. It returns false if the leader has not polled yet, or does not respond within about one second.
 func (n *Node) FailureTolerance(ctx context.Context) (int, bool) {
-	o, ok := n.leaderOutlook(ctx)
+	o, ok := n.membership.leaderOutlook(ctx)
 	return int(o.Tolerance), ok
 }
 
-func (n *Node) leaderOutlook(ctx context.Context) (o outlook, ok bool) {
-	if own := n.outlook.Load(); own != nil && n.leading() != nil {
+func (ms *membership) leaderOutlook(ctx context.Context) (o outlook, ok bool) {
+	if own := ms.outlook.Load(); own != nil && ms.role.isLeading() {
 		return *own, true
 	}
 
-	leader, ok := n.replica.RemoteLeader()
+	leader, ok := ms.replica.RemoteLeader()
 	if !ok {
 		return o, false
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+ms.replica.Slack())
 	defer cancel()
 
 	data, err := leader.Call(ctx, methodNextChanges, nil)
-	if err != nil || codec.Unmarshal(data, &o) != nil {
+	if err != nil {
+		return outlook{}, false
+	}
+	if err := codec.Unmarshal(data, &o); err != nil {
 		return outlook{}, false
 	}
 	return o, true
 }
 
-func (n *Node) serveNextChanges(context.Context, consensus.Member, []byte) ([]byte, error) {
-	o := n.outlook.Load()
-	if o == nil || n.leading() == nil {
-		return nil, n.notLeader()
+func (ms *membership) serveNextChanges(context.Context, consensus.Member, []byte) ([]byte, error) {
+	o := ms.outlook.Load()
+	if o == nil || !ms.role.isLeading() {
+		return nil, ms.notLeader()
 	}
 	return codec.Marshal(o)
 }

@@ -113,7 +113,7 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 
 		nothing := func() bool { // the leader has polled the members and no change is pending
 			l := c.leader()
-			next := l.outlook.Load()
+			next := l.membership.outlook.Load()
 			return next != nil && len(next.Next) == 0 && len(l.NextChanges(t.Context())) == 0
 		}
 		c.until("all members are announced", nothing)

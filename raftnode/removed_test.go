@@ -129,8 +129,9 @@ func TestCheckAdvertised(t *testing.T) {
 		"h:99999999999999999999": "between 1 and 65535", "0.0.0.0:1": "wildcard", "[::]:1": "wildcard",
 	} {
 		err := checkAdvertised("raft address", addr)
-		if (err == nil) != (want == "") ||
-			err != nil && (!strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), addr)) {
+		explained := err != nil && strings.Contains(err.Error(), want) && strings.Contains(err.Error(), addr)
+		wrongMessage := err != nil && !explained
+		if (err == nil) != (want == "") || wrongMessage {
 			t.Errorf("checkAdvertised(%s) = %v, want an error containing %q", addr, err, want)
 		}
 	}

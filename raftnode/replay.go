@@ -32,10 +32,10 @@ func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed
 	}()
 
 	<-ended
-	if err == nil {
-		err = machine.Err()
-	}
 	if err != nil {
+		return nil, out, err
+	}
+	if err := machine.Err(); err != nil {
 		return nil, out, err
 	}
 	return machine.State(), out, nil

@@ -52,66 +52,83 @@ type memberReport struct {
 	behind time.Duration // how far the member's wall clock is behind this node's wall clock
 }
 
+// reporter requests reports from the members, and responds to their requests.
+type reporter struct {
+	*core
+	role *role
+}
+
 // QueryMembers concurrently queries all members of the latest configuration, including this node.
 // It waits for up to one second plus a few round trips, or until ctx is done, and returns the
 // responses that arrived. It does not require a leader.
 func (n *Node) QueryMembers(ctx context.Context) map[string]MemberProgress {
+	return n.reporter.queryProgress(ctx)
+}
+
+// queryProgress implements Node.QueryMembers.
+func (rp *reporter) queryProgress(ctx context.Context) map[string]MemberProgress {
 	out := map[string]MemberProgress{}
-	for _, r := range n.queryReports(ctx, 0) {
+	for _, r := range rp.queryReports(ctx, 0) {
 		out[r.ID] = r.MemberProgress
 	}
 	return out
 }
 
 // queryReports is like QueryMembers, but also requests the state hash at a checksum marker.
-func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
+func (rp *reporter) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rp.replica.Slack())
 	defer cancel()
 
-	members := n.replica.Members()
+	members := rp.replica.Members()
 	out := make([]memberReport, len(members))
 	for i, m := range members {
 		out[i].Member = m
-		if m.ID == n.cfg.ID {
-			out[i].report = n.report(marker)
+		if m.ID == rp.cfg.ID {
+			out[i].report = rp.report(marker)
 		}
 	}
 
-	start := n.cfg.Clock.Monotonic()
-	for a := range n.replica.Broadcast(ctx, members, methodReport, binary.BigEndian.AppendUint64(nil, uint64(marker))) {
+	start := rp.cfg.Clock.Monotonic()
+	req := binary.BigEndian.AppendUint64(nil, uint64(marker))
+	for a := range rp.replica.Broadcast(ctx, members, methodReport, req) {
 		r := &out[slices.Index(members, a.Member)]
 		if a.Err != nil {
 			continue
 		}
-		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
-			theirs := time.UnixMilli(int64(r.Wall)).Add((n.cfg.Clock.Monotonic() - start) / 2)
-			r.behind = n.cfg.Clock.Wall().Sub(theirs)
+		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err != nil {
+			continue
 		}
+
+		// The member read its clock about half a round trip ago.
+		roundTrip := rp.cfg.Clock.Monotonic() - start
+		theirs := time.UnixMilli(int64(r.Wall)).Add(roundTrip / 2)
+		r.behind = rp.cfg.Clock.Wall().Sub(theirs)
 	}
 	return out
 }
 
-func (n *Node) report(marker catalog.Revision) report {
-	s := n.replica.Status()
-	r := report{Level: n.cfg.featureLevel, DiskBlocked: s.DiskBlocked}
-	r.Wall = catalog.Millis(n.cfg.Clock.Wall().UnixMilli())
+func (rp *reporter) report(marker catalog.Revision) report {
+	s := rp.replica.Status()
+	r := report{Level: rp.cfg.featureLevel, DiskBlocked: s.DiskBlocked}
+	r.Wall = catalog.Millis(rp.cfg.Clock.Wall().UnixMilli())
 	r.MemberProgress = MemberProgress{
-		Reachable: true, Index: n.fsm.Index(), Revision: n.fsm.State().Revision(), LastContact: -1,
+		Reachable: true, Index: rp.fsm.Index(), Revision: rp.fsm.State().Revision(), LastContact: -1,
 	}
-	if n.leading() != nil {
+	if rp.role.isLeading() {
 		r.LastContact = 0
 	} else if !s.LastContact.IsZero() {
 		r.LastContact = max(0, time.Since(s.LastContact))
 	}
 
-	r.LogTerm, r.LogIndex = n.replica.LogEnd()
-	r.Hash, r.HasHash = n.fsm.HashAt(marker)
+	r.LogTerm, r.LogIndex = rp.replica.LogEnd()
+	r.Hash, r.HasHash = rp.fsm.HashAt(marker)
 	return r
 }
 
-func (n *Node) serveReport(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+func (rp *reporter) serveReport(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	if len(req) != 8 {
 		return nil, fmt.Errorf("report request is %d bytes, want 8", len(req))
 	}
-	return binary.Append(nil, binary.BigEndian, n.report(catalog.Revision(binary.BigEndian.Uint64(req))))
+	marker := catalog.Revision(binary.BigEndian.Uint64(req))
+	return binary.Append(nil, binary.BigEndian, rp.report(marker))
 }

@@ -24,8 +24,12 @@ func TestNode_QueryMembers(t *testing.T) {
 			}
 			for member, a := range got {
 				leads := member == l.cfg.ID
-				if !a.Reachable || a.Revision < rev || a.Index < index || a.LastContact < 0 || leads && a.LastContact != 0 ||
-					a.LastContact > l.cfg.HeartbeatTimeout {
+				caughtUp := a.Reachable && a.Revision >= rev && a.Index >= index
+				maxSilence := l.cfg.HeartbeatTimeout
+				if leads {
+					maxSilence = 0
+				}
+				if !caughtUp || a.LastContact < 0 || a.LastContact > maxSilence {
 					t.Errorf("%s returned an unexpected report for %s (the leader is %s): %+v", id, member, l.cfg.ID, a)
 				}
 			}

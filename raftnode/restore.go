@@ -34,13 +34,22 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 	return func(c *state.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
+// restorer executes restores on the leader.
+type restorer struct {
+	*core
+	role     *role
+	proposer *proposer
+
+	restoring chan struct{} // semaphore held during a restore
+}
+
 // Restore replaces the state of the entire cluster with a snapshot. A follower passes it
 // to the leader, and returns a *catalog.NotLeaderError if there is none. Concurrent restores run
 // one at a time.
 //
 // Restore reads and verifies the whole snapshot before it proposes anything. Every node then builds
 // the restored state alongside the current one. Reads and writes of keys and znodes continue, and
-// other writes fail with ErrBusy; see catalog.BeginRestore. The last entry activates the restored
+// other writes fail with ErrBusy; see state.BeginRestore. The last entry activates the restored
 // state as a new incarnation. Clients and watchers of the old incarnation receive RESTORED. After
 // any error other than ErrOutcomeUnknown, the state is unchanged.
 //
@@ -52,26 +61,26 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	for _, o := range opts {
 		o(&commit)
 	}
-	return n.admin(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace}, r)
+	return n.admin.runOnLeader(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace}, r)
 }
 
-func (n *Node) restore(
+func (rs *restorer) restore(
 	ctx context.Context,
 	r io.Reader,
 	grace catalog.Opt[catalog.Millis],
 ) (catalog.Incarnation, error) {
-	if _, err := n.requireLeader(); err != nil {
+	if _, err := rs.role.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
 
 	select { // acquire the semaphore before reading the snapshot, because each restore keeps a full state in memory
-	case n.restoring <- struct{}{}:
-		defer func() { <-n.restoring }()
+	case rs.restoring <- struct{}{}:
+		defer func() { <-rs.restoring }()
 	case <-ctx.Done():
 		return catalog.Incarnation{}, unavailable("restore: another restore is in progress: %s", context.Cause(ctx))
 	}
 
-	snap, err := snapshots.Read(r, n.cfg.featureLevel)
+	snap, err := snapshots.Read(r, rs.cfg.featureLevel)
 	if errors.Is(err, snapshots.ErrLevel) {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: err.Error()}
 	}
@@ -80,38 +89,38 @@ func (n *Node) restore(
 	}
 
 	// The rows would stop any member that does not support their level.
-	if need, now := snap.State.Cluster().Level, n.fsm.State().Cluster().Level; need > now {
+	if need, now := snap.State.Cluster().Level, rs.fsm.State().Cluster().Level; need > now {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
 			"the snapshot requires feature level %d, but the cluster is at level %d; "+
 				"upgrade every member and finalize the upgrade first", need, now)}
 	}
 
-	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
+	l, err := rs.role.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
 
-	res, err := n.proposeFenced(ctx, l, state.BeginRestore{})
+	res, err := rs.proposer.proposeFenced(ctx, l, state.BeginRestore{})
 	if err != nil {
 		return catalog.Incarnation{}, notRestored(err)
 	}
 
-	commit, err := n.sendRestore(ctx, l, res.Revision, snap.State)
+	commit, err := rs.sendRestore(ctx, l, res.Revision, snap.State)
 	if err != nil {
-		n.abortRestore(l, res.Revision)
+		rs.abortRestore(l, res.Revision)
 		return catalog.Incarnation{}, notRestored(err)
 	}
 
 	commit.Grace = grace
-	return n.commitRestore(l, commit)
+	return rs.commitRestore(l, commit)
 }
 
 // sendRestore replicates the rows of the restore with the given ID, and returns the command that
 // activates them.
-func (n *Node) sendRestore(
+func (rs *restorer) sendRestore(
 	ctx context.Context, l *leadership, id catalog.Revision, snapshot *state.State,
 ) (state.CommitRestore, error) {
-	now := n.fsm.State()
+	now := rs.fsm.State()
 	from := snapshot.Incarnation()
 	if now.Incarnation().Number > from.Number {
 		from = now.Incarnation()
@@ -125,14 +134,18 @@ func (n *Node) sendRestore(
 		return state.CommitRestore{}, err
 	}
 
-	return state.CommitRestore{
+	commit := state.CommitRestore{
 		Restore: id, Incarnation: inc, Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
-	}, n.proposeParts(ctx, l, id, parts)
+	}
+	if err := rs.proposeParts(ctx, l, id, parts); err != nil {
+		return state.CommitRestore{}, err
+	}
+	return commit, nil
 }
 
 // proposeParts proposes all parts of a restore and waits until they are applied. It returns the
 // error of the first part that fails.
-func (n *Node) proposeParts(
+func (rs *restorer) proposeParts(
 	ctx context.Context, l *leadership, id catalog.Revision, parts []state.RestorePart,
 ) error {
 	for done := 0; done < len(parts); {
@@ -143,9 +156,13 @@ func (n *Node) proposeParts(
 			next = append(next, l.fenced(part))
 		}
 
-		for _, o := range n.submitLocal(ctx, l, next) {
-			if errors.Is(o.Err, ErrBusy) && n.pause(ctx) == nil { // other writers have filled the queue
-				break
+		outcomes := rs.proposer.submitLocal(ctx, l, next)
+		for _, o := range outcomes {
+			if errors.Is(o.Err, ErrBusy) { // other writers have filled the queue
+				if rs.pause(ctx) != nil {
+					return o.Err
+				}
+				break // resend from this part
 			}
 			if o.Err != nil {
 				return o.Err
@@ -166,18 +183,18 @@ func notRestored(err error) error {
 }
 
 // abortRestore makes every node discard the partially restored state. If the abort fails,
-// abandonedRestore or the next leader discards that state.
-func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
-	ctx, cancel := context.WithTimeout(n.replica.Context(), abortTimeout)
+// abortAbandoned or the next leader discards that state.
+func (rs *restorer) abortRestore(l *leadership, id catalog.Revision) {
+	ctx, cancel := context.WithTimeout(rs.replica.Context(), abortTimeout)
 	defer cancel()
-	if _, err := n.proposeFenced(ctx, l, state.AbortRestore{Restore: id}); err != nil {
-		n.log.Warn("failed to abort restore; retrying in the background", "error", err)
+	if _, err := rs.proposer.proposeFenced(ctx, l, state.AbortRestore{Restore: id}); err != nil {
+		rs.log.Warn("failed to abort restore; retrying in the background", "error", err)
 	}
 }
 
-// abandonedRestore aborts a restore that no call is working on, because it blocks other writes.
-func (n *Node) abandonedRestore(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
-	if r := st.Restore(); r != nil && len(n.restoring) == 0 {
+// abortAbandoned aborts a restore that no call is working on, because it blocks other writes.
+func (rs *restorer) abortAbandoned(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
+	if r := st.Restore(); r != nil && len(rs.restoring) == 0 {
 		return state.AbortRestore{Restore: r.ID}, false
 	}
 	return nil, false
@@ -185,17 +202,17 @@ func (n *Node) abandonedRestore(st *state.State, _ catalog.Clocks) (catalog.Comm
 
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
 // waits for the outcome even if the caller's context is canceled.
-func (n *Node) commitRestore(l *leadership, commit state.CommitRestore) (catalog.Incarnation, error) {
+func (rs *restorer) commitRestore(l *leadership, commit state.CommitRestore) (catalog.Incarnation, error) {
 	id := commit.Restore
 	inc := commit.Incarnation
-	res, err := n.proposeFenced(n.replica.Context(), l, commit)
+	res, err := rs.proposer.proposeFenced(rs.replica.Context(), l, commit)
 	if err != nil {
 		if !errors.Is(err, ErrOutcomeUnknown) {
-			n.abortRestore(l, id)
+			rs.abortRestore(l, id)
 		}
 		return catalog.Incarnation{}, err
 	}
-	n.restored(l, state.Fence{Incarnation: inc.Number, Coordinator: res.Coordinator})
-	n.log.Info("state restored from a snapshot", "incarnation", inc)
+	rs.role.continueAfterRestore(l, state.Fence{Incarnation: inc.Number, Coordinator: res.Coordinator})
+	rs.log.Info("state restored from a snapshot", "incarnation", inc)
 	return inc, nil
 }

@@ -246,7 +246,9 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				// Entries that were in flight when the leader was partitioned may be committed.
 				// Those entries may include all parts of the restore.
 				r := l.fsm.State().Restore()
-				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.State.Counts().Keys < parts) {
+				partsMissing := r == nil || r.State.Counts().Keys < parts
+				unknownTooEarly := errors.Is(err, ErrOutcomeUnknown) && partsMissing
+				if err == nil || unknownTooEarly {
 					t.Errorf("Restore() = %v with progress %+v, want an error, and an unknown outcome only after the last part", err,
 						r)
 				}
@@ -284,7 +286,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
 		c.writeKeys(l, "x", 100)
-		term := l.leading().term
+		term := l.role.currentLeadership().term
 		ctx, cancel := context.WithCancel(t.Context())
 		var writers sync.WaitGroup
 		for w := range 4 {
@@ -304,14 +306,14 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if now := l.leading(); now == nil || now.term != term || now.fence.Incarnation != inc.Number {
+		if now := l.role.currentLeadership(); now == nil || now.term != term || now.fence.Incarnation != inc.Number {
 			t.Errorf("unexpected leadership after the restore: %+v", now)
 		}
 
 		cancel()
 		writers.Wait()
-		l.marker.Store(&marker{at: -checksumInterval})
-		c.until("a leader task runs in the new incarnation", func() bool { return l.marker.Load().revision > 0 })
+		l.comparer.marker.Store(&marker{appliedAt: -checksumInterval})
+		c.until("a leader task runs in the new incarnation", func() bool { return l.comparer.marker.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()
 		if _, old := away.fsm.State().KeyValue("x0"); old || away.fsm.State().Incarnation() != inc {
@@ -342,7 +344,7 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 			t.Errorf("coordinator epoch %d, want more than %d", got, epoch)
 		}
 
-		if _, err := l.proposeFenced(t.Context(), l.leading(), state.Checksum{}); err != nil {
+		if _, err := l.proposer.proposeFenced(t.Context(), l.role.currentLeadership(), state.Checksum{}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -423,7 +425,7 @@ func TestNode_Restore_OneInMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()
-		n.restoring <- struct{}{}
+		n.admin.restorer.restoring <- struct{}{}
 		_, err := n.Restore(c.timeout(time.Second), readFunc(func([]byte) (int, error) {
 			t.Error("the snapshot was read while another restore was in progress")
 			return 0, io.EOF
@@ -431,7 +433,7 @@ func TestNode_Restore_OneInMemory(t *testing.T) {
 		if !errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("call returned an unexpected result: %v", err)
 		}
-		<-n.restoring
+		<-n.admin.restorer.restoring
 	})
 }
 
@@ -440,7 +442,7 @@ func TestRestore_AbandonedRestoreIsAborted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if _, err := l.proposeFenced(t.Context(), l.leading(), state.BeginRestore{}); err != nil {
+		if _, err := l.proposer.proposeFenced(t.Context(), l.role.currentLeadership(), state.BeginRestore{}); err != nil {
 			t.Fatal(err)
 		}
 		c.propose(l, catalog.CreateDatabase{Name: "d"})

@@ -3,7 +3,6 @@ package raftnode
 import (
 	"cmp"
 	"container/list"
-	"maps"
 	"slices"
 	"time"
 
@@ -26,9 +25,10 @@ const (
 	// controlCredit is how much time a queue of control commands can use before it loses its
 	// priority.
 	controlCredit = time.Second
-	// An account competes with others for activeTime after it has submitted a command. Its queue is
-	// forgotten after idleTime.
-	activeTime, idleTime = time.Second, time.Minute
+	// An account competes with others for activeTime after it has submitted a command.
+	activeTime = time.Second
+	// An unused queue is forgotten after idleTime.
+	idleTime = time.Minute
 	// A call that has waited for overloadDelay shows that the leader is overloaded.
 	overloadDelay = time.Second
 )
@@ -39,23 +39,21 @@ const (
 type scheduler struct {
 	queues map[queueKey]*queue
 	ready  []*queue // the queues that have calls, and some that no longer do
-	// The virtual field is the highest queue.used at which a queue was chosen. A queue that was idle
+	// virtualTime is the highest queue.used at which a queue was chosen. A queue that was idle
 	// continues from there, so that it cannot save up time.
-	virtual time.Duration
+	virtualTime time.Duration
 	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
 	// after it, so that followers and readers keep up.
 	slowInFlight bool
 	pausedUntil  time.Time
-	// The displaced field is a queue whose command did not fit in the last entry, although that entry
+	// displaced is a queue whose command did not fit in the last entry, although that entry
 	// was mostly empty. It goes first in the next one. Otherwise, it would wait until a trickle of
 	// cheap commands has used as much time as it has.
-	displaced *queue
-	// The last field is the queue of the client that was last active. The competed field is when a
-	// different client was last active.
-	last     *queue
-	competed time.Time
-	// These are the times of the last overload and of the last removal of idle queues.
-	overloaded, swept time.Time
+	displaced      *queue
+	lastClient     *queue    // the queue of the client that was last active
+	lastContention time.Time // when a different client was last active
+	lastOverload   time.Time // when a call was last rejected, or delayed by overloadDelay
+	lastSweep      time.Time // when idle queues were last removed
 }
 
 // queueKey identifies a queue. Control commands have their own, so that they do not wait for the
@@ -72,48 +70,44 @@ type queue struct {
 	listed   bool      // in scheduler.ready
 	reserved *admission.Reservation
 	active   time.Time
-	// The used field is the queue's virtual time, and total is the time that was recently charged to it.
-	used, total time.Duration
-	// The estimate field is the apply time of a recent command.
+	// used is the queue's virtual time.
+	used time.Duration
+	// total is the time that was recently charged to the queue.
+	total time.Duration
+	// estimate is the apply time of a recent command.
 	estimate time.Duration
 }
 
 func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           // see queue.calls
 func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) } // as above
-func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
+func (q *queue) isSlow() bool { return q.task == 0 && q.estimate > slowCommand }
 
 // queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
 // reserved part of Config.MaxInFlight, if it belongs to Stave, an operator or a tablet server.
-func (n *Node) queueOf(list []Submission) queueKey {
+func (p *proposer) queueOf(list []Submission) queueKey {
 	env := list[0].Envelope
 	cmd := list[0].Command
 	account := cmp.Or(env.Account, env.Actor)
 	if attach, ok := cmd.(state.AttachSession); ok { // a connect must not wait for the account's writes
 		account = attach.Account + " connections"
 	}
-	if account == "" && env.Fence.Set || !state.IsPublic(cmd) {
-		return queueKey{admission.Principal{Name: "Stave", Privileged: true}, true, cmd.Kind()}
+	fromLeaderTask := account == "" && env.Fence.Set
+	if fromLeaderTask || !state.IsPublic(cmd) {
+		return queueKey{Principal: admission.Principal{Name: "Stave", Privileged: true}, control: true, task: cmd.Kind()}
 	}
 
-	p, _ := n.fsm.State().Principal(env.Actor)
+	actor, _ := p.fsm.State().Principal(env.Actor)
+	hasOrdinary := slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) })
 	return queueKey{
-		Principal: admission.Principal{Name: account, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)},
-		control:   !slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) }),
+		Principal: admission.Principal{Name: account, Privileged: actor.Allows(catalog.Tablet, catalog.AllDatabases)},
+		control:   !hasOrdinary,
 	}
 }
 
 // queue returns the queue with the given key, and marks it as active.
 func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budget) *queue {
-	if now.Sub(s.swept) > idleTime {
-		s.swept = now
-		maps.DeleteFunc(s.queues, func(_ queueKey, q *queue) bool {
-			idle := q.calls.Len() == 0 && now.Sub(q.active) > idleTime
-			q.total /= 4
-			if idle {
-				q.reserved.Release()
-			}
-			return idle
-		})
+	if now.Sub(s.lastSweep) > idleTime {
+		s.sweep(now)
 	}
 
 	q := s.queues[key]
@@ -121,39 +115,53 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 		if s.queues == nil {
 			s.queues = map[queueKey]*queue{}
 		}
-		q = &queue{queueKey: key, reserved: inFlight.Open(key.Principal, nil), used: s.virtual - controlCredit}
+		q = &queue{queueKey: key, reserved: inFlight.Open(key.Principal, nil), used: s.virtualTime - controlCredit}
 		s.queues[key] = q
 	}
 	if key.task == 0 {
-		if s.last != nil && s.last.Name != key.Name {
-			s.competed = s.last.active
+		if s.lastClient != nil && s.lastClient.Name != key.Name {
+			s.lastContention = s.lastClient.active
 		}
-		s.last = q
+		s.lastClient = q
 	}
 
 	q.active = now
 	return q
 }
 
+// sweep removes idle queues, and lets the totals of the others decay.
+func (s *scheduler) sweep(now time.Time) {
+	s.lastSweep = now
+	for key, q := range s.queues {
+		q.total /= 4
+		if q.calls.Len() == 0 && now.Sub(q.active) > idleTime {
+			q.reserved.Release()
+			delete(s.queues, key)
+		}
+	}
+}
+
 func (s *scheduler) push(c *call) {
 	c.queue.calls.PushBack(c)
-	s.list(c.queue)
+	s.markReady(c.queue)
 }
 
 func (s *scheduler) pushFront(c *call) {
 	c.queue.calls.PushFront(c)
-	s.list(c.queue)
+	s.markReady(c.queue)
 }
 
-func (s *scheduler) list(q *queue) {
+func (s *scheduler) markReady(q *queue) {
 	if q.listed {
 		return
 	}
-	floor := s.virtual
+	floor := s.virtualTime
 	if q.control {
 		floor -= controlCredit
 	}
-	q.used, q.listed, s.ready = max(q.used, floor), true, append(s.ready, q)
+	q.used = max(q.used, floor)
+	q.listed = true
+	s.ready = append(s.ready, q)
 }
 
 // batch is the content of one entry.
@@ -168,12 +176,14 @@ type batch struct {
 func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.Duration) {
 	slices.SortStableFunc(s.ready, func(x, y *queue) int { return cmp.Compare(x.used, y.used) })
 	if i := slices.Index(s.ready, s.displaced); i > 0 {
-		s.ready = slices.Insert(slices.Delete(s.ready, i, i+1), 0, s.displaced)
+		s.ready = slices.Delete(s.ready, i, i+1)
+		s.ready = slices.Insert(s.ready, 0, s.displaced)
 	}
 
 	s.displaced = nil
 	for _, q := range s.ready {
-		if q.slow() && (s.slowInFlight || now.Before(s.pausedUntil)) {
+		slowMustWait := s.slowInFlight || now.Before(s.pausedUntil)
+		if q.isSlow() && slowMustWait {
 			pause = s.pausedUntil.Sub(now)
 			continue
 		}
@@ -181,16 +191,21 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 		used := q.used
 		before := len(b.segments)
 		s.take(q, &b, entry, now)
-		if len(b.segments) > before {
-			if before == 0 {
-				s.virtual = max(s.virtual, used)
+		if len(b.segments) == before { // nothing fit
+			hasSlowCommand := q.estimate > slowCommand && q.calls.Len() > 0
+			mostlyEmpty := b.estimate < entryTime/2
+			if s.displaced == nil && hasSlowCommand && mostlyEmpty {
+				s.displaced = q
 			}
-			if q.slow() {
-				b.slow = true
-				s.slowInFlight = true
-			}
-		} else if s.displaced == nil && q.estimate > slowCommand && q.calls.Len() > 0 && b.estimate < entryTime/2 {
-			s.displaced = q
+			continue
+		}
+
+		if before == 0 {
+			s.virtualTime = max(s.virtualTime, used)
+		}
+		if q.isSlow() {
+			b.slow = true
+			s.slowInFlight = true
 		}
 	}
 
@@ -216,65 +231,77 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			cost := q.estimate + byteTime*time.Duration(len(cmd.data))
 			// A slow command gets its own entry, because no result is reported until the whole entry
 			// has been applied.
-			if b.estimate >= limit || entry.Len() > 0 && b.estimate+cost > entryTime || !entry.Add(cmd.data) {
+			delaysOthers := entry.Len() > 0 && b.estimate+cost > entryTime
+			if b.estimate >= limit || delaysOthers {
 				break
 			}
-			seg.n = seg.n + 1
-			seg.charged = seg.charged + cost
-			b.estimate = b.estimate + cost
+			if !entry.Add(cmd.data) {
+				break
+			}
+			seg.count++
+			seg.charged += cost
+			b.estimate += cost
 		}
 
-		if seg.n == 0 {
+		if seg.count == 0 {
 			return
 		}
 		if now.Sub(c.queued) > overloadDelay {
-			s.overloaded = now
+			s.lastOverload = now
 		}
 
 		q.pop()
-		q.used = q.used + seg.charged
+		q.used += seg.charged
 		q.active = now
 		b.segments = append(b.segments, seg)
 	}
 }
 
-// measured replaces the estimates that were charged for an entry with the durations of the commands
+// settle replaces the estimates that were charged for an entry with the durations of the commands
 // that were executed.
-func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) {
+func (s *scheduler) settle(b batch, durations []time.Duration, now time.Time) {
 	var total, sum time.Duration
 	count := 0
 	slow := b.slow
 	for i, seg := range b.segments {
 		q := seg.queue
 		cost := time.Duration(0)
-		for k, d := range durations[:min(seg.n, len(durations))] {
+		for k, d := range durations[:min(seg.count, len(durations))] {
 			cost += d + byteTime*time.Duration(len(seg.commands[len(seg.results)+k].data))
-			total = total + d
-			sum = sum + d
-			count = count + 1
+			total += d
+			sum += d
+			count++
 		}
 
-		durations = durations[min(seg.n, len(durations)):]
-		q.used = q.used + cost - seg.charged
-		q.total = q.total + cost
-		if count > 0 && (i+1 == len(b.segments) || b.segments[i+1].queue != q) {
+		durations = durations[min(seg.count, len(durations)):]
+		q.used += cost - seg.charged
+		q.total += cost
+		lastOfQueue := i+1 == len(b.segments) || b.segments[i+1].queue != q
+		if count > 0 && lastOfQueue {
 			// The estimate falls slowly, so that one cheap command does not admit many slow ones.
 			q.estimate = max(sum/time.Duration(count), q.estimate/4)
 			sum = 0
 			count = 0
-			slow = slow || q.slow()
+			if q.isSlow() {
+				slow = true
+			}
 		}
 	}
 
-	s.slowInFlight = s.slowInFlight && !b.slow
+	if b.slow {
+		s.slowInFlight = false
+	}
+
+	tookLong := slow && total > slowCommand
+	contended := now.Sub(s.lastContention) < activeTime
 	until := now.Add(min(pauseFactor*total, activeTime))
-	if slow && total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {
+	if tookLong && contended && until.After(s.pausedUntil) {
 		s.pausedUntil = until
 	}
 }
 
-// largest returns the name of the account that was charged the most time.
-func (s *scheduler) largest() string {
+// busiestAccount returns the name of the account that was charged the most time.
+func (s *scheduler) busiestAccount() string {
 	var most queue
 	for _, q := range s.queues {
 		if q.total >= most.total {

@@ -164,7 +164,9 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 		next := uint64(0)
 		for _, n := range []*Node{c.leader(), c.followers()[0]} {
 			for i, o := range n.SubmitAll(t.Context(), list) {
-				if id := o.Result.FirstID; o.Err != nil || i%2 == 1 && id != next {
+				id := o.Result.FirstID
+				wrongID := i%2 == 1 && id != next
+				if o.Err != nil || wrongID {
 					t.Fatalf("command %d returned ID %d and %v, want %d", i, id, o.Err, next)
 				}
 				next += uint64(i % 2)

@@ -31,7 +31,7 @@ const (
 // refreshCertificates reloads the certificate files whenever they change, until the node stops.
 func (n *Node) refreshCertificates() {
 	var logged time.Time
-	for ok := true; ok; ok = n.replica.Sleep(certificateInterval) {
+	for {
 		if changed, _ := n.cfg.TLS.Refresh(); changed { // any error is reported by TLS.Problem
 			n.log.Info("certificates reloaded", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
 			logged = time.Time{}
@@ -39,6 +39,10 @@ func (n *Node) refreshCertificates() {
 		if p := n.cfg.TLS.Problem(); p != "" && time.Since(logged) >= certificateReminder {
 			logged = time.Now()
 			n.log.Warn("certificates need attention", "problem", p)
+		}
+
+		if !n.replica.Sleep(certificateInterval) {
+			return
 		}
 	}
 }

@@ -82,7 +82,8 @@ func TestConfig_Insecure(t *testing.T) {
 				tt.change(&c)
 			}
 			err := c.Validate()
-			if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
+			wrongMessage := err != nil && !strings.Contains(err.Error(), tt.want)
+			if (err == nil) != (tt.want == "") || wrongMessage {
 				t.Errorf("Validate() = %v, want %q", err, tt.want)
 			}
 		})

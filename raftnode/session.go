@@ -16,7 +16,9 @@ import (
 // registers on the first command, and registers again if its record expires or the cluster is
 // restored.
 type clientSession struct {
-	n       *Node
+	*core
+	dispatcher *dispatcher
+
 	current atomic.Pointer[registration] // nil if not registered, or if the registration was lost
 	// registering is a semaphore that is held while a registration is in progress.
 	registering chan struct{}
@@ -25,7 +27,7 @@ type clientSession struct {
 // registration is a client record registered by this node.
 type registration struct {
 	id        catalog.ClientID
-	mu        sync.Mutex // guards the fields below
+	mu        sync.Mutex // protects the fields below
 	sequences sequence.Window
 }
 
@@ -57,39 +59,47 @@ func (r *registration) ack() uint64 {
 // that nothing was changed. ErrOutcomeUnknown, which is returned if ctx is done first, means that
 // the command may or may not take effect.
 //
-// Internal commands, such as catalog.NewTerm, are rejected with ErrInvalidArgument, because a
+// Internal commands, such as state.NewTerm, are rejected with ErrInvalidArgument, because a
 // single incorrect term could prevent every node from serving as leader.
 func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
+	return n.session.propose(ctx, cmd)
+}
+
+// propose implements Node.Propose.
+func (s *clientSession) propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	if err := checkPublic(state.Envelope{}, cmd); err != nil {
 		return catalog.Result{}, err
 	}
 
 	for {
-		r, seq, err := n.session.begin(ctx)
+		r, seq, err := s.begin(ctx)
 		if err != nil {
 			return catalog.Result{}, withCause(ctx, err)
 		}
 
-		res, sent, err := n.submitWithRetry(ctx, r, seq, cmd)
+		res, sent, err := s.submitWithRetry(ctx, r, seq, cmd)
 		r.complete(seq)
-		if !clientGone(err) {
+		if !isClientGone(err) {
 			if !isFinal(err) {
 				err = withCause(ctx, err)
 			}
 			return res, err
 		}
 
-		n.session.current.CompareAndSwap(r, nil)
+		s.current.CompareAndSwap(r, nil)
 		if sent {
 			return catalog.Result{}, outcomeUnknown("propose "+cmd.Kind().String(), err)
-		} // the command never ran under the old registration, so retry it
+		}
+		// The command never ran under the old registration, so retry it.
 	}
 }
 
-// clientGone reports whether err means that the registration can no longer be used.
-func clientGone(err error) bool {
-	return !errors.Is(err, ErrOutcomeUnknown) &&
-		(errors.Is(err, catalog.ErrClientExpired) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
+// isClientGone reports whether err means that the registration can no longer be used.
+func isClientGone(err error) bool {
+	if errors.Is(err, ErrOutcomeUnknown) {
+		return false
+	}
+	return errors.Is(err, catalog.ErrClientExpired) || errors.Is(err, catalog.ErrAlreadyAcknowledged)
 }
 
 // isFinal reports whether err is a definitive result, which a retry with the same sequence number
@@ -109,24 +119,28 @@ func isFinal(err error) bool {
 
 // submitWithRetry submits a command until it gets a definitive result or ctx is done. The boolean
 // result reports whether any attempt may have entered the log.
-func (n *Node) submitWithRetry(
+func (s *clientSession) submitWithRetry(
 	ctx context.Context, r *registration, seq uint64, cmd catalog.Command,
 ) (res catalog.Result, sent bool, err error) {
 	for {
 		env := state.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
-		res, err = n.Submit(ctx, env, cmd)
-		if err == nil || isFinal(err) || clientGone(err) {
+		res, err = s.dispatcher.submit(ctx, env, cmd)
+		if err == nil || isFinal(err) || isClientGone(err) {
 			return res, sent, err
 		}
 
-		sent = sent || errors.Is(err, ErrOutcomeUnknown)
-		switch perr := n.pause(ctx); {
-		case perr != nil && sent:
-			return catalog.Result{}, true, outcomeUnknown("propose "+cmd.Kind().String(), perr)
-		case errors.Is(perr, ErrClosed):
-			return catalog.Result{}, false, perr
-		case perr != nil:
-			return catalog.Result{}, false, unavailable("propose %s: %s; last error: %s", cmd.Kind(), perr, err)
+		if errors.Is(err, ErrOutcomeUnknown) {
+			sent = true
+		}
+
+		pauseErr := s.pause(ctx)
+		switch {
+		case pauseErr != nil && sent:
+			return catalog.Result{}, true, outcomeUnknown("propose "+cmd.Kind().String(), pauseErr)
+		case errors.Is(pauseErr, ErrClosed):
+			return catalog.Result{}, false, pauseErr
+		case pauseErr != nil:
+			return catalog.Result{}, false, unavailable("propose %s: %s; last error: %s", cmd.Kind(), pauseErr, err)
 		}
 	}
 }
@@ -148,7 +162,7 @@ func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64,
 		if seq, ok := r.next(); ok {
 			return r, seq, nil
 		}
-		if s.n.pause(ctx) != nil {
+		if s.pause(ctx) != nil {
 			return nil, 0, &catalog.Error{
 				Code: catalog.ErrBusy, Message: "too many commands are outstanding in the node's client session",
 			}
@@ -171,7 +185,7 @@ func (s *clientSession) register(ctx context.Context) error {
 	}
 
 	for {
-		res, err := s.n.Submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.n.cfg.ID})
+		res, err := s.dispatcher.submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.cfg.ID})
 		if err == nil {
 			id := res.Client
 			s.current.CompareAndSwap(nil, &registration{id: id})
@@ -180,8 +194,8 @@ func (s *clientSession) register(ctx context.Context) error {
 		if isFinal(err) || errors.Is(err, ErrClosed) {
 			return err
 		}
-		if perr := s.n.pause(ctx); perr != nil {
-			return unavailable("register the node's client: %s; last error: %s", perr, err)
+		if pauseErr := s.pause(ctx); pauseErr != nil {
+			return unavailable("register the node's client: %s; last error: %s", pauseErr, err)
 		}
 	}
 }

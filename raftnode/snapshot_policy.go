@@ -35,7 +35,8 @@ func snapshotThreshold(u state.Usage) uint64 {
 // delay is limited to the work of one failover, which writes each row at most twice.
 func postponedThreshold(st *state.State) uint64 {
 	threshold := snapshotThreshold(st.Usage())
-	if counts := st.Counts(); st.FailingOver() {
+	if st.FailingOver() {
+		counts := st.Counts()
 		threshold += 2 * uint64(counts.Tables+counts.Partitions)
 	}
 	return threshold

@@ -52,13 +52,13 @@ func (n *Node) Status() Status {
 	s := Status{
 		ID: n.cfg.ID, ClusterID: n.replica.ClusterID(),
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
-		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health(),
+		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health.issues(),
 	}
 
 	// A follower learns the commit index from the leader, so its commit index can be out of date,
 	// for example on a removed node. Applied entries are always committed.
 	s.CommitIndex = max(s.AppliedIndex, r.Commit)
-	if r.Role == "leader" && n.leading() == nil {
+	if r.Role == "leader" && !n.Leads() {
 		s.Role = "follower" // elected, but not serving yet
 	}
 
@@ -72,62 +72,15 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// health returns the current health issues.
-func (n *Node) health() []HealthIssue {
-	var out []HealthIssue
-	if err := n.Err(); err != nil {
-		out = append(out, HealthIssue{Code: "STOPPED", Message: err.Error()})
-	}
-
-	out = append(out, n.replica.Conditions()...)
-	if d := n.diverged.Load(); d != nil {
-		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
-	}
-	if split := n.split.Load(); split != nil {
-		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
-	}
-	if l := n.leading(); l != nil {
-		if what := l.clock.offsetWarning(); what != "" {
-			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
-		}
-		out = append(out, l.packer.health()...)
-	}
-	if n.cfg.TLS != nil {
-		if p := n.cfg.TLS.Problem(n.cfg.APIAddr, n.cfg.HTTPAddr); p != "" {
-			out = append(out, HealthIssue{Code: "CERTIFICATE", Message: p})
-		}
-	}
-
-	out = append(out, n.quotaHealth(n.fsm.State())...)
-	out = append(out, stateHealth(n.fsm.State())...)
-	for _, err := range n.taskErrors.all() {
-		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})
-	}
-
-	if more := n.conditions.Load(); more != nil {
-		out = append(out, (*more)()...)
-	}
-	return out
-}
-
 // SetConditions registers a function that returns further health issues of this node, so that the other members
 // see them too. It must not block, and must not call Status.
-func (n *Node) SetConditions(f func() []HealthIssue) { n.conditions.Store(&f) }
+func (n *Node) SetConditions(f func() []HealthIssue) { n.health.conditions.Store(&f) }
 
 // Isolated returns an error if this node might not be receiving new writes. It returns
 // catalog.ErrDiverged while the node is fenced. It returns catalog.ErrUnavailable if the node has
 // stopped, was removed, or has had no contact with a leader for several election timeouts.
 func (n *Node) Isolated() error {
-	if err := n.Err(); err != nil {
-		return unavailable("node %s has stopped: %s", n.cfg.ID, err)
-	}
-	if err := n.excluded(); err != nil {
-		return err
-	}
-	if why := n.replica.Isolated(); why.Code != "" {
-		return unavailable("%s", why.Message)
-	}
-	return nil
+	return n.role.checkIsolated()
 }
 
 // ElectionTimeout returns Config.HeartbeatTimeout plus an allowance for the measured disk and
@@ -137,19 +90,7 @@ func (n *Node) ElectionTimeout() time.Duration { return n.replica.ElectionTimeou
 
 // LacksMajority reports whether the only reason this node has no leader is that it cannot reach a
 // quorum. In that case, the node can only wait for the other nodes.
-func (n *Node) LacksMajority() bool { return n.excluded() == nil && n.replica.LacksMajority() }
-
-// The excluded method returns an error if this node must not serve its state, because it is fenced
-// or no longer a member of the cluster.
-func (n *Node) excluded() error {
-	if d := n.diverged.Load(); d != nil {
-		return d.err()
-	}
-	if why := n.replica.Removed(); why != "" {
-		return unavailable("%s", why)
-	}
-	return nil
-}
+func (n *Node) LacksMajority() bool { return n.role.checkServing() == nil && n.replica.LacksMajority() }
 
 // Ready returns nil once this node has applied every entry that was committed at the time of the
 // call. It returns an error in any of these cases:

@@ -66,7 +66,7 @@ func TestNode_LostConnectionsCauseNoElection(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 
-		if got := l.Status().Term; got != term || l.leading() == nil {
+		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
 			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}
 	})
@@ -111,7 +111,7 @@ func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 
-		if got := l.Status().Term; got != term || l.leading() == nil {
+		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
 			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const (
@@ -32,29 +32,30 @@ type leaderTask struct {
 	run   func(ctx context.Context, l *leadership) error
 }
 
-func (n *Node) leaderTasks() []leaderTask {
-	return append(n.nextTasks(), []leaderTask{
-		{"expire", expireInterval, n.whenDue(expire)},
-		{"failover", failoverInterval, n.failOver},
-		{"balance", taskInterval, n.balanceLeaders()},
-		{"expire_znodes", max(time.Millisecond, min(expireInterval, n.cfg.ContainerRetention)), n.whenDue(n.expireZnodes)},
-		{"assign", taskInterval, n.whenDue(assignPending)},
-		{"purge", taskInterval, n.whenDue(purgeDropped)},
-		{"forget", recordSweep, n.whenDue(forgetDropped)},
-		{"reclaim", taskInterval, n.whenDue(reclaimDropped)},
-		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
-		{"abort_restore", taskInterval, n.whenDue(n.abandonedRestore)},
-		{"forget_member", taskInterval, n.whenDue(n.forgetRemoved)},
-		{"finalize", taskInterval, n.autoFinalize},
-		{"checksum", taskInterval, n.whenDue(n.writeMarker)},
-		{"auto_partition", taskInterval, newAutoPartitions(n).run},
-		{"members", taskInterval, (&memberWatch{n: n}).run},
+func (d *leaderDuties) leaderTasks() []leaderTask {
+	znodeInterval := max(time.Millisecond, min(expireInterval, d.cfg.ContainerRetention))
+	return append(d.nextBuildTasks(), []leaderTask{
+		{name: "expire", every: expireInterval, run: d.whenDue(expire)},
+		{name: "failover", every: failoverInterval, run: d.failOver},
+		{name: "balance", every: taskInterval, run: d.balanceLeaders()},
+		{name: "expire_znodes", every: znodeInterval, run: d.whenDue(d.expireZnodes)},
+		{name: "assign", every: taskInterval, run: d.whenDue(assignPending)},
+		{name: "purge", every: taskInterval, run: d.whenDue(purgeDropped)},
+		{name: "forget", every: recordSweep, run: d.whenDue(forgetDropped)},
+		{name: "reclaim", every: taskInterval, run: d.whenDue(reclaimDropped)},
+		{name: "rebalance", every: taskInterval, run: d.whenDue(stepRebalance)},
+		{name: "abort_restore", every: taskInterval, run: d.whenDue(d.restorer.abortAbandoned)},
+		{name: "forget_member", every: taskInterval, run: d.whenDue(d.membership.forgetRemoved)},
+		{name: "finalize", every: taskInterval, run: d.membership.autoFinalize},
+		{name: "checksum", every: taskInterval, run: d.whenDue(d.comparer.writeMarker)},
+		{name: "auto_partition", every: taskInterval, run: newAutoPartitions(d.proposer, &d.taskErrors).run},
+		{name: "members", every: taskInterval, run: (&memberWatch{membership: d.membership}).run},
 	}...)
 }
 
 // runTask runs a task periodically until the term ends, with exponential backoff while it fails.
-func (n *Node) runTask(ctx context.Context, l *leadership, t leaderTask) {
-	for wait := t.every; consensus.Sleep(ctx, wait) == nil; {
+func (d *leaderDuties) runTask(ctx context.Context, l *leadership, t leaderTask) {
+	for wait := t.every; platform.Sleep(ctx, wait) == nil; {
 		err := t.run(ctx, l)
 		if ctx.Err() != nil {
 			return
@@ -66,9 +67,9 @@ func (n *Node) runTask(ctx context.Context, l *leadership, t leaderTask) {
 			wait = t.every
 		} else {
 			wait = min(2*wait, maxBackoff)
-			n.log.Warn("leader task failed; retrying", "task", t.name, "error", err, "wait_ms", wait.Milliseconds())
+			d.log.Warn("leader task failed; retrying", "task", t.name, "error", err, "wait_ms", wait.Milliseconds())
 		}
-		n.taskErrors.set(t.name, err)
+		d.taskErrors.set(t.name, err)
 	}
 }
 
@@ -83,8 +84,8 @@ func (e *taskErrors) set(task string, err error) {
 	}
 }
 
-// The "all" method returns the sorted error messages, each prefixed with its task name.
-func (e *taskErrors) all() (out []string) {
+// messages returns the sorted error messages, each prefixed with its task name.
+func (e *taskErrors) messages() (out []string) {
 	e.Range(func(task, err any) bool {
 		out = append(out, fmt.Sprintf("%s: %s", task, err))
 		return true
@@ -97,30 +98,35 @@ func (e *taskErrors) all() (out []string) {
 // clock values that the next command will record. It returns the command to propose, or nil. If its
 // "again" result is true, or the command made progress and has more to do, the callback is called
 // again immediately.
-func (n *Node) whenDue(
+func (d *leaderDuties) whenDue(
 	due func(*state.State, catalog.Clocks) (cmd catalog.Command, again bool),
 ) func(context.Context, *leadership) error {
 	return func(ctx context.Context, l *leadership) error {
 		for {
-			st := n.fsm.State()
+			st := d.fsm.State()
 			cmd, again := due(st, l.clocksAfter(st))
 			if cmd == nil {
 				return nil
 			}
-			res, err := n.proposeFenced(ctx, l, cmd)
+			res, err := d.proposer.proposeFenced(ctx, l, cmd)
 			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // the rebalance was canceled in the meantime
 				return nil
 			}
-			if err != nil || !again && !(res.Changed && res.More) {
+			if err != nil {
 				return err
+			}
+
+			unfinished := res.Changed && res.More
+			if !again && !unfinished {
+				return nil
 			}
 		}
 	}
 }
 
 // expireZnodes deletes the znodes that have expired.
-func (n *Node) expireZnodes(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
-	retention := catalog.Millis(n.cfg.ContainerRetention.Milliseconds())
+func (d *leaderDuties) expireZnodes(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
+	retention := catalog.Millis(d.cfg.ContainerRetention.Milliseconds())
 	if _, ok := st.ExpiredZnode(now, retention); !ok {
 		return nil, false
 	}
@@ -175,9 +181,9 @@ func forgetBefore(st *state.State, before catalog.Millis) (catalog.Command, bool
 
 // forgetRemoved deletes a member record left behind by an interrupted removal. The record would
 // otherwise continue to limit the quota and the feature level.
-func (n *Node) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (ms *membership) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	for m := range st.Members() {
-		if !n.HasMember(m.NodeID) {
+		if _, ok := ms.replica.Member(m.NodeID); !ok {
 			return state.ForgetMember{NodeID: m.NodeID}, false
 		}
 	}

@@ -44,10 +44,10 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			c.net.HealAll()
 			<-done
 			c.until("the old leader is reelected", func() bool {
-				if old.leading() == nil {
+				if old.role.currentLeadership() == nil {
 					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) // retried
 				}
-				return old.leading() != nil
+				return old.role.currentLeadership() != nil
 			})
 
 			startedAt := time.Now()
@@ -81,7 +81,7 @@ func TestNode_TransferToAbsentVoter(t *testing.T) {
 			}
 		}
 
-		if l.leading() == nil {
+		if l.role.currentLeadership() == nil {
 			t.Error("the leader stepped down")
 		}
 	})

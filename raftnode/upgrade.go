@@ -18,12 +18,12 @@ import (
 // catalog.ErrInvalidArgument if a member does not respond, and catalog.ErrUnsupportedVersion if the members
 // support different levels.
 func (n *Node) FinalizeUpgrade(ctx context.Context) error {
-	_, err := n.admin(ctx, adminRequest{Op: adminFinalize}, nil)
+	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminFinalize}, nil)
 	return err
 }
 
-func (n *Node) finalizeUpgrade(ctx context.Context) error {
-	l, err := n.requireLeader()
+func (ms *membership) finalizeUpgrade(ctx context.Context) error {
+	l, err := ms.role.requireLeader()
 	if err != nil {
 		return err
 	}
@@ -32,63 +32,84 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 	defer cancel()
 
 	for {
-		low, high := levelRange(n.queryReports(ctx, 0))
-		switch {
-		case !low.Reachable && n.pause(waiting) == nil: // it may have just restarted
-		case !low.Reachable:
+		reports := ms.reporter.queryReports(ctx, 0)
+		low, high := levelRange(reports)
+		if !low.Reachable {
+			if ms.pause(waiting) == nil {
+				continue // it may have just restarted
+			}
 			return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(
 				"cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)}
+		}
+
+		switch {
 		case low.Level != high.Level:
 			return &catalog.Error{
 				Code: catalog.ErrUnsupportedVersion, Message: "cannot finalize the upgrade: " + mixedLevels(low, high),
 			}
-		case low.Level <= n.fsm.State().Cluster().Level:
+		case low.Level <= ms.fsm.State().Cluster().Level:
 			return nil
-		case announcedLevel(n.fsm.State()) >= low.Level || n.pause(waiting) != nil:
-			return n.raiseLevel(ctx, l, low.Level)
+		case announcedLevel(ms.fsm.State()) >= low.Level:
+			return ms.raiseLevel(ctx, l, low.Level)
+		}
+
+		// A member has not announced its new level yet. If time runs out, the state machine decides.
+		if ms.pause(waiting) != nil {
+			return ms.raiseLevel(ctx, l, low.Level)
 		}
 	}
 }
 
 // autoFinalize is the leader task for Config.AutoFinalize. NextChanges reports what it is waiting for.
-func (n *Node) autoFinalize(ctx context.Context, l *leadership) error {
-	st := n.fsm.State()
+func (ms *membership) autoFinalize(ctx context.Context, l *leadership) error {
+	st := ms.fsm.State()
 	level := announcedLevel(st)
-	if !n.cfg.AutoFinalize || level <= st.Cluster().Level {
+	if !ms.cfg.AutoFinalize || level <= st.Cluster().Level {
 		return nil
 	}
-	if low, high := levelRange(n.queryReports(ctx, 0)); low.Level != level || high.Level != level {
+	reports := ms.reporter.queryReports(ctx, 0)
+	if low, high := levelRange(reports); low.Level != level || high.Level != level {
 		return nil
 	}
-	return n.raiseLevel(ctx, l, level)
+	return ms.raiseLevel(ctx, l, level)
 }
 
-func (n *Node) raiseLevel(ctx context.Context, l *leadership, level catalog.FeatureLevel) error {
-	res, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: level})
+func (ms *membership) raiseLevel(ctx context.Context, l *leadership, level catalog.FeatureLevel) error {
+	res, err := ms.proposer.proposeFenced(ctx, l, state.SetFeatureLevel{Level: level})
 	if res.Changed {
-		n.log.Info("finalized the upgrade", "feature_level", level)
-		n.outlook.Store(nil) // it has the reminder
+		ms.log.Info("finalized the upgrade", "feature_level", level)
+		ms.clearOutlook() // it has the reminder
 	}
 	return err
 }
 
 // initialLevel returns the feature level of a new cluster, which is the highest that all members support.
 // If one of them does not respond, only the first level is known to be safe.
-func (n *Node) initialLevel(ctx context.Context) catalog.FeatureLevel {
+func (ms *membership) initialLevel(ctx context.Context) catalog.FeatureLevel {
+	if ms.cfg.featureLevel <= catalog.FirstLevel {
+		return catalog.FirstLevel
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	for more := n.cfg.featureLevel > catalog.FirstLevel; more; more = n.pause(ctx) == nil {
-		if low, _ := levelRange(n.queryReports(ctx, 0)); low.Reachable {
+
+	for {
+		reports := ms.reporter.queryReports(ctx, 0)
+		if low, _ := levelRange(reports); low.Reachable {
 			return low.Level
 		}
+		if ms.pause(ctx) != nil {
+			return catalog.FirstLevel
+		}
 	}
-	return catalog.FirstLevel
 }
 
 // announcedLevel returns the lowest level in the member records, or 0 if there are none.
 func announcedLevel(st *state.State) (level catalog.FeatureLevel) {
 	for m := range st.Members() {
-		level = min(cmp.Or(level, m.Level), m.Level)
+		if level == 0 || m.Level < level {
+			level = m.Level
+		}
 	}
 	return level
 }

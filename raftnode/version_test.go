@@ -100,7 +100,8 @@ func (c levelCluster) expect(level catalog.FeatureLevel, next string) {
 	l := c.leader()
 	got := l.State().Cluster().Level
 	text := strings.Join(l.NextChanges(c.t.Context()), "\n")
-	if got != level || !strings.Contains(text, next) || next == "" && text != "" {
+	unexpectedChanges := next == "" && text != ""
+	if got != level || !strings.Contains(text, next) || unexpectedChanges {
 		c.t.Fatalf("feature level = %d and next changes = %q, want %d and %q", got, text, level, next)
 	}
 }
@@ -123,7 +124,7 @@ func TestNode_RollbackUntilFinalized(t *testing.T) {
 		c.expect(1, "n2 only level")
 		// If the rollback happens just after the leader's query, the command enters the log and is rejected.
 		l := c.leader()
-		_, err := l.proposeFenced(t.Context(), l.leading(), state.SetFeatureLevel{Level: 2})
+		_, err := l.proposer.proposeFenced(t.Context(), l.role.currentLeadership(), state.SetFeatureLevel{Level: 2})
 		if !isCode(err, catalog.ErrUnsupportedCommandVersion) {
 			t.Errorf("SetFeatureLevel during a rollback = %v, want ErrUnsupportedCommandVersion", err)
 		}
@@ -195,7 +196,7 @@ func TestNode_FeatureLevelRaisedWhileDown(t *testing.T) {
 		c.expect(1, "stave cluster finalize")
 		c.stop("n3")
 		l := c.leader()
-		_, err := l.proposeFenced(t.Context(), l.leading(), state.SetFeatureLevel{Level: 2})
+		_, err := l.proposer.proposeFenced(t.Context(), l.role.currentLeadership(), state.SetFeatureLevel{Level: 2})
 		mustDo(t, err)
 		c.level["n3"] = 1
 		n := c.start("n3")
@@ -234,7 +235,9 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			}
 
 			var stop *fsm.StopError
-			if !errors.As(n.Err(), &stop) || !errors.Is(n.Err(), fsm.ErrUnknownKind) || round > 0 && stop.Index != at {
+			stopped := errors.As(n.Err(), &stop) && errors.Is(n.Err(), fsm.ErrUnknownKind)
+			moved := stopped && round > 0 && stop.Index != at
+			if !stopped || moved {
 				t.Fatalf("round %d: Err() = %v, want ErrUnknownKind at the same index as before (%d)", round, n.Err(), at)
 			}
 

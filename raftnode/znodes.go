@@ -18,22 +18,24 @@ import (
 // from a revision.
 type publisher struct {
 	*watch.History
-	n *Node
+	znodes *ZnodeFeed
+	state  func() *state.State // returns the state that the events led to
 }
 
 // Publish implements fsm.Publisher.
 func (p publisher) Publish(rev catalog.Revision, events []*catalog.Event) {
-	p.n.znodes.publish(p.n.fsm.State(), events)
-	p.History.Publish(rev, slices.DeleteFunc(events, func(e *catalog.Event) bool {
+	p.znodes.publish(p.state(), events)
+	for _, e := range events {
 		e.Znodes = nil
-		return len(e.Changes) == 0
-	}))
-	p.n.znodes.awaitRoom()
+	}
+	events = slices.DeleteFunc(events, func(e *catalog.Event) bool { return len(e.Changes) == 0 })
+	p.History.Publish(rev, events)
+	p.znodes.awaitRoom()
 }
 
 // Reset implements fsm.Publisher.
 func (p publisher) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
-	p.n.znodes.reset(p.n.fsm.State())
+	p.znodes.reset(p.state())
 	p.History.Reset(inc, rev, events)
 }
 
@@ -55,15 +57,15 @@ var (
 type ZnodeFeed struct {
 	published chan struct{}
 
-	mu sync.Mutex // guards the fields below
-	// state is the latest state. The events field contains the events that occurred since the last
-	// state was delivered.
-	state  *state.State
+	mu sync.Mutex // protects the fields below
+	// state is the latest state.
+	state *state.State
+	// events occurred since the last state was delivered.
 	events [][]znode.Event
 	size   int64
 	// drained, if not nil, is closed when the events are delivered or discarded.
 	drained chan struct{}
-	// The "following" flag is set while events are being collected. Start sets the flag, and an
+	// following is set while events are being collected. Start sets the flag, and an
 	// error clears it until the next Start.
 	following bool
 	err       error
@@ -95,7 +97,8 @@ func (f *ZnodeFeed) Next(ctx context.Context) (st *state.State, events [][]znode
 	if ctx.Err() != nil {
 		f.fail(context.Cause(ctx))
 	}
-	return f.state, f.drain(), f.err
+	events = f.drain()
+	return f.state, events, f.err
 }
 
 func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
@@ -111,7 +114,7 @@ func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 			continue
 		}
 		f.events = append(f.events, event.Znodes)
-		f.size = f.size + state.EventSize(event)
+		f.size += state.EventSize(event)
 	}
 	f.advance(st)
 }

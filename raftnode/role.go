@@ -1,0 +1,97 @@
+package raftnode
+
+import (
+	"sync/atomic"
+
+	"github.com/stavedb/stave/catalog/state"
+)
+
+// role records what this node may do: act as the leader, and serve its state.
+type role struct {
+	*core
+
+	current  atomic.Pointer[leadership] // may have ended; see currentLeadership
+	diverged atomic.Pointer[divergence] // non-nil if this node is fenced
+}
+
+// startLeading makes this node serve as leader.
+func (r *role) startLeading(l *leadership) { r.current.Store(l) }
+
+// stopLeading releases the leadership of a term that has ended.
+func (r *role) stopLeading() { r.current.Store(nil) }
+
+// isLeading implements Node.Leads.
+func (r *role) isLeading() bool { return r.currentLeadership() != nil }
+
+// currentLeadership returns this node's current leadership, or nil if it is not serving as leader.
+func (r *role) currentLeadership() *leadership {
+	l := r.current.Load()
+	if l == nil {
+		return nil
+	}
+	select {
+	case <-l.ended:
+		return nil
+	default:
+		return l
+	}
+}
+
+// requireLeader returns this node's current leadership, or an error if it is not serving as leader.
+func (r *role) requireLeader() (*leadership, error) {
+	if err := r.replica.Err(); err != nil {
+		return nil, err
+	}
+	l := r.currentLeadership()
+	if l == nil {
+		return nil, r.notLeader()
+	}
+	return l, nil
+}
+
+// continueAfterRestore switches the leadership to the new incarnation after a restore, so that this
+// node remains the leader.
+func (r *role) continueAfterRestore(l *leadership, fence state.Fence) {
+	next := *l
+	next.fence = fence
+	next.next = make(chan *leadership, 1)
+	r.current.CompareAndSwap(l, &next) // no effect if the term has ended
+	l.next <- &next
+}
+
+// fence stops the node from serving reads and from campaigning. If the node is the leader, it first
+// transfers leadership. The node still votes and acknowledges entries, because its log is intact.
+// It remains fenced until it is reopened, which rebuilds its state from a snapshot and the log.
+func (r *role) fence(d *divergence) {
+	if r.diverged.CompareAndSwap(nil, d) {
+		r.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own,
+			"majority_hash", d.agreed)
+		r.replica.ForbidLeading()
+	}
+}
+
+// checkServing returns an error if this node must not serve its state, because it is fenced
+// or no longer a member of the cluster.
+func (r *role) checkServing() error {
+	if d := r.diverged.Load(); d != nil {
+		return d.err()
+	}
+	if why := r.replica.Removed(); why != "" {
+		return unavailable("%s", why)
+	}
+	return nil
+}
+
+// checkIsolated implements Node.Isolated.
+func (r *role) checkIsolated() error {
+	if err := r.replica.Err(); err != nil {
+		return unavailable("node %s has stopped: %s", r.cfg.ID, err)
+	}
+	if err := r.checkServing(); err != nil {
+		return err
+	}
+	if why := r.replica.Isolated(); why.Code != "" {
+		return unavailable("%s", why.Message)
+	}
+	return nil
+}
