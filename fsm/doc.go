@@ -10,7 +10,7 @@
 //
 // The CRC covers all preceding bytes. The envelope is a sequence of varints followed by the actor and
 // the account, and the body is canonical MessagePack. Each command has exactly one valid encoding.
-// The version is the [catalog.RequiredLevel] of the command, and different versions of a command can
+// The version is the [state.RequiredLevel] of the command, and different versions of a command can
 // share a log.
 //
 // Apply, ApplyBatch, Snapshot and Restore must only be called by hashicorp/raft. All other methods

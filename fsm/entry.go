@@ -51,7 +51,8 @@ type Entry struct {
 // fits in an empty Entry. The command must not be modified before Seal.
 func (e *Entry) Add(command []byte) bool {
 	n := len(e.commands)
-	if n == MaxCommands || n > 0 && headBytes+e.size+len(command)+crcBytes > MaxEntryBytes {
+	overflows := n > 0 && headBytes+e.size+len(command)+crcBytes > MaxEntryBytes
+	if n == MaxCommands || overflows {
 		return false
 	}
 	e.commands = append(e.commands, command)
@@ -98,7 +99,9 @@ func AppendCommand(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte,
 		return buf, unknown
 	}
 
-	head := appendEnvelope(append(make([]byte, 0, envelopeBytes), byte(cmd.Kind()), byte(level)), &env)
+	head := make([]byte, 0, envelopeBytes)
+	head = append(head, byte(cmd.Kind()), byte(level))
+	head = appendEnvelope(head, &env)
 	data, err := codec.AppendAfter(buf, head, cmd)
 	if !utf8.ValidString(env.Actor) || !utf8.ValidString(env.Account) {
 		err = errActorEncoding
@@ -183,9 +186,11 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	defer func() { d.rest = nil }()
 
 	for i := range d.out {
-		if err := d.decodeCommand(&d.out[i]); errors.Is(err, ErrUnknownKind) {
+		err := d.decodeCommand(&d.out[i])
+		if errors.Is(err, ErrUnknownKind) {
 			return nil, err
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%w: command %d of %d: %w", ErrCorruptEntry, i+1, count, err)
 		}
 	}

@@ -15,8 +15,20 @@ import (
 // replica decodes it for every command, and reflection would double the time to decode a small
 // command. Changing its fields requires a new entry format.
 
-// envelopeNumbers is the number of varints that precede the bytes of the actor and the account.
-const envelopeNumbers = 10
+// Positions of the varints that precede the bytes of the actor and the account.
+const (
+	posClient = iota
+	posSequence
+	posAck
+	posFenced
+	posIncarnation
+	posCoordinator
+	posLease
+	posWall
+	posActorLen
+	posAccountLen
+	envelopeNumbers
+)
 
 func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	var fenced uint64
@@ -26,10 +38,19 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 		fence = env.Fence.V
 	}
 
-	for _, n := range [envelopeNumbers]uint64{
-		uint64(env.Client), env.Sequence, env.Ack, fenced, fence.Incarnation, uint64(fence.Coordinator),
-		uint64(env.Lease), uint64(env.Wall), uint64(len(env.Actor)), uint64(len(env.Account)),
-	} {
+	numbers := [envelopeNumbers]uint64{
+		posClient:      uint64(env.Client),
+		posSequence:    env.Sequence,
+		posAck:         env.Ack,
+		posFenced:      fenced,
+		posIncarnation: fence.Incarnation,
+		posCoordinator: uint64(fence.Coordinator),
+		posLease:       uint64(env.Lease),
+		posWall:        uint64(env.Wall),
+		posActorLen:    uint64(len(env.Actor)),
+		posAccountLen:  uint64(len(env.Account)),
+	}
+	for _, n := range numbers[:] {
 		buf = binary.AppendUvarint(buf, n)
 	}
 	return append(append(buf, env.Actor...), env.Account...)
@@ -50,24 +71,29 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 		rest = rest[size:]
 	}
 
-	if n[8] > uint64(len(rest)) || n[9] > uint64(len(rest))-n[8] {
+	actorLen := n[posActorLen]
+	accountLen := n[posAccountLen]
+	if actorLen > uint64(len(rest)) || accountLen > uint64(len(rest))-actorLen {
 		return nil, io.ErrUnexpectedEOF
 	}
 
-	actor := rest[:n[8]]
-	account := rest[n[8]:][:n[9]]
-	rest = rest[n[8]+n[9]:]
+	actor := rest[:actorLen]
+	account := rest[actorLen:][:accountLen]
+	rest = rest[actorLen+accountLen:]
 	if !utf8.Valid(actor) || !utf8.Valid(account) {
 		return nil, errActorEncoding
 	}
 
 	*env = state.Envelope{
-		Client: catalog.ClientID(n[0]), Sequence: n[1], Ack: n[2],
-		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]),
+		Client: catalog.ClientID(n[posClient]), Sequence: n[posSequence], Ack: n[posAck],
+		Lease: catalog.Millis(n[posLease]), Wall: catalog.Millis(n[posWall]),
 		Actor: reuse(env.Actor, actor), Account: reuse(env.Account, account),
 	}
-	if n[3] != 0 {
-		env.Fence = catalog.Some(state.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})
+	if n[posFenced] != 0 {
+		env.Fence = catalog.Some(state.Fence{
+			Incarnation: n[posIncarnation],
+			Coordinator: catalog.CoordinatorEpoch(n[posCoordinator]),
+		})
 	}
 
 	var scratch [envelopeBytes]byte

@@ -147,7 +147,7 @@ func (f *FSM) Close() {
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // MaxEntryWork limits the time that one entry takes to apply. Once its commands have done this much
-// work (see catalog.Txn.Work), the remaining commands are skipped and get no revision, and the
+// work (see state.Txn.Work), the remaining commands are skipped and get no revision, and the
 // leader proposes them again. The leader cannot enforce this limit, because it learns the cost of a
 // command only after the command is in the log.
 const MaxEntryWork = 8 << 20
@@ -245,7 +245,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 //
 //nolint:forbidigo // the clock only measures durations, which never reach the state
 func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
-	out := &Response{make([]catalog.Result, len(list)), make([]time.Duration, len(list))}
+	out := &Response{Results: make([]catalog.Result, len(list)), Durations: make([]time.Duration, len(list))}
 	start := time.Now()
 	elapsed := time.Duration(0)
 	work := int64(0)
@@ -253,7 +253,7 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	for ; k < len(list) && work < MaxEntryWork; k++ {
 		r.apply(&list[k], &out.Results[k])
 		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
-		if err := f.supports(list[k].Command); err != nil && out.Results[k].Err() == nil {
+		if err := f.checkLevel(list[k].Command); err != nil && out.Results[k].Err() == nil {
 			r.cause = err
 			return nil
 		}
@@ -273,8 +273,8 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	return out
 }
 
-// supports returns an error if cmd raises the cluster to a feature level above MaxLevel.
-func (f *FSM) supports(cmd catalog.Command) error {
+// checkLevel returns an error if cmd raises the cluster to a feature level above MaxLevel.
+func (f *FSM) checkLevel(cmd catalog.Command) error {
 	var level catalog.FeatureLevel
 	switch c := cmd.(type) {
 	case state.SetFeatureLevel:
@@ -299,7 +299,7 @@ func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 		r.events = append(r.events, event)
 	}
 	if r.kind == opcode.Checksum && res.Rejection.Code == catalog.Done && res.Revision == rev {
-		r.markers = append(r.markers, marker{rev, r.tx.View().Hash()})
+		r.markers = append(r.markers, marker{rev: rev, hash: r.tx.View().Hash()})
 	}
 }
 

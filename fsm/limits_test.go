@@ -66,7 +66,8 @@ func apply(s *state.State, cmds ...catalog.Command) (_ *state.State, res catalog
 			env.Lease = s.Cluster().Lease + catalog.ClientTTL
 		}
 		if k := cmd.Kind(); k == opcode.WriteZnodes || k == opcode.WriteZnodesPart {
-			env.Client, env.Sequence = s.Cluster().NextClient-1, 1 // the session that the samples function opens
+			env.Client = s.Cluster().NextClient - 1
+			env.Sequence = 1 // the session that the samples function opens
 			env.Actor = state.ZooKeeperActor
 		}
 		res, _ = tx.Apply(tx.View().Revision()+1, env, cmd)

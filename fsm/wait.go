@@ -19,10 +19,10 @@ func (f *FSM) WaitRevision(ctx context.Context, rev catalog.Revision) (*state.St
 }
 
 // await returns the state once the condition holds. It evaluates the condition after each change.
-func (f *FSM) await(ctx context.Context, there func() bool) (*state.State, error) {
+func (f *FSM) await(ctx context.Context, reached func() bool) (*state.State, error) {
 	for {
 		changed := *f.changed.Load() // load the channel before the check, so that no change is missed
-		if there() {
+		if reached() {
 			return f.State(), nil
 		}
 		if end := f.ended.Load(); end != nil {
@@ -39,7 +39,8 @@ func (f *FSM) await(ctx context.Context, there func() bool) (*state.State, error
 // wake makes all waiting calls check their condition again.
 func (f *FSM) wake() {
 	next := make(chan struct{})
-	close(*f.changed.Swap(&next))
+	previous := f.changed.Swap(&next)
+	close(*previous)
 }
 
 // finish makes all waiters return the given error. Only the error from the first call is kept.

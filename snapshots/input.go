@@ -14,13 +14,12 @@ import (
 
 // input reads the header and blocks of a snapshot and verifies their checksums.
 type input struct {
-	r   io.Reader
-	sum *xxhash.Digest
-	// The begin field is the offset of the current header, block or trailer. The off field is the
-	// total number of bytes read.
-	begin, off int64
-	blocks     uint64
-	buf        []byte
+	r      io.Reader
+	sum    *xxhash.Digest
+	begin  int64 // offset of the current header, block or trailer
+	off    int64 // total number of bytes read
+	blocks uint64
+	buf    []byte
 }
 
 func newInput(r io.Reader) *input { return &input{r: r, sum: xxhash.New()} }
@@ -63,9 +62,9 @@ func (in *input) start() {
 	in.buf = in.buf[:0]
 }
 
-// The checked method reads a CRC and verifies it against all bytes read since the last call to
+// verifyCRC reads a CRC and verifies it against all bytes read since the last call to
 // input.start.
-func (in *input) checked() error {
+func (in *input) verifyCRC() error {
 	n := len(in.buf)
 	if err := in.read(crcBytes); err != nil {
 		return err
@@ -96,7 +95,7 @@ func (in *input) head() (h Header, err error) {
 		return h, err
 	}
 
-	if err := in.checked(); err != nil {
+	if err := in.verifyCRC(); err != nil {
 		return h, err
 	}
 	if h.Version != Version {
@@ -117,14 +116,15 @@ func (in *input) block() (kind byte, body []byte, err error) {
 
 	kind = in.buf[0]
 	n := binary.BigEndian.Uint32(in.buf[1:])
-	if kind != kindBlock && kind != kindTrailer || n == 0 || n > maxBlock {
+	knownKind := kind == kindBlock || kind == kindTrailer
+	if !knownKind || n == 0 || n > maxBlock {
 		return 0, nil, in.corrupt(fmt.Sprintf("block of kind %#02x with %d bytes", kind, n), nil)
 	}
 	if err := in.read(int(n)); err != nil {
 		return 0, nil, err
 	}
 
-	if err := in.checked(); err != nil {
+	if err := in.verifyCRC(); err != nil {
 		return 0, nil, err
 	}
 	if kind == kindBlock {

@@ -48,7 +48,10 @@ type partitionRun struct {
 // accepts reports whether p can be added to the run.
 func (r *partitionRun) accepts(p *catalog.Partition) bool {
 	n := len(r.columns.Names)
-	return n == 0 || p.Table == r.columns.Table && n < runPartitions && r.buckets < runBuckets
+	if n == 0 {
+		return true
+	}
+	return p.Table == r.columns.Table && n < runPartitions && r.buckets < runBuckets
 }
 
 func (r *partitionRun) add(p *catalog.Partition) {
@@ -59,12 +62,14 @@ func (r *partitionRun) add(p *catalog.Partition) {
 	c.CreateTimes = append(c.CreateTimes, int64(p.CreateTime-r.last.CreateTime))
 	c.CreateRevisions = append(c.CreateRevisions, int64(p.CreateRevision-r.last.CreateRevision))
 	c.Revisions = append(c.Revisions, int64(p.Revision-r.last.Revision))
-	c.Layout = append(c.Layout, r.layoutIndex(partitionLayout{p.Buckets, p.Legacy, p.Imported, p.Epoch}))
-	c.Placement = append(c.Placement, r.placementIndex(p.Placement))
+	layout := r.internLayout(partitionLayout{Buckets: p.Buckets, Legacy: p.Legacy, Imported: p.Imported, Epoch: p.Epoch})
+	c.Layout = append(c.Layout, layout)
+	placement := r.internPlacement(p.Placement)
+	c.Placement = append(c.Placement, placement)
 	r.last = *p
 }
 
-func (r *partitionRun) layoutIndex(l partitionLayout) int32 {
+func (r *partitionRun) internLayout(l partitionLayout) int32 {
 	i := slices.Index(r.columns.Layouts, l)
 	if i < 0 {
 		i = len(r.columns.Layouts)
@@ -73,9 +78,9 @@ func (r *partitionRun) layoutIndex(l partitionLayout) int32 {
 	return int32(i)
 }
 
-// placementIndex compares placements by value, so that the encoding does not depend on which
+// internPlacement compares placements by value, so that the encoding does not depend on which
 // partitions share a placement in memory.
-func (r *partitionRun) placementIndex(p *catalog.Placement) int32 {
+func (r *partitionRun) internPlacement(p *catalog.Placement) int32 {
 	if p == nil {
 		return -1
 	}

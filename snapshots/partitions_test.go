@@ -29,7 +29,9 @@ func recode(t rapid.TB, partitions []any) (decoded []any, blocks int) {
 	}
 
 	var b decodedBlock
-	for in, known := newInput(&file), (placements{}); ; blocks++ {
+	in := newInput(&file)
+	known := placements{}
+	for ; ; blocks++ {
 		kind, body, err := in.block()
 		if err != nil || b.err != nil {
 			t.Fatalf("read block %d: %v, %v", blocks, err, b.err)

@@ -53,7 +53,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 		return nil, err
 	}
 	if ld.restore != nil {
-		ld.restore.State = ld.restored.Built()
+		ld.restore.State = ld.restoreLoader.Built()
 		ld.loader.Restore(ld.restore)
 	}
 
@@ -72,16 +72,16 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	return &Snapshot{Header: h, Content: c}, nil
 }
 
-// loading holds the intermediate results while Read adds rows to a catalog.Loader.
+// loading holds the intermediate results while Read adds rows to a state.Loader.
 type loading struct {
 	loader  *state.Loader
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
-	// The restore field is the restore that was in progress when the snapshot was taken, if any.
-	// The restored field is the loader for that restore's state.
-	restore  *state.Restore
-	restored *state.Loader
+	// restore is the restore that was in progress when the snapshot was taken, if any.
+	restore *state.Restore
+	// restoreLoader builds that restore's state.
+	restoreLoader *state.Loader
 }
 
 // readBlocks loads all blocks and verifies the trailer. Decoding takes about as long as adding rows
@@ -177,16 +177,16 @@ func (l *loading) add(record any) error {
 		return err
 	case *state.Restore:
 		l.restore = r
-		l.restored = state.NewLoader()
+		l.restoreLoader = state.NewLoader()
 	case *objectRecord:
 		o, err := r.decode()
 		if err != nil {
 			return err
 		}
-		if l.restored == nil || o == nil {
+		if l.restoreLoader == nil || o == nil {
 			return errors.New("restored row is empty or has no restore")
 		}
-		l.restored.Add(o)
+		l.restoreLoader.Add(o)
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func encodeObject(o catalog.Object) (objectRecord, error) {
 		return objectRecord{}, nil
 	}
 	data, err := codec.Marshal(o)
-	return objectRecord{o.Object(), data}, err
+	return objectRecord{Kind: o.Object(), Data: data}, err
 }
 
 func (r objectRecord) decode() (catalog.Object, error) {
@@ -65,7 +65,8 @@ func (r objectRecord) decode() (catalog.Object, error) {
 	if o == nil {
 		return nil, fmt.Errorf("unknown row kind %d", r.Kind)
 	}
-	return o, codec.Unmarshal(r.Data, o)
+	err := codec.Unmarshal(r.Data, o)
+	return o, err
 }
 
 // eventRecord is an event of the watch history.
@@ -77,8 +78,11 @@ type eventRecord struct {
 type changeRecord struct{ Before, After objectRecord }
 
 func (c changeRecord) validate() error {
-	if before, after := c.Before.Kind, c.After.Kind; before == 0 && after == 0 ||
-		before != 0 && after != 0 && before != after {
+	before := c.Before.Kind
+	after := c.After.Kind
+	empty := before == 0 && after == 0
+	mixed := before != 0 && after != 0 && before != after
+	if empty || mixed {
 		return errors.New("a change must have one row, or two rows of the same kind")
 	}
 	return nil
@@ -89,7 +93,7 @@ func encodeEvent(e *catalog.Event) (*eventRecord, error) {
 	for i, c := range e.Changes {
 		before, beforeErr := encodeObject(c.Before)
 		after, afterErr := encodeObject(c.After)
-		r.Changes[i] = changeRecord{before, after}
+		r.Changes[i] = changeRecord{Before: before, After: after}
 		if err := errors.Join(beforeErr, afterErr, r.Changes[i].validate()); err != nil {
 			return nil, err
 		}

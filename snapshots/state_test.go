@@ -48,7 +48,9 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 		t.LegacyCount = catalog.Some[int32](5)
 	}
 
-	orders.Path, pages.Path, gone.Path = "shop.orders", "shop.pages", "shop.gone"
+	orders.Path = "shop.orders"
+	pages.Path = "shop.pages"
+	gone.Path = "shop.gone"
 	pages.PartitionKeys = nil
 	pages.Placement = placed(3)
 	pages.Epoch = 0
@@ -64,7 +66,10 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	rows = append(rows, db, orders, pages, gone)
 	for i, name := range []string{"a", "b", "c", catalog.HistoricalPartition} {
 		p := testfill.New[catalog.Partition](uint64(6+i), false)
-		p.ID, p.Table, p.Name, p.Placement = catalog.PartitionID(9-i), orders.ID, name, nil
+		p.ID = catalog.PartitionID(9 - i)
+		p.Table = orders.ID
+		p.Name = name
+		p.Placement = nil
 		p.Imported = false
 		p.Legacy = false
 		p.Buckets = 3

@@ -73,7 +73,7 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 		}
 		if client, ok := o.(*state.Client); ok {
 			for seq, r := range client.Results() {
-				if !yield(tagResult, &resultRecord{client.ID, seq, r}) {
+				if !yield(tagResult, &resultRecord{Client: client.ID, Sequence: seq, Result: r}) {
 					return
 				}
 			}
@@ -86,12 +86,20 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 		}
 	}
 
-	// A restore that has not received any rows does not have a cluster row yet.
-	if r := c.State.Restore(); r != nil && yield(tagRestore, r) && r.Rows > 0 {
-		for o := range r.State.Rows() {
-			if !yield(tagRestored, o) {
-				return
-			}
+	restore := c.State.Restore()
+	if restore == nil {
+		return
+	}
+	if !yield(tagRestore, restore) {
+		return
+	}
+	if restore.Rows == 0 { // its state does not have a cluster row yet
+		return
+	}
+
+	for o := range restore.State.Rows() {
+		if !yield(tagRestored, o) {
+			return
 		}
 	}
 }
@@ -155,20 +163,8 @@ func (w *writer) endRun() error {
 
 // record appends a record that holds the given number of rows to the current block, and writes the
 // block when it is full.
-func (w *writer) record(tag uint8, record any, rows int) (err error) {
-	if e, ok := record.(*catalog.Event); ok {
-		record, err = encodeEvent(e)
-	} else if o, ok := record.(catalog.Object); ok && tag == tagRestored {
-		record, err = encodeObject(o)
-	}
-	if err == nil {
-		w.block, err = codec.Append(append(w.block, tag), record)
-	}
-
-	if size := len(w.block) - frameBytes; err == nil && size > maxBlock {
-		err = fmt.Errorf("%d bytes, limit %d", size, maxBlock)
-	}
-	if err != nil {
+func (w *writer) record(tag uint8, record any, rows int) error {
+	if err := w.appendRecord(tag, record); err != nil {
 		return fmt.Errorf("encode snapshot row %d with tag %d: %w", w.rows, tag, err)
 	}
 
@@ -177,6 +173,28 @@ func (w *writer) record(tag uint8, record any, rows int) (err error) {
 		return nil
 	}
 	return w.flush(kindBlock)
+}
+
+// appendRecord encodes a tag and a record into the current block.
+func (w *writer) appendRecord(tag uint8, record any) (err error) {
+	if e, ok := record.(*catalog.Event); ok {
+		record, err = encodeEvent(e)
+	} else if o, ok := record.(catalog.Object); ok && tag == tagRestored {
+		record, err = encodeObject(o)
+	}
+	if err != nil {
+		return err
+	}
+
+	w.block = append(w.block, tag)
+	w.block, err = codec.Append(w.block, record)
+	if err != nil {
+		return err
+	}
+	if size := len(w.block) - frameBytes; size > maxBlock {
+		return fmt.Errorf("%d bytes, limit %d", size, maxBlock)
+	}
+	return nil
 }
 
 // flush writes the current block, unless it is empty.

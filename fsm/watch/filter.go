@@ -70,8 +70,8 @@ func invalid(format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(format, args...)}
 }
 
-// The "all" method reports whether the filter selects every change.
-func (f *filter) all() bool { return !f.scoped && f.kinds == 0 }
+// matchesAll reports whether the filter selects every change.
+func (f *filter) matchesAll() bool { return !f.scoped && f.kinds == 0 }
 
 // match reports whether the filter selects change c. The record r contains the change, and is used
 // to look up table paths.
@@ -101,7 +101,10 @@ func (f *filter) matchTable(id catalog.TableID, path string) bool {
 	if _, ok := slices.BinarySearch(f.ids, id); ok {
 		return true
 	}
-	return contains(f.tables, path) || len(f.databases) > 0 && contains(f.databases, databaseOf(path))
+	if contains(f.tables, path) {
+		return true
+	}
+	return len(f.databases) > 0 && contains(f.databases, databaseOf(path))
 }
 
 func contains(sorted []string, s string) bool {

@@ -17,14 +17,14 @@ type History struct {
 	cfg    Config
 	view   atomic.Pointer[view]
 	closed atomic.Bool
-	// The interrupted field holds the error that was passed to Interrupt, or nil.
+	// interrupted holds the error that was passed to Interrupt, or nil.
 	interrupted   atomic.Pointer[error]
 	subscriptions atomic.Int64
-	// The encoded field is the total size in bytes of the encodings and filtered copies that are
+	// cachedBytes is the total size in bytes of the encodings and filtered copies that are
 	// cached for retained events.
-	encoded atomic.Int64
+	cachedBytes atomic.Int64
 
-	// The signal channel wakes one waiting subscriber, which then calls wakeAll. The channel has a
+	// signal wakes one waiting subscriber, which then calls wakeAll. The channel has a
 	// capacity of one, so a signal is not lost if no subscriber is waiting.
 	signal    chan struct{}
 	broadcast atomic.Pointer[broadcast]
@@ -75,13 +75,15 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 		if ev.Revision <= known {
 			continue
 		}
-		if inc, ok := activated(ev); ok && !v.adopt(inc) {
-			v.clear(ev.Revision)
-			v.incarnation = inc
-			v.replaced = v.replaced + 1
+		inc, activates := findActivation(ev)
+		if activates {
+			v.adoptIfUnset(inc)
+		}
+		if activates && v.incarnation != inc {
+			v.startIncarnation(inc, ev.Revision)
 			continue
 		}
-		v.append(newRecord(h, ev, paths.of(ev)))
+		v.append(newRecord(h, ev, paths.resolve(ev)))
 	}
 	h.advance(v, rev, len(events) > 0)
 }
@@ -100,20 +102,20 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 	if len(events) > 0 {
 		floor = events[0].Revision - 1
 	}
-	if !v.adopt(inc) {
-		v.clear(floor)
-		v.incarnation = inc
-		v.replaced = v.replaced + 1
+
+	v.adoptIfUnset(inc)
+	if v.incarnation != inc {
+		v.startIncarnation(inc, floor)
 	} else if floor > v.current {
 		v.clear(floor)
-		v.installed = floor
+		v.installFloor = floor
 	}
 
 	known := v.current
 	paths := pathFinder{state: h.cfg.TablePath, events: events}
 	for _, ev := range events {
 		if ev.Revision > known {
-			v.append(newRecord(h, ev, paths.of(ev)))
+			v.append(newRecord(h, ev, paths.resolve(ev)))
 		}
 	}
 	h.advance(v, rev, true)
@@ -123,7 +125,7 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 // wakes waiting subscribers.
 func (h *History) advance(v view, rev catalog.Revision, changed bool) {
 	v.current = max(v.current, rev)
-	v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.encoded.Load())
+	v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.cachedBytes.Load())
 	h.view.Store(&v)
 	if changed || uint64(v.current) >= h.wakeAt.Load() {
 		h.wakeAt.Store(math.MaxUint64) // subscribers set wakeAt again after they wake up
@@ -134,13 +136,19 @@ func (h *History) advance(v view, rev catalog.Revision, changed bool) {
 // wantBookmark arranges for waiting subscriptions to be woken at the given revision, even if that
 // revision has no event.
 func (h *History) wantBookmark(at catalog.Revision) {
-	for was := h.wakeAt.Load(); uint64(at) < was && !h.wakeAt.CompareAndSwap(was, uint64(at)); {
-		was = h.wakeAt.Load()
+	for {
+		was := h.wakeAt.Load()
+		if was <= uint64(at) {
+			return
+		}
+		if h.wakeAt.CompareAndSwap(was, uint64(at)) {
+			return
+		}
 	}
 }
 
-// The activated function returns the incarnation that ev activates, if any.
-func activated(ev *catalog.Event) (catalog.Incarnation, bool) {
+// findActivation returns the incarnation that ev activates, if any.
+func findActivation(ev *catalog.Event) (catalog.Incarnation, bool) {
 	if ev.Kind != opcode.ActivateIncarnation && ev.Kind != opcode.CommitRestore {
 		return catalog.Incarnation{}, false
 	}
@@ -163,7 +171,8 @@ func (h *History) wake() {
 
 // wakeAll wakes all waiting subscribers.
 func (h *History) wakeAll() {
-	close(h.broadcast.Swap(&broadcast{make(chan struct{})}).ch)
+	previous := h.broadcast.Swap(&broadcast{make(chan struct{})})
+	close(previous.ch)
 }
 
 // Tail returns the most recent events, oldest first, for inclusion in a snapshot. The events are
@@ -175,7 +184,8 @@ func (h *History) Tail(maxEvents, maxBytes int) []*catalog.Event {
 	var out []*catalog.Event
 	for _, r := range slices.Backward(h.view.Load().records) {
 		maxBytes -= int(r.size)
-		if len(out) > 0 && (len(out) >= maxEvents || maxBytes < 0) {
+		full := len(out) >= maxEvents || maxBytes < 0
+		if full && len(out) > 0 {
 			break
 		}
 		out = append(out, r.full.event)
@@ -189,7 +199,7 @@ func (h *History) Stats() Stats {
 	v := h.view.Load()
 	return Stats{
 		Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
-		Events: len(v.records), Bytes: v.lag(v.records) + h.encoded.Load(), Subscriptions: int(h.subscriptions.Load()),
+		Events: len(v.records), Bytes: v.lag(v.records) + h.cachedBytes.Load(), Subscriptions: int(h.subscriptions.Load()),
 	}
 }
 
@@ -201,7 +211,8 @@ func (h *History) Interrupt(cause error) {
 		h.interrupted.Store(nil)
 		return
 	}
-	if h.interrupted.Swap(&cause) == nil {
+	previous := h.interrupted.Swap(&cause)
+	if previous == nil {
 		h.wake()
 	}
 }
@@ -229,12 +240,12 @@ func (h *History) Close() {
 type pathFinder struct {
 	state  func(catalog.TableID) (string, bool)
 	events []*catalog.Event
-	// The written field maps each table that the events modify to its path. It is built lazily.
+	// written maps each table that the events modify to its path. It is built lazily.
 	written map[catalog.TableID]string
 }
 
-// The "of" method returns the table paths of the partitions in an event.
-func (f *pathFinder) of(ev *catalog.Event) map[catalog.TableID]string {
+// resolve returns the table paths of the partitions in an event.
+func (f *pathFinder) resolve(ev *catalog.Event) map[catalog.TableID]string {
 	var out map[catalog.TableID]string
 	for _, c := range ev.Changes {
 		p, ok := rowOf(c).(*catalog.Partition)

@@ -122,7 +122,9 @@ func (m *model) publish(t *rapid.T) {
 // withinLimits checks the history's limits. Cached encodings may exceed the limits until the next
 // publish.
 func (m *model) withinLimits(t *rapid.T) {
-	if s := m.h.Stats(); s.Events > m.cfg.MaxEvents || s.Events > 1 && s.Bytes > m.cfg.MaxBytes {
+	s := m.h.Stats()
+	tooLarge := s.Events > 1 && s.Bytes > m.cfg.MaxBytes
+	if s.Events > m.cfg.MaxEvents || tooLarge {
 		t.Fatalf("stats %+v exceed the limits %+v", s, m.cfg)
 	}
 }
@@ -306,7 +308,8 @@ func (m *model) compare(t *rapid.T, f *follower, ev *catalog.Event, b watch.Batc
 	if diff := cmp.Diff(&full, b.Event, sameRows); diff != "" {
 		t.Fatalf("event %d with options %+v (-want +got):\n%s", ev.Revision, f.opts, diff)
 	}
-	if (b.Entry != nil) != (len(want) == len(ev.Changes)) || b.Entry != nil && b.Entry.Event() != b.Event {
+	wrongEntry := b.Entry != nil && b.Entry.Event() != b.Event
+	if (b.Entry != nil) != (len(want) == len(ev.Changes)) || wrongEntry {
 		t.Fatalf("event %d matches %d of %d changes, but has Entry %v; want an Entry only if all changes match", ev.Revision,
 			len(want), len(ev.Changes), b.Entry)
 	}

@@ -35,40 +35,41 @@ func (e *Entry) Encoded(encode func() []byte) []byte {
 
 // record is one event in the history.
 type record struct {
-	rev   catalog.Revision
-	size  int64 // estimated size when published
-	start int64 // total size of all earlier events
-	h     *History
-	full  Entry
-	// The plain field is a copy of the full entry that omits the previous values of updated rows.
+	rev     catalog.Revision
+	size    int64 // estimated size when published
+	start   int64 // total size of all earlier events
+	history *History
+	full    Entry
+	// plain is a copy of the full entry that omits the previous values of updated rows.
 	// It is created on first use.
 	plain     *Entry
 	plainOnce sync.Once
 	// paths contains the table paths of the partitions in the event.
 	paths map[catalog.TableID]string
-	// The encoded field is the number of bytes cached for subscribers. It is negative once the
+	// cachedBytes is the number of bytes cached for subscribers. It is negative once the
 	// record has been trimmed.
-	encoded atomic.Int64
+	cachedBytes atomic.Int64
 }
 
 func newRecord(h *History, ev *catalog.Event, paths map[catalog.TableID]string) *record {
-	r := &record{rev: ev.Revision, h: h, paths: paths, size: state.EventSize(ev)}
+	r := &record{rev: ev.Revision, history: h, paths: paths, size: state.EventSize(ev)}
 	for _, path := range paths {
 		r.size += int64(unsafe.Sizeof(path)) + int64(len(path))
 	}
-	r.full.event, r.full.rec = ev, r
+	r.full.event = ev
+	r.full.rec = r
 	return r
 }
 
 // grow accounts for n bytes cached for subscribers, unless the record was trimmed.
 func (r *record) grow(n int64) {
 	for {
-		v := r.encoded.Load()
+		v := r.cachedBytes.Load()
 		if v < 0 {
 			return
 		}
-		if r.encoded.CompareAndSwap(v, v+n) {
-			r.h.encoded.Add(n)
+		if r.cachedBytes.CompareAndSwap(v, v+n) {
+			r.history.cachedBytes.Add(n)
 			return
 		}
 	}
@@ -77,8 +78,8 @@ func (r *record) grow(n int64) {
 // release subtracts the record's cached bytes from the history's total and returns the number of
 // bytes subtracted. Later calls to grow have no effect.
 func (r *record) release() int64 {
-	n := r.encoded.Swap(-1)
-	r.h.encoded.Add(-n)
+	n := r.cachedBytes.Swap(-1)
+	r.history.cachedBytes.Add(-n)
 	return n
 }
 
@@ -115,10 +116,10 @@ func plainChange(c catalog.Change) catalog.Change {
 	return c
 }
 
-// The selected method applies a filter to the event. It returns the shared entry if all changes
+// applyFilter applies a filter to the event. It returns the shared entry if all changes
 // match, a new event if only some match, and nil if none match.
-func (r *record) selected(f *filter, before bool) (*catalog.Event, *Entry) {
-	if f.all() {
+func (r *record) applyFilter(f *filter, before bool) (*catalog.Event, *Entry) {
+	if f.matchesAll() {
 		e := r.entry(before)
 		return e.event, e
 	}

@@ -66,18 +66,18 @@ func (b Batch) Bookmark() bool { return b.Event == nil }
 // Subscription is a cursor into a History. Next and TryNext must only be called by one goroutine at
 // a time. All other methods are safe for concurrent use.
 type Subscription struct {
-	h        *History
-	hello    Hello
-	filter   filter
-	pacer    Pacer
-	want     catalog.Incarnation // requested incarnation, or zero for any
-	replaced uint64              // the value of view.replaced when the subscription started
-	before   bool
-	synced   bool // set once the subscription has caught up for the first time
-	every    catalog.Revision
-	// The marked field is the last revision that was reported to the reader in an event or a
+	history    *History
+	hello      Hello
+	filter     filter
+	pacer      Pacer
+	want       catalog.Incarnation // requested incarnation, or zero for any
+	generation uint64              // the value of view.generation when the subscription started
+	before     bool
+	synced     bool // set once the subscription has caught up for the first time
+	every      catalog.Revision
+	// lastReported is the last revision that was reported to the reader in an event or a
 	// bookmark. It is initially Options.From.
-	marked catalog.Revision
+	lastReported catalog.Revision
 	// Only the reader writes these fields: s.last is the revision up to which everything was
 	// delivered, and s.allow is the permitted lag in bytes.
 	last    atomic.Uint64
@@ -101,14 +101,20 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 
 	v := h.view.Load()
 	s := &Subscription{
-		h: h, filter: f, before: o.Before, every: o.BookmarkEvery, want: o.Incarnation.V, replaced: v.replaced,
-		pacer: o.Pacer, marked: o.From, done: make(chan struct{}), hello: Hello{
-			Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
-		},
+		history:      h,
+		hello:        Hello{Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current},
+		filter:       f,
+		pacer:        o.Pacer,
+		want:         o.Incarnation.V,
+		generation:   v.generation,
+		before:       o.Before,
+		every:        o.BookmarkEvery,
+		lastReported: o.From,
+		done:         make(chan struct{}),
 	}
 
 	s.last.Store(uint64(o.From))
-	s.allow.Store(v.lag(v.after(o.From)) + h.cfg.MaxPending)
+	s.allow.Store(v.lag(v.recordsAfter(o.From)) + h.cfg.MaxPending)
 	if err := s.checkOpen(v); err != nil {
 		return nil, err
 	}
@@ -132,9 +138,9 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 			return Batch{}, err
 		}
 
-		g := s.h.broadcast.Load()
+		g := s.history.broadcast.Load()
 		if s.every > 0 {
-			s.h.wantBookmark(s.marked + s.every)
+			s.history.wantBookmark(s.lastReported + s.every)
 		}
 		if b, ok, err := s.TryNext(); ok || err != nil {
 			return b, err
@@ -145,8 +151,8 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 
 		select {
 		case <-g.ch:
-		case <-s.h.signal:
-			s.h.wakeAll()
+		case <-s.history.signal:
+			s.history.wakeAll()
 		case <-ctx.Done():
 		case <-s.done:
 		}
@@ -159,24 +165,24 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 		return Batch{}, false, s.failure
 	}
 
-	v := s.h.view.Load()
+	v := s.history.view.Load()
 	s.failure = s.checkPosition(v)
 	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
 
-	records := v.after(s.Last())
+	records := v.recordsAfter(s.Last())
 	for i, r := range records {
-		s.allow.Store(min(s.allow.Load(), v.lag(records[i:])+s.h.cfg.MaxPending))
-		if s.pacer != nil && !s.filter.all() {
+		s.allow.Store(min(s.allow.Load(), v.lag(records[i:])+s.history.cfg.MaxPending))
+		if s.pacer != nil && !s.filter.matchesAll() {
 			if err := s.pacer.Filtering(len(r.full.event.Changes)); err != nil {
 				return Batch{}, false, err
 			}
 		}
-		ev, entry := r.selected(&s.filter, s.before)
+		ev, entry := r.applyFilter(&s.filter, s.before)
 		s.last.Store(uint64(r.rev))
 		if ev != nil {
-			s.marked = r.rev
+			s.lastReported = r.rev
 			return Batch{Revision: r.rev, Event: ev, Entry: entry}, true, nil
 		}
 	}
@@ -192,13 +198,16 @@ func (s *Subscription) bookmark(current catalog.Revision) (Batch, bool) {
 		return Batch{}, false
 	}
 	s.last.Store(uint64(current))
-	s.allow.Store(s.h.cfg.MaxPending)
+	s.allow.Store(s.history.cfg.MaxPending)
 	first := !s.synced
 	s.synced = true
-	if s.every == 0 || current <= s.marked || !first && current-s.marked < s.every {
+	if s.every == 0 || current <= s.lastReported {
 		return Batch{}, false
 	}
-	s.marked = current
+	if !first && current-s.lastReported < s.every {
+		return Batch{}, false
+	}
+	s.lastReported = current
 	return Batch{Revision: current}, true
 }
 
@@ -211,7 +220,7 @@ func (s *Subscription) checkPosition(v *view) error {
 	switch {
 	case last >= v.floor:
 		return nil
-	case last < v.installed:
+	case last < v.installFloor:
 		return &catalog.CompactedError{Oldest: v.floor}
 	default:
 		return &SlowError{Last: last, Oldest: v.floor + 1}
@@ -227,10 +236,11 @@ func (s *Subscription) checkOpen(v *view) error {
 		return ErrClosed
 	default:
 	}
-	if err := s.h.stopReason(); err != nil {
+	if err := s.history.stopReason(); err != nil {
 		return err
 	}
-	if v.replaced != s.replaced || !s.want.IsZero() && !v.incarnation.IsZero() && v.incarnation != s.want {
+	unwanted := !s.want.IsZero() && !v.incarnation.IsZero() && v.incarnation != s.want
+	if v.generation != s.generation || unwanted {
 		return &catalog.RestoredError{Incarnation: v.incarnation}
 	}
 	return nil
@@ -244,11 +254,11 @@ func (s *Subscription) checkOpen(v *view) error {
 // so a reader that was delayed by a busy machine can catch up. A slow reader never affects other
 // readers.
 func (s *Subscription) Err() error {
-	v := s.h.view.Load()
+	v := s.history.view.Load()
 	if err := s.checkPosition(v); err != nil {
 		return err
 	}
-	if next := v.after(s.Last()); v.lag(next) > s.allow.Load() {
+	if next := v.recordsAfter(s.Last()); v.lag(next) > s.allow.Load() {
 		// Everything before the next event was delivered, including revisions
 		// without events.
 		return &SlowError{Last: next[0].rev - 1, Oldest: v.floor + 1}
@@ -264,6 +274,6 @@ func (s *Subscription) Last() catalog.Revision { return catalog.Revision(s.last.
 func (s *Subscription) Close() {
 	s.close.Do(func() {
 		close(s.done)
-		s.h.subscriptions.Add(-1)
+		s.history.subscriptions.Add(-1)
 	})
 }

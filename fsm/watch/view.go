@@ -14,24 +14,29 @@ import (
 // current].
 type view struct {
 	incarnation catalog.Incarnation // zero until the first incarnation is known
-	// The replaced field is the number of times the incarnation has changed.
-	replaced       uint64
+	// generation is the number of times the incarnation has changed.
+	generation     uint64
 	floor, current catalog.Revision
-	// The installed field is the floor after the most recent snapshot install that left a gap. It
+	// installFloor is the floor after the most recent snapshot install that left a gap. It
 	// distinguishes a *catalog.CompactedError from a *SlowError.
-	installed catalog.Revision
-	records   []*record
-	total     int64 // bytes of all events ever published
-	trimmed   int64 // bytes of trimmed events that the backing array still references
+	installFloor catalog.Revision
+	records      []*record
+	total        int64 // bytes of all events ever published
+	trimmed      int64 // bytes of trimmed events that the backing array still references
 }
 
-// adopt reports whether the view belongs to incarnation inc. If the view has no incarnation yet,
-// adopt first sets it to inc.
-func (v *view) adopt(inc catalog.Incarnation) bool {
+// adoptIfUnset sets the view's first incarnation.
+func (v *view) adoptIfUnset(inc catalog.Incarnation) {
 	if v.incarnation.IsZero() {
 		v.incarnation = inc
 	}
-	return v.incarnation == inc
+}
+
+// startIncarnation starts a new history after the given floor revision, which ends all subscriptions.
+func (v *view) startIncarnation(inc catalog.Incarnation, floor catalog.Revision) {
+	v.clear(floor)
+	v.incarnation = inc
+	v.generation++
 }
 
 func (v *view) append(r *record) {
@@ -45,11 +50,14 @@ func (v *view) clear(floor catalog.Revision) {
 	for _, r := range v.records {
 		r.release()
 	}
-	v.records, v.trimmed, v.floor, v.current = nil, 0, floor, floor
+	v.records = nil
+	v.trimmed = 0
+	v.floor = floor
+	v.current = floor
 }
 
-// The after method returns the records that are newer than the given revision.
-func (v *view) after(rev catalog.Revision) []*record {
+// recordsAfter returns the records that are newer than the given revision.
+func (v *view) recordsAfter(rev catalog.Revision) []*record {
 	return v.records[sort.Search(len(v.records), func(i int) bool { return v.records[i].rev > rev }):]
 }
 
@@ -65,9 +73,16 @@ func (v *view) lag(records []*record) int64 {
 // total size of the cached encodings.
 func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
 	bytes := v.lag(v.records) + encoded
-	for len(v.records) > maxEvents || len(v.records) > 1 && bytes > maxBytes {
+	for {
+		tooMany := len(v.records) > maxEvents
+		tooLarge := len(v.records) > 1 && bytes > maxBytes // the newest event stays, whatever its size
+		if !tooMany && !tooLarge {
+			break
+		}
+
 		r := v.records[0]
-		bytes -= r.size + r.release()
+		cached := r.release()
+		bytes -= r.size + cached
 		v.trimmed += r.size
 		v.floor = r.rev
 		v.records = v.records[1:]
