@@ -32,8 +32,8 @@ const (
 // the file instead.
 type boltFile struct {
 	path    string
-	guard   *fileGuard
-	written *guardedFile          // the file as of the last successful write
+	monitor *fileMonitor
+	written *monitoredFile        // the file as of the last successful write
 	store   *raftboltdb.BoltStore // nil before the first write and after a failed one
 }
 
@@ -44,16 +44,17 @@ func (b *boltFile) read() (value []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt offset can point outside bbolt's memory map
+	previous := debug.SetPanicOnFault(true) // a corrupt offset can point outside bbolt's memory map
+	defer debug.SetPanicOnFault(previous)
 
-	err = guard(func() error {
+	err = catchPanic(func() error {
 		db, err := bbolt.Open(b.path, 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {
 			return err
 		}
 		defer db.Close() //nolint:errcheck // read-only
 
-		if !validMeta(raw, 0) || !validMeta(raw, db.Info().PageSize) {
+		if !isValidMeta(raw, 0) || !isValidMeta(raw, db.Info().PageSize) {
 			return errors.New("meta page checksum mismatch")
 		}
 
@@ -76,10 +77,10 @@ func (b *boltFile) read() (value []byte, err error) {
 	return value, nil
 }
 
-// validMeta verifies the checksum of the bbolt meta page at offset. This is necessary because bbolt
+// isValidMeta verifies the checksum of the bbolt meta page at offset. This is necessary because bbolt
 // silently falls back to the previous transaction if the newer of its two meta pages is corrupt.
 // The layout is that of bbolt file format 2 (internal/common/meta.go).
-func validMeta(file []byte, offset int) bool {
+func isValidMeta(file []byte, offset int) bool {
 	const pageHeader, fields = 16, 56
 	if len(file) < offset+pageHeader+fields+8 {
 		return false
@@ -93,12 +94,13 @@ func validMeta(file []byte, offset int) bool {
 // write replaces the value and returns once it is durable.
 func (b *boltFile) write(value []byte) (err error) {
 	stored := binary.BigEndian.AppendUint32(bytes.Clone(value), crc32.Checksum(value, castagnoli))
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
+	previous := debug.SetPanicOnFault(true) // the file may have been truncated
+	defer debug.SetPanicOnFault(previous)
 
-	err = guard(func() error {
+	err = catchPanic(func() error {
 		// bbolt panics with its locks held if another process has changed the file, so replace the file instead.
-		b.guard.forget(func(path string) bool { return path == b.path })
-		if b.written != nil && b.written.changed() {
+		b.monitor.forget(func(path string) bool { return path == b.path })
+		if b.written != nil && b.written.hasChanged() {
 			_ = b.close() // the file is useless
 		}
 		if b.store == nil {
@@ -110,7 +112,7 @@ func (b *boltFile) write(value []byte) (err error) {
 		return fmt.Errorf("write %s: %w", b.path, errors.Join(err, b.close()))
 	}
 
-	b.written = b.guard.add(b.path, nil, true)
+	b.written = b.monitor.add(b.path, nil, true)
 	return nil
 }
 
@@ -136,7 +138,7 @@ func (b *boltFile) create(stored []byte) (err error) {
 }
 
 func (b *boltFile) close() error {
-	b.guard.forget(func(path string) bool { return path == b.path })
+	b.monitor.forget(func(path string) bool { return path == b.path })
 	if b.store == nil {
 		return nil
 	}

@@ -45,7 +45,7 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 	}
 
 	used := scanTail(b)
-	if used.entries != 40 || used.dirty != used.end {
+	if used.entries != 40 || used.dirtyEnd != used.end {
 		t.Fatalf("scanTail of an intact segment = %+v, want 40 entries and no dirty bytes", used)
 	}
 

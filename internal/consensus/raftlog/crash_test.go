@@ -245,7 +245,8 @@ func FuzzScanTail(f *testing.F) {
 	f.Add(b[:scanTail(b).end], 100)
 	f.Fuzz(func(t *testing.T, b []byte, cut int) {
 		got := scanTail(b)
-		if got.end < 0 || got.end > got.dirty || got.dirty > len(b) || got.corrupt && got.dirty == got.end {
+		corruptWithoutData := got.corrupt && got.dirtyEnd == got.end
+		if got.end < 0 || got.end > got.dirtyEnd || got.dirtyEnd > len(b) || corruptWithoutData {
 			t.Fatalf("scanTail of %d bytes returned inconsistent offsets: %+v", len(b), got)
 		}
 		again := scanTail(b[:got.end])

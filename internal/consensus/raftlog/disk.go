@@ -91,7 +91,7 @@ func (d *disk) read(fn func(logFile) error) error {
 		return errClosed
 	}
 	defer func() { <-d.readers }()
-	return guard(func() error { return fn(d.log) })
+	return catchPanic(func() error { return fn(d.log) })
 }
 
 // serve is the writer goroutine. It runs jobs until the stores are closed.
@@ -116,13 +116,16 @@ func (d *disk) serve() {
 // recordEnd records the number of entries in the log after the log is closed. This makes it
 // possible to detect a rollback to an older copy.
 func (d *disk) recordEnd() {
-	err := d.cfg.Faults.Before(OpMeta)
-	if err == nil {
-		err = d.stable.flush()
-	}
-	if err != nil {
+	if err := d.flushStable(); err != nil {
 		d.cfg.Logger.Warn("failed to record the log length; a rollback of the log may go undetected", "error", err)
 	}
+}
+
+func (d *disk) flushStable() error {
+	if err := d.cfg.Faults.Before(OpMeta); err != nil {
+		return err
+	}
+	return d.stable.flush()
 }
 
 // do retries a job until it succeeds. It returns false if the stores are closed first.
@@ -139,7 +142,8 @@ func (d *disk) do(j *job) bool {
 		if errors.Is(err, types.ErrSealed) && !again {
 			continue // a segment rotation failed, so reopen the log to complete the rotation or get the disk error
 		}
-		if !d.health.recordFailure(j.op, err) {
+		retry := d.health.recordFailure(j.op, err)
+		if !retry {
 			<-d.closing
 			return false
 		}
@@ -160,7 +164,7 @@ func (d *disk) attempt(j *job, again bool) error {
 	stop := d.health.watch(j.op)
 	defer stop()
 
-	return guard(func() error {
+	return catchPanic(func() error {
 		if again {
 			if err := d.reopen(); err != nil {
 				return err
@@ -203,14 +207,14 @@ func (d *disk) closeLog() {
 		d.readers <- struct{}{}
 	}
 	d.closed = true
-	if err := guard(d.log.Close); err != nil {
+	if err := catchPanic(d.log.Close); err != nil {
 		d.cfg.Logger.Warn("failed to close the log", "error", err)
 	}
 }
 
-// guard converts a panic into an error. The storage libraries can panic on corrupt data, which
+// catchPanic converts a panic into an error. The storage libraries can panic on corrupt data, which
 // would otherwise crash the process.
-func guard(fn func() error) (err error) {
+func catchPanic(fn func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: library panic: %v", ErrCorrupt, r)

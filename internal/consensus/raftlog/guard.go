@@ -14,68 +14,69 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// fileGuard notices changes that another process makes to the open files. Writes to such a file still succeed,
+// fileMonitor notices changes that another process makes to the open files. Writes to such a file still succeed,
 // but the stores could not be opened again.
-type fileGuard struct {
+type fileMonitor struct {
 	mu    sync.Mutex
-	files map[string]*guardedFile // by path
+	files map[string]*monitoredFile // by path
 }
 
-type guardedFile struct {
+type monitoredFile struct {
 	path    string
 	info    fs.FileInfo
 	content []byte // nil unless it is kept
 	// For a segment that was opened for writing, sum is the checksum of the entry with the given index. It
-	// reveals an older copy that was written over the file. Only the caller of check uses index and sum.
+	// reveals an older copy that was written over the file. Only the caller of hasChanged uses index and sum.
 	writer types.SegmentWriter
 	index  uint64
 	sum    uint32
 }
 
-// add starts guarding a file. If keep is true, the file is small, and its content must not change. The result is nil
+// add starts monitoring a file. If keep is true, the file is small, and its content must not change. The result is nil
 // if the file cannot be examined.
-func (g *fileGuard) add(path string, writer types.SegmentWriter, keep bool) *guardedFile {
-	f := &guardedFile{path: path, writer: writer}
+func (m *fileMonitor) add(path string, writer types.SegmentWriter, keep bool) *monitoredFile {
+	f := &monitoredFile{path: path, writer: writer}
 	var err error
 	f.info, err = os.Stat(path)
 	if err == nil && keep {
 		f.content, err = os.ReadFile(path)
 	}
 
-	g.mu.Lock()
-	defer g.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	delete(g.files, path)
+	delete(m.files, path)
 	if err != nil {
 		return nil
-	} else if g.files == nil {
-		g.files = map[string]*guardedFile{}
+	}
+	if m.files == nil {
+		m.files = map[string]*monitoredFile{}
 	}
 
-	g.files[path] = f
+	m.files[path] = f
 	return f
 }
 
 // forget must be called before the stores themselves remove or replace files.
-func (g *fileGuard) forget(match func(path string) bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	maps.DeleteFunc(g.files, func(path string, _ *guardedFile) bool { return match(path) })
+func (m *fileMonitor) forget(match func(path string) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.files, func(path string, _ *monitoredFile) bool { return match(path) })
 }
 
 // ChangedFile returns the path of a file that another process has removed, replaced, truncated or overwritten, or
 // "" if it finds none. It reads from the disk, and must not be called concurrently.
 func (s *Stores) ChangedFile() string {
-	g := &s.disk.stable.guard
-	g.mu.Lock()
-	files := slices.Collect(maps.Values(g.files))
-	g.mu.Unlock()
+	m := &s.disk.stable.monitor
+	m.mu.Lock()
+	files := slices.Collect(maps.Values(m.files))
+	m.mu.Unlock()
 
 	for _, f := range files {
-		if f.changed() {
-			g.mu.Lock()
-			current := g.files[f.path] == f
-			g.mu.Unlock()
+		if f.hasChanged() {
+			m.mu.Lock()
+			current := m.files[f.path] == f
+			m.mu.Unlock()
 			if current {
 				return f.path
 			}
@@ -84,8 +85,8 @@ func (s *Stores) ChangedFile() string {
 	return ""
 }
 
-// changed ignores I/O errors, because writes also report them.
-func (f *guardedFile) changed() bool {
+// hasChanged ignores I/O errors, because writes also report them.
+func (f *monitoredFile) hasChanged() bool {
 	now, err := os.Stat(f.path)
 	if err != nil {
 		return errors.Is(err, fs.ErrNotExist)
@@ -101,8 +102,10 @@ func (f *guardedFile) changed() bool {
 		return false
 	}
 	if f.index != 0 {
-		var system *fs.PathError
-		if sum, err := f.checksum(f.index); !errors.As(err, &system) && (err != nil || sum != f.sum) {
+		sum, err := f.checksum(f.index)
+		ioFailed := errors.As(err, new(*fs.PathError))
+		intact := err == nil && sum == f.sum
+		if !ioFailed && !intact {
 			return true
 		}
 	}
@@ -115,7 +118,7 @@ func (f *guardedFile) changed() bool {
 	return false
 }
 
-func (f *guardedFile) checksum(index uint64) (uint32, error) {
+func (f *monitoredFile) checksum(index uint64) (uint32, error) {
 	entry, err := f.writer.GetLog(index)
 	if err != nil {
 		return 0, fmt.Errorf("read entry %d: %w", index, err)

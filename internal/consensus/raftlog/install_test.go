@@ -121,7 +121,8 @@ func TestInstall_OverOwnTail(t *testing.T) {
 					f.close()
 					mustClose(t, s)
 					s = mustOpen(t, Config{Dir: before})
-					f.log, f.stable = s, s.Stable()
+					f.log = s
+					f.stable = s.Stable()
 				} else if !f.accepts(tt.snap) {
 					f.close()
 				} else {

@@ -39,7 +39,7 @@ const (
 type pendingAppend struct {
 	first uint64
 	done  <-chan struct{} // closed once the entries are synced
-	// Stores.mu guards the remaining fields. No entry is added once the started flag is set.
+	// Stores.mu protects the remaining fields. No entry is added once the started flag is set.
 	sealed  []*raft.Log
 	bytes   int
 	started bool
@@ -59,7 +59,9 @@ func (s *Stores) IsMonotonic() bool { return true }
 func (s *Stores) load(f logFile) error {
 	first, err1 := f.FirstIndex()
 	last, err2 := f.LastIndex()
-	s.mu.first, s.mu.last, s.synced = first, last, last
+	s.mu.first = first
+	s.mu.last = last
+	s.synced = last
 	return errors.Join(err1, err2)
 }
 
@@ -112,20 +114,29 @@ func (s *Stores) Get(index uint64) (l raft.Log, err error) {
 		return l, raft.ErrLogNotFound
 	}
 	if !recent {
-		err = s.disk.read(func(f logFile) error { return readEntry(f, index, &l) })
-		if errors.Is(err, raft.ErrLogNotFound) {
-			if first, last := s.bounds(); index < first || index > last { // deleted concurrently
-				return l, err
-			}
-			err = fmt.Errorf("%w: entry %d is missing from the middle of the log", ErrCorrupt, index)
+		if err := s.readFromDisk(index, &l); err != nil {
+			return l, err
 		}
 	}
-	if err == nil && l.Type == raft.LogCommand && s.cfg.Verify != nil {
-		if bad := s.cfg.Verify(l.Data); bad != nil {
-			err = fmt.Errorf("%w: entry %d: %w", ErrCorrupt, index, bad)
+
+	if l.Type == raft.LogCommand && s.cfg.Verify != nil {
+		if err := s.cfg.Verify(l.Data); err != nil {
+			return l, fmt.Errorf("%w: entry %d: %w", ErrCorrupt, index, err)
 		}
 	}
-	return l, err
+	return l, nil
+}
+
+// readFromDisk reads an entry that was within the bounds of the log a moment ago.
+func (s *Stores) readFromDisk(index uint64, l *raft.Log) error {
+	err := s.disk.read(func(f logFile) error { return readEntry(f, index, l) })
+	if !errors.Is(err, raft.ErrLogNotFound) {
+		return err
+	}
+	if first, last := s.bounds(); index < first || index > last { // deleted concurrently
+		return err
+	}
+	return fmt.Errorf("%w: entry %d is missing from the middle of the log", ErrCorrupt, index)
 }
 
 // StoreLog implements raft.LogStore.
@@ -136,7 +147,8 @@ func (s *Stores) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}
 func (s *Stores) StoreLogs(logs []*raft.Log) error {
 	_, last := s.bounds()
 	for _, l := range logs {
-		if last != 0 && l.Index != last+1 || l.Index == 0 {
+		leavesGap := last != 0 && l.Index != last+1
+		if leavesGap || l.Index == 0 {
 			return fmt.Errorf("index %d after %d: %w", l.Index, last, errGap)
 		}
 		if entryBytes(l) > maxEntryBytes {
@@ -171,7 +183,8 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 	}
 
 	if !s.mayBePending(logs) {
-		return s.disk.run(s.appendJob(func() []*raft.Log { return sealed }, func() { s.add(logs) }))
+		j := s.appendJob(func() []*raft.Log { return sealed }, func() { s.add(logs) })
+		return s.disk.run(j)
 	}
 
 	for {
@@ -180,13 +193,13 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		if n := len(pending); n > 0 && pending[n-1].accepts(len(logs), bytes, s.cfg.cacheEntries/2) {
 			p := pending[n-1]
 			p.sealed = append(p.sealed, sealed...)
-			p.bytes = p.bytes + bytes
+			p.bytes += bytes
 			s.add(logs)
 			s.mu.Unlock()
 			return nil
 		}
 		if len(pending) < 2 {
-			break
+			break // with s.mu held, to start a new group
 		}
 		s.mu.Unlock()
 		if err := s.disk.await(pending[0].done); err != nil {
@@ -202,7 +215,8 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		return p.sealed
 	}, func() { s.mu.pending = s.mu.pending[1:] })
 
-	p.done, s.mu.pending = j.done, append(s.mu.pending, p)
+	p.done = j.done
+	s.mu.pending = append(s.mu.pending, p)
 	s.add(logs)
 	s.mu.Unlock()
 	return s.disk.submit(j)
@@ -243,7 +257,10 @@ func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
 // mayBePending reports whether an append may return before its sync. A configuration takes effect as
 // soon as it is stored, so it must be on disk by then.
 func (s *Stores) mayBePending(logs []*raft.Log) bool {
-	return s.cfg.AllowPending && len(logs) <= s.cfg.cacheEntries/2 && !slices.ContainsFunc(logs, func(l *raft.Log) bool {
+	if !s.cfg.AllowPending || len(logs) > s.cfg.cacheEntries/2 {
+		return false
+	}
+	return !slices.ContainsFunc(logs, func(l *raft.Log) bool {
 		return l.Type != raft.LogCommand || entryBytes(l) > maxAppendBytes
 	})
 }
@@ -259,13 +276,20 @@ func (s *Stores) add(logs []*raft.Log) {
 		// also keep the entry's results in memory.
 		s.mu.recent = append(s.mu.recent, new(*l))
 		s.mu.bytes += entryBytes(l)
-		for len(s.mu.recent) > s.cfg.cacheEntries || s.mu.bytes > maxCacheBytes && len(s.mu.recent) > 1 {
+		for s.isCacheOverfull() {
 			s.mu.bytes -= entryBytes(s.mu.recent[0])
 			s.mu.recent[0] = nil
 			s.mu.recent = s.mu.recent[1:]
 		}
 	}
 	s.mu.last = logs[len(logs)-1].Index
+}
+
+// isCacheOverfull reports whether the oldest cached entry must be evicted. The newest entry stays, whatever
+// its size. s.mu must be held.
+func (s *Stores) isCacheOverfull() bool {
+	tooLarge := s.mu.bytes > maxCacheBytes && len(s.mu.recent) > 1
+	return tooLarge || len(s.mu.recent) > s.cfg.cacheEntries
 }
 
 // Unsynced returns a channel that is closed once the entries that are stored now, up to the given index,
@@ -285,7 +309,11 @@ func (s *Stores) Unsynced(index uint64) <-chan struct{} {
 // WaitSynced waits for the channel that Unsynced returns. It is intended for hashicorp/raft goroutines:
 // like every other blocked call, it terminates the calling goroutine on Close.
 func (s *Stores) WaitSynced(index uint64) {
-	if done := s.Unsynced(index); done != nil && s.disk.await(done) != nil {
+	done := s.Unsynced(index)
+	if done == nil {
+		return
+	}
+	if err := s.disk.await(done); err != nil {
 		runtime.Goexit()
 	}
 }
@@ -413,21 +441,21 @@ func readEntry(f logFile, index uint64, l *raft.Log) error {
 		return raft.ErrLogNotFound // hashicorp/raft compares with == and does not unwrap
 	}
 
-	n := len(l.Data) - sumLen
-	switch {
-	case err != nil:
-	case l.Index != index:
-		err = fmt.Errorf("stored index is %d", l.Index)
-	case n < 0 || binary.BigEndian.Uint32(l.Data[n:]) != entrySum(l, l.Data[:n]):
-		err = errors.New("checksum mismatch")
-	case n == 0:
-		l.Data = nil
-	default:
-		l.Data = l.Data[:n:n]
-	}
-
 	if err != nil {
 		return fmt.Errorf("%w: entry %d: %w", ErrCorrupt, index, err)
+	}
+	if l.Index != index {
+		return fmt.Errorf("%w: entry %d: stored index is %d", ErrCorrupt, index, l.Index)
+	}
+
+	n := len(l.Data) - sumLen
+	if n < 0 || binary.BigEndian.Uint32(l.Data[n:]) != entrySum(l, l.Data[:n]) {
+		return fmt.Errorf("%w: entry %d: checksum mismatch", ErrCorrupt, index)
+	}
+
+	l.Data = l.Data[:n:n]
+	if n == 0 {
+		l.Data = nil
 	}
 	return nil
 }

@@ -100,7 +100,9 @@ func TestStores_DeletedPrefixIsGone(t *testing.T) {
 
 	for i := uint64(1); i <= 100; i++ {
 		var l raft.Log
-		if err := s.GetLog(i, &l); (err == nil) != (i > 60) || err != nil && !errors.Is(err, raft.ErrLogNotFound) {
+		err := s.GetLog(i, &l)
+		unexpected := err != nil && !errors.Is(err, raft.ErrLogNotFound)
+		if (err == nil) != (i > 60) || unexpected {
 			t.Errorf("GetLog(%d) after deleting entries up to 60 returned an unexpected result: %v", i, err)
 		}
 	}

@@ -259,7 +259,9 @@ func storeTwoGroups(t *testing.T, s *Stores, f *faults) (step func()) {
 func wantSynced(t *testing.T, s *Stores, want uint64) {
 	t.Helper()
 	_, last := s.bounds()
-	if got := s.Synced(last); got != want || s.Unsynced(want) != nil || want < last && s.Unsynced(want+1) == nil {
+	got := s.Synced(last)
+	nextIsSynced := want < last && s.Unsynced(want+1) == nil
+	if got != want || s.Unsynced(want) != nil || nextIsSynced {
 		t.Fatalf("Synced(%d) = %d, want %d and the same from Unsynced", last, got, want)
 	}
 }

@@ -32,11 +32,11 @@ var StableFiles = [2]string{"stable-1.db", "stable-2.db"}
 // one copy is corrupted. Each write to a copy is atomic, so both copies can be written in parallel.
 // A change therefore takes only as long as the two sequential fsyncs of one bbolt commit.
 type stableFile struct {
-	writing sync.Mutex // guards copies
+	writing sync.Mutex // protects copies
 	copies  [2]boltFile
-	guard   fileGuard // also covers the segments
+	monitor fileMonitor // also covers the segments
 
-	mu     sync.Mutex // guards the fields below; never held during I/O
+	mu     sync.Mutex // protects the fields below; never held during I/O
 	state  stableState
 	synced syncedEntries // the current count, which may be newer than the count in the state field
 }
@@ -76,15 +76,13 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	intact := false
 	for i, name := range StableFiles {
 		s.copies[i].path = filepath.Join(dir, name)
-		s.copies[i].guard = &s.guard
-		var st stableState
-		value, err := s.copies[i].read()
-		if err == nil {
-			err = json.Unmarshal(value, &st)
+		s.copies[i].monitor = &s.monitor
+		st, err := readCopy(&s.copies[i])
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
 		}
 
 		switch {
-		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			corruption = errors.Join(corruption, err)
 		case !intact || st.Version > s.state.Version:
@@ -105,6 +103,17 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 		return nil, errors.Join(err, s.close())
 	}
 	return s, nil
+}
+
+func readCopy(file *boltFile) (stableState, error) {
+	value, err := file.read()
+	if err != nil {
+		return stableState{}, err
+	}
+
+	var st stableState
+	err = json.Unmarshal(value, &st)
+	return st, err
 }
 
 // writeCopies writes st to both copies and returns once they are durable.
@@ -133,10 +142,10 @@ func (s *stableFile) close() error {
 	return errors.Join(s.copies[0].close(), s.copies[1].close())
 }
 
-// sync sets the count of synced entries. The count is normally written with the next change to the
+// setSynced sets the count of synced entries. The count is normally written with the next change to the
 // file. The method returns true if the count must be written immediately, which is the case for the
 // first entries of a segment.
-func (s *stableFile) sync(now syncedEntries) (first bool) {
+func (s *stableFile) setSynced(now syncedEntries) (first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.synced = now
@@ -221,19 +230,26 @@ func (s *stableStore) Set(key, val []byte) error {
 		}
 	}
 
-	return exitIfClosed(s.disk.run(newJob(OpSet, func(logFile) error {
-		failpoint.Hit(failpoint.StableBegin)
-		if err := s.disk.stable.change(func(st *stableState) {
-			if st.Values == nil {
-				st.Values = map[string][]byte{}
-			}
-			maps.Copy(st.Values, values)
-		}); err != nil {
-			return err
+	j := newJob(OpSet, func(logFile) error { return s.disk.stable.setValues(values) })
+	err := s.disk.run(j)
+	return exitIfClosed(err)
+}
+
+// setValues durably stores values in one write.
+func (s *stableFile) setValues(values map[string][]byte) error {
+	failpoint.Hit(failpoint.StableBegin)
+	err := s.change(func(st *stableState) {
+		if st.Values == nil {
+			st.Values = map[string][]byte{}
 		}
-		failpoint.Hit(failpoint.StableDone)
-		return nil
-	})))
+		maps.Copy(st.Values, values)
+	})
+	if err != nil {
+		return err
+	}
+
+	failpoint.Hit(failpoint.StableDone)
+	return nil
 }
 
 // SetUint64 implements raft.StableStore.
@@ -253,11 +269,11 @@ func (s *stableStore) Get(key []byte) ([]byte, error) {
 // GetUint64 implements raft.StableStore.
 func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	val, err := s.Get(key)
-	if err == nil && len(val) != 8 {
-		err = fmt.Errorf("%w: %s is %d bytes, expected 8", ErrCorrupt, key, len(val))
-	}
 	if err != nil {
 		return 0, err
+	}
+	if len(val) != 8 {
+		return 0, fmt.Errorf("%w: %s is %d bytes, expected 8", ErrCorrupt, key, len(val))
 	}
 	return binary.BigEndian.Uint64(val), nil
 }

@@ -36,14 +36,14 @@ type Stores struct {
 	mu struct {
 		sync.RWMutex
 		first, last uint64 // index range of the log, including any pending append (0, 0 if the log is empty)
-		// The recent field caches the newest entries. Invariant: its final entry is the last entry
+		// recent caches the newest entries. Invariant: its final entry is the last entry
 		// of the log.
 		recent  []*raft.Log
 		bytes   int              // total size of the cached entries
 		pending []*pendingAppend // oldest first
 	}
 
-	// The synced field is the last synced index. A reopened log must not end before this index.
+	// synced is the last synced index. A reopened log must not end before this index.
 	// Only the writer goroutine uses this field.
 	synced uint64
 
@@ -85,13 +85,14 @@ func Open(c Config) (_ *Stores, err error) {
 
 	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, exited: make(chan struct{})}
 	d.rewind = s.rewind
-	if err = guard(func() (err error) {
+	err = catchPanic(func() (err error) {
 		d.log, err = openWAL(&c, d.stable)
 		if err != nil {
 			return fmt.Errorf("open log: %w", err)
 		}
 		return s.load(d.log)
-	}); err != nil {
+	})
+	if err != nil {
 		if d.log != nil {
 			err = errors.Join(err, d.log.Close())
 		}

@@ -35,15 +35,17 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	}
 
 	dir := filepath.Join(c.Dir, walName)
-	stable.guard.forget(func(path string) bool { return filepath.Dir(path) == dir })
+	stable.monitor.forget(func(path string) bool { return filepath.Dir(path) == dir })
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
-	w, err := wal.Open(dir, wal.WithMetaStore(list),
-		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, segmentFS{walfs.New()}), list, dir}),
-		// Pass a logger, because raft-wal reports some errors only by logging them.
-		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{
-			Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
-			Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
-		})))
+	files := &filer{Filer: segment.NewFiler(dir, segmentFS{walfs.New()}), list: list, dir: dir}
+	// Pass a logger, because raft-wal reports some errors only by logging them.
+	logger := hclog.New(&hclog.LoggerOptions{
+		Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
+		Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
+	})
+
+	w, err := wal.Open(dir, wal.WithMetaStore(list), wal.WithSegmentFiler(files),
+		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(logger))
 
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -91,10 +93,11 @@ func (m *segmentList) CommitState(st types.PersistentState) error {
 	return m.faults.After(OpMeta)
 }
 
-// The synced method records the number of synced entries in a segment. See syncedEntries for when
+// recordSynced records the number of synced entries in a segment. See syncedEntries for when
 // the record is written.
-func (m *segmentList) synced(now syncedEntries) error {
-	if !m.stable.sync(now) {
+func (m *segmentList) recordSynced(now syncedEntries) error {
+	firstInSegment := m.stable.setSynced(now)
+	if !firstInSegment {
 		return nil
 	}
 	failpoint.Hit(failpoint.SegmentWritten)
@@ -157,16 +160,17 @@ func (m *segmentList) repairTail(dir string) error {
 
 	t := scanTail(b)
 	size := max(len(b), int(info.SizeLimit))
+	incomplete := t.entries < want.Entries || len(b) < size
 	switch {
 	case t.corrupt:
 		return fmt.Errorf("%w: %s has invalid data at offset %d, which affects entries that may have been acknowledged",
 			ErrCorrupt, file, t.end)
-	case written && (t.entries < want.Entries || len(b) < size):
+	case written && incomplete:
 		return fmt.Errorf("%w: %s has %d of %d bytes and %d entries, expected at least %d entries", ErrLost, file, len(b),
 			size, t.entries, want.Entries)
-	case t.dirty > t.end:
-		m.log.Warn("discarding an interrupted write", "file", file, "offset", t.end, "bytes", t.dirty-t.end)
-		if _, err := f.WriteAt(make([]byte, t.dirty-t.end), int64(t.end)); err != nil {
+	case t.dirtyEnd > t.end:
+		m.log.Warn("discarding an interrupted write", "file", file, "offset", t.end, "bytes", t.dirtyEnd-t.end)
+		if _, err := f.WriteAt(make([]byte, t.dirtyEnd-t.end), int64(t.end)); err != nil {
 			return err
 		}
 	}
@@ -174,18 +178,35 @@ func (m *segmentList) repairTail(dir string) error {
 	// Any entry that is read after this point is considered durable, but the last batch may exist
 	// only in the page cache. Rewrite that batch, because the kernel does not retry a write after a
 	// failed sync.
-	if _, err := f.WriteAt(b[t.last:t.end], int64(t.last)); err != nil {
+	if _, err := f.WriteAt(b[t.lastStart:t.end], int64(t.lastStart)); err != nil {
 		return err
 	}
-	if err := errors.Join(f.Truncate(int64(size)), f.Sync(), platform.SyncDir(dir)); err != nil || t.entries == 0 {
+	if err := f.Truncate(int64(size)); err != nil {
+		return err
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	if err := platform.SyncDir(dir); err != nil {
 		return err
 	}
 
-	if err := m.synced(syncedEntries{info.ID, t.entries}); err != nil || t.indexStart == 0 {
+	if t.entries == 0 {
+		return nil
+	}
+	if err := m.recordSynced(syncedEntries{Segment: info.ID, Entries: t.entries}); err != nil {
 		return err
+	}
+	if t.indexStart == 0 { // the segment is not sealed
+		return nil
 	}
 
 	m.log.Warn("completing a segment rotation", "file", file)
+	return m.completeRotation(info, t)
+}
+
+// completeRotation records that the newest segment is sealed, and adds its successor to the list.
+func (m *segmentList) completeRotation(info *types.SegmentInfo, t tail) error {
 	info.SealTime = time.Now()
 	info.IndexStart = t.indexStart
 	info.MaxIndex = info.BaseIndex + t.entries - 1
@@ -216,37 +237,37 @@ type filer struct {
 	dir  string
 }
 
-func (f *filer) opened(info types.SegmentInfo, w types.SegmentWriter, err error) {
+func (f *filer) monitorIfOpened(info types.SegmentInfo, w types.SegmentWriter, err error) {
 	if err == nil {
-		f.list.stable.guard.add(filepath.Join(f.dir, segment.FileName(info)), w, false)
+		f.list.stable.monitor.add(filepath.Join(f.dir, segment.FileName(info)), w, false)
 	}
 }
 
 // Create implements types.SegmentFiler.
 func (f *filer) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	w, err := f.Filer.Create(info)
-	f.opened(info, w, err)
-	return &segmentWriter{w, info, f.list}, err
+	f.monitorIfOpened(info, w, err)
+	return &segmentWriter{SegmentWriter: w, info: info, list: f.list}, err
 }
 
 // RecoverTail implements types.SegmentFiler.
 func (f *filer) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
 	w, err := f.Filer.RecoverTail(info)
-	f.opened(info, w, err)
-	return &segmentWriter{w, info, f.list}, err
+	f.monitorIfOpened(info, w, err)
+	return &segmentWriter{SegmentWriter: w, info: info, list: f.list}, err
 }
 
 // Open implements types.SegmentFiler.
 func (f *filer) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	r, err := f.Filer.Open(info)
-	f.opened(info, nil, err)
+	f.monitorIfOpened(info, nil, err)
 	return r, err
 }
 
 // Delete implements types.SegmentFiler.
 func (f *filer) Delete(baseIndex, id uint64) error {
 	name := segment.FileName(types.SegmentInfo{BaseIndex: baseIndex, ID: id})
-	f.list.stable.guard.forget(func(path string) bool { return filepath.Base(path) == name })
+	f.list.stable.monitor.forget(func(path string) bool { return filepath.Base(path) == name })
 	return f.Filer.Delete(baseIndex, id)
 }
 
@@ -261,5 +282,5 @@ func (w *segmentWriter) Append(entries []types.LogEntry) error {
 	if err := w.SegmentWriter.Append(entries); err != nil {
 		return err
 	}
-	return w.list.synced(syncedEntries{w.info.ID, w.LastIndex() - w.info.BaseIndex + 1})
+	return w.list.recordSynced(syncedEntries{Segment: w.info.ID, Entries: w.LastIndex() - w.info.BaseIndex + 1})
 }

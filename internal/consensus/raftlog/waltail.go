@@ -35,17 +35,17 @@ const (
 type tail struct {
 	// end is the offset just past the consecutive intact batches at the start of the segment.
 	end int
-	// The "last" field is the offset at which the last intact batch starts.
-	last int
+	// lastStart is the offset at which the last intact batch starts.
+	lastStart int
 	// entries is the number of entries in the intact batches.
 	entries uint64
 	// indexStart is the offset of the index if the intact batches seal the segment, and 0
 	// otherwise.
 	indexStart uint64
-	// The dirty field is the offset just past the last non-zero byte. It equals the end offset if
+	// dirtyEnd is the offset just past the last non-zero byte. It equals the end offset if
 	// only zeros follow the intact batches.
-	dirty int
-	// The corrupt flag is set if the bytes that follow the intact batches were once completely
+	dirtyEnd int
+	// corrupt is set if the bytes that follow the intact batches were once completely
 	// written, and so may have been acknowledged. Otherwise, those bytes come from an interrupted
 	// write.
 	corrupt bool
@@ -59,7 +59,7 @@ func scanTail(b []byte) tail {
 		if !ok {
 			break
 		}
-		t.last = t.end
+		t.lastStart = t.end
 		t.end = batch.end
 		t.indexStart = batch.indexStart
 		t.entries += batch.entries
@@ -67,17 +67,17 @@ func scanTail(b []byte) tail {
 
 	// Most of a preallocated segment is zero, so skip it in blocks.
 	var zeros [4096]byte
-	for t.dirty = len(b); bytes.HasSuffix(b[t.end:t.dirty], zeros[:]); {
-		t.dirty -= len(zeros)
+	for t.dirtyEnd = len(b); bytes.HasSuffix(b[t.end:t.dirtyEnd], zeros[:]); {
+		t.dirtyEnd -= len(zeros)
 	}
 
-	for t.dirty > t.end && b[t.dirty-1] == 0 {
-		t.dirty--
+	for t.dirtyEnd > t.end && b[t.dirtyEnd-1] == 0 {
+		t.dirtyEnd--
 	}
 
-	if t.dirty > t.end {
-		t.dirty = min(len(b), (t.dirty+walFrame-1)&^(walFrame-1))
-		t.corrupt = validBatchAfter(b[:t.dirty], t.end) || completeWrite(b[:t.dirty], t.end)
+	if t.dirtyEnd > t.end {
+		t.dirtyEnd = min(len(b), alignToFrame(t.dirtyEnd))
+		t.corrupt = hasValidBatchAfter(b[:t.dirtyEnd], t.end) || isCompleteWrite(b[:t.dirtyEnd], t.end)
 	}
 	return t
 }
@@ -121,17 +121,19 @@ func walkBatch(b []byte, start int) (batch, bool) {
 		default:
 			return out, false
 		}
-		pos += walFrame + (n+walFrame-1)&^(walFrame-1)
+		pos += walFrame + alignToFrame(n)
 	}
 	return out, false
 }
 
-// validBatchAfter reports whether an intact batch follows the invalid data at the given offset. A
+// hasValidBatchAfter reports whether an intact batch follows the invalid data at the given offset. A
 // batch is written only after the previous one is durable, so no batch can follow an interrupted
 // write.
-func validBatchAfter(b []byte, end int) bool {
+func hasValidBatchAfter(b []byte, end int) bool {
 	for p := max(end, walHeader-walFrame) + walFrame; p+2*walFrame <= len(b); p += walFrame {
-		if b[p] != frameEntry && b[p] != frameIndex || b[p+1]|b[p+2]|b[p+3] != 0 {
+		startsBatch := b[p] == frameEntry || b[p] == frameIndex
+		reserved := b[p+1] | b[p+2] | b[p+3]
+		if !startsBatch || reserved != 0 {
 			continue
 		}
 		if _, ok := scanBatch(b, p); ok {
@@ -141,12 +143,12 @@ func validBatchAfter(b []byte, end int) bool {
 	return false
 }
 
-// completeWrite reports whether the last write, in b[end:], was completed even though its checksum
+// isCompleteWrite reports whether the last write, in b[end:], was completed even though its checksum
 // does not match. A crash or power loss leaves whole sectors unwritten, and unwritten sectors in a
 // new file contain only zeros. If there is no all-zero sector and the write ends with a commit
 // frame, the write was completed and later corrupted. A payload that itself contains an all-zero
 // sector makes the write look interrupted.
-func completeWrite(b []byte, end int) bool {
+func isCompleteWrite(b []byte, end int) bool {
 	if len(b)-end < 2*walFrame || len(b)%walFrame != 0 {
 		return false
 	}
@@ -186,3 +188,6 @@ func allZero(b []byte) bool {
 	}
 	return true
 }
+
+// alignToFrame rounds n up to a multiple of walFrame.
+func alignToFrame(n int) int { return (n + walFrame - 1) &^ (walFrame - 1) }
