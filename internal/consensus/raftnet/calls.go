@@ -61,10 +61,11 @@ func (c *conn) serve(f frame) {
 
 	size := int64(len(f.payload) + requestCost)
 	var work func() ([]byte, error)
-	t := c.m.raft.Load()
-	h := c.m.handlers[f.method].Load()
+	t := c.mux.raft.Load()
+	h := c.mux.handlers[f.method].Load()
+	held := c.held.Add(size)
 	switch {
-	case c.held.Add(size) > maxHeld:
+	case held > maxHeld:
 		work = func() ([]byte, error) { return nil, errBusy }
 	case f.method >= methodAppend && t != nil:
 		work = t.receive(ctx, c, f.method, f.payload)
@@ -74,7 +75,7 @@ func (c *conn) serve(f frame) {
 		work = func() ([]byte, error) { return nil, errNoMethod }
 	}
 
-	c.m.wg.Go(func() {
+	c.mux.wg.Go(func() {
 		defer cancel()
 		resp, err := work()
 		if f.id == 0 && f.method == methodAppend { // nothing waits for the response to a commit notification
@@ -90,9 +91,15 @@ func (c *conn) serve(f frame) {
 			typ = frameError
 			resp = []byte(reasonOf(err.Error()))
 		}
-		if c.held.Add(int64(len(resp))) > 2*maxHeld {
-			c.close(errTooLarge)
-		}
+		c.chargeResponse(int64(len(resp)))
 		c.queue(frame{typ: typ, id: f.id, payload: resp, held: size + int64(len(resp))}, nil)
 	})
+}
+
+// chargeResponse accounts for an unsent response, and closes the connection if the peer is not reading.
+func (c *conn) chargeResponse(bytes int64) {
+	held := c.held.Add(bytes)
+	if held > 2*maxHeld {
+		c.close(errTooLarge)
+	}
 }

@@ -143,7 +143,8 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		}
 
 		conf := raft.DefaultConfig()
-		conf.LocalID, conf.Logger = idOf(id), hclog.NewNullLogger()
+		conf.LocalID = idOf(id)
+		conf.Logger = hclog.NewNullLogger()
 		conf.HeartbeatTimeout = 500 * time.Millisecond
 		conf.ElectionTimeout = 500 * time.Millisecond
 		conf.LeaderLeaseTimeout = 250 * time.Millisecond
@@ -198,7 +199,7 @@ func (c *raftCluster) leader(among ...*node) *node {
 	}
 
 	var l *node
-	await(c.t, "a leader", func() bool {
+	poller.Await(c.t, "a leader", func() bool {
 		for _, n := range among {
 			if n.raft.State() == raft.Leader && n.raft.Apply([]byte("warm"), time.Second).Error() == nil {
 				l = n

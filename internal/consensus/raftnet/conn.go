@@ -30,7 +30,7 @@ const (
 // side sends requests, and the accepting side responds to them in any order. Both sides send a ping
 // every second, so that a dead network can be distinguished from a slow handler.
 type conn struct {
-	m        *Mux
+	mux      *Mux
 	kind     connKind // set only on the dialing side
 	accepted bool     // true if the other side dialed
 	// peer is the other node. On the dialing side, only peer.Directory is set. On the accepting
@@ -43,13 +43,13 @@ type conn struct {
 	raw    atomic.Pointer[net.Conn]
 	wire   wire
 	stream net.Conn      // the TLS connection, or the wire field if TLS is disabled
-	r      *bufio.Reader // reads from the stream field
+	reader *bufio.Reader // reads from the stream field
 	nodes  []string      // node IDs in the peer's certificate, or nil if TLS is off
 
 	started  time.Time
 	link     atomic.Pointer[link] // empty until the directory is known
 	progress timestamp            // when the connection last made progress; see conn.watch
-	transfer timestamp            // when part of a frame last arrived; see conn.transferring
+	transfer timestamp            // when part of a frame last arrived; see conn.recordTransfer
 
 	held     atomic.Int64  // bytes used by requests and responses; see maxHeld
 	snapshot *snapshotBody // the incoming snapshot, which only the reader goroutine uses
@@ -82,8 +82,9 @@ func (c *conn) secure(raw net.Conn) (err error) {
 		_ = raw.Close()
 	}
 
-	c.wire.Conn, c.stream = raw, &c.wire
-	if creds := c.m.cfg.TLS; creds != nil {
+	c.wire.Conn = raw
+	c.stream = &c.wire
+	if creds := c.mux.cfg.TLS; creds != nil {
 		handshake := creds.DialPeer
 		if c.accepted {
 			handshake = creds.AcceptPeer
@@ -95,7 +96,7 @@ func (c *conn) secure(raw net.Conn) (err error) {
 		}
 	}
 
-	c.r = bufio.NewReaderSize(c.stream, 64<<10)
+	c.reader = bufio.NewReaderSize(c.stream, 64<<10)
 	return nil
 }
 
@@ -109,23 +110,26 @@ func (c *conn) validateNode(p Peer) *RejectedError {
 
 // run reads and writes frames until the connection closes, and returns the reason.
 func (c *conn) run() error {
-	c.m.wg.Go(func() { c.close(c.write()) })
+	c.mux.wg.Go(func() {
+		err := c.write()
+		c.close(err)
+	})
 	c.progress.touch()
 	c.ping()
 	c.wire.onProgress = func() {
 		c.reply(frame{typ: frameProgress})
-		c.transferring()
+		c.recordTransfer()
 	}
 
 	close(c.ready)
-	for first, l := true, c.link.Load(); ; first = false {
+	for first := true; ; first = false {
 		c.wire.partial = false
-		f, err := readFrame(c.r, maxMessage)
+		f, err := readFrame(c.reader, maxMessage)
 		if err != nil {
 			return err
 		}
 		if first && c.accepted { // the peer has passed its rollback check
-			c.m.cfg.Runs.Record(c.peer)
+			c.mux.cfg.Runs.Record(c.peer)
 		}
 
 		// A ping does not count as progress, because pings arrive even if the link is down in the
@@ -134,29 +138,37 @@ func (c *conn) run() error {
 			c.progress.touch()
 		}
 
+		isReply := f.typ == frameResponse || f.typ == frameError
 		switch {
 		case f.typ == framePing:
 			c.reply(frame{typ: framePong, id: f.id})
 		case f.typ == framePong:
 			c.measure(c.started.Add(time.Duration(f.id)))
 		case f.typ == frameProgress:
-			c.transferring()
+			c.recordTransfer()
 		case f.typ == frameRequest && c.accepted:
 			c.serve(f)
-		case (f.typ == frameResponse || f.typ == frameError) && !c.accepted:
-			if f.typ == frameResponse && c.kind >= connRaft {
-				l.contact.touch()
-			}
-			c.mu.Lock()
-			response := c.mu.waiting[f.id]
-			delete(c.mu.waiting, f.id)
-			c.mu.Unlock()
-			if response != nil { // the channel is nil if the caller is no longer waiting
-				response <- f
-			}
+		case isReply && !c.accepted:
+			c.deliver(f)
 		default:
 			return fmt.Errorf("unexpected frame type %d: %w", f.typ, errMalformed)
 		}
+	}
+}
+
+// deliver passes a response or an error to the call that waits for it.
+func (c *conn) deliver(f frame) {
+	if f.typ == frameResponse && c.kind >= connRaft {
+		c.link.Load().contact.touch()
+	}
+
+	c.mu.Lock()
+	response := c.mu.waiting[f.id]
+	delete(c.mu.waiting, f.id)
+	c.mu.Unlock()
+
+	if response != nil { // the channel is nil if the caller is no longer waiting
+		response <- f
 	}
 }
 
@@ -166,9 +178,7 @@ func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.st
 // not be reading.
 func (c *conn) reply(f frame) {
 	f.held = requestCost
-	if c.held.Add(f.held) > 2*maxHeld {
-		c.close(errTooLarge)
-	}
+	c.chargeResponse(f.held)
 	c.queue(f, nil)
 }
 
@@ -235,7 +245,7 @@ func (c *conn) queue(f frame, response chan frame) (id uint64) {
 
 // call is an in-flight request.
 type call struct {
-	c        *conn
+	conn     *conn
 	id       uint64
 	response chan frame // receives at most one response
 }
@@ -247,7 +257,8 @@ func (c *conn) send(ctx context.Context, method uint8, req []byte) call {
 		f.budget = min(max(time.Until(d), time.Microsecond), maxBudget)
 	}
 	response := make(chan frame, 1)
-	return call{c: c, id: c.queue(f, response), response: response}
+	id := c.queue(f, response)
+	return call{conn: c, id: id, response: response}
 }
 
 // wait blocks until the response arrives, ctx is done, or the connection closes.
@@ -255,19 +266,23 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 	select {
 	case f := <-k.response:
 		if f.typ == frameError {
-			return nil, &remoteError{k.c.peer.Directory, string(f.payload)}
+			return nil, &remoteError{directory: k.conn.peer.Directory, message: string(f.payload)}
 		}
 		return f.payload, nil
 	case <-ctx.Done():
-	case <-k.c.ctx.Done():
-		ctx = k.c.ctx
+	case <-k.conn.ctx.Done():
+		ctx = k.conn.ctx
 	}
 
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
 
-	delete(k.c.mu.waiting, k.id)
-	queued := len(k.c.mu.queue)
-	k.c.mu.queue = slices.DeleteFunc(k.c.mu.queue, func(f frame) bool { return f.typ == frameRequest && f.id == k.id })
-	return nil, &PeerError{Directory: k.c.peer.Directory, MaybeSent: len(k.c.mu.queue) == queued, Err: context.Cause(ctx)}
+	delete(k.conn.mu.waiting, k.id)
+	queued := len(k.conn.mu.queue)
+	k.conn.mu.queue = slices.DeleteFunc(
+		k.conn.mu.queue,
+		func(f frame) bool { return f.typ == frameRequest && f.id == k.id },
+	)
+	withdrawn := len(k.conn.mu.queue) < queued
+	return nil, &PeerError{Directory: k.conn.peer.Directory, MaybeSent: !withdrawn, Err: context.Cause(ctx)}
 }

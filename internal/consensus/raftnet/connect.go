@@ -21,7 +21,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	}
 
 	var h Hello
-	err := readHandshake(c.r, frameHello, maxHello, &h)
+	err := readHandshake(c.reader, frameHello, maxHello, &h)
 	var why *RejectedError
 	if err == nil {
 		why = m.validateHello(c, h)
@@ -32,7 +32,8 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	w := m.welcome()
 	switch {
 	case why != nil:
-		w.Code, w.Reason = why.Code, reasonOf(why.Reason)
+		w.Code = why.Code
+		w.Reason = reasonOf(why.Reason)
 	case h.To == "":
 		w.Identity, err = m.cfg.Identity()
 		if err != nil {
@@ -150,26 +151,7 @@ func (m *Mux) dial(c *conn) error {
 		Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build,
 		Known: m.cfg.Runs.Known(c.peer.Directory),
 	}
-	w, err := m.greet(c, addr, h)
-	r := (*RejectedError)(nil)
-	if errors.As(err, &r) && m.cfg.OnRejected != nil {
-		m.cfg.OnRejected(r)
-	}
-
-	switch {
-	case err != nil:
-	case w.Peer.Directory != h.To:
-		r = rejected(w.Peer.Node, RejectedDirectory,
-			"node %q with directory %q responded instead", w.Peer.Node, w.Peer.Directory)
-	case w.Cluster != h.Cluster:
-		r = rejected(w.Peer.Node, RejectedCluster, "cluster ID mismatch: local %q, remote %q", h.Cluster, w.Cluster)
-	default:
-		r = m.admit(w.Peer, w.Build, w.Known)
-	}
-
-	if r != nil {
-		err = r
-	}
+	w, err := m.greetDirectory(c, addr, h)
 	if err != nil {
 		m.cfg.Resolver.Unreachable(c.peer.Directory, addr)
 		return fmt.Errorf("dial %s: %w", addr, err)
@@ -177,6 +159,33 @@ func (m *Mux) dial(c *conn) error {
 
 	m.cfg.Runs.Record(w.Peer)
 	return nil
+}
+
+// greetDirectory is like greet, but also requires that the responding node is the one that h addresses,
+// and that this node admits it.
+func (m *Mux) greetDirectory(c *conn, addr string, h Hello) (Welcome, error) {
+	w, err := m.greet(c, addr, h)
+	if rejection, ok := errors.AsType[*RejectedError](err); ok {
+		if m.cfg.OnRejected != nil {
+			m.cfg.OnRejected(rejection)
+		}
+		return w, rejection
+	}
+	if err != nil {
+		return w, err
+	}
+
+	if w.Peer.Directory != h.To {
+		return w, rejected(w.Peer.Node, RejectedDirectory,
+			"node %q with directory %q responded instead", w.Peer.Node, w.Peer.Directory)
+	}
+	if w.Cluster != h.Cluster {
+		return w, rejected(w.Peer.Node, RejectedCluster, "cluster ID mismatch: local %q, remote %q", h.Cluster, w.Cluster)
+	}
+	if rejection := m.admit(w.Peer, w.Build, w.Known); rejection != nil {
+		return w, rejection
+	}
+	return w, nil
 }
 
 // QueryIdentity queries the node at addr. It returns the node's identity and the result of the
@@ -196,7 +205,8 @@ func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, err
 		return errQueryDone
 	})
 	m.mu.Unlock()
-	defer context.AfterFunc(ctx, func() { c.close(context.Cause(ctx)) })()
+	stop := context.AfterFunc(ctx, func() { c.close(context.Cause(ctx)) })
+	defer stop()
 
 	<-c.ctx.Done()
 	if err := context.Cause(c.ctx); !errors.Is(err, errQueryDone) {
@@ -214,13 +224,23 @@ func (m *Mux) greet(c *conn, addr string, h Hello) (w Welcome, err error) {
 	if err != nil {
 		return w, err
 	}
-	if err = c.secure(raw); err == nil {
-		w, err = c.exchange(h)
+	if err := c.secure(raw); err != nil {
+		return w, m.explain(err)
 	}
-	if err != nil && m.cfg.TLS != nil {
-		err = m.cfg.TLS.Explain(err)
+
+	w, err = c.exchange(h)
+	if err != nil {
+		return w, m.explain(err)
 	}
-	return w, err
+	return w, nil
+}
+
+// explain adds advice to a handshake error that the certificates may have caused.
+func (m *Mux) explain(err error) error {
+	if m.cfg.TLS == nil {
+		return err
+	}
+	return m.cfg.TLS.Explain(err)
 }
 
 // exchange sends a Hello and reads the Welcome.
@@ -232,7 +252,7 @@ func (c *conn) exchange(h Hello) (w Welcome, err error) {
 	if _, err := c.stream.Write(b); err != nil {
 		return w, fmt.Errorf("write handshake: %w", err)
 	}
-	if err := readHandshake(c.r, frameWelcome, maxWelcome, &w); err != nil {
+	if err := readHandshake(c.reader, frameWelcome, maxWelcome, &w); err != nil {
 		return w, err
 	}
 

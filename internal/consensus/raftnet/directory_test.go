@@ -116,7 +116,7 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 			other = c.nodes[1]
 		}
 
-		await(t, "all have the log", func() bool {
+		poller.Await(t, "all have the log", func() bool {
 			return other.raft.AppliedIndex() == l.raft.LastIndex() && added.raft.AppliedIndex() == l.raft.LastIndex()
 		})
 
@@ -125,7 +125,11 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		await(t, "the node applies its promotion", func() bool { return added.raft.AppliedIndex() == l.raft.LastIndex() })
+		poller.Await(
+			t,
+			"the node applies its promotion",
+			func() bool { return added.raft.AppliedIndex() == l.raft.LastIndex() },
+		)
 		c.net.HealAll()
 		c.isolate(l)
 		c.leader(other, added)
@@ -149,13 +153,13 @@ func TestTransport_StartElection(t *testing.T) {
 				}
 			}
 
-			await(t, "target has the log", func() bool { return target.raft.LastIndex() == l.raft.LastIndex() })
+			poller.Await(t, "target has the log", func() bool { return target.raft.LastIndex() == l.raft.LastIndex() })
 			start := time.Now()
 			if err := l.trans.StartElection(dirOf(target.id)); err != nil {
 				t.Fatal(err)
 			}
 
-			await(t, "target is the leader", func() bool { return target.raft.State() == raft.Leader })
+			poller.Await(t, "target is the leader", func() bool { return target.raft.State() == raft.Leader })
 			if took := time.Since(start); took > 50*time.Millisecond || target.raft.CurrentTerm() != term+1 {
 				t.Errorf("%s became leader after %v in term %d, want immediately in term %d", target.id, took,
 					target.raft.CurrentTerm(), term+1)
@@ -168,7 +172,7 @@ func TestTransport_StartElection(t *testing.T) {
 		}
 
 		for _, n := range c.nodes {
-			await(t, n.id+" has all writes", func() bool {
+			poller.Await(t, n.id+" has all writes", func() bool {
 				return len(n.fsm.list()) == len(l.fsm.list()) && len(n.fsm.list()) > 100
 			})
 		}

@@ -19,15 +19,15 @@ const (
 // whether that goroutine is processing a message, and for how long. The dispatcher never blocks on
 // Raft. A message stays queued for as long as its sender is waiting for the response.
 type dispatcher struct {
-	t       *Transport
-	waiting []*message
-	current *message // the message that Raft is processing, or nil
-	since   time.Time
-	done    chan raft.RPCResponse // receives Raft's response to the current message
-	timer   *time.Timer
-	armed   bool // whether the timer is running
+	transport *Transport
+	waiting   []*message
+	current   *message // the message that Raft is processing, or nil
+	since     time.Time
+	done      chan raft.RPCResponse // receives Raft's response to the current message
+	timer     *time.Timer
+	armed     bool // whether the timer is running
 
-	// The delayed field contains the pre-vote requests (Raft dissertation, section 9.6) that are
+	// delayed contains the pre-vote requests (Raft dissertation, section 9.6) that are
 	// being held back. A request is held back if this node still follows a leader that the
 	// candidate can no longer reach. hashicorp/raft would reject such a request immediately, and
 	// the candidate would then wait for an election timeout. This node may detect the loss of the
@@ -76,13 +76,14 @@ func (d *dispatcher) run() {
 		var rpc raft.RPC
 		next := d.next()
 		if next != nil {
-			toRaft, rpc = d.t.toRaft, d.offer(next)
+			toRaft = d.transport.toRaft
+			rpc = d.offer(next)
 		}
 
 		d.arm()
 		select {
-		case <-d.t.hasRaft:
-		case m := <-d.t.received:
+		case <-d.transport.hasRaft:
+		case m := <-d.transport.received:
 			d.receive(m)
 		case toRaft <- rpc:
 			d.current = next
@@ -94,7 +95,7 @@ func (d *dispatcher) run() {
 			d.armed = false
 			d.respondToHeartbeats()
 			d.releasePreVotes()
-		case <-d.t.ctx.Done():
+		case <-d.transport.ctx.Done():
 			return
 		}
 	}
@@ -118,10 +119,11 @@ func (d *dispatcher) receive(m *message) {
 		})
 	}
 
-	leader := d.t.status().leader
-	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && d.t.cfg.PreVoteDelay > 0 &&
-		leader != "" && leader != m.from {
-		m.until = time.Now().Add(d.t.cfg.PreVoteDelay)
+	leader := d.transport.status().leader
+	_, isPreVote := m.rpc.Command.(*raft.RequestPreVoteRequest)
+	followsAnother := leader != "" && leader != m.from
+	if isPreVote && followsAnother && d.transport.cfg.PreVoteDelay > 0 {
+		m.until = time.Now().Add(d.transport.cfg.PreVoteDelay)
 		d.delayed = append(d.delayed, m)
 	} else {
 		d.waiting = append(d.waiting, m)
@@ -131,24 +133,33 @@ func (d *dispatcher) receive(m *message) {
 
 // next returns the first waiting message if Raft can receive it now, and nil otherwise.
 func (d *dispatcher) next() *message {
-	for d.current == nil && len(d.waiting) > 0 && d.t.raft.Load() != nil {
-		m, s := d.waiting[0], d.t.status()
+	for d.current == nil && len(d.waiting) > 0 && d.transport.raft.Load() != nil {
+		m := d.waiting[0]
+		s := d.transport.status()
 		switch req := m.rpc.Command.(type) {
 		case *raft.TimeoutNowRequest:
-			if !d.t.cannotLead() && s.follower && s.leader == m.from && (m.term == 0 || m.term == s.term) {
+			fromLeader := s.follower && s.leader == m.from
+			validTerm := m.term == 0 || m.term == s.term
+			if !d.transport.cannotLead() && fromLeader && validTerm {
 				return m
 			}
 			// hashicorp/raft would skip the pre-vote and increment its term immediately.
 			m.rpc.Respond(nil, errNoCandidate)
 		case *raft.InstallSnapshotRequest:
-			if m.offered || req.Term >= s.term && !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
+			if m.offered {
+				return m
+			}
+			if req.Term >= s.term && !d.transport.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
 				return m
 			}
 			// The snapshot is stale, so do not pass it to Raft. If the request's term is outdated,
 			// hashicorp/raft would receive the whole snapshot before rejecting it. Otherwise, the
 			// library would install the snapshot regardless of this node's role, and delete the log
 			// entries that follow it.
-			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: req.Term >= s.term}, nil)
+			m.rpc.Respond(
+				&raft.InstallSnapshotResponse{RPCHeader: d.transport.header(), Term: s.term, Success: req.Term >= s.term},
+				nil,
+			)
 		default:
 			return m
 		}
@@ -170,11 +181,11 @@ func (d *dispatcher) offer(m *message) raft.RPC {
 		m.offered = true
 		switch req := m.rpc.Command.(type) {
 		case *raft.AppendEntriesRequest:
-			skipSnapshot(req, d.t.cfg.Owner.SnapshotEnd())
+			skipSnapshot(req, d.transport.cfg.Owner.SnapshotEnd())
 		case *raft.RequestVoteRequest:
 			req.ID = nil
 		case *raft.RequestPreVoteRequest:
-			req.ID = d.t.anyVoter()
+			req.ID = d.transport.anyVoter()
 		}
 	}
 
@@ -193,7 +204,8 @@ func (d *dispatcher) finish(resp raft.RPCResponse) {
 // arm starts the timer if a heartbeat or a delayed request is waiting.
 func (d *dispatcher) arm() {
 	busy := d.current != nil && slices.ContainsFunc(d.waiting, func(m *message) bool { return m.heartbeat() != nil })
-	if !d.armed && (busy || len(d.delayed) > 0) {
+	needed := busy || len(d.delayed) > 0
+	if needed && !d.armed {
 		d.armed = true
 		d.timer.Reset(pollInterval)
 	}
@@ -209,15 +221,18 @@ func (d *dispatcher) respondToHeartbeats() {
 		return
 	}
 
-	s := d.t.status()
+	s := d.transport.status()
 	d.waiting = slices.DeleteFunc(d.waiting, func(m *message) bool {
 		h := m.heartbeat()
-		response := h != nil && s.follower && m.from == s.leader && h.Term == s.term &&
-			h.ProtocolVersion == raft.ProtocolVersionMax
-		if response {
-			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
+		if h == nil || h.ProtocolVersion != raft.ProtocolVersionMax {
+			return false
 		}
-		return response
+
+		fromLeader := s.follower && m.from == s.leader && h.Term == s.term
+		if fromLeader {
+			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.transport.header(), Term: s.term, Success: true}, nil)
+		}
+		return fromLeader
 	})
 }
 
@@ -228,13 +243,13 @@ func (d *dispatcher) respondToHeartbeats() {
 func (d *dispatcher) releasePreVotes() {
 	now := time.Now()
 	switch {
-	case len(d.delayed) == 0 || d.t.status().leader != "":
+	case len(d.delayed) == 0 || d.transport.status().leader != "":
 		d.leaderless = time.Time{}
 	case d.leaderless.IsZero():
 		d.leaderless = now
 	}
 
-	all := !d.leaderless.IsZero() && now.Sub(d.leaderless) >= d.t.cfg.PreVoteDelay/8
+	all := !d.leaderless.IsZero() && now.Sub(d.leaderless) >= d.transport.cfg.PreVoteDelay/8
 	d.delayed = slices.DeleteFunc(d.delayed, func(m *message) bool {
 		release := all || !now.Before(m.until)
 		if release {

@@ -302,7 +302,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 
 				c.net.HealAll()
 				l = c.leader()
-				await(t, "the node catches up", func() bool { return quiet.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+				poller.Await(t, "the node catches up", func() bool { return quiet.raft.AppliedIndex() >= l.raft.AppliedIndex() })
 
 				// One of the other nodes can be elected with this node's vote.
 				c.isolate(l)
@@ -338,7 +338,7 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 		}
 
 		other.trans.Campaign(dirOf(l.id), term)
-		await(t, "the node is the leader", func() bool { return other.raft.State() == raft.Leader })
+		poller.Await(t, "the node is the leader", func() bool { return other.raft.State() == raft.Leader })
 		_ = probe.Close()
 		c.close()
 	})

@@ -49,16 +49,20 @@ func (fs *followers) update(id raft.ServerID, term uint64, change func(*Follower
 	return *f
 }
 
-// The replicated method records the outcome of sending an append or snapshot that ends at the given
+// recordReplication records the outcome of sending an append or snapshot that ends at the given
 // index.
-func (t *Transport) replicated(id raft.ServerID, term, index uint64, started time.Time, acknowledged bool) {
+func (t *Transport) recordReplication(id raft.ServerID, term, index uint64, started time.Time, acknowledged bool) {
 	t.followers.update(id, term, func(f *Follower) {
-		switch {
-		case acknowledged && index > f.Match:
+		if acknowledged && index > f.Match {
 			f.Match = index
 			f.Progress = time.Now()
 			f.retries = 0
-		case t.cfg.Mux.link(string(id)).transfer.get().After(started) && (index > f.Match || index == f.Snapshot):
+			return
+		}
+
+		transferred := t.cfg.Mux.link(string(id)).transfer.get().After(started)
+		newOrSnapshot := index > f.Match || index == f.Snapshot
+		if transferred && newOrSnapshot {
 			f.retries++
 		}
 	})

@@ -235,8 +235,9 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 
 				_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
 				var rejected *RejectedError
-				if errors.As(err, &rejected) != (tt.code != Accepted) ||
-					(rejected != nil && rejected.Code != tt.code) || err == nil {
+				isRejection := errors.As(err, &rejected)
+				wrongCode := isRejection && rejected.Code != tt.code
+				if isRejection != (tt.code != Accepted) || wrongCode || err == nil {
 					t.Errorf("got error %v, want rejection code %v", err, tt.code)
 				}
 				if d := cmp.Diff([]string{dirOf("n2") + " at " + addrOf("n2")}, resolver.unreachable); d != "" {

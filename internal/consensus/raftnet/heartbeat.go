@@ -37,21 +37,30 @@ func (t *Transport) heartbeat(
 	wait, cancel := context.WithTimeoutCause(expiry, t.heartbeatWait(), errNoResponse)
 	defer cancel()
 
-	c, err := t.connect(wait, id, connRaft)
-	if err == nil {
-		var k call
-		k, err = c.post(expiry, methodAppend, args)
-		if err == nil {
-			err = k.read(wait, resp)
-		}
-	}
+	err := t.sendHeartbeat(wait, expiry, id, args, resp)
 	if errors.Is(err, errNoResponse) && mux.LastContact(string(id)).After(recent) {
-		*resp, err = raft.AppendEntriesResponse{}, nil
+		*resp = raft.AppendEntriesResponse{}
+		err = nil
 	}
 	if !errors.Is(err, errNoResponse) { // a late response must not delay appends
 		t.reachability.set(id, args.Term, err != nil)
 	}
 	return err
+}
+
+// sendHeartbeat is like roundTrip, but the follower receives the deadline of expiry instead of that of wait.
+func (t *Transport) sendHeartbeat(
+	wait, expiry context.Context, id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	c, err := t.connect(wait, id, connRaft)
+	if err != nil {
+		return err
+	}
+	pending, err := c.post(expiry, methodAppend, args)
+	if err != nil {
+		return err
+	}
+	return pending.read(wait, resp)
 }
 
 // receivedHeartbeat records the most recently received heartbeat.

@@ -43,7 +43,8 @@ func encode(message any) ([]byte, error) {
 		}
 	}
 
-	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) // the only type in the pool
+	b := make([]byte, 0, size)
+	enc := encoders.Get().(*codec.Encoder) // the only type in the pool
 	defer encoders.Put(enc)
 
 	enc.ResetBytes(&b)
@@ -57,11 +58,20 @@ func decode(b []byte, message any) error {
 	}
 	dec := decoders.Get().(*codec.Decoder) // the only type in the pool
 	dec.ResetBytes(b)
-	err := dec.Decode(message)
-	if err == nil {
-		decoders.Put(dec)
+	if err := dec.Decode(message); err != nil {
+		return err
 	}
-	return err
+
+	decoders.Put(dec)
+	return nil
+}
+
+// decodeRequest decodes a Raft request into command, and validates it.
+func decodeRequest(b []byte, command any) error {
+	if err := decode(b, command); err != nil {
+		return err
+	}
+	return validate(command)
 }
 
 // post sends a Raft message without waiting for the response.
@@ -134,11 +144,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 		return c.snapshot.take(ctx, req)
 	}
 
-	err := decode(req, m.rpc.Command)
-	if err == nil {
-		err = validate(m.rpc.Command)
-	}
-	if err != nil {
+	if err := decodeRequest(req, m.rpc.Command); err != nil {
 		return func() ([]byte, error) { return nil, fmt.Errorf("invalid Raft message: %w", err) }
 	}
 	if h := m.heartbeat(); h != nil {
@@ -146,7 +152,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	}
 
 	if is, ok := m.rpc.Command.(*raft.InstallSnapshotRequest); ok {
-		c.snapshot = &snapshotBody{c: c, parts: make(chan []byte), gone: ctx.Done()}
+		c.snapshot = &snapshotBody{conn: c, parts: make(chan []byte), gone: ctx.Done()}
 		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
 	}
 
@@ -166,7 +172,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 				return nil, err
 			}
 			if r, ok := a.Response.(*raft.RequestPreVoteResponse); ok && r.Granted {
-				t.grantingPreVote(r.Term)
+				t.beforeGrantingPreVote(r.Term)
 			}
 			return encode(a.Response)
 		case <-ctx.Done():
@@ -212,7 +218,7 @@ const snapshotPart = 512 << 10
 // snapshotBody is an incoming snapshot that arrives in parts. hashicorp/raft reads it on its main
 // goroutine, so a stalled sender must not block the read indefinitely.
 type snapshotBody struct {
-	c     *conn
+	conn  *conn
 	parts chan []byte
 	rest  []byte          // unread bytes of the current part
 	gone  <-chan struct{} // closed when the sender stops waiting
@@ -236,13 +242,13 @@ func (s *snapshotBody) take(ctx context.Context, part []byte) func() ([]byte, er
 // Read implements io.Reader.
 func (s *snapshotBody) Read(p []byte) (int, error) {
 	for len(s.rest) == 0 {
-		limit := s.c.link.Load().stallLimit()
+		limit := s.conn.link.Load().stallLimit()
 		select {
 		case s.rest = <-s.parts:
 		case <-s.gone:
 			return 0, io.ErrUnexpectedEOF
 		case <-time.After(limit):
-			if !s.c.transfer.within(limit) { // the sender responds to pings, but its disk may be hung
+			if !s.conn.transfer.isWithin(limit) { // the sender responds to pings, but its disk may be hung
 				return 0, errStalled
 			}
 		}
@@ -276,12 +282,17 @@ func (t *Transport) sendSnapshot(
 		responded()
 	}()
 
-	for part := make([]byte, snapshotPart); ; {
-		k, end := io.ReadFull(data, part)
-		if end != nil && !errors.Is(end, io.EOF) && !errors.Is(end, io.ErrUnexpectedEOF) {
-			c.close(fmt.Errorf("read snapshot: %w", end))
+	part := make([]byte, snapshotPart)
+	for {
+		n, readErr := io.ReadFull(data, part)
+		atEnd := errors.Is(readErr, io.EOF) || errors.Is(readErr, io.ErrUnexpectedEOF)
+		if readErr != nil && !atEnd {
+			c.close(fmt.Errorf("read snapshot: %w", readErr))
 		}
-		if _, err := c.send(ctx, methodSnapshotPart, part[:k]).wait(ctx); err != nil || end != nil {
+
+		pending := c.send(ctx, methodSnapshotPart, part[:n])
+		_, sendErr := pending.wait(ctx)
+		if sendErr != nil || readErr != nil {
 			return <-done
 		}
 	}

@@ -191,7 +191,7 @@ func (m *Mux) connsOf(match func(*conn) bool) []*conn {
 // start runs the handshake for a new connection and then serves the connection, both in the
 // background. Mux.mu must be held.
 func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
-	c.m = m
+	c.mux = m
 	c.ready = make(chan struct{})
 	c.wake = make(chan struct{}, 1)
 	c.mu.waiting = map[uint64]chan frame{}
@@ -207,10 +207,7 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 	c.link.Store(m.link(c.peer.Directory))
 	m.wg.Go(c.watch)
 	m.wg.Go(func() {
-		err := handshake(c)
-		if err == nil {
-			err = c.run()
-		}
+		err := c.handshakeAndRun(handshake)
 		c.close(err)
 		m.mu.Lock()
 		m.mu.conns = slices.DeleteFunc(m.mu.conns, func(o *conn) bool { return o == c })
@@ -220,6 +217,14 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 		}
 	})
 	return c
+}
+
+// handshakeAndRun serves a new connection, and returns the reason to close it.
+func (c *conn) handshakeAndRun(handshake func(*conn) error) error {
+	if err := handshake(c); err != nil {
+		return err
+	}
+	return c.run()
 }
 
 // accept accepts connections until Close is called.
@@ -295,8 +300,11 @@ func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RejectedError {
 	if err := m.cfg.Runs.Check(p, known); err != nil {
 		return rejected(p.Node, RejectedOldCopy, "%v", err)
 	}
-	if r := m.checkBuild(p.Node, build); r != nil || m.cfg.Admit == nil {
+	if r := m.checkBuild(p.Node, build); r != nil {
 		return r
+	}
+	if m.cfg.Admit == nil {
+		return nil
 	}
 	if err := m.cfg.Admit(p); err != nil {
 		return rejected(p.Node, RejectedDirectory, "%v", err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const (
@@ -76,23 +77,14 @@ func tcpMuxes(t testing.TB) (a, b *Mux) {
 		return m
 	}
 
-	a, b = open("a"), open("b")
+	a = open("a")
+	b = open("b")
 	a.SetCluster(testCluster)
 	b.SetCluster(testCluster)
 	return a, b
 }
 
-// await waits in a bubble until ok returns true.
-func await(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	end := time.Now().Add(time.Minute)
-	for !ok() {
-		if time.Now().After(end) {
-			t.Fatalf("timed out after a minute waiting for: %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
+var poller = testkit.Poller{Timeout: time.Minute, Interval: 5 * time.Millisecond}
 
 func nodeNames(k int) []string {
 	var names []string
@@ -103,4 +95,4 @@ func nodeNames(k int) []string {
 }
 
 // The plain function wraps a non-TLS connection for use with conn.exchange.
-func plain(c net.Conn) *conn { return &conn{stream: c, r: bufio.NewReader(c)} }
+func plain(c net.Conn) *conn { return &conn{stream: c, reader: bufio.NewReader(c)} }

@@ -15,7 +15,7 @@ const notifyAfter = time.Millisecond
 // on its disk. It does not block.
 func (t *Transport) Committed() {
 	t.pipelines.Range(func(_, p any) bool {
-		p.(*pipeline).notifier.committed() // the only type in the map
+		p.(*pipeline).notifier.handleCommit() // the only type in the map
 		return true
 	})
 }
@@ -32,9 +32,9 @@ func (t *Transport) NotifyCommit(directory string) {
 // notifier sends an empty append on a pipeline when the commit index has advanced. hashicorp/raft does
 // this only once per CommitTimeout, which would delay the follower's watches and reads after a write.
 type notifier struct {
-	t     *Transport
-	c     *conn
-	timer *time.Timer // calls notify
+	transport *Transport
+	conn      *conn
+	timer     *time.Timer // calls notify
 
 	// The mutex is held while an append is queued, so that a notice never overtakes the entry that it
 	// refers to.
@@ -44,8 +44,8 @@ type notifier struct {
 	frequent   bool // whether the latest entries were sent less than notifyAfter after a commit
 }
 
-// sent records an append. n.mu must be held.
-func (n *notifier) sent(a *raft.AppendEntriesRequest) {
+// recordAppend records an append. n.mu must be held.
+func (n *notifier) recordAppend(a *raft.AppendEntriesRequest) {
 	n.notice = *a
 	if k := len(a.Entries); k > 0 {
 		n.notice.PrevLogEntry = a.Entries[k-1].Index
@@ -55,7 +55,7 @@ func (n *notifier) sent(a *raft.AppendEntriesRequest) {
 	}
 }
 
-func (n *notifier) committed() {
+func (n *notifier) handleCommit() {
 	n.mu.Lock()
 	wait := n.frequent
 	n.lastCommit = time.Now()
@@ -72,12 +72,12 @@ func (n *notifier) committed() {
 func (n *notifier) notify() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	commit := min(n.t.committed(n.notice.Term), n.notice.PrevLogEntry)
+	commit := min(n.transport.commitIndex(n.notice.Term), n.notice.PrevLogEntry)
 	if commit <= n.notice.LeaderCommitIndex {
 		return
 	}
 	n.notice.LeaderCommitIndex = commit
 	if b, err := encode(&n.notice); err == nil {
-		n.c.queue(frame{typ: frameRequest, method: methodAppend, payload: b}, nil)
+		n.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: b}, nil)
 	}
 }

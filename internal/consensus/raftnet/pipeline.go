@@ -15,11 +15,11 @@ const maxAppendsInFlight = 4
 // unsuccessful response, as the response reader in hashicorp/raft does, so it does not need to
 // deliver responses for later appends. It also notifies the follower of commits; see notifier.
 type pipeline struct {
-	t    *Transport
-	id   raft.ServerID
-	c    *conn            // closed when the pipeline is closed
-	sent chan *appendCall // the appends in flight, except for the one at either end of the channel
-	out  chan raft.AppendFuture
+	transport *Transport
+	id        raft.ServerID
+	conn      *conn            // closed when the pipeline is closed
+	sent      chan *appendCall // the appends in flight, except for the one at either end of the channel
+	out       chan raft.AppendFuture
 
 	notifier notifier
 }
@@ -46,8 +46,9 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 		return nil, err
 	}
 	p := &pipeline{
-		t: t, id: id, c: c, sent: make(chan *appendCall, maxAppendsInFlight-2), out: make(chan raft.AppendFuture, 1),
-		notifier: notifier{t: t, c: c},
+		transport: t, id: id, conn: c,
+		sent: make(chan *appendCall, maxAppendsInFlight-2), out: make(chan raft.AppendFuture, 1),
+		notifier: notifier{transport: t, conn: c},
 	}
 	p.notifier.timer = time.AfterFunc(notifyAfter, p.notifier.notify)
 	t.pipelines.Store(id, p)
@@ -67,24 +68,24 @@ func (p *pipeline) AppendEntries(
 	select {
 	case p.sent <- a:
 		return a, nil
-	case <-p.c.ctx.Done():
-		return nil, context.Cause(p.c.ctx)
+	case <-p.conn.ctx.Done():
+		return nil, context.Cause(p.conn.ctx)
 	}
 }
 
 func (p *pipeline) post(args *raft.AppendEntriesRequest) (call, error) {
-	if p.c.ctx.Err() != nil { // p.sent may still have room
-		return call{}, context.Cause(p.c.ctx)
+	if p.conn.ctx.Err() != nil { // p.sent may still have room
+		return call{}, context.Cause(p.conn.ctx)
 	}
 	p.notifier.mu.Lock()
 	defer p.notifier.mu.Unlock()
 	// A commit since the library built the append was announced only up to the previous append.
-	args.LeaderCommitIndex = max(args.LeaderCommitIndex, p.t.committed(args.Term))
-	if err := p.t.prepare(p.id, args); err != nil {
+	args.LeaderCommitIndex = max(args.LeaderCommitIndex, p.transport.commitIndex(args.Term))
+	if err := p.transport.prepare(p.id, args); err != nil {
 		return call{}, err
 	}
-	p.notifier.sent(args)
-	return p.c.post(p.t.ctx, methodAppend, args)
+	p.notifier.recordAppend(args)
+	return p.conn.post(p.transport.ctx, methodAppend, args)
 }
 
 // Consumer returns a channel that delivers the responses in the order of the appends.
@@ -92,7 +93,7 @@ func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.out }
 
 // Close closes the connection and fails all pending calls.
 func (p *pipeline) Close() error {
-	p.c.close(errClosed)
+	p.conn.close(errClosed)
 	return nil
 }
 
@@ -103,8 +104,8 @@ func (p *pipeline) Close() error {
 func (p *pipeline) receive() {
 	last := &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
 	defer func() {
-		p.c.close(errClosed)
-		p.t.pipelines.CompareAndDelete(p.id, p)
+		p.conn.close(errClosed)
+		p.transport.pipelines.CompareAndDelete(p.id, p)
 		p.notifier.timer.Stop()
 		select {
 		case <-p.out: // make room for the final response (only this goroutine sends on the channel)
@@ -117,12 +118,12 @@ func (p *pipeline) receive() {
 		var a *appendCall
 		select {
 		case a = <-p.sent:
-		case <-p.c.ctx.Done():
+		case <-p.conn.ctx.Done():
 			return
 		}
 
-		a.err = a.read(p.t.ctx, a.resp)
-		p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
+		a.err = a.read(p.transport.ctx, a.resp)
+		p.transport.recordReplication(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
 		if a.err != nil || !a.resp.Success {
 			last = a
 			return
@@ -130,7 +131,7 @@ func (p *pipeline) receive() {
 
 		select {
 		case p.out <- a:
-		case <-p.c.ctx.Done():
+		case <-p.conn.ctx.Done():
 			return
 		}
 	}

@@ -133,14 +133,14 @@ func TestTransport_CommittedInTerm(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
 		term := l.raft.CurrentTerm()
-		if got := l.trans.committed(term); got == 0 || got != l.raft.CommitIndex() {
+		if got := l.trans.commitIndex(term); got == 0 || got != l.raft.CommitIndex() {
 			t.Errorf("committed() on the leader = %d, want its commit index", got)
 		}
-		if got := l.trans.committed(term - 1); got != 0 {
+		if got := l.trans.commitIndex(term - 1); got != 0 {
 			t.Errorf("committed() for an earlier term = %d, want 0", got)
 		}
 
-		if got := c.others(l)[0].trans.committed(term); got != 0 {
+		if got := c.others(l)[0].trans.commitIndex(term); got != 0 {
 			t.Errorf("committed() on a follower = %d, want 0", got)
 		}
 		c.close()

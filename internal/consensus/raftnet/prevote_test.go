@@ -17,7 +17,7 @@ func delaying(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
 	leader = c.leader()
 	voter = c.others(leader)[0]
 	candidate = c.others(leader)[1]
-	await(t, "both have the log", func() bool {
+	poller.Await(t, "both have the log", func() bool {
 		return voter.raft.AppliedIndex() == leader.raft.LastIndex() &&
 			candidate.raft.AppliedIndex() == leader.raft.LastIndex()
 	})

@@ -30,8 +30,8 @@ type timestamp struct{ at atomic.Pointer[time.Time] }
 
 func (t *timestamp) touch() { t.at.Store(new(time.Now())) }
 
-// The "within" method reports whether the timestamp was updated less than d ago.
-func (t *timestamp) within(d time.Duration) bool { return time.Since(t.get()) < d }
+// isWithin reports whether the timestamp was updated less than d ago.
+func (t *timestamp) isWithin(d time.Duration) bool { return time.Since(t.get()) < d }
 
 func (t *timestamp) get() time.Time {
 	if at := t.at.Load(); at != nil {
@@ -68,7 +68,7 @@ func (c *conn) measure(sent time.Time) {
 }
 
 func (l *link) rtt() time.Duration {
-	if !l.measured.within(sampleLifetime) && !l.transfer.within(sampleLifetime) {
+	if !l.measured.isWithin(sampleLifetime) && !l.transfer.isWithin(sampleLifetime) {
 		return 0
 	}
 	return l.roundTrip.Get()
@@ -104,7 +104,8 @@ func (c *conn) watch() {
 	for {
 		l := c.link.Load()
 		limit := l.stallLimit()
-		if (c.kind == connRaft || c.kind == connAppends) && !l.transfer.within(stallAfter) {
+		urgent := c.kind == connRaft || c.kind == connAppends
+		if urgent && !l.transfer.isWithin(stallAfter) {
 			limit -= stallAfter - raftStallAfter
 		}
 
@@ -122,14 +123,14 @@ func (c *conn) watch() {
 	}
 }
 
-// The transferring method records that either side of the connection has received part of a frame.
-func (c *conn) transferring() {
+// recordTransfer records that either side of the connection has received part of a frame.
+func (c *conn) recordTransfer() {
 	l := c.link.Load()
 	c.progress.touch()
 	c.transfer.touch()
 	l.transfer.touch()
 	l.contact.touch()
-	if t := c.m.raft.Load(); t != nil {
+	if t := c.mux.raft.Load(); t != nil {
 		t.repeatHeartbeat(c.peer.Directory)
 	}
 }

@@ -25,7 +25,7 @@ func TestTransport_BackAfterLongAbsence(t *testing.T) {
 
 			back := time.Now()
 			c.net.HealAll()
-			await(t, "the node catches up", func() bool { return away.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+			poller.Await(t, "the node catches up", func() bool { return away.raft.AppliedIndex() >= l.raft.AppliedIndex() })
 
 			// A message that was in flight when the network healed may have to time out first, and
 			// the next heartbeat is sent up to half a heartbeat timeout later.

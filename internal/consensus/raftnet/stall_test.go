@@ -85,7 +85,7 @@ func TestConn_SlowTransferIsNotAStall(t *testing.T) {
 		n.Throttle("a", "b", 20_000)
 		n.Throttle("b", "a", 20_000)
 		start := time.Now()
-		if _, err := dialed.m.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, 500_000)); err != nil ||
+		if _, err := dialed.mux.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, 500_000)); err != nil ||
 			time.Since(start) < 400*time.Second {
 			t.Errorf("Call() = %v after %s, want success after at least 400s", err, time.Since(start))
 		}

@@ -124,7 +124,8 @@ func TestTLS_Impersonation(t *testing.T) {
 		n := memnet.New()
 		received := 0
 		here := newMux(t, n, "n1", func(c *MuxConfig) {
-			c.TLS, c.OnRejected = certified(t, ca, "n1", true), func(r *RejectedError) {
+			c.TLS = certified(t, ca, "n1", true)
+			c.OnRejected = func(r *RejectedError) {
 				if r.Code != RejectedCertificate {
 					received++
 				}
@@ -132,7 +133,8 @@ func TestTLS_Impersonation(t *testing.T) {
 		})
 
 		newMux(t, n, "n2", func(c *MuxConfig) {
-			c.TLS, c.Admit = certified(t, ca, "n3", true), func(Peer) error { return &RejectedError{Code: RejectedOldCopy} }
+			c.TLS = certified(t, ca, "n3", true)
+			c.Admit = func(Peer) error { return &RejectedError{Code: RejectedOldCopy} }
 		})
 
 		_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
@@ -224,6 +226,6 @@ func TestTLS_Cluster(t *testing.T) {
 				t.Fatalf("%s: %v", id, err)
 			}
 		}
-		await(t, "the node reconnects", func() bool { return slices.Contains(lost.fsm.list(), "without it") })
+		poller.Await(t, "the node reconnects", func() bool { return slices.Contains(lost.fsm.list(), "without it") })
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Raft is the subset of *raft.Raft that a Transport uses. Its methods do not block.
@@ -101,9 +103,9 @@ func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
 	t.followers.byID = map[raft.ServerID]*Follower{}
 	t.ctx, t.stop = context.WithCancel(context.Background())
-	f := &dispatcher{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
-	f.timer.Stop()
-	t.wg.Go(f.run)
+	d := &dispatcher{transport: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
+	d.timer.Stop()
+	t.wg.Go(d.run)
 	cfg.Mux.raft.Store(t)
 	return t
 }
@@ -149,10 +151,10 @@ func (t *Transport) anyVoter() []byte {
 	return nil
 }
 
-// The committed method returns the index up to which a follower may commit, or 0 if this node is
+// commitIndex returns the index up to which a follower may commit, or 0 if this node is
 // not the leader of the given term. It reads the commit index before it checks the term, because a
 // later term may have committed entries that conflict with the followers' entries from this term.
-func (t *Transport) committed(term uint64) uint64 {
+func (t *Transport) commitIndex(term uint64) uint64 {
 	r := t.raft.Load()
 	if r == nil {
 		return 0
@@ -299,7 +301,7 @@ func (t *Transport) AppendEntries(
 
 	start := time.Now()
 	err := t.roundTrip(t.ctx, id, connAppends, methodAppend, args, resp)
-	t.replicated(id, args.Term, lastIndex(args), start, err == nil && resp.Success)
+	t.recordReplication(id, args.Term, lastIndex(args), start, err == nil && resp.Success)
 	if err != nil {
 		t.reachability.set(id, args.Term, true)
 	}
@@ -316,23 +318,16 @@ func (t *Transport) RequestVote(
 	return t.roundTrip(t.ctx, id, connRaft, methodVote, args, resp)
 }
 
-// grantingPreVote is called before this node sends a response that grants a pre-vote.
+// beforeGrantingPreVote is called before this node sends a response that grants a pre-vote.
 // hashicorp/raft also grants a pre-vote for its current term, even if this node has just become a
 // candidate in that term. In that case, the response is delayed so that this node's own vote
 // request arrives first. Otherwise, the recipient would become a second candidate.
-func (t *Transport) grantingPreVote(term uint64) {
+func (t *Transport) beforeGrantingPreVote(term uint64) {
 	if term > t.status().term {
 		t.preVoteGranted.touch()
 		return
 	}
-	t.sleep(t.cfg.PreVoteDelay / 4)
-}
-
-func (t *Transport) sleep(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-t.ctx.Done():
-	}
+	_ = platform.Sleep(t.ctx, t.cfg.PreVoteDelay/4) // Close only shortens the delay
 }
 
 // RequestPreVote sends a pre-vote request (Raft dissertation, section 9.6). If this node has
@@ -343,7 +338,8 @@ func (t *Transport) RequestPreVote(
 	id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
 	if t.cfg.VoteLatency != nil {
-		t.sleep(time.Until(t.preVoteGranted.get().Add(t.cfg.VoteLatency())))
+		voteExpected := t.preVoteGranted.get().Add(t.cfg.VoteLatency())
+		_ = platform.Sleep(t.ctx, time.Until(voteExpected)) // Close only shortens the delay
 	}
 	if t.noCandidate.Load() {
 		return errNoCandidate
@@ -379,7 +375,7 @@ func (t *Transport) InstallSnapshot(
 	})
 
 	err := t.sendSnapshot(id, args, resp, data)
-	t.replicated(id, args.Term, args.LastLogIndex, start, err == nil && resp.Success)
+	t.recordReplication(id, args.Term, args.LastLogIndex, start, err == nil && resp.Success)
 	if err != nil {
 		t.reachability.set(id, args.Term, true)
 	}

@@ -47,13 +47,13 @@ func TestTransport_Cluster_PartitionedLeader(t *testing.T) {
 		term := l.raft.CurrentTerm()
 		time.Sleep(30 * time.Second)
 		c.net.HealAll()
-		await(t, "old leader follows", func() bool { return old.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+		poller.Await(t, "old leader follows", func() bool { return old.raft.AppliedIndex() >= l.raft.AppliedIndex() })
 		if got := l.raft.CurrentTerm(); got != term || l.raft.State() != raft.Leader {
 			t.Errorf("after healing: term %d, state %v, want term %d and Leader", got, l.raft.State(), term)
 		}
 
 		for _, n := range c.nodes {
-			await(t, n.id+" agrees", func() bool { return cmp.Equal(n.fsm.list(), l.fsm.list()) })
+			poller.Await(t, n.id+" agrees", func() bool { return cmp.Equal(n.fsm.list(), l.fsm.list()) })
 		}
 		c.close()
 	})
@@ -410,7 +410,7 @@ func TestTransport_BlockOutbound(t *testing.T) {
 		}
 
 		l.trans.BlockOutbound(false)
-		await(t, "blocked node follows", func() bool { return l.raft.AppliedIndex() >= next.raft.AppliedIndex() })
+		poller.Await(t, "blocked node follows", func() bool { return l.raft.AppliedIndex() >= next.raft.AppliedIndex() })
 		c.close()
 	})
 }
@@ -484,7 +484,11 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 		_ = r.Close()
 		write(64, maxMessage/60) // hashicorp/raft would send these in a single oversized append
 		c.net.HealAll()
-		await(t, "the follower to catch up", func() bool { return behind.raft.AppliedIndex() == l.raft.AppliedIndex() })
+		poller.Await(
+			t,
+			"the follower to catch up",
+			func() bool { return behind.raft.AppliedIndex() == l.raft.AppliedIndex() },
+		)
 		if got := behind.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(meta.Index) {
 			t.Errorf("last snapshot index = %s, want %d", got, meta.Index)
 		}
@@ -507,7 +511,7 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 			return testOwner{synced: func(i uint64) uint64 { return min(i, limit.Load()) }}
 		}})
 		l := c.leader()
-		await(t, "all nodes have the entry", func() bool {
+		poller.Await(t, "all nodes have the entry", func() bool {
 			return c.others(l)[0].raft.AppliedIndex() == l.raft.LastIndex() &&
 				c.others(l)[1].raft.AppliedIndex() == l.raft.LastIndex()
 		})
@@ -527,7 +531,7 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 		}
 
 		limit.Store(math.MaxUint64)
-		await(t, "all nodes apply the entry", func() bool {
+		poller.Await(t, "all nodes apply the entry", func() bool {
 			return c.others(l)[0].raft.AppliedIndex() > synced && c.others(l)[1].raft.AppliedIndex() > synced
 		})
 
