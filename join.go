@@ -8,7 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -96,7 +96,7 @@ func (s *Server) keepVote() {
 			promote := func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) }
 			promoteWhenSteady(s.ctx, s.cfg.Logger, ready, promote)
 		}
-		if consensus.Sleep(s.ctx, joinSteady/2) != nil {
+		if platform.Sleep(s.ctx, joinSteady/2) != nil {
 			return
 		}
 	}
@@ -139,7 +139,7 @@ func retryUntilDone(
 			return
 		}
 
-		if consensus.Sleep(ctx, joinPause) != nil {
+		if platform.Sleep(ctx, joinPause) != nil {
 			return
 		}
 	}

@@ -143,7 +143,7 @@ func (p *packer) proposeLocked() {
 		p.mu.Unlock()
 
 		sealed := raft.Log{Data: entry.Seal(), Extensions: tags}
-		err := p.replica.ProposeLog(sealed, func(response any, err error) { p.handleOutcome(b, now, response, err) })
+		err := p.replica.Propose(sealed, func(response any, err error) { p.handleOutcome(b, now, response, err) })
 
 		p.mu.Lock()
 		if err != nil {

@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -34,7 +35,7 @@ type addressBook struct {
 	changed chan struct{} // capacity 1
 	writing sync.Mutex    // held while the file is being saved
 
-	mu    sync.Mutex          // guards the fields below
+	mu    sync.Mutex          // protects the fields below
 	known map[string]*contact // by directory ID
 	dirty bool                // whether there are unsaved changes
 }
@@ -72,6 +73,24 @@ func decodeAddressBook(data []byte) ([]contact, error) {
 	return content.Contacts, nil
 }
 
+func readAddressBook(path string) ([]contact, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return decodeAddressBook(data)
+}
+
+func writeAddressBook(path string, list []contact) error {
+	data, err := json.MarshalIndent(addressBookContent{Contacts: list, Sum: addressBookSum(list)}, "", "  ")
+	if err != nil {
+		return err
+	}
+
+	// No failpoint is needed, because a lost address book is repopulated.
+	return platform.AtomicFile{Path: path, SoleWriter: true}.Replace(append(data, '\n'))
+}
+
 // openAddressBook reads the address book from the data directory. If the file is corrupt, it starts
 // with an empty address book, which is repopulated as peers connect.
 func openAddressBook(cfg *Config) *addressBook {
@@ -79,11 +98,7 @@ func openAddressBook(cfg *Config) *addressBook {
 		path: filepath.Join(cfg.Dir, addressBookFile), log: cfg.Logger, initial: cfg.InitialCluster,
 		known: map[string]*contact{}, changed: make(chan struct{}, 1),
 	}
-	data, err := os.ReadFile(b.path)
-	var list []contact
-	if err == nil {
-		list, err = decodeAddressBook(data)
-	}
+	list, err := readAddressBook(b.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Warn("failed to read the address book; starting with an empty one", "error", err)
 	}
@@ -105,9 +120,9 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	}
 }
 
-// The runs method returns the runs of a directory that this replica has recorded. Unless the
+// knownRuns returns the runs of a directory that this replica has recorded. Unless the
 // directory was rolled back, its run history contains all of them.
-func (b *addressBook) runs(directory string) raftnet.KnownRuns {
+func (b *addressBook) knownRuns(directory string) raftnet.KnownRuns {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.known[directory]; c != nil {
@@ -141,13 +156,22 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	switch c := b.known[p.Directory]; {
 	case c == nil:
 		b.known[p.Directory] = &contact{Peer: p}
-	case c.Run.Number < p.Run.Number, c.Run.Number == p.Run.Number && c.Run.Token == 0 && p.Run.Token != 0:
+	case supersedes(p.Run, c.Run):
 		c.Peer = p
 		c.useInitial = false
 	default:
 		return
 	}
 	b.markChangedLocked()
+}
+
+// supersedes reports whether run is later than old, or is the same run and has since passed the
+// rollback check.
+func supersedes(run, old raftnet.Run) bool {
+	if run.Number != old.Number {
+		return run.Number > old.Number
+	}
+	return old.Token == 0 && run.Token != 0
 }
 
 // resolve returns the next address to try for a member. m may have a directory ID but no node ID.
@@ -161,15 +185,18 @@ func (b *addressBook) resolve(m Member) (addr string, ok bool) {
 		m.ID = c.Node
 	}
 	initial, configured := b.initial[m.ID]
-	if c != nil && !(c.useInitial && configured) {
-		return c.Addr, true
+	if c == nil {
+		return initial, configured
 	}
-	return initial, configured
+	if c.useInitial && configured {
+		return initial, true
+	}
+	return c.Addr, true
 }
 
-// The unreachable method records that a connection to addr failed. If the directory has another
+// recordFailure records that a connection to addr failed. If the directory has another
 // address, that address is tried next.
-func (b *addressBook) unreachable(directory, addr string) {
+func (b *addressBook) recordFailure(directory, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.known[directory]; c != nil {
@@ -225,12 +252,7 @@ func (b *addressBook) save(members []Member) error {
 		return nil
 	}
 
-	data, err := json.MarshalIndent(addressBookContent{list, addressBookSum(list)}, "", "  ")
-	if err == nil {
-		// No failpoint is needed, because a lost address book is repopulated.
-		err = writeDurable(b.path, append(data, '\n'), "")
-	}
-	if err != nil {
+	if err := writeAddressBook(b.path, list); err != nil {
 		b.mu.Lock()
 		b.dirty = true
 		b.mu.Unlock()
@@ -252,7 +274,7 @@ func (r *resolver) Resolve(directory string) (string, bool) {
 }
 
 // Unreachable implements raftnet.Resolver.
-func (r *resolver) Unreachable(directory, addr string) { r.addrs.unreachable(directory, addr) }
+func (r *resolver) Unreachable(directory, addr string) { r.addrs.recordFailure(directory, addr) }
 
 // resolvingNetwork dials through a cache of names.
 type resolvingNetwork struct {

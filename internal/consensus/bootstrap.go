@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -59,7 +60,8 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if wait == "" {
-			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() && !r.cfg.NewAddress && !waited {
+			alone := len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID()
+			if alone && !r.cfg.NewAddress && !waited {
 				if err := r.awaitExistingCluster(ctx); err != nil {
 					return err
 				}
@@ -67,28 +69,33 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 				continue // a cluster may have connected in the meantime, in order to add this node
 			}
 
-			// Until the node receives the log, the address book is its only record of the members.
-			if err := r.addrs.save(nil); err != nil {
-				return err
-			}
-
-			return r.dir.change(func(id *identity) {
-				id.Cluster = cluster
-				id.Initial = initial
-			})
+			return r.bindDirectory(cluster, initial)
 		}
 		if wait != last {
 			r.log.Info("waiting", "for", wait)
 			last = wait
 			if r.cfg.OnWait != nil {
-				r.cfg.OnWait(wait, wait == waitFor(missing))
+				r.cfg.OnWait(wait, wait == describeMissing(missing))
 			}
 		}
 
-		if err := Sleep(ctx, queryInterval); err != nil {
+		if err := platform.Sleep(ctx, queryInterval); err != nil {
 			return fmt.Errorf("waiting for %s: %w", wait, err)
 		}
 	}
+}
+
+// bindDirectory durably records the cluster that the directory belongs to.
+func (r *Replica) bindDirectory(cluster string, initial map[string]string) error {
+	// Until the node receives the log, the address book is its only record of the members.
+	if err := r.addrs.save(nil); err != nil {
+		return err
+	}
+
+	return r.dir.change(func(id *identity) {
+		id.Cluster = cluster
+		id.Initial = initial
+	})
 }
 
 // queryInitialMembers concurrently queries the other initial members. It also queries every node
@@ -101,17 +108,17 @@ func (r *Replica) queryInitialMembers(
 	type endpoint struct{ id, addr string }
 	type reply struct {
 		endpoint
-		a   introduction
-		err error
+		intro introduction
+		err   error
 	}
 
 	endpoints := map[endpoint]bool{}
 	for id, addr := range r.cfg.InitialCluster {
-		endpoints[endpoint{id, addr}] = true
+		endpoints[endpoint{id: id, addr: addr}] = true
 	}
 
 	for _, m := range r.addrs.contacts() {
-		endpoints[endpoint{m.ID, r.Address(m)}] = true
+		endpoints[endpoint{id: m.ID, addr: r.Address(m)}] = true
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -120,13 +127,18 @@ func (r *Replica) queryInitialMembers(
 	ch := make(chan reply, len(endpoints))
 	sent := 0
 	for p := range endpoints {
-		if p.id != r.cfg.ID && r.Go(func() {
-			a, err := r.queryIdentity(ctx, p.addr)
-			if err == nil && a.Node != p.id {
-				err = fmt.Errorf("found node %s at %s, expected node %s", a.Node, p.addr, p.id)
+		if p.id == r.cfg.ID {
+			continue
+		}
+
+		started := r.Go(func() {
+			intro, err := r.queryIdentity(ctx, p.addr)
+			if err == nil && intro.Node != p.id {
+				err = fmt.Errorf("found node %s at %s, expected node %s", intro.Node, p.addr, p.id)
 			}
-			ch <- reply{p, a, err}
-		}) {
+			ch <- reply{endpoint: p, intro: intro, err: err}
+		})
+		if started {
 			sent++
 		}
 	}
@@ -134,20 +146,20 @@ func (r *Replica) queryInitialMembers(
 	responses = map[string]introduction{}
 	failed := map[string]error{}
 	for range sent {
-		a := <-ch
+		got := <-ch
 		var rejected *raftnet.RejectedError
-		if errors.As(a.err, &rejected) && rejected.Code == raftnet.RejectedBuild {
+		if errors.As(got.err, &rejected) && rejected.Code == raftnet.RejectedBuild {
 			err = fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, rejected)
 		}
-		if a.err != nil {
-			failed[a.id] = a.err
+		if got.err != nil {
+			failed[got.id] = got.err
 			continue
 		}
 
-		if known, twice := responses[a.id]; !twice || known.Commit < a.a.Commit {
-			responses[a.id] = a.a
+		if known, twice := responses[got.id]; !twice || known.Commit < got.intro.Commit {
+			responses[got.id] = got.intro
 		}
-		r.addrs.learn(append(a.a.Members, a.a.Peer)...)
+		r.addrs.learn(append(got.intro.Members, got.intro.Peer)...)
 	}
 
 	for id, addr := range r.cfg.InitialCluster {
@@ -187,9 +199,12 @@ func (r *Replica) decide(
 		newest = max(newest, a.Commit)
 	}
 
+	// An initial member first waits for the missing ones, which may know it.
+	mustBeAdded := len(missing) == 0 || !isInitial
 	for _, peer := range slices.Sorted(maps.Keys(responses)) {
 		a := responses[peer]
-		if !a.HasLog || len(a.Members) > 0 && a.Commit < newest {
+		lagging := len(a.Members) > 0 && a.Commit < newest
+		if !a.HasLog || lagging {
 			continue
 		}
 
@@ -209,7 +224,7 @@ func (r *Replica) decide(
 			return a.Cluster, a.Initial, "", nil
 		case len(a.Members) == 0:
 			wait = "node " + peer + " to start"
-		case wait == "" && (len(missing) == 0 || !isInitial):
+		case wait == "" && mustBeAdded:
 			wait = fmt.Sprintf("'stave cluster add %s=%s' (cluster %s does not know this node)", r.cfg.ID,
 				r.cfg.Advertise, a.Cluster)
 		}
@@ -222,7 +237,7 @@ func (r *Replica) decide(
 		return "", nil, "a member of the cluster among " +
 			strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), nil
 	case len(missing) > 0:
-		return "", nil, waitFor(missing), nil
+		return "", nil, describeMissing(missing), nil
 	}
 
 	initial = map[string]string{r.cfg.ID: own}
@@ -234,8 +249,10 @@ func (r *Replica) decide(
 	return clusterID(initial), initial, "", nil
 }
 
-// waitFor returns a message that lists the initial members that have not responded yet.
-func waitFor(missing []string) string { return "the initial members " + strings.Join(missing, ", ") }
+// describeMissing returns a message that lists the initial members that have not responded yet.
+func describeMissing(missing []string) string {
+	return "the initial members " + strings.Join(missing, ", ")
+}
 
 // replaceCommands returns instructions for giving this node a new data directory.
 func (r *Replica) replaceCommands() string {
@@ -256,7 +273,10 @@ func (r *Replica) bootstrap() error {
 	if err != nil {
 		return fmt.Errorf("read last log index: %w", err)
 	}
-	if snapshot, _ := r.snaps.newest(); last > 0 || snapshot > 0 || initial[r.cfg.ID] != r.dir.identity().Directory {
+	snapshot, _ := r.snaps.newest()
+	hasState := last > 0 || snapshot > 0
+	isInitial := initial[r.cfg.ID] == r.dir.identity().Directory
+	if hasState || !isInitial {
 		return nil
 	}
 
@@ -306,9 +326,11 @@ func (r *Replica) introduce() ([]byte, error) {
 	id := r.dir.identity()
 	// Until the log has been opened, assume that the directory has a log if it belongs to a
 	// cluster.
-	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()}
+	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.isBound()}
 	if i := r.current.Load(); i != nil {
-		out.HasLog, out.HasLeader, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()
+		out.HasLog = r.lastIndex() > 0
+		out.HasLeader = r.Leader() != ""
+		out.Commit = i.raft.CommitIndex()
 		for _, m := range i.members() {
 			out.Members = append(out.Members, r.addrs.peer(m))
 		}
@@ -317,13 +339,15 @@ func (r *Replica) introduce() ([]byte, error) {
 }
 
 // queryIdentity requests the introduction of the node at addr.
-func (r *Replica) queryIdentity(ctx context.Context, addr string) (a introduction, err error) {
-	p, data, err := r.mux.QueryIdentity(ctx, addr)
-	if err == nil {
-		err = json.Unmarshal(data, &a)
+func (r *Replica) queryIdentity(ctx context.Context, addr string) (introduction, error) {
+	peer, data, err := r.mux.QueryIdentity(ctx, addr)
+	intro := introduction{Peer: clearRunToken(peer)} // a node also identifies itself when it rejects the query
+	if err != nil {
+		return intro, err
 	}
-	a.Peer = unchecked(p)
-	return a, err
+
+	err = json.Unmarshal(data, &intro)
+	return intro, err
 }
 
 // ignoredMembers returns a warning if this node once started a cluster alone, and is now configured as one of

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"slices"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // When the leader's process exits, followers replace it without waiting for a timeout. Safety does
@@ -16,27 +18,36 @@ import (
 // different times.
 const refusedWithin = 100 * time.Millisecond
 
-// lostConnection is called whenever a connection to another directory closes.
+// handleLostConnection is called whenever a connection to another directory closes.
 //
 // A silent leader may be slow, partitioned or dead, so followers normally wait for a timeout before
 // replacing it. A process exit, however, can be detected immediately: its connections close, and
 // its host refuses new ones. A single goroutine checks for this, and checks again if more
 // connections were lost in the meantime.
-func (r *Replica) lostConnection(directory string) {
+func (r *Replica) handleLostConnection(directory string) {
 	i := r.current.Load()
 	if i == nil {
 		return
 	}
-	if _, _, leader := i.view(); leader != directory || r.lost.Add(1) > 1 {
+	if _, _, leader := i.view(); leader != directory {
 		return
 	}
-	if !r.Go(func() {
-		for more := true; more; {
+
+	unhandled := r.lost.Add(1)
+	if unhandled > 1 { // the goroutine is already running
+		return
+	}
+
+	started := r.Go(func() {
+		for {
 			seen := r.lost.Load()
 			r.campaign(i)
-			more = !r.lost.CompareAndSwap(seen, 0)
+			if r.lost.CompareAndSwap(seen, 0) {
+				return
+			}
 		}
-	}) {
+	})
+	if !started {
 		r.lost.Store(0)
 	}
 }
@@ -48,12 +59,15 @@ func (r *Replica) campaign(i *instance) {
 	p := i.position()
 	voters := Voters(i.members())
 	own, votes := find(voters, func(m Member) bool { return m.Directory == r.DirectoryID() })
-	if !p.Follows || p.Leader == "" || !votes || !r.leaderExited(i, p.Leader) {
+	if !p.Follows || p.Leader == "" || !votes {
+		return
+	}
+	if !r.leaderExited(i, p.Leader) {
 		return
 	}
 
+	// Read the position again, because the log may have grown.
 	before := p
-	// read the position again, because the log may have grown
 	p = i.position()
 	if !p.Follows || p.Leader != before.Leader || p.Term != before.Term {
 		return
@@ -66,13 +80,13 @@ func (r *Replica) campaign(i *instance) {
 	agree := 1
 	req, _ := json.Marshal(p) // numbers and strings always encode
 	for a := range r.Broadcast(ctx, others, methodCampaign, req) {
-		switch {
-		case a.Err != nil:
-		case string(a.Data) != "true":
-			return
-		default:
-			agree++
+		if a.Err != nil {
+			continue
 		}
+		if string(a.Data) != "true" {
+			return
+		}
+		agree++
 	}
 
 	if agree > len(voters)/2 {
@@ -86,7 +100,10 @@ func (r *Replica) leaderExited(i *instance, leader string) bool {
 	ctx, cancel := context.WithTimeout(r.ctx, refusedWithin)
 	defer cancel()
 	for !r.mux.Exited(ctx, leader) {
-		if _, _, now := i.view(); now != leader && now != "" || Sleep(ctx, refusedWithin/5) != nil {
+		if _, _, now := i.view(); now != leader && now != "" {
+			return false
+		}
+		if platform.Sleep(ctx, refusedWithin/5) != nil {
 			return false
 		}
 	}
@@ -99,21 +116,28 @@ func (r *Replica) leaderExited(i *instance, leader string) bool {
 func (r *Replica) serveCampaign(_ context.Context, from Member, req []byte) ([]byte, error) {
 	var p position
 	i := r.current.Load()
-	if err := json.Unmarshal(req, &p); err != nil || i == nil {
+	if err := json.Unmarshal(req, &p); err != nil {
 		return nil, err
+	}
+	if i == nil {
+		return nil, nil // an empty response counts as false
 	}
 	if !r.leaderExited(i, p.Leader) {
 		return []byte("false"), nil
 	}
 
 	own := i.position()
-	if own.Term > p.Term || !own.Follows && !r.terms.has(^blocker(0)) {
+	campaignsOrLeads := !own.Follows && !r.terms.has(anyBlocker)
+	if own.Term > p.Term || campaignsOrLeads {
 		return []byte("false"), nil
 	}
 
-	// A replica that has just started cannot campaign until it knows the leader.
-	if own.Follows && own.Leader == p.Leader && own.before(p, r.cfg.ID < from.ID) || own.Follows && own.longer(p) {
-		r.lostConnection(p.Leader)
+	// Between equal logs, the lower node ID wins. However, a replica that has just started cannot campaign
+	// until it knows the leader.
+	winsTie := own.Leader == p.Leader && !p.hasNewerLog(own) && r.cfg.ID < from.ID
+	betterCandidate := own.hasNewerLog(p) || winsTie
+	if own.Follows && betterCandidate {
+		r.handleLostConnection(p.Leader)
 		return []byte("false"), nil
 	}
 	return []byte("true"), nil

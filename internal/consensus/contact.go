@@ -58,8 +58,8 @@ func (r *Replica) watchLeader() {
 		s := r.Status()
 		if r.hasLeaderContact(s) {
 			r.silentSince.Store(nil)
-		} else if now := time.Now(); r.silentSince.Load() == nil {
-			r.silentSince.Store(&now)
+		} else if r.silentSince.Load() == nil {
+			r.silentSince.Store(new(time.Now()))
 		}
 
 		began, _ := missing.update(s.Leader != "", r.isolationTimeout())
@@ -81,7 +81,10 @@ func (r *Replica) watchLeader() {
 // hasLeaderContact reports whether this replica is the leader or is in contact with the leader. A
 // replica with a hung disk is not in contact, even if it knows the leader.
 func (r *Replica) hasLeaderContact(s Status) bool {
-	return s.Role == "leader" || s.Leader != "" && time.Since(s.LastContact) < r.isolationTimeout()
+	if s.Role == "leader" {
+		return true
+	}
+	return s.Leader != "" && time.Since(s.LastContact) < r.isolationTimeout()
 }
 
 // Isolated reports why this replica is running but not receiving new entries. There are three
@@ -90,14 +93,15 @@ func (r *Replica) hasLeaderContact(s Status) bool {
 // Condition if the replica is not isolated.
 func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
-		return Condition{"REMOVED", why}
+		return Condition{Code: "REMOVED", Message: why}
 	}
 
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
-		if r.deposed() {
+		if r.isDeposed() {
 			return Condition{
-				"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID),
+				Code:    "NO_LEADER",
+				Message: fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID),
 			}
 		}
 		return Condition{}
@@ -113,13 +117,13 @@ func (r *Replica) Isolated() Condition {
 		message += fmt.Sprintf("; log entries %d to %d are not applied because no leader has confirmed them as committed "+
 			"since the node started", from, to)
 	}
-	return Condition{"NO_LEADER", message}
+	return Condition{Code: "NO_LEADER", Message: message}
 }
 
-// The deposed method reports whether this replica stepped down as leader and still cannot reach a
+// isDeposed reports whether this replica stepped down as leader and still cannot reach a
 // quorum. This case is detected without waiting for isolationTimeout. Most clients are connected to
 // the old leader, and they should move to another node by the time a new leader is elected.
-func (r *Replica) deposed() bool {
+func (r *Replica) isDeposed() bool {
 	i := r.current.Load()
 	if i == nil {
 		return false
@@ -161,7 +165,7 @@ func (r *Replica) Removed() string {
 // LacksMajority reports whether the only reason this replica has no leader is that it cannot reach
 // a quorum.
 func (r *Replica) LacksMajority() bool {
-	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(^blocker(0)) {
+	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(anyBlocker) {
 		return false
 	}
 	voters := Voters(r.Members())
@@ -188,7 +192,8 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 		o = &outage{}
 		p[node] = o
 	}
-	switch began, ended := o.update(err == nil, r.isolationTimeout()); {
+	began, ended := o.update(err == nil, r.isolationTimeout())
+	switch {
 	case began:
 		r.log.Warn("peer unreachable", "peer", node, "address", addr, "error", err)
 	case ended:
@@ -196,7 +201,7 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 	}
 }
 
-func (p reachability) missing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
+func (p reachability) isMissing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
 
 // toGreet returns the members that the greet method should contact now. It returns all members if
 // this replica is the leader, knows no leader, or is missing a member's address. Otherwise, it
@@ -205,10 +210,11 @@ func (p reachability) missing(node string) bool { return p[node] != nil && !p[no
 // reveal that a directory was rolled back.
 func (p reachability) toGreet(r *Replica, members []Member) []Member {
 	leader := r.Leader()
-	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool {
-		return r.Address(m) == ""
-	}) {
+	if leader == "" || leader == r.cfg.ID {
 		return members
 	}
-	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return p[m.ID] != nil && !p.missing(m.ID) })
+	if slices.ContainsFunc(members, func(m Member) bool { return r.Address(m) == "" }) {
+		return members
+	}
+	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return p[m.ID] != nil && !p.isMissing(m.ID) })
 }

@@ -106,8 +106,8 @@ func decodeIdentity(data []byte) (identity, error) {
 	return i, nil
 }
 
-// The bound method reports whether the directory belongs to a cluster.
-func (i identity) bound() bool { return i.Cluster != "" }
+// isBound reports whether the directory belongs to a cluster.
+func (i identity) isBound() bool { return i.Cluster != "" }
 
 // clusterID derives a cluster ID by hashing the directory IDs of the initial members. Directory IDs
 // are random, so two clusters have different IDs even if their nodes have the same IDs and
@@ -216,15 +216,21 @@ func (d *directory) change(f func(*identity)) error {
 	before := d.identity()
 	id := before
 	f(&id)
-	if old, err := before.encode(); err != nil {
-		return err
-	} else if now, err := id.encode(); err != nil || bytes.Equal(old, now) {
+	old, err := before.encode()
+	if err != nil {
 		return err
 	}
+	updated, err := id.encode()
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(old, updated) {
+		return nil
+	}
 
-	err := id.save(d.path)
+	err = id.save(d.path)
 	d.unsure = err != nil
-	if d.unsure {
+	if err != nil {
 		return err
 	}
 
@@ -232,11 +238,11 @@ func (d *directory) change(f func(*identity)) error {
 	return nil
 }
 
-// The missing method returns an error if the directory has been removed or replaced since it was
+// checkPresent returns an error if the directory has been removed or replaced since it was
 // opened. In that case, open files still accept writes, but the node could not restart from those
 // files, so the writes must not be acknowledged. Other file system errors are ignored here, because
 // writes also report them.
-func (d *directory) missing() error {
+func (d *directory) checkPresent() error {
 	own, err := d.lock.Stat()
 	if err != nil {
 		return nil //nolint:nilerr // already closed
@@ -245,8 +251,9 @@ func (d *directory) missing() error {
 	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftSnapshots)} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && name == lockFile && !os.SameFile(own, found) {
-			return changedFile(path)
+		lockReplaced := err == nil && name == lockFile && !os.SameFile(own, found)
+		if errors.Is(err, fs.ErrNotExist) || lockReplaced {
+			return changedFileError(path)
 		}
 	}
 
@@ -254,20 +261,22 @@ func (d *directory) missing() error {
 	path := filepath.Join(d.path, identityFile)
 	found, err := os.ReadFile(path)
 	want, _ := before.encode() // it has been encoded before
-	if !errors.Is(err, fs.ErrNotExist) && (err != nil || bytes.Equal(found, want)) {
-		return nil //nolint:nilerr // see above
+	removed := errors.Is(err, fs.ErrNotExist)
+	modified := err == nil && !bytes.Equal(found, want)
+	if !removed && !modified {
+		return nil
 	}
 
 	d.saving.Lock() // the replica may be changing the identity itself
 	defer d.saving.Unlock()
 
 	if d.id.Load() == before && !d.unsure {
-		return changedFile(path)
+		return changedFileError(path)
 	}
 	return nil
 }
 
-func changedFile(path string) error {
+func changedFileError(path string) error {
 	return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost",
 		ErrDirGone, path)
 }
@@ -278,41 +287,29 @@ func (i identity) save(dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := writeDurable(filepath.Join(dir, identityFile), data, failpoint.IdentityWritten); err != nil {
+	file := platform.AtomicFile{
+		Path:         filepath.Join(dir, identityFile),
+		SoleWriter:   true,
+		BeforeRename: func() { failpoint.Hit(failpoint.IdentityWritten) },
+	}
+	if err := file.Replace(data); err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	failpoint.Hit(failpoint.IdentityDone)
 	return nil
 }
 
-// writeDurable writes data to a temporary file, syncs the file, renames it to path, and syncs the
-// directory. The step argument, if not empty, is the failpoint to hit before the rename.
-func writeDurable(path string, data []byte, step string) (err error) {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-
-	failpoint.Hit(step)
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	return platform.SyncDir(filepath.Dir(path))
-}
-
 // IsNew reports whether a data directory does not belong to a cluster yet. It returns false if the
 // directory cannot be read, so that Open reports the problem.
 func IsNew(dir string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, identityFile))
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+
 	var id identity
-	return errors.Is(err, fs.ErrNotExist) || err == nil && json.Unmarshal(data, &id) == nil && !id.bound()
+	if err := json.Unmarshal(data, &id); err != nil {
+		return false
+	}
+	return !id.isBound()
 }

@@ -38,7 +38,8 @@ func (r *Replica) openStores() error {
 		return fmt.Errorf("open log: %w", err)
 	}
 
-	r.stores, r.snaps = stores, snaps // closed with the replica
+	r.stores = stores // closed with the replica
+	r.snaps = snaps
 	snaps.onBroken = r.snapshotBroken
 	return snaps.choose(stores, r.log)
 }
@@ -62,7 +63,11 @@ func (r *Replica) lastIndex() uint64 {
 // markStarted records in the identity file that the directory contains a log. It does nothing if
 // the last index is 0.
 func (r *Replica) markStarted(last uint64) error {
-	return r.dir.change(func(id *identity) { id.Started = id.Started || last > 0 })
+	return r.dir.change(func(id *identity) {
+		if last > 0 {
+			id.Started = true
+		}
+	})
 }
 
 // checkStarted returns an error if the directory once contained a log but has lost the log, the

@@ -196,7 +196,7 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	if _, err := sink.Write(make([]byte, syncBytes-1)); err != nil {
 		t.Errorf("write before the next sync: %v", err)
 	}
-	if _, err := sink.Write([]byte{0}); !errors.Is(err, os.ErrNotExist) || s.unwritten.Load() == nil {
+	if _, err := sink.Write([]byte{0}); !errors.Is(err, os.ErrNotExist) || s.writeErr.Load() == nil {
 		t.Errorf("write at the next sync returned %v, want a recorded error", err)
 	}
 }

@@ -52,5 +52,5 @@
 //
 //	directory.saving, addressBook.writing, snapshotStore.mu   files
 //	terms.mu                                                  whether this replica is the leader
-//	addressBook.mu, instance.mu, followed.mu, tasks.mu        in-memory values
+//	addressBook.mu, instance.mu, leaderTracker.mu, tasks.mu   in-memory values
 package consensus

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -34,8 +35,9 @@ type rival struct {
 func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(r.ctx, func() { cancel(r.Err()) })()
-	if err := Sleep(ctx, bootstrapWait); err != nil {
+	stop := context.AfterFunc(r.ctx, func() { cancel(r.Err()) })
+	defer stop()
+	if err := platform.Sleep(ctx, bootstrapWait); err != nil {
 		return err
 	}
 	r.checkingCaller <- struct{}{} // wait for any check in flight
@@ -43,10 +45,10 @@ func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	return r.Err()
 }
 
-// The misdirected method is called when a node dials this address but expects a different
+// handleMisdirected is called when a node dials this address but expects a different
 // directory. It stops this replica if this replica's cluster is a duplicate of the dialing node's
 // cluster. It also stops a replica that is about to bootstrap such a duplicate.
-func (r *Replica) misdirected(h raftnet.Hello) {
+func (r *Replica) handleMisdirected(h raftnet.Hello) {
 	if h.Cluster == r.ClusterID() {
 		return
 	}
@@ -57,12 +59,13 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 		return // the caller will dial again
 	}
 
-	if !r.Go(func() {
+	started := r.Go(func() {
 		defer func() { <-r.checkingCaller }()
 		if other, err := r.queryIdentity(r.ctx, h.From.Addr); err == nil {
 			r.checkDuplicate(other, h.To)
 		}
-	}) {
+	})
+	if !started {
 		<-r.checkingCaller
 	}
 }
@@ -70,27 +73,54 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 // checkDuplicate checks whether this cluster is a duplicate of another cluster, whose node dialed
 // this address expecting the given directory ID.
 func (r *Replica) checkDuplicate(other introduction, dialed string) {
-	lists := func(m Member) bool {
+	isListed := func(m Member) bool {
 		return slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool {
-			return p.Node == m.ID && (p.Directory == dialed || p.Addr == r.Address(m))
+			if p.Node != m.ID {
+				return false
+			}
+			return p.Directory == dialed || p.Addr == r.Address(m)
 		})
 	}
-	switch {
-	case other.Cluster == r.ClusterID() || !lists(Member{ID: r.cfg.ID}):
-	case !r.dir.identity().bound():
-		if r.startsAlone() { // if there are several initial members, the decide method performs this check
+	if other.Cluster == r.ClusterID() || !isListed(Member{ID: r.cfg.ID}) {
+		return
+	}
+
+	if !r.dir.identity().isBound() {
+		if r.startsAlone() { // if there are several initial members, Replica.decide performs this check
 			r.retire(r.duplicateReason(other))
 		}
-	case !other.HasLeader: // this cluster may have replaced the other one, whose nodes are still running
-	case r.terms.leads() && !r.mayBeFormerMember(other.Node) &&
-		(r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
-		r.retire(r.duplicateReason(other))
-	default: // only the operator knows which cluster to keep
-		r.rival.Store(&rival{until: time.Now().Add(5 * bootstrapWait), condition: Condition{"DUPLICATE_CLUSTER", fmt.Sprintf(
-			"node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
-				"stop one of the two clusters",
-			r.cfg.ID, r.ClusterID(), other.Cluster, other.Node, other.Addr)}})
+		return
 	}
+	if !other.HasLeader { // this cluster may have replaced the other one, whose nodes are still running
+		return
+	}
+	if r.isCertainDuplicate(other.Node, isListed) {
+		r.retire(r.duplicateReason(other))
+		return
+	}
+
+	// Only the operator knows which cluster to keep.
+	message := fmt.Sprintf("node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
+		"stop one of the two clusters",
+		r.cfg.ID, r.ClusterID(), other.Cluster, other.Node, other.Addr)
+	r.rival.Store(&rival{
+		until:     time.Now().Add(5 * bootstrapWait),
+		condition: Condition{Code: "DUPLICATE_CLUSTER", Message: message},
+	})
+}
+
+// isCertainDuplicate reports whether this replica leads a cluster that cannot be a deliberate replacement,
+// and whose voters are all listed by a credible node of another cluster.
+func (r *Replica) isCertainDuplicate(reporter string, isListed func(Member) bool) bool {
+	if !r.terms.leads() || r.mayBeFormerMember(reporter) {
+		return false
+	}
+	if r.cfg.MayBeSuccessor != nil && r.cfg.MayBeSuccessor() {
+		return false
+	}
+
+	unlisted := slices.DeleteFunc(Voters(r.Members()), isListed)
+	return len(unlisted) == 0
 }
 
 func (r *Replica) duplicateReason(other introduction) string {
@@ -99,7 +129,7 @@ func (r *Replica) duplicateReason(other introduction) string {
 		"and configure the node to join the cluster instead of starting one. "+
 		"To replace that cluster instead, stop all of its nodes and delete the directory",
 		r.cfg.ID, other.Cluster, other.Node, other.Addr, r.cfg.ID, r.cfg.Dir)
-	if r.dir.identity().bound() {
+	if r.dir.identity().isBound() {
 		reason += fmt.Sprintf(". Writes accepted here exist only in this directory; "+
 			"save a snapshot from directory %s first", r.cfg.Dir)
 	}

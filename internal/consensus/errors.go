@@ -52,11 +52,11 @@ var (
 // Under errors.Is, the errors match ErrInvalid and ErrUnavailable, respectively, but their messages
 // do not include the text of the sentinel error.
 func invalid(format string, args ...any) error {
-	return &callError{ErrInvalid, fmt.Sprintf(format, args...)}
+	return &callError{kind: ErrInvalid, message: fmt.Sprintf(format, args...)}
 }
 
 func unavailable(format string, args ...any) error {
-	return &callError{ErrUnavailable, fmt.Sprintf(format, args...)}
+	return &callError{kind: ErrUnavailable, message: fmt.Sprintf(format, args...)}
 }
 
 type callError struct {

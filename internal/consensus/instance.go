@@ -27,21 +27,23 @@ const (
 
 // instance is a running hashicorp/raft instance on top of a replica's stores.
 type instance struct {
-	r     *Replica
-	raft  *raft.Raft
-	trans *raftnet.Transport
+	replica *Replica
+	raft    *raft.Raft
+	trans   *raftnet.Transport
 
 	notify    chan bool     // receives leadership changes from hashicorp/raft
 	recheck   chan struct{} // signals watchTerms to recheck leadership (capacity 1)
 	proposals chan proposal // queues proposals in submission order, with capacity for all in-flight proposals
 
-	followed followed
+	followed leaderTracker
 	stalled  atomic.Pointer[[]Condition] // the health conditions from replication.update
 	pending  atomic.Int64                // number of proposals whose outcome is not known yet
 
-	mu                    sync.RWMutex  // guards the two fields below
-	closing, transferring bool          // no entry is submitted while either flag is set
-	gone                  chan struct{} // closed once no more proposals will complete
+	gone chan struct{} // closed once no more proposals will complete
+
+	mu           sync.RWMutex // protects the flags below; no entry is submitted while either is set
+	closing      bool         // the replica has stopped
+	transferring bool         // a leadership transfer is in progress
 }
 
 // runRaft starts Raft and sends the result on the given channel. It delivers proposal outcomes
@@ -84,14 +86,16 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		return nil, err
 	}
 
-	if last, err := r.stores.LastIndex(); err != nil {
+	last, err := r.stores.LastIndex()
+	if err != nil {
 		return nil, fmt.Errorf("read last log index: %w", err)
-	} else if err := r.markStarted(last); err != nil { // must be recorded before Raft can vote
+	}
+	if err := r.markStarted(last); err != nil { // must be recorded before Raft can vote
 		return nil, err
 	}
 
 	i := &instance{
-		r: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024),
+		replica: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024),
 		gone: make(chan struct{}),
 	}
 	i.trans = raftnet.NewTransport(raftnet.TransportConfig{
@@ -107,9 +111,10 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	}()
 
 	r.terms.control(i.trans) // must be called before Raft starts
-	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
+	m := &machine{StateMachine: r.cfg.Machine, replica: r, persisting: make(chan struct{}, 1)}
+	logs := snapshotLog{LogStore: r.stores, replica: r}
 	begin := time.Now()
-	i.raft, err = raft.NewRaft(i.raftConfig(), m, snapshotLog{r.stores, r}, r.stores.Stable(), r.snaps, i.trans)
+	i.raft, err = raft.NewRaft(i.raftConfig(), m, logs, r.stores.Stable(), r.snaps, i.trans)
 	if err != nil {
 		return nil, fmt.Errorf("open raft: %w", errors.Join(m.restoreErr, err))
 	}
@@ -119,15 +124,16 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	i.trans.SetRaft(i.raft)
 	r.Go(func() { r.saveAddressBook(i) })
 	r.Go(i.watchTerms)
-	r.Go((&timers{i: i, overdue: time.Since(begin) > r.cfg.Timeout}).run)
+	timeouts := &timers{instance: i, overdue: time.Since(begin) > r.cfg.Timeout}
+	r.Go(timeouts.run)
 	r.Go(func() { i.takeSnapshots(m) })
 	return i, nil
 }
 
 func (i *instance) raftConfig() *raft.Config {
-	cfg := &i.r.cfg
+	cfg := &i.replica.cfg
 	c := raft.DefaultConfig()
-	c.LocalID = raft.ServerID(i.r.DirectoryID())
+	c.LocalID = raft.ServerID(i.replica.DirectoryID())
 	c.HeartbeatTimeout = cfg.Timeout
 	c.ElectionTimeout = cfg.Timeout
 	c.LeaderLeaseTimeout = cfg.Timeout
@@ -138,7 +144,7 @@ func (i *instance) raftConfig() *raft.Config {
 	c.TrailingLogs = 1                   // see snapshotLog
 	c.NotifyCh = i.notify
 	c.ShutdownOnRemove = false
-	c.Logger = raftLogger(i.r.log)
+	c.Logger = raftLogger(i.replica.log)
 	return c
 }
 
@@ -154,8 +160,8 @@ func raftLogger(l *slog.Logger) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Level: level, Output: out, DisableTime: true})
 }
 
-// await blocks until no more proposals can complete, or until the duration d has elapsed.
-func (i *instance) await(d time.Duration) {
+// awaitGone blocks until no more proposals can complete, or until the duration d has elapsed.
+func (i *instance) awaitGone(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -190,23 +196,24 @@ func (i *instance) view() (follower bool, term uint64, leader string) {
 }
 
 // Synced implements raftnet.Owner.
-func (i *instance) Synced(index uint64) uint64 { return i.r.stores.Synced(index) }
+func (i *instance) Synced(index uint64) uint64 { return i.replica.stores.Synced(index) }
 
 // Unsynced implements raftnet.Owner.
-func (i *instance) Unsynced(index uint64) <-chan struct{} { return i.r.stores.Unsynced(index) }
+func (i *instance) Unsynced(index uint64) <-chan struct{} { return i.replica.stores.Unsynced(index) }
 
 // Covers implements raftnet.Owner. It reports whether Raft already has all the entries that a
 // snapshot covers. Finding the snapshot in the store would not prove that, because the state
 // machine may have failed to restore it.
 func (i *instance) Covers(index, term uint64) bool {
-	l, err := i.r.stores.Get(index)
-	return i.raft.AppliedIndex() >= index || err == nil && l.Term == term
+	l, err := i.replica.stores.Get(index)
+	logged := err == nil && l.Term == term
+	return i.raft.AppliedIndex() >= index || logged
 }
 
 // SnapshotEnd implements raftnet.Owner. It returns the last index of the newest snapshot, or 0 if
 // Raft has not applied that snapshot.
 func (i *instance) SnapshotEnd() uint64 {
-	if end, _ := i.r.snaps.newest(); i.raft.AppliedIndex() >= end {
+	if end, _ := i.replica.snaps.newest(); i.raft.AppliedIndex() >= end {
 		return end
 	}
 	return 0

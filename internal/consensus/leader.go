@@ -14,8 +14,8 @@ type RemoteLeader struct {
 	Member
 	Term uint64
 
-	r    *Replica
-	lost context.Context // canceled when the replica stops following this leader
+	replica *Replica
+	lost    context.Context // canceled when the replica stops following this leader
 }
 
 // Call is like Replica.Call, but returns as soon as this replica stops following the leader. This
@@ -24,8 +24,9 @@ type RemoteLeader struct {
 func (l RemoteLeader) Call(ctx context.Context, method uint8, req []byte) ([]byte, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(l.lost, func() { cancel(context.Cause(l.lost)) })()
-	return l.r.Call(ctx, l.Member, method, req)
+	stop := context.AfterFunc(l.lost, func() { cancel(context.Cause(l.lost)) })
+	defer stop()
+	return l.replica.Call(ctx, l.Member, method, req)
 }
 
 // RemoteLeader returns the leader, if it is known and is another node.
@@ -40,15 +41,15 @@ func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 	return l, known && l.ID != r.cfg.ID
 }
 
-// The followed type tracks the last known Raft leader.
-type followed struct {
+// leaderTracker tracks the last known Raft leader.
+type leaderTracker struct {
 	mu     sync.Mutex
 	leader RemoteLeader // only the Directory field of Member is set
 	cancel context.CancelCauseFunc
 }
 
 // refresh returns the current Raft leader, and cancels any calls to the previous one.
-func (f *followed) refresh(i *instance) RemoteLeader {
+func (f *leaderTracker) refresh(i *instance) RemoteLeader {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	_, term, directory := i.view()
@@ -58,7 +59,7 @@ func (f *followed) refresh(i *instance) RemoteLeader {
 		}
 		f.cancel(errLeaderChanged)
 	}
-	f.leader = RemoteLeader{Member: Member{Directory: directory}, Term: term, r: i.r}
-	f.leader.lost, f.cancel = context.WithCancelCause(i.r.ctx)
+	f.leader = RemoteLeader{Member: Member{Directory: directory}, Term: term, replica: i.replica}
+	f.leader.lost, f.cancel = context.WithCancelCause(i.replica.ctx)
 	return f.leader
 }

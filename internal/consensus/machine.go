@@ -15,12 +15,12 @@ import (
 // machine wraps the StateMachine for hashicorp/raft.
 type machine struct {
 	StateMachine
-	r          *Replica
+	replica    *Replica
 	restoreErr error         // error of the last Restore, which hashicorp/raft does not return
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
 	bytes      atomic.Uint64 // total size of the entries since the last Restore
 
-	// The persisting channel is a semaphore with capacity 1. An ownSnapshot holds it from Persist
+	// persisting is a semaphore with capacity 1. An ownSnapshot holds it from Persist
 	// until Release.
 	persisting chan struct{}
 	restores   atomic.Uint64 // incremented with the persisting semaphore held
@@ -37,9 +37,9 @@ var errSnapshotOutdated = errors.New("a newer snapshot was installed")
 // that has not started persisting to fail.
 type ownSnapshot struct {
 	raft.FSMSnapshot
-	m        *machine
-	restores uint64 // value of m.restores when the state was captured
-	holding  bool   // whether this snapshot holds m.persisting
+	machine  *machine
+	restores uint64 // value of machine.restores when the state was captured
+	holding  bool   // whether this snapshot holds machine.persisting
 }
 
 // Snapshot implements raft.FSM.
@@ -48,16 +48,16 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &ownSnapshot{FSMSnapshot: s, m: m, restores: m.restores.Load()}, nil
+	return &ownSnapshot{FSMSnapshot: s, machine: m, restores: m.restores.Load()}, nil
 }
 
 // Persist implements raft.FSMSnapshot. Acquiring the semaphore any earlier could deadlock: before
 // Persist is called, the snapshot needs the hashicorp/raft main goroutine, which is blocked while
 // another snapshot is being installed.
 func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
-	s.m.persisting <- struct{}{}
+	s.machine.persisting <- struct{}{}
 	s.holding = true
-	if s.m.restores.Load() != s.restores {
+	if s.machine.restores.Load() != s.restores {
 		return errSnapshotOutdated
 	}
 	return s.FSMSnapshot.Persist(sink)
@@ -67,7 +67,7 @@ func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
 func (s *ownSnapshot) Release() {
 	s.FSMSnapshot.Release()
 	if s.holding {
-		<-s.m.persisting
+		<-s.machine.persisting
 	}
 }
 
@@ -81,8 +81,8 @@ func (m *machine) Restore(source io.ReadCloser) error {
 	m.restoreErr = m.StateMachine.Restore(source)
 	m.applied.Store(0)
 	m.bytes.Store(0)
-	if m.restoreErr == nil && m.r.current.Load() != nil { // the snapshot came from a leader
-		m.r.installs.Add(1)
+	if m.restoreErr == nil && m.replica.current.Load() != nil { // the snapshot came from a leader
+		m.replica.installs.Add(1)
 	}
 	failpoint.Hit(failpoint.RestoreDone)
 	return m.restoreErr
@@ -96,12 +96,12 @@ func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0
 // an entry, which may be before the entry is synced. On a leader, it then notifies the followers, so
 // that all nodes apply the entries at the same time.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	m.r.stores.WaitSynced(logs[len(logs)-1].Index)
-	if i := m.r.current.Load(); i != nil {
+	m.replica.stores.WaitSynced(logs[len(logs)-1].Index)
+	if i := m.replica.current.Load(); i != nil {
 		i.trans.Committed()
 	}
 
-	weigh := m.r.cfg.Snapshots.Weigh
+	weigh := m.replica.cfg.Snapshots.Weigh
 	for _, l := range logs {
 		m.bytes.Add(uint64(len(l.Data)))
 		if weigh == nil {
@@ -118,10 +118,11 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 // happens early, so that a node that restarts frequently still takes snapshots. The interval has up
 // to 50% jitter, so that members do not all write snapshots at the same time.
 func (i *instance) takeSnapshots(m *machine) {
-	policy := i.r.cfg.Snapshots
-	limit := cmp.Or(policy.Bytes, logBytes)
+	policy := i.replica.cfg.Snapshots
 	interval := policy.Interval / 5
-	for saved, savedBytes := uint64(0), uint64(0); i.r.Sleep(interval + rand.N(interval/2)); interval = policy.Interval {
+	var saved, savedBytes uint64 // the counters at the last snapshot
+	for i.replica.Sleep(interval + rand.N(interval/2)) {
+		interval = policy.Interval
 		all := m.applied.Load()
 		threshold := policy.Threshold
 		bytes := m.bytes.Load()
@@ -129,16 +130,21 @@ func (i *instance) takeSnapshots(m *machine) {
 			all, threshold = policy.Work()
 		}
 
-		saved, savedBytes = min(saved, all), min(savedBytes, bytes) // a Restore resets the counters
-		grown := bytes - savedBytes
-		if i.r.snaps.broken.Load() == nil && all-saved < threshold && (grown < limit || grown < i.r.snaps.size()) {
+		// A Restore resets the counters.
+		saved = min(saved, all)
+		savedBytes = min(savedBytes, bytes)
+
+		broken := i.replica.snaps.broken.Load() != nil
+		due := broken || all-saved >= threshold || i.hasOutgrownSnapshot(bytes-savedBytes)
+		if !due {
 			continue
 		}
 
 		restores := m.restores.Load()
-		if err := i.finish(i.raft.Snapshot()); err != nil {
+		future := i.raft.Snapshot()
+		if err := i.awaitFuture(future); err != nil {
 			if m.restores.Load() == restores { // hashicorp/raft does not wrap errSnapshotOutdated
-				i.r.log.Warn("failed to take a snapshot; retrying", "error", err)
+				i.replica.log.Warn("failed to take a snapshot; retrying", "error", err)
 			}
 			continue
 		}
@@ -146,4 +152,11 @@ func (i *instance) takeSnapshots(m *machine) {
 		saved = all
 		savedBytes = bytes
 	}
+}
+
+// hasOutgrownSnapshot reports whether a log that has grown by the given number of bytes triggers a
+// snapshot; see SnapshotPolicy.Bytes. It may read from the disk.
+func (i *instance) hasOutgrownSnapshot(grown uint64) bool {
+	limit := cmp.Or(i.replica.cfg.Snapshots.Bytes, logBytes)
+	return grown >= limit && grown >= i.replica.snaps.size()
 }

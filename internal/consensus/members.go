@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -61,9 +60,9 @@ func (r *Replica) Leader() string {
 // Address returns a member's Raft address, or an empty string if it is unknown.
 func (r *Replica) Address(m Member) string { return r.addrs.peer(m).Addr }
 
-// The leading method returns the instance if this replica is the leader, and ErrNotLeader
+// requireLeader returns the instance if this replica is the leader, and ErrNotLeader
 // otherwise.
-func (r *Replica) leading() (*instance, error) {
+func (r *Replica) requireLeader() (*instance, error) {
 	i := r.current.Load()
 	if i == nil || !r.terms.leads() {
 		return nil, ErrNotLeader
@@ -79,13 +78,15 @@ func (r *Replica) leading() (*instance, error) {
 // not guaranteed if one directory replaces another in a single step (Raft dissertation, section
 // 4.1).
 func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
-	a, queryErr := r.queryIdentity(ctx, addr)
+	found, queryErr := r.queryIdentity(ctx, addr)
 	return r.changeMember(id, func(i *instance, m Member, known bool) error {
+		isSelf := id == r.cfg.ID && found.Directory == m.Directory
+		identified := queryErr == nil || found.Directory == r.DirectoryID() // a node rejects its own query
 		switch {
-		case known && (raftnet.SameAddr(r.Address(m), addr) || id == r.cfg.ID && a.Directory == m.Directory):
+		case known && raftnet.SameAddr(r.Address(m), addr), known && isSelf:
 			return nil
-		case a.Node != id && (queryErr == nil || a.Directory == r.DirectoryID()): // a node rejects its own query
-			return invalid("found node %s at %s, expected node %s", a.Node, addr, id)
+		case identified && found.Node != id:
+			return invalid("found node %s at %s, expected node %s", found.Node, addr, id)
 		case queryErr != nil && known:
 			return invalid("node %s is already a member at %s and is not responding at %s; "+
 				"start it there with its data directory, or run 'stave cluster remove %s' first",
@@ -93,26 +94,32 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		case queryErr != nil:
 			return unavailable("node %s is not responding at %s: %s; start the node first, and it will wait to be added", id,
 				addr, queryErr)
-		case a.Cluster != "" && a.Cluster != r.ClusterID():
-			return invalid("node %s at %s belongs to cluster %s, not to this cluster (%s)", id, addr, a.Cluster, r.ClusterID())
-		case known && m.Directory != a.Directory:
+		case found.Cluster != "" && found.Cluster != r.ClusterID():
+			return invalid(
+				"node %s at %s belongs to cluster %s, not to this cluster (%s)",
+				id,
+				addr,
+				found.Cluster,
+				r.ClusterID(),
+			)
+		case known && m.Directory != found.Directory:
 			return invalid("node %s is already a member with directory %s at %s, but the node at %s has directory %s; "+
 				"run 'stave cluster remove %s' first",
-				id, m.Directory, r.Address(m), addr, a.Directory, id)
+				id, m.Directory, r.Address(m), addr, found.Directory, id)
 		}
 
 		// Save the address first. If all other members moved to new addresses now, the saved
 		// address would be their only way to find the new member.
-		r.addrs.learn(a.Peer)
-		if err := r.addrs.save(append(i.members(), Member{ID: id, Directory: a.Directory})); err != nil {
+		r.addrs.learn(found.Peer)
+		if err := r.addrs.save(append(i.members(), Member{ID: id, Directory: found.Directory})); err != nil {
 			return unavailable("add %s: %s", id, err)
 		}
 		if known {
 			return nil
 		}
 
-		return configChangeError(i.finish(i.raft.AddNonvoter(raft.ServerID(a.Directory), raft.ServerAddress(id), 0,
-			enqueueTimeout)), "add "+id)
+		future := i.raft.AddNonvoter(raft.ServerID(found.Directory), raft.ServerAddress(id), 0, enqueueTimeout)
+		return i.awaitConfigChange(future, "add "+id)
 	})
 }
 
@@ -130,7 +137,7 @@ func (r *Replica) changeMember(id string, change func(i *instance, m Member, kno
 		return errChanging
 	}
 
-	i, err := r.leading()
+	i, err := r.requireLeader()
 	if err != nil {
 		return err
 	}
@@ -148,18 +155,18 @@ var errChanging = fmt.Errorf("another membership change is in progress: %w", Err
 // latest configuration may still be rolled back. A node could then appear to be removed while it is
 // still a voter, and an operator might delete its directory.
 func (i *instance) awaitCommitted() error {
-	term := i.r.terms.term()
+	term := i.replica.terms.term()
 	last := i.raft.LastIndex()
-	for start := time.Now(); i.raft.CommitIndex() < last && i.r.terms.term() == term; {
-		if time.Since(start) > max(enqueueTimeout, i.r.ElectionTimeout()) {
+	for start := time.Now(); i.raft.CommitIndex() < last && i.replica.terms.term() == term; {
+		if time.Since(start) > max(enqueueTimeout, i.replica.ElectionTimeout()) {
 			return errChanging
 		}
-		if !i.r.Sleep(i.r.cfg.Timeout / 100) {
+		if !i.replica.Sleep(i.replica.cfg.Timeout / 100) {
 			break
 		}
 	}
 
-	if term == 0 || i.r.terms.term() != term {
+	if term == 0 || i.replica.terms.term() != term {
 		return ErrNotLeader
 	}
 	return nil
@@ -179,8 +186,8 @@ func (r *Replica) PromoteMember(id string) error {
 		if err := r.checkQuorum(append(Voters(i.members()), m), "promote "+id); err != nil {
 			return err
 		}
-		return configChangeError(i.finish(i.raft.AddVoter(raft.ServerID(m.Directory), raft.ServerAddress(id), 0,
-			enqueueTimeout)), "promote "+id)
+		future := i.raft.AddVoter(raft.ServerID(m.Directory), raft.ServerAddress(id), 0, enqueueTimeout)
+		return i.awaitConfigChange(future, "promote "+id)
 	})
 }
 
@@ -206,11 +213,19 @@ func (r *Replica) RemoveMember(id string) error {
 }
 
 func (r *Replica) remove(i *instance, m Member) error {
-	err := configChangeError(i.finish(i.raft.RemoveServer(raft.ServerID(m.Directory), 0, enqueueTimeout)), "remove "+m.ID)
-	if err == nil {
-		r.mux.Disconnect(m.Directory)
+	future := i.raft.RemoveServer(raft.ServerID(m.Directory), 0, enqueueTimeout)
+	if err := i.awaitConfigChange(future, "remove "+m.ID); err != nil {
+		return err
 	}
-	return err
+
+	r.mux.Disconnect(m.Directory)
+	return nil
+}
+
+// awaitConfigChange waits for the outcome of a configuration change.
+func (i *instance) awaitConfigChange(future raft.Future, what string) error {
+	err := i.awaitFuture(future)
+	return configChangeError(err, what)
 }
 
 // checkQuorum takes the set of voters that would result from a membership change. It returns nil if
@@ -223,15 +238,17 @@ func (r *Replica) checkQuorum(voters []Member, change string) error {
 
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
 	responses := r.Broadcast(ctx, voters, methodPosition, nil)
-	for more := true; more; {
-		if len(unhealthy) < len(voters)-len(voters)/2 {
+	for {
+		if healthy := len(voters) - len(unhealthy); healthy > len(voters)/2 {
 			return nil
 		}
-		var a Response
-		var p position
-		a, more = <-responses
-		if more && a.Err == nil && json.Unmarshal(a.Data, &p) == nil && !p.Held {
-			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == a.Member.ID })
+
+		response, more := <-responses
+		if !more {
+			break
+		}
+		if p, ok := decodePosition(response); ok && !p.Held {
+			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == response.Member.ID })
 		}
 	}
 

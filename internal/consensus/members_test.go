@@ -33,7 +33,7 @@ func TestReplica_AddKnownIDWithAnotherDirectory(t *testing.T) {
 
 		// hashicorp/raft also rejects the change.
 		i := l.current.Load()
-		if err := i.finish(i.raft.AddNonvoter("another directory", raft.ServerAddress(id), 0, 0)); err == nil {
+		if err := i.awaitFuture(i.raft.AddNonvoter("another directory", raft.ServerAddress(id), 0, 0)); err == nil {
 			t.Error("hashicorp/raft accepted a second directory with the same node ID")
 		}
 

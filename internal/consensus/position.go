@@ -20,13 +20,13 @@ type position struct {
 
 // position returns this replica's current position.
 func (i *instance) position() position {
-	var p position
-	p.Follows, p.Term, p.Leader = i.view()
-	p.Follows = p.Follows && !i.r.terms.has(^blocker(0))
-	p.Held = i.r.terms.has(blockerDisk)
+	follower, term, leader := i.view()
+	p := position{Term: term, Leader: leader}
+	p.Follows = follower && !i.replica.terms.has(anyBlocker)
+	p.Held = i.replica.terms.has(blockerDisk)
 	p.Last = i.raft.LastIndex()
 	p.Unsynced = i.Synced(p.Last) < p.Last
-	p.LastTerm, _ = i.r.termAt(p.Last)
+	p.LastTerm, _ = i.replica.termAt(p.Last)
 	return p
 }
 
@@ -49,15 +49,22 @@ func (r *Replica) servePosition(context.Context, Member, []byte) ([]byte, error)
 	return json.Marshal(i.position())
 }
 
-// The longer method reports whether p's log is more up to date than q's log. A voter rejects a
+// hasNewerLog reports whether p's log is more up to date than q's log. A voter rejects a
 // candidate whose log is less up to date than the voter's own (Raft dissertation, section 3.6.1).
-func (p position) longer(q position) bool {
-	return p.LastTerm > q.LastTerm || p.LastTerm == q.LastTerm && p.Last > q.Last
+func (p position) hasNewerLog(q position) bool {
+	if p.LastTerm != q.LastTerm {
+		return p.LastTerm > q.LastTerm
+	}
+	return p.Last > q.Last
 }
 
-// The "before" method reports whether the replica at position p is a better candidate than the
-// replica at position q. If their logs are equally up to date, it returns the value of the tie
-// argument.
-func (p position) before(q position, tie bool) bool {
-	return p.longer(q) || !q.longer(p) && tie
+// decodePosition returns the position in a response to methodPosition, or false if the call failed.
+func decodePosition(response Response) (position, bool) {
+	if response.Err != nil {
+		return position{}, false
+	}
+
+	var p position
+	err := json.Unmarshal(response.Data, &p)
+	return p, err == nil
 }

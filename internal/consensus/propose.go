@@ -18,8 +18,8 @@ type proposal struct {
 	outcome func(response any, err error)
 }
 
-// Propose appends an entry to the leader's log. It returns ErrNotLeader if the entry did not enter
-// the log.
+// Propose appends an entry to the leader's log. Only its Data and Extensions are used. Propose returns
+// ErrNotLeader if the entry did not enter the log.
 //
 // If Propose returns nil, the callback is called exactly once with the state machine's response or
 // an error. ErrNotLeader and ErrBusy mean that the entry did not enter the log. ErrOutcomeUnknown
@@ -28,12 +28,7 @@ type proposal struct {
 //
 // Outcomes are delivered one at a time, in log order. The callback must not block, but it may call
 // Propose.
-func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) error {
-	return r.ProposeLog(raft.Log{Data: entry}, outcome)
-}
-
-// ProposeLog is like Propose, but takes an entry with both Data and Extensions.
-func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err error)) error {
+func (r *Replica) Propose(entry raft.Log, outcome func(response any, err error)) error {
 	i := r.current.Load()
 	if i == nil || r.terms.has(blockerDisk|blockerStopped) {
 		return ErrNotLeader
@@ -47,9 +42,9 @@ func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err erro
 	}
 
 	i.pending.Add(1)
-	p := proposal{i.raft.ApplyLog(entry, enqueueTimeout), outcome}
-	i.cancelOnShutdown(p.future)
-	i.proposals <- p
+	future := i.raft.ApplyLog(entry, enqueueTimeout)
+	i.cancelOnShutdown(future)
+	i.proposals <- proposal{future: future, outcome: outcome}
 	return nil
 }
 
@@ -72,9 +67,9 @@ func (i *instance) drain() {
 	}
 }
 
-// pause sets whether the instance rejects new entries, and reports whether the setting changed.
+// setTransferring sets whether the instance rejects new entries, and reports whether the setting changed.
 // When it returns, every accepted entry has been passed to hashicorp/raft.
-func (i *instance) pause(transferring bool) bool {
+func (i *instance) setTransferring(transferring bool) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	was := i.transferring
@@ -82,9 +77,9 @@ func (i *instance) pause(transferring bool) bool {
 	return was != transferring
 }
 
-// finish waits until a future completes or the instance stops. It must not be used for the futures
+// awaitFuture waits until a future completes or the instance stops. It must not be used for the futures
 // of proposals.
-func (i *instance) finish(f raft.Future) error {
+func (i *instance) awaitFuture(f raft.Future) error {
 	i.cancelOnShutdown(f)
 	return f.Error()
 }

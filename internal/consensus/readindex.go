@@ -56,7 +56,8 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 	if have < need {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout+r.Slack())
 		defer cancel()
-		defer context.AfterFunc(leading, cancel)() // stop waiting if the leader steps down for lack of a quorum
+		stop := context.AfterFunc(leading, cancel) // stop waiting if the leader steps down for lack of a quorum
+		defer stop()
 
 		var last error
 		for a := range r.Broadcast(ctx, voters, methodTerm, nil) {

@@ -53,7 +53,7 @@ func Replay(
 	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
 
 	for _, name := range []string{logDir, snapshotDir} {
-		err := os.CopyFS(filepath.Join(tmp, name), untilDone{ctx, os.DirFS(filepath.Join(dir, name))})
+		err := os.CopyFS(filepath.Join(tmp, name), untilDone{ctx: ctx, FS: os.DirFS(filepath.Join(dir, name))})
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return out, fmt.Errorf("copy %s: %w", dir, err)
 		}

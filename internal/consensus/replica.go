@@ -34,21 +34,21 @@ type Replica struct {
 
 	current atomic.Pointer[instance] // nil while Raft is not running
 	terms   terms
-	lost    atomic.Int64 // number of lost connections to the leader that lostConnection has yet to handle
+	lost    atomic.Int64 // number of lost connections to the leader that handleLostConnection has yet to handle
 	// installs counts the snapshots received from a leader.
 	installs atomic.Int64
 	removed  atomic.Pointer[string] // why this replica is no longer a member, or nil if it is one
-	// silentSince is when contact with the leader was lost, or nil while there is contact. The
-	// unreachable field contains the IDs of the members that are not responding.
+	// silentSince is when contact with the leader was lost, or nil while there is contact.
 	silentSince atomic.Pointer[time.Time]
+	// unreachable contains the IDs of the members that are not responding.
 	unreachable atomic.Pointer[[]string]
 	tasks
 	failOnce sync.Once
 	// shutdown calls the close method at most once.
 	shutdown func() error
-	// The changing channel is a semaphore (capacity 1) that is held during a membership change.
+	// changing is a semaphore (capacity 1) that is held during a membership change.
 	changing chan struct{}
-	// checkingCaller is a semaphore with capacity 1. Replica.misdirected holds it while querying
+	// checkingCaller is a semaphore with capacity 1. Replica.handleMisdirected holds it while querying
 	// another cluster.
 	checkingCaller chan struct{}
 	names          *dnscache.Cache
@@ -61,7 +61,7 @@ func New(cfg Config) *Replica {
 	r := &Replica{cfg: cfg, log: cfg.Logger, changing: make(chan struct{}, 1), checkingCaller: make(chan struct{}, 1)}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.shutdown = sync.OnceValue(r.close)
-	r.terms.r = r
+	r.terms.replica = r
 	r.names = dnscache.New(cfg.LookupHost, func(ctx context.Context, addr string) (net.Conn, error) {
 		return r.cfg.Network.Dial(ctx, addr)
 	})
@@ -89,21 +89,29 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	}
 
 	r.addrs = openAddressBook(&r.cfg)
-	r.checkingCaller <- struct{}{} // block Replica.misdirected until r.mux is set
+	r.checkingCaller <- struct{}{} // block Replica.handleMisdirected until r.mux is set
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
-		Network: resolvingNetwork{r.cfg.Network, r.names}, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build,
-		Resolver: (*resolver)(r), Logger: r.log,
-		Self: r.self(),
-		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
-		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
-		OnRejected: r.rejected, OnClosed: r.lostConnection, Identity: r.introduce,
+		Network:       resolvingNetwork{Network: r.cfg.Network, names: r.names},
+		TLS:           r.cfg.TLS,
+		Listen:        r.cfg.Listen,
+		Build:         r.cfg.Build,
+		Resolver:      (*resolver)(r),
+		Logger:        r.log,
+		Self:          r.self(),
+		Runs:          (*runChecker)(r),
+		OnMisdirected: r.handleMisdirected,
+		Admit:         r.admitPeer,
+		MinBuild:      func() uint32 { return r.dir.identity().Build },
+		OnRejected:    r.handleRejection,
+		OnClosed:      r.handleLostConnection,
+		Identity:      r.introduce,
 	})
 
 	<-r.checkingCaller
 	if err != nil {
 		return fmt.Errorf("listen for peers on %s: %w", r.cfg.Listen, err)
 	}
-	if !r.dir.identity().bound() {
+	if !r.dir.identity().isBound() {
 		if err := r.joinOrBootstrap(ctx); err != nil {
 			return err
 		}
@@ -116,7 +124,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	r.handle()
+	r.registerHandlers()
 	r.mux.SetCluster(r.dir.identity().Cluster)
 	opened := make(chan error, 1)
 	r.Go(func() { r.runRaft(opened) })
@@ -175,10 +183,10 @@ func (r *Replica) RequireBuild(level uint32) error {
 	return r.dir.change(func(id *identity) { id.Build = max(id.Build, level) })
 }
 
-// The rejected method is called when a peer rejects a connection. It stops this replica if the
+// handleRejection is called when a peer rejects a connection. It stops this replica if the
 // cluster has reached a feature level that this build does not support. It ignores all other
 // rejections, because the next connection attempt may succeed.
-func (r *Replica) rejected(why *raftnet.RejectedError) {
+func (r *Replica) handleRejection(why *raftnet.RejectedError) {
 	if why.Code == raftnet.RejectedBuild {
 		r.Fail(fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
 	}
@@ -195,12 +203,12 @@ func (r *Replica) retire(reason string) {
 	r.Fail(fmt.Errorf("%w: %s", ErrForgotten, reason))
 }
 
-// The introduced method is called for each node that connects. If the directory is new, the replica
+// admitPeer is called for each node that connects. If the directory is new, the replica
 // records the node's address even though it does not accept connections yet. It needs that address
 // to reach the cluster that added it.
-func (r *Replica) introduced(p raftnet.Peer) error {
-	if !r.dir.identity().bound() {
-		r.addrs.learn(unchecked(p))
+func (r *Replica) admitPeer(p raftnet.Peer) error {
+	if !r.dir.identity().isBound() {
+		r.addrs.learn(clearRunToken(p))
 	}
 	return r.checkDirectory(p)
 }
@@ -237,7 +245,7 @@ func (r *Replica) close() error {
 	r.Fail(ErrClosed)
 	var errs []error
 	if i != nil {
-		i.await(shutdownTimeout) // runRaft closes the instance
+		i.awaitGone(shutdownTimeout) // runRaft closes the instance
 	}
 
 	r.cfg.Machine.Close()
@@ -280,20 +288,21 @@ func (r *Replica) maintain() {
 		if len(members) == 0 { // this replica has just joined, and its log is empty
 			members = r.addrs.contacts()
 		}
-		if err := r.trackNames(members); (err != nil) != dnsFailing {
-			dnsFailing = err != nil
-			if dnsFailing {
-				r.log.Warn("DNS is slow or failing; using the last known addresses", "error", err)
-			} else {
-				r.log.Info("DNS has recovered")
-			}
+		dnsErr := r.trackNames(members)
+		switch {
+		case dnsErr != nil && !dnsFailing:
+			r.log.Warn("DNS is slow or failing; using the last known addresses", "error", dnsErr)
+		case dnsErr == nil && dnsFailing:
+			r.log.Info("DNS has recovered")
 		}
+		dnsFailing = dnsErr != nil
 
 		removed := r.greet(peers, peers.toGreet(r, members))
 		if r.Leader() != "" {
 			removed = nil
 		}
-		if r.removed.Swap(removed) == nil && removed != nil {
+		previous := r.removed.Swap(removed)
+		if previous == nil && removed != nil {
 			r.log.Warn("node is no longer a member", "reason", *removed)
 		}
 
@@ -301,7 +310,7 @@ func (r *Replica) maintain() {
 			return !slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
 		})
 
-		names := slices.DeleteFunc(slices.Sorted(maps.Keys(peers)), func(node string) bool { return !peers.missing(node) })
+		names := slices.DeleteFunc(slices.Sorted(maps.Keys(peers)), func(node string) bool { return !peers.isMissing(node) })
 		r.unreachable.Store(&names)
 	}
 }
@@ -324,23 +333,26 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 		}
 
 		peers.update(r, a.Member.ID, r.Address(a.Member), a.Err)
-		var g introduction
-		if a.Err != nil || json.Unmarshal(a.Data, &g) != nil {
+		if a.Err != nil {
 			continue
 		}
-		if g.HasLeader && !slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool {
-			return p.Directory == self.Directory
-		}) {
+		var intro introduction
+		if err := json.Unmarshal(a.Data, &intro); err != nil {
+			continue
+		}
+
+		listed := slices.ContainsFunc(intro.Members, func(p raftnet.Peer) bool { return p.Directory == self.Directory })
+		if intro.HasLeader && !listed {
 			message := fmt.Sprintf("node %s is no longer a member of the cluster (reported by %s) and receives no updates; "+
 				"stop it, or add it back with 'stave cluster add %s=%s'",
 				self.Node, a.Member.ID, self.Node, self.Addr)
-			if slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Node == self.Node }) {
+			if slices.ContainsFunc(intro.Members, func(p raftnet.Peer) bool { return p.Node == self.Node }) {
 				message = fmt.Sprintf("node %s now uses a different data directory (reported by %s); "+
 					"stop this process and delete %s", self.Node, a.Member.ID, r.cfg.Dir)
 			}
 			removed = &message
 		}
-		r.addrs.learn(g.Members...)
+		r.addrs.learn(intro.Members...)
 	}
 	return removed
 }
@@ -349,9 +361,9 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 func (r *Replica) watchDirectory() {
 	for r.Sleep(time.Second) {
 		r.snaps.checkNewest()
-		err := r.dir.missing()
+		err := r.dir.checkPresent()
 		if path := r.stores.ChangedFile(); err == nil && path != "" {
-			err = changedFile(path)
+			err = changedFileError(path)
 		}
 		if err != nil {
 			r.Fail(fmt.Errorf("%w. If the directory cannot be restored, %s", err, r.replaceCommands()))

@@ -194,7 +194,9 @@ func TestReplica_NewAddress(t *testing.T) {
 		before := c.tune
 		c.tune = func(cfg *Config) {
 			before(cfg)
-			cfg.Listen, cfg.Advertise, cfg.Network = "elsewhere:7001", "elsewhere:7001", c.net.Host("elsewhere")
+			cfg.Listen = "elsewhere:7001"
+			cfg.Advertise = "elsewhere:7001"
+			cfg.Network = c.net.Host("elsewhere")
 		}
 
 		c.start(moved, moved)()
@@ -227,7 +229,9 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 		}
 
 		c.tune = func(cfg *Config) {
-			cfg.Listen, cfg.Advertise, cfg.Network = moved[cfg.ID], moved[cfg.ID], c.net.Host("new-"+cfg.ID)
+			cfg.Listen = moved[cfg.ID]
+			cfg.Advertise = moved[cfg.ID]
+			cfg.Network = c.net.Host("new-" + cfg.ID)
 			cfg.InitialCluster = moved // these nodes are configured with the new addresses, but n4 is not
 		}
 		for id := range c.initial {
@@ -264,7 +268,10 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 
 		c.tune = func(cfg *Config) {
 			host := "new-" + cfg.ID
-			cfg.Listen, cfg.Advertise, cfg.Network, cfg.InitialCluster = host+":7001", host+":7001", c.net.Host(host), moved
+			cfg.Listen = host + ":7001"
+			cfg.Advertise = host + ":7001"
+			cfg.Network = c.net.Host(host)
+			cfg.InitialCluster = moved
 		}
 		hosts := []string{"n4", "n1", "n2", "n3"}
 		for _, id := range hosts {
@@ -303,7 +310,9 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		before := c.tune
 		c.tune = func(cfg *Config) {
 			before(cfg)
-			cfg.Listen, cfg.Advertise, cfg.Network = "elsewhere:7001", "elsewhere:7001", c.net.Host("elsewhere")
+			cfg.Listen = "elsewhere:7001"
+			cfg.Advertise = "elsewhere:7001"
+			cfg.Network = c.net.Host("elsewhere")
 		}
 
 		c.start("n4", "n4")()

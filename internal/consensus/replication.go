@@ -13,12 +13,12 @@ const stallTimeouts = 10
 
 // replication tracks a leader's replication progress. Only watchTerms uses it.
 type replication struct {
-	commit    uint64
-	committed time.Time // when the commit index last advanced or equaled the last index
-	// The advanced field is the later of two times: the value of the committed field, and the last
+	commit      uint64
+	committedAt time.Time // when the commit index last advanced or equaled the last index
+	// advancedAt is the later of two times: committedAt, and the last
 	// time that a voter needed for the next commit made progress.
-	advanced time.Time
-	behind   map[string]time.Time // when each follower fell behind, by directory ID
+	advancedAt time.Time
+	behind     map[string]time.Time // when each follower fell behind, by directory ID
 }
 
 // update measures replication progress in the given term, which is 0 if this replica is not the
@@ -28,44 +28,44 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 	now := time.Now()
 	commit := i.raft.CommitIndex()
 	last := i.raft.LastIndex()
-	if term == 0 || p.committed.IsZero() || commit != p.commit || commit >= last {
+	if term == 0 || p.committedAt.IsZero() || commit != p.commit || commit >= last {
 		p.commit = commit
-		p.committed = now
-		p.advanced = now
+		p.committedAt = now
+		p.advancedAt = now
 	}
 	if term == 0 {
 		p.behind = nil
 		return nil, 0
 	}
 
-	limit := stallTimeouts*i.r.cfg.Timeout + i.r.ElectionTimeout()
-	if idle := now.Sub(p.committed); idle >= limit {
-		conditions = append(conditions, Condition{CommitStalled, fmt.Sprintf(
+	limit := stallTimeouts*i.replica.cfg.Timeout + i.replica.ElectionTimeout()
+	if idle := now.Sub(p.committedAt); idle >= limit {
+		conditions = append(conditions, Condition{Code: CommitStalled, Message: fmt.Sprintf(
 			"leader %s has not committed anything for %s: entries %d to %d have not reached a quorum; "+
 				"check the followers' disks and network",
-			i.r.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
+			i.replica.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
 	}
 
 	behind := map[string]time.Time{}
 	for _, m := range i.members() {
 		f := i.trans.Follower(m.Directory, term)
-		if m.ID == i.r.cfg.ID || f.Match >= last {
+		if m.ID == i.replica.cfg.ID || f.Match >= last {
 			continue
 		}
 
 		behind[m.Directory] = cmp.Or(p.behind[m.Directory], now)
-		if m.Voter && f.Match <= commit && f.Progress.After(p.advanced) {
-			p.advanced = f.Progress
+		if m.Voter && f.Match <= commit && f.Progress.After(p.advancedAt) {
+			p.advancedAt = f.Progress
 		}
 		if idle := min(now.Sub(behind[m.Directory]), now.Sub(f.Progress)); idle >= limit {
-			conditions = append(conditions, Condition{FollowerStalled, fmt.Sprintf(
+			conditions = append(conditions, Condition{Code: FollowerStalled, Message: fmt.Sprintf(
 				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID,
 				idle.Truncate(time.Second))})
 		}
 	}
 
 	p.behind = behind
-	return conditions, now.Sub(p.advanced)
+	return conditions, now.Sub(p.advancedAt)
 }
 
 // These constants limit how long compactionLimit retains entries, so that a follower that never
@@ -84,8 +84,12 @@ const (
 func (r *Replica) compactionLimit() uint64 {
 	limit := uint64(math.MaxUint64)
 	i := r.current.Load()
-	if i == nil || i.leaderTerm() == 0 ||
-		r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
+	if i == nil || i.leaderTerm() == 0 {
+		return limit
+	}
+
+	snapshotTrigger := max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size())
+	if r.stores.Size() > retainFactor*snapshotTrigger {
 		return limit
 	}
 	for _, m := range i.members() {

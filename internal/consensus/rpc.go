@@ -18,7 +18,7 @@ const (
 	methodGreet    = 0xF3 // returns an introduction, even to non-members
 )
 
-func (r *Replica) handle() {
+func (r *Replica) registerHandlers() {
 	r.mux.Handle(methodGreet, func(context.Context, raftnet.Peer, []byte) ([]byte, error) { return r.introduce() })
 	own := map[uint8]Handler{methodTerm: r.serveTerm, methodPosition: r.servePosition, methodCampaign: r.serveCampaign}
 	for _, handlers := range []map[uint8]Handler{own, r.cfg.Handlers} {
@@ -55,11 +55,17 @@ func (r *Replica) Broadcast(ctx context.Context, targets []Member, method uint8,
 	}
 
 	for _, m := range targets {
-		if m.ID == r.cfg.ID || !r.Go(func() {
+		if m.ID == r.cfg.ID {
+			finish()
+			continue
+		}
+
+		started := r.Go(func() {
 			defer finish()
 			data, err := r.Call(ctx, m, method, req)
 			ch <- Response{Member: m, Data: data, Err: err}
-		}) {
+		})
+		if !started {
 			finish()
 		}
 	}

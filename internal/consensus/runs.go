@@ -37,11 +37,11 @@ func (h runHistory) run(number uint32) raftnet.Run {
 
 func (h runHistory) latest() raftnet.Run { return h.run(uint32(len(h) / tokenBytes)) }
 
-// The unchecked function clears the run token of a peer that has not passed the rollback check, and
+// clearRunToken clears the run token of a peer that has not passed the rollback check, and
 // returns the modified copy. The run number is still used to find the peer's most recent address,
 // but the run is not used for rollback detection. The peer may be an older copy of a directory. If
 // the copy's run were recorded, the original directory would be rejected for not having that run.
-func unchecked(p raftnet.Peer) raftnet.Peer {
+func clearRunToken(p raftnet.Peer) raftnet.Peer {
 	p.Run.Token = 0
 	return p
 }
@@ -50,7 +50,7 @@ func unchecked(p raftnet.Peer) raftnet.Peer {
 type runChecker Replica
 
 // Known implements raftnet.RunChecker.
-func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.addrs.runs(directory) }
+func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.addrs.knownRuns(directory) }
 
 // Record implements raftnet.RunChecker.
 func (c *runChecker) Record(p raftnet.Peer) { c.addrs.recordPeer(p) }

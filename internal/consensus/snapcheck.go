@@ -78,11 +78,13 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 
 	var out []foundSnapshot
 	for _, e := range entries {
-		f := foundSnapshot{id: e.Name()}
-		if _, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms); !e.IsDir() ||
-			strings.HasSuffix(f.id, unfinished) {
+		if !e.IsDir() || strings.HasSuffix(e.Name(), unfinished) {
 			continue
-		} else if err != nil || f.id != fmt.Sprintf("%d-%d-%d", f.term, f.index, f.ms) {
+		}
+
+		f := foundSnapshot{id: e.Name()}
+		_, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms)
+		if err != nil || f.id != fmt.Sprintf("%d-%d-%d", f.term, f.index, f.ms) {
 			if _, err := os.Stat(filepath.Join(s.pathOf(f.id), metaFile)); err == nil {
 				return nil, fmt.Errorf("%w: %s is not a valid snapshot name", ErrCorrupt, s.pathOf(f.id))
 			}
@@ -166,6 +168,7 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 	for _, f := range []foundSnapshot{old, newest} {
 		switch l, err := stores.Get(f.index); {
 		case errors.Is(err, raft.ErrLogNotFound):
+			continue // the log may start just after the older snapshot
 		case err != nil:
 			return fmt.Errorf("read log entry %d: %w", f.index, err)
 		case l.Term != f.term:
@@ -193,8 +196,8 @@ func (s *snapshotStore) quarantine(id, to string) error {
 	return nil
 }
 
-// The quarantined method returns the paths of the quarantined snapshots.
-func (s *snapshotStore) quarantined() []string {
+// listQuarantined returns the paths of the quarantined snapshots.
+func (s *snapshotStore) listQuarantined() []string {
 	list, err := glob(filepath.Join(s.dir, quarantineDir), "*")
 	if err != nil {
 		return nil // Glob fails only if the pattern is malformed

@@ -13,7 +13,7 @@ import (
 // regardless of what the snapshots cover.
 type snapshotLog struct {
 	raft.LogStore
-	r *Replica
+	replica *Replica
 }
 
 // IsMonotonic implements raft.MonotonicLogStore, like the underlying log store.
@@ -31,8 +31,9 @@ func (l snapshotLog) IsMonotonic() bool { return true }
 // replica cannot win an election, because its last entry is older than the committed ones.
 func (l snapshotLog) GetLog(index uint64, out *raft.Log) error {
 	err := l.LogStore.GetLog(index, out)
-	if errors.Is(err, raft.ErrLogNotFound) && index > l.r.lastIndex() {
-		*out, err = raft.Log{Index: index}, nil
+	if errors.Is(err, raft.ErrLogNotFound) && index > l.replica.lastIndex() {
+		*out = raft.Log{Index: index}
+		return nil
 	}
 	return err
 }
@@ -52,14 +53,14 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 		return err
 	}
 	if lo == first && hi < last {
-		found, err := l.r.snaps.find()
+		found, err := l.replica.snaps.find()
 		if err != nil {
 			return fmt.Errorf("find snapshots: %w", err)
 		}
 		if len(found) < 2 {
 			return nil
 		}
-		hi = min(hi, found[1].index, l.r.compactionLimit())
+		hi = min(hi, found[1].index, l.replica.compactionLimit())
 		if hi < lo {
 			return nil
 		}
@@ -76,13 +77,13 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 // example because its directory was rolled back. This replica's state has then diverged from the
 // cluster's state.
 func (l snapshotLog) checkNotApplied(lo, hi uint64) error {
-	i := l.r.current.Load()
-	if end, _ := l.r.snaps.newest(); i == nil || lo <= end || lo > i.raft.AppliedIndex() {
+	i := l.replica.current.Load()
+	if end, _ := l.replica.snaps.newest(); i == nil || lo <= end || lo > i.raft.AppliedIndex() {
 		return nil
 	}
 	err := fmt.Errorf("%w: the leader is overwriting entries %d to %d, but this node has already applied up to index %d, "+
 		"so another voter has lost acknowledged entries. Find the node whose data directory was rolled back; then %s",
-		ErrForked, lo, hi, i.raft.AppliedIndex(), l.r.replaceCommands())
-	l.r.Fail(err)
+		ErrForked, lo, hi, i.raft.AppliedIndex(), l.replica.replaceCommands())
+	l.replica.Fail(err)
 	return err
 }

@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
@@ -45,9 +45,9 @@ type snapshotStore struct {
 	// onBroken is called when a required snapshot cannot be read.
 	onBroken func(id string, err error)
 	broken   atomic.Pointer[string] // why the newest snapshot is unreadable, or nil
-	// The unwritten field is the error from writing the last snapshot, or nil if the write
+	// writeErr is the error from writing the last snapshot, or nil if the write
 	// succeeded.
-	unwritten atomic.Pointer[error]
+	writeErr atomic.Pointer[error]
 }
 
 // glob returns the paths of the entries of dir whose names match the pattern. Unlike filepath.Glob,
@@ -108,7 +108,7 @@ func (s *snapshotStore) size() uint64 {
 	return uint64(list[0].Size)
 }
 
-// The newest method returns the last index and term of the newest snapshot, or zeros if there is
+// newest returns the last index and term of the newest snapshot, or zeros if there is
 // none. It does not block on the disk.
 func (s *snapshotStore) newest() (index, term uint64) {
 	if f := s.latest.Load(); f != nil {
@@ -125,28 +125,45 @@ func (s *snapshotStore) checkNewest() {
 		return
 	}
 
-	meta, err := readMeta(s.pathOf(f.id))
-	sum, sumErr := os.ReadFile(filepath.Join(s.pathOf(f.id), metaSum))
-	content, contentErr := os.Stat(filepath.Join(s.pathOf(f.id), contentFile))
-	if err = cmp.Or(
-		err,
-		sumErr,
-		contentErr,
-	); err == nil &&
-		(content.Size() != meta.Size || !bytes.Equal(sum, meta.sum())) {
-		err = errors.New("its files do not match each other")
+	err := checkSnapshotFiles(s.pathOf(f.id))
+	if err == nil {
+		return
 	}
 
 	// Other file system errors, such as too many open files, say nothing about the snapshot.
-	if err != nil && (errors.Is(err, fs.ErrNotExist) || !errors.As(err, new(*fs.PathError))) && s.latest.Load() == f {
+	inconclusive := errors.As(err, new(*fs.PathError)) && !errors.Is(err, fs.ErrNotExist)
+	if !inconclusive && s.latest.Load() == f {
 		s.onBroken(f.id, err)
 	}
+}
+
+// checkSnapshotFiles checks that the files of a snapshot exist and match, without reading its content.
+func checkSnapshotFiles(dir string) error {
+	meta, err := readMeta(dir)
+	if err != nil {
+		return err
+	}
+	sum, err := os.ReadFile(filepath.Join(dir, metaSum))
+	if err != nil {
+		return err
+	}
+	content, err := os.Stat(filepath.Join(dir, contentFile))
+	if err != nil {
+		return err
+	}
+
+	if content.Size() != meta.Size || !bytes.Equal(sum, meta.sum()) {
+		return errors.New("its files do not match each other")
+	}
+	return nil
 }
 
 // Open implements raft.SnapshotStore. It calls onBroken if the snapshot cannot be read.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, rc, err := s.FileSnapshotStore.Open(id)
-	if _, gone := os.Stat(s.pathOf(id)); err != nil && !errors.Is(gone, fs.ErrNotExist) && s.onBroken != nil {
+	_, statErr := os.Stat(s.pathOf(id))
+	reaped := errors.Is(statErr, fs.ErrNotExist)
+	if err != nil && !reaped && s.onBroken != nil {
 		s.onBroken(id, err)
 	}
 	return meta, rc, err
@@ -165,30 +182,41 @@ func (s *snapshotStore) Create(
 		return nil, s.recordWriteError(err)
 	}
 
-	out := &snapshotSink{SnapshotSink: sink, s: s}
-	dir := s.pathOf(sink.ID()) + unfinished
-	meta, err := readMeta(dir)
-	if err == nil {
-		err = writeDurable(filepath.Join(dir, metaSum), meta.sum(), failpoint.SnapshotSum)
-	}
-	if err != nil {
-		return nil, errors.Join(s.recordWriteError(fmt.Errorf("snapshot meta: %w", err)), out.Cancel())
+	out := &snapshotSink{SnapshotSink: sink, store: s}
+	if err := writeMetaSum(s.pathOf(sink.ID()) + unfinished); err != nil {
+		err = s.recordWriteError(fmt.Errorf("snapshot meta: %w", err))
+		return nil, errors.Join(err, out.Cancel())
 	}
 
 	failpoint.Hit(failpoint.SnapshotCreated)
 	return out, nil
 }
 
+// writeMetaSum writes the checksum of the meta file in a snapshot's directory.
+func writeMetaSum(dir string) error {
+	meta, err := readMeta(dir)
+	if err != nil {
+		return err
+	}
+
+	file := platform.AtomicFile{
+		Path:         filepath.Join(dir, metaSum),
+		SoleWriter:   true,
+		BeforeRename: func() { failpoint.Hit(failpoint.SnapshotSum) },
+	}
+	return file.Replace(meta.sum())
+}
+
 // recordWriteError records a disk error so that it is reported as a health condition. Without this,
 // hashicorp/raft would only log the error while the Raft log keeps growing.
 func (s *snapshotStore) recordWriteError(err error) error {
-	s.unwritten.Store(&err)
+	s.writeErr.Store(&err)
 	return err
 }
 
 type snapshotSink struct {
 	raft.SnapshotSink
-	s        *snapshotStore
+	store    *snapshotStore
 	unsynced int // bytes written since the last sync
 }
 
@@ -196,30 +224,36 @@ type snapshotSink struct {
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	k, err := s.SnapshotSink.Write(b)
 	s.unsynced += k
-	if err == nil && s.unsynced >= syncBytes {
-		s.unsynced, err = 0, s.sync()
-	}
 	if err != nil {
-		err = s.s.recordWriteError(err)
+		return k, s.store.recordWriteError(err)
 	}
-	return k, err
+	if s.unsynced < syncBytes {
+		return k, nil
+	}
+
+	s.unsynced = 0
+	if err := s.sync(); err != nil {
+		return k, s.store.recordWriteError(err)
+	}
+	return k, nil
 }
 
 // sync writes the content so far to the disk. It opens the file again, because the hashicorp/raft
 // sink does not expose its own.
 func (s *snapshotSink) sync() error {
-	f, err := os.OpenFile(filepath.Join(s.s.pathOf(s.ID())+unfinished, contentFile), os.O_WRONLY, 0)
+	f, err := os.OpenFile(filepath.Join(s.store.pathOf(s.ID())+unfinished, contentFile), os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	syncErr := f.Sync()
+	return errors.Join(syncErr, f.Close())
 }
 
 // Cancel deletes an unfinished snapshot. The hashicorp/raft sink does not do this after a failed
 // write: it leaves its files behind and keeps the content file open.
 func (s *snapshotSink) Cancel() error {
 	_ = s.SnapshotSink.Cancel() // would only repeat the write error
-	dir := s.s.pathOf(s.ID()) + unfinished
+	dir := s.store.pathOf(s.ID()) + unfinished
 	_ = os.Truncate(filepath.Join(dir, contentFile), 0) // frees the space of an open file
 	return os.RemoveAll(dir)
 }
@@ -228,12 +262,13 @@ func (s *snapshotSink) Cancel() error {
 func (s *snapshotSink) Close() error {
 	failpoint.Hit(failpoint.SnapshotWritten)
 	if err := s.SnapshotSink.Close(); err != nil {
-		return errors.Join(s.s.recordWriteError(err), s.Cancel())
+		err = s.store.recordWriteError(err)
+		return errors.Join(err, s.Cancel())
 	}
 	failpoint.Hit(failpoint.SnapshotDone)
-	s.s.broken.Store(nil)
-	s.s.unwritten.Store(nil)
-	_, err := s.s.reap()
+	s.store.broken.Store(nil)
+	s.store.writeErr.Store(nil)
+	_, err := s.store.reap()
 	return err
 }
 
@@ -278,7 +313,8 @@ func readMeta(dir string) (snapshotMeta, error) {
 	if err != nil {
 		return m, err
 	}
-	return m, json.Unmarshal(data, &m)
+	err = json.Unmarshal(data, &m)
+	return m, err
 }
 
 // sum returns the content of meta.sum. It covers every field that is known when a snapshot is

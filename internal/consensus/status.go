@@ -34,8 +34,12 @@ func (r *Replica) Status() Status {
 	s := Status{Role: "waiting", DiskBlocked: r.terms.has(blockerDisk)}
 	i := r.current.Load()
 	if i != nil {
-		s.Leader, s.Term, s.Members = r.Leader(), i.raft.CurrentTerm(), i.members()
-		s.Applied, s.Commit, s.Last = i.raft.AppliedIndex(), i.raft.CommitIndex(), r.lastIndex()
+		s.Leader = r.Leader()
+		s.Term = i.raft.CurrentTerm()
+		s.Members = i.members()
+		s.Applied = i.raft.AppliedIndex()
+		s.Commit = i.raft.CommitIndex()
+		s.Last = r.lastIndex()
 		s.SnapshotsInstalled = r.installs.Load()
 		switch {
 		case r.terms.leads():
@@ -73,7 +77,7 @@ type Condition struct {
 func (r *Replica) Conditions() []Condition {
 	var out []Condition
 	add := func(code, format string, args ...any) {
-		out = append(out, Condition{code, fmt.Sprintf(format, args...)})
+		out = append(out, Condition{Code: code, Message: fmt.Sprintf(format, args...)})
 	}
 	i := r.current.Load()
 	if i == nil {
@@ -105,7 +109,7 @@ func (r *Replica) Conditions() []Condition {
 		add("CONFIG", "%s", ignored)
 	}
 
-	for _, path := range r.snaps.quarantined() {
+	for _, path := range r.snaps.listQuarantined() {
 		add("SNAPSHOT_DAMAGED",
 			"%s is a corrupt snapshot and was quarantined; "+
 				"the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
@@ -114,7 +118,7 @@ func (r *Replica) Conditions() []Condition {
 	if what := r.snaps.broken.Load(); what != nil {
 		add("SNAPSHOT_DAMAGED", "%s", *what)
 	}
-	if err := r.snaps.unwritten.Load(); err != nil {
+	if err := r.snaps.writeErr.Load(); err != nil {
 		add("SNAPSHOT_FAILED", "failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds",
 			*err)
 	}

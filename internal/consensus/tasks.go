@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // tasks runs goroutines for a replica and for the replica's owner. The goroutines share a context
@@ -11,7 +13,7 @@ import (
 type tasks struct {
 	ctx    context.Context // canceled when the replica stops
 	cancel context.CancelCauseFunc
-	mu     sync.Mutex // guards the closed field, and orders wg.Go before wg.Wait
+	mu     sync.Mutex // protects the closed field, and orders wg.Go before wg.Wait
 	closed bool
 	wg     sync.WaitGroup
 }
@@ -48,16 +50,4 @@ func (t *tasks) wait() {
 }
 
 // Sleep waits for d. It returns false if the replica stops first.
-func (t *tasks) Sleep(d time.Duration) bool { return Sleep(t.ctx, d) == nil }
-
-// Sleep waits for d. If ctx is done first, it returns the context's cause.
-func Sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
+func (t *tasks) Sleep(d time.Duration) bool { return platform.Sleep(t.ctx, d) == nil }

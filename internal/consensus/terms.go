@@ -17,21 +17,24 @@ const (
 	blockerDisk    blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
 	blockerFenced                      // set by Replica.ForbidLeading (the replica still votes and replicates)
 	blockerStopped                     // the replica has stopped
+
+	anyBlocker = blockerDisk | blockerFenced | blockerStopped
 )
 
 // terms runs Config.Lead for each term in which this replica is the leader.
 type terms struct {
-	r     *Replica
-	mu    sync.Mutex // guards the fields below
+	replica *Replica
+
+	mu    sync.Mutex // protects the fields below
 	trans *raftnet.Transport
 	// Invariant: the current field is nil whenever any blocker is set.
 	blockers blocker
-	current  *leading
-	last     *leading // the most recently started term, whose Lead may still be running
+	current  *leadership
+	last     *leadership // the most recently started term, whose Lead may still be running
 }
 
-// The leading type represents one term in which this replica is the leader.
-type leading struct {
+// leadership represents one term in which this replica is the leader.
+type leadership struct {
 	term   uint64
 	ctx    context.Context // canceled with the term
 	cancel context.CancelCauseFunc
@@ -59,7 +62,7 @@ func (t *terms) allow(f blocker) {
 	defer t.mu.Unlock()
 	t.blockers &^= f
 	t.applyLocked()
-	if i := t.r.current.Load(); i != nil {
+	if i := t.replica.current.Load(); i != nil {
 		select {
 		case i.recheck <- struct{}{}:
 		default:
@@ -144,18 +147,19 @@ func (t *terms) update(term uint64) {
 		return
 	}
 
-	ctx, cancel := context.WithCancelCause(t.r.ctx)
-	l := &leading{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}
+	ctx, cancel := context.WithCancelCause(t.replica.ctx)
+	l := &leadership{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}
 	before := t.last
-	if t.r.Go(func() {
+	started := t.replica.Go(func() {
 		defer close(l.done)
 		if before != nil {
 			<-before.done
 		}
 		if ctx.Err() == nil {
-			t.r.cfg.Lead(ctx, term)
+			t.replica.cfg.Lead(ctx, term)
 		}
-	}) {
+	})
+	if started {
 		t.current = l
 		t.last = l
 	}
@@ -168,7 +172,7 @@ func (t *terms) update(term uint64) {
 // three election timeouts. Without the transfer, no other node would be elected, because followers
 // with hung disks still respond to heartbeats.
 func (i *instance) watchTerms() {
-	ticker := time.NewTicker(i.r.cfg.Timeout / 4)
+	ticker := time.NewTicker(i.replica.cfg.Timeout / 4)
 	defer ticker.Stop()
 
 	var progress replication
@@ -180,25 +184,26 @@ func (i *instance) watchTerms() {
 		case <-leaderChanged:
 		case <-i.recheck:
 		case <-ticker.C:
-		case <-i.r.Done():
+		case <-i.replica.Done():
 			return
 		}
 
 		term := i.leaderTerm()
-		i.r.terms.update(term)
+		i.replica.terms.update(term)
 		i.followed.refresh(i)
 		conditions, stuck := progress.update(i, term)
 		i.stalled.Store(&conditions)
-		threshold := 3 * i.r.ElectionTimeout()
+		threshold := 3 * i.replica.ElectionTimeout()
 		stalled := stuck >= threshold
-		if term == 0 || i.r.terms.has(blockerDisk) || !stalled && !i.r.terms.has(blockerFenced) ||
-			time.Since(tried) < threshold {
+		canResign := term != 0 && !i.replica.terms.has(blockerDisk)
+		shouldResign := stalled || i.replica.terms.has(blockerFenced)
+		if !canResign || !shouldResign || time.Since(tried) < threshold {
 			continue
 		}
 
 		tried = time.Now()
 		commit := i.raft.CommitIndex()
-		i.r.Go(func() { i.resign(term, commit) })
+		i.replica.Go(func() { i.resign(term, commit) })
 	}
 }
 
@@ -209,11 +214,18 @@ func (i *instance) watchTerms() {
 // the slow voter that the commit was waiting for. Transferring leadership to that voter would end a
 // term that has just started to make progress, and the next leader would repeat the mistake.
 func (i *instance) resign(term, commit uint64) {
-	r := i.r
+	r := i.replica
 	fenced := r.terms.has(blockerFenced)
 	err := r.transfer(r.ctx, "", func() bool {
+		if fenced {
+			return true
+		}
+
 		// Wait briefly, because the target's acknowledgment may still be in flight.
-		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit
+		if !r.Sleep(r.cfg.Timeout/10 + r.Slack()) {
+			return false
+		}
+		return i.raft.CommitIndex() == commit
 	})
 	if fenced || i.raft.CommitIndex() == commit || err == nil {
 		r.log.Warn("leader cannot continue; transferring leadership", "term", term, "stalled", !fenced, "error", err)

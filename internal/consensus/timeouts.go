@@ -54,8 +54,8 @@ func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.
 // timers manages the hashicorp/raft timeouts. It is used only by the goroutine that calls
 // timers.run.
 type timers struct {
-	i *instance
-	// The overdue field is true if loading the snapshot took longer than a timeout. The replica
+	instance *instance
+	// overdue is true if loading the snapshot took longer than a timeout. The replica
 	// then requests votes without waiting again. If there is a leader, the pre-vote fails.
 	overdue bool
 	// commit is the last observed commit index, and commitTerm is the term in which it was
@@ -70,17 +70,20 @@ type timers struct {
 // can take three timeouts. This method forces a check after 1.5 to 1.75 timeouts. The jitter keeps
 // followers from becoming candidates at the same time.
 func (t *timers) run() {
-	r := t.i.r
-	interval := t.i.r.cfg.Timeout / 4
-	t.commitTerm = t.i.raft.CurrentTerm()
-	changed := t.i.observeLeader()
-	if voters := Voters(t.i.members()); t.overdue || len(voters) == 1 && voters[0].Directory == r.DirectoryID() {
+	r := t.instance.replica
+	interval := r.cfg.Timeout / 4
+	t.commitTerm = t.instance.raft.CurrentTerm()
+	changed := t.instance.observeLeader()
+	voters := Voters(t.instance.members())
+	soleVoter := len(voters) == 1 && voters[0].Directory == r.DirectoryID()
+	if t.overdue || soleVoter {
 		t.recheckLeader() // a sole voter has no other leader to wait for
 	}
 
 	for factor := 1.5 + rand.Float64()/4; ; {
-		limit := time.Duration(factor * float64(t.adjust()))
-		wait := time.Until(t.i.raft.LastContact().Add(limit))
+		heartbeat := t.adjust()
+		limit := time.Duration(factor * float64(heartbeat))
+		wait := time.Until(t.instance.raft.LastContact().Add(limit))
 		if wait <= 0 || wait > interval {
 			wait = interval
 		}
@@ -96,8 +99,10 @@ func (t *timers) run() {
 
 		// If this goroutine wakes late, the process was starved of CPU, and messages from the
 		// leader may still be unread.
-		follower, _, leader := t.i.view()
-		if time.Since(due) < interval && follower && leader != "" && time.Since(t.i.raft.LastContact()) >= limit {
+		follower, _, leader := t.instance.view()
+		wokeOnTime := time.Since(due) < interval
+		leaderSilent := follower && leader != "" && time.Since(t.instance.raft.LastContact()) >= limit
+		if wokeOnTime && leaderSilent {
 			t.recheckLeader()
 			factor = 1.5 + rand.Float64()/4
 		}
@@ -108,27 +113,29 @@ func (t *timers) run() {
 // timeout doubles with each failed election, because the other voters' disks may be slow and this
 // replica cannot measure them.
 func (t *timers) adjust() time.Duration {
-	r := t.i.r
-	base := t.i.r.cfg.Timeout
-	commit := t.i.raft.CommitIndex()
-	follower, term, leader := t.i.view()
+	r := t.instance.replica
+	base := r.cfg.Timeout
+	commit := t.instance.raft.CommitIndex()
+	follower, term, leader := t.instance.view()
 	if commit != t.commit {
 		t.commit = commit
 		t.commitTerm = term
 	}
 
-	heartbeat, election := base, max(r.ElectionTimeout(), base<<min(term-t.commitTerm, maxBackoff))
+	failedElections := term - t.commitTerm
+	election := max(r.ElectionTimeout(), base<<min(failedElections, maxBackoff))
 	// The disk may have only just become slow. In that case, the write of the new term is the only
 	// slow sample so far, so use the latest sample.
 	if term > t.commitTerm {
 		election = max(election, base+min(electionSyncs*r.stores.SyncLatency().Last(), 4*base))
 	}
 
+	// A leader derives its heartbeat interval from this timeout, so only a follower extends it.
+	heartbeat := base
 	switch {
-	case !follower: // a leader derives its heartbeat interval from this timeout, so do not extend it
-	case leader != "":
+	case follower && leader != "":
 		heartbeat += r.mux.Slack(leader).Truncate(base / 4) // rounded, because each decrease wakes hashicorp/raft
-	case term > t.commitTerm: // an election is in progress, which another candidate would disrupt
+	case follower && term > t.commitTerm: // an election is in progress, which another candidate would disrupt
 		heartbeat = election
 	}
 
@@ -139,17 +146,17 @@ func (t *timers) adjust() time.Duration {
 // recheckLeader makes hashicorp/raft check its last leader contact immediately. It relies on the
 // library running that check whenever the heartbeat timeout decreases.
 func (t *timers) recheckLeader() {
-	c := t.i.raft.ReloadableConfig()
+	c := t.instance.raft.ReloadableConfig()
 	t.set(c.HeartbeatTimeout+1, c.ElectionTimeout+1)
 	t.set(c.HeartbeatTimeout, c.ElectionTimeout)
 }
 
 func (t *timers) set(heartbeat, election time.Duration) {
-	c := t.i.raft.ReloadableConfig()
+	c := t.instance.raft.ReloadableConfig()
 	c.HeartbeatTimeout = heartbeat
 	c.ElectionTimeout = election
-	if err := t.i.raft.ReloadConfig(c); err != nil {
-		t.i.r.log.Warn("failed to update the Raft timeouts", "error", err)
+	if err := t.instance.raft.ReloadConfig(c); err != nil {
+		t.instance.replica.log.Warn("failed to update the Raft timeouts", "error", err)
 	}
 }
 

@@ -2,11 +2,12 @@ package consensus
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // TransferLeadership transfers leadership to the voter with the given ID. If id is empty, it
@@ -38,11 +39,12 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	if err != nil {
 		return err
 	}
-	if !i.pause(true) {
+	changed := i.setTransferring(true)
+	if !changed {
 		return unavailable("a leadership transfer is already in progress")
 	}
 
-	resume := sync.OnceFunc(func() { i.pause(false) })
+	resume := sync.OnceFunc(func() { i.setTransferring(false) })
 	defer resume()
 
 	term := i.leaderTerm()
@@ -66,15 +68,16 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 			resume()
 		}
 
-		switch _, _, leader := i.view(); {
-		case i.leaderTerm() == term || leader == "":
-		case leader == target.Directory:
-			return nil
-		default:
+		_, _, leader := i.view()
+		decided := i.leaderTerm() != term && leader != ""
+		if decided {
+			if leader == target.Directory {
+				return nil
+			}
 			return unavailable("transfer leadership to %s: %s was elected instead", target.ID, r.Leader())
 		}
 
-		if err := Sleep(ctx, r.cfg.Timeout/100); err != nil {
+		if err := platform.Sleep(ctx, r.cfg.Timeout/100); err != nil {
 			return fmt.Errorf("transfer leadership to %s: %w: %w", target.ID, ErrOutcomeUnknown, err)
 		}
 	}
@@ -118,7 +121,7 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 	// The log may grow until all pending proposals complete. The wait is limited, because a leader
 	// that cannot commit must also be replaceable.
 	for start := time.Now(); i.pending.Load() > 0 && time.Since(start) < r.transferStep()/2; {
-		if err := Sleep(ctx, time.Millisecond); err != nil {
+		if err := platform.Sleep(ctx, time.Millisecond); err != nil {
 			return Member{}, err
 		}
 	}
@@ -126,11 +129,15 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 	for {
 		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
 		for a := range r.Broadcast(round, voters, methodPosition, nil) {
-			var p position
+			p, ok := decodePosition(a)
+			if !ok {
+				continue
+			}
+
+			followsUs := p.Follows && p.Leader == r.DirectoryID()
+			caughtUp := p.Last >= i.raft.LastIndex() && p.LastTerm > 0 && !p.Unsynced
 			switch {
-			case a.Err != nil || json.Unmarshal(a.Data, &p) != nil:
-			case p.Follows && p.Leader == r.DirectoryID() && p.Last >= i.raft.LastIndex() && p.LastTerm > 0 &&
-				!p.Unsynced:
+			case followsUs && caughtUp:
 				cancel()
 				return a.Member, nil
 			case !p.Follows && id != "":
@@ -140,7 +147,7 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 		}
 
 		cancel()
-		if err := Sleep(ctx, time.Millisecond); err != nil {
+		if err := platform.Sleep(ctx, time.Millisecond); err != nil {
 			if id != "" {
 				return Member{}, unavailable("node %s is not responding or has not caught up", id)
 			}

@@ -15,9 +15,8 @@ import (
 // checkDirectory rejects a peer that claims the directory of another member. A directory never
 // changes its node ID, so this check is correct even if the configuration is outdated.
 func (r *Replica) checkDirectory(p raftnet.Peer) error {
-	if m, ok := find(r.Members(), func(m Member) bool {
-		return m.Directory == p.Directory
-	}); ok && m.ID != p.Node && r.cfg.TLS != nil {
+	m, ok := find(r.Members(), func(m Member) bool { return m.Directory == p.Directory })
+	if ok && m.ID != p.Node && r.cfg.TLS != nil {
 		return fmt.Errorf("directory %s belongs to node %s, not %s", p.Directory, m.ID, p.Node)
 	}
 	return nil
@@ -61,7 +60,8 @@ func (r *Replica) mayBeFormerMember(node string) bool {
 		return false
 	}
 	id := r.dir.identity()
-	return id.Initial[r.cfg.ID] != id.Directory || slices.ContainsFunc(r.addrs.contacts(), func(m Member) bool {
-		return m.ID == node
-	})
+	if id.Initial[r.cfg.ID] != id.Directory {
+		return true
+	}
+	return slices.ContainsFunc(r.addrs.contacts(), func(m Member) bool { return m.ID == node })
 }
