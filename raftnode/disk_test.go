@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -12,64 +11,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// faultyDisk is a disk whose writes can be made to hang or fail.
-type faultyDisk struct {
-	mu   sync.Mutex
-	hang chan struct{}
-	err  error
-	// If the gone flag is set, reopening the log also fails.
-	gone bool
-}
-
-func (d *faultyDisk) Before(op raftlog.Op) error {
-	d.mu.Lock()
-	hang := d.hang
-	err := d.err
-	gone := d.gone
-	d.mu.Unlock()
-	if op == raftlog.OpOpen && !gone {
-		return nil
-	}
-	if hang != nil {
-		<-hang
-	}
-	return err
-}
-
-func (d *faultyDisk) After(raftlog.Op) error { return nil }
-
-// makeHang makes writes hang until the returned function is called.
-func (d *faultyDisk) makeHang() (repair func()) {
-	ch := make(chan struct{})
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.hang = ch
-	return sync.OnceFunc(func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.hang = nil
-		close(ch)
-	})
-}
-
-// makeFail makes writes fail until the returned function is called.
-func (d *faultyDisk) makeFail(err error) (repair func()) {
-	set := func(err error) {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.err = err
-	}
-	set(err)
-	return func() { set(nil) }
-}
-
-func newFaultyDiskCluster(t *testing.T) (*cluster, map[string]*faultyDisk) {
-	disks := map[string]*faultyDisk{}
+func newFaultyDiskCluster(t *testing.T) (*cluster, map[string]*testdisk.Disk) {
+	disks := map[string]*testdisk.Disk{}
 	for i := range 3 {
-		disks[fmt.Sprintf("n%d", i+1)] = &faultyDisk{}
+		disks[fmt.Sprintf("n%d", i+1)] = &testdisk.Disk{}
 	}
 	c := newCluster(t, 3, func(c *Config) { c.Faults = disks[c.ID] })
 	c.leader()
@@ -92,12 +41,12 @@ func hasHealth(n *Node, code string) bool {
 func TestNode_LeaderDiskFailure(t *testing.T) {
 	tests := []struct {
 		name  string
-		fault func(*faultyDisk) func()
+		fault func(*testdisk.Disk) func()
 		code  catalog.Code
 	}{
-		{"hang", (*faultyDisk).makeHang, catalog.ErrDiskStalled},
-		{"full", func(d *faultyDisk) func() { return d.makeFail(syscall.ENOSPC) }, catalog.ErrNoSpace},
-		{"read only", func(d *faultyDisk) func() { return d.makeFail(syscall.EROFS) }, catalog.ErrNoSpace},
+		{"hang", (*testdisk.Disk).Hang, catalog.ErrDiskStalled},
+		{"full", func(d *testdisk.Disk) func() { return d.Fail(syscall.ENOSPC) }, catalog.ErrNoSpace},
+		{"read only", func(d *testdisk.Disk) func() { return d.Fail(syscall.EROFS) }, catalog.ErrNoSpace},
 	}
 
 	for _, tt := range tests {
@@ -169,7 +118,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 					n = c.followers()[0]
 				}
 
-				repair := disks[n.cfg.ID].makeHang()
+				repair := disks[n.cfg.ID].Hang()
 				ended := make(chan error, 20)
 				for i := range cap(ended) {
 					go func() {
@@ -219,7 +168,7 @@ func TestNode_ShortDiskHang(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		for round := range 10 {
 			l := c.leader()
-			repair := disks[l.cfg.ID].makeHang()
+			repair := disks[l.cfg.ID].Hang()
 			go func() { _, _ = l.Propose(c.timeout(time.Minute), catalog.PutKV{Key: fmt.Sprint("short", round)}) }()
 			time.Sleep(1900*time.Millisecond + time.Duration(round)*20*time.Millisecond)
 			repair()
@@ -234,7 +183,7 @@ func TestNode_SecondIOError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		n := c.leader()
-		disks[n.cfg.ID].makeFail(syscall.EIO)
+		disks[n.cfg.ID].Fail(syscall.EIO)
 		_, _ = n.Propose(c.timeout(time.Second), catalog.CreateDatabase{Name: "shop"})
 		select {
 		case <-n.Done():
@@ -259,8 +208,8 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 		other := c.followers()[1]
 		c.stop(id)
 		n := c.start(id) // this node now has no entries in memory
-		disks[id].gone = true
-		disks[id].makeFail(syscall.ENOSPC)
+		disks[id].Affect(raftlog.OpOpen, raftlog.OpAppend, raftlog.OpDelete, raftlog.OpSet, raftlog.OpMeta)
+		disks[id].Fail(syscall.ENOSPC)
 		c.stop(c.leader().cfg.ID) // forces the node to store a new term
 		for range 100 {
 			other.QueryMembers(t.Context())
@@ -279,7 +228,7 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 // must not be promoted, because the cluster could not commit entries if that node were a voter.
 func TestNode_PromoteUnhealthy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &faultyDisk{}
+		disk := &testdisk.Disk{}
 		c := newCluster(t, 3, func(cfg *Config) {
 			if cfg.ID == "n4" {
 				cfg.Faults = disk
@@ -292,15 +241,8 @@ func TestNode_PromoteUnhealthy(t *testing.T) {
 		lost := c.followers()
 		c.stop(lost[slices.IndexFunc(lost, func(n *Node) bool { return n.cfg.ID != "n4" })].cfg.ID)
 		time.Sleep(10 * time.Second)
-		hang := make(chan struct{})
-		set := func(ch chan struct{}) {
-			disk.mu.Lock()
-			defer disk.mu.Unlock()
-			disk.hang = ch
-		}
-
-		set(hang)
-		t.Cleanup(func() { set(nil); close(hang) })
+		repair := disk.Hang()
+		t.Cleanup(repair)
 
 		if err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
 			t.Error("n4 is a voter")
@@ -322,7 +264,7 @@ func TestNode_FailureToleranceExcludesFullDisk(t *testing.T) {
 		}
 
 		tolerates(1)
-		repair := disks[c.followers()[0].cfg.ID].makeFail(syscall.ENOSPC)
+		repair := disks[c.followers()[0].cfg.ID].Fail(syscall.ENOSPC)
 		defer repair()
 
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})

@@ -4,26 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-// slowDisk delays each write to simulate slow fsync calls.
-type slowDisk struct{ fsync atomic.Int64 }
-
-func (d *slowDisk) Before(op raftlog.Op) error {
-	syncs := map[raftlog.Op]int64{raftlog.OpAppend: 1, raftlog.OpSet: 2}[op]
-	time.Sleep(time.Duration(syncs * d.fsync.Load()))
-	return nil
-}
-
-func (*slowDisk) After(raftlog.Op) error { return nil }
 
 // crash stops a node without a leadership transfer.
 func (c *cluster) crash(id string) {
@@ -68,16 +56,16 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 		for _, silent := range []bool{false, true} {
 			t.Run(fmt.Sprintf("fsync=%s,%s/silent=%t", tt.first, tt.second, silent), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
+					disks := map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}
 					c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
 					l := c.leader()
 					f := c.followers()
 					c.propose(f[0], catalog.PutKV{Key: "before"})
-					disks[f[0].cfg.ID].fsync.Store(int64(tt.first))
-					disks[f[1].cfg.ID].fsync.Store(int64(tt.second))
+					disks[f[0].cfg.ID].SetSyncTime(tt.first)
+					disks[f[1].cfg.ID].SetSyncTime(tt.second)
 					defer func() { // Close does not wait for slow writes
 						for _, d := range disks {
-							d.fsync.Store(0)
+							d.SetSyncTime(0)
 						}
 						time.Sleep(2 * tt.second)
 					}()
@@ -98,7 +86,7 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 // acknowledge them.
 func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
+		disks := map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
 		l := c.leader()
 		f := c.followers()
@@ -107,11 +95,11 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 		term := l.Status().Term
 		slow := disks[f[1].cfg.ID]
 		for fsync := 1400 * time.Millisecond; fsync < 2*time.Second; fsync += 100 * time.Millisecond {
-			slow.fsync.Store(int64(fsync))
+			slow.SetSyncTime(fsync)
 			c.putWithin(time.Minute, l, fmt.Sprint(fsync), 1)
 		}
 
-		slow.fsync.Store(0)
+		slow.SetSyncTime(0)
 		time.Sleep(10 * time.Second)
 		if now := l.Status().Term; now != term {
 			t.Errorf("term = %d, want %d", now, term)
@@ -287,7 +275,7 @@ func TestHealth_StalledReplication(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		l := c.leader()
 		f := c.followers()
-		resumeFirst := disks[f[0].cfg.ID].makeHang()
+		resumeFirst := disks[f[0].cfg.ID].Hang()
 		defer resumeFirst()
 
 		c.propose(l, catalog.PutKV{Key: "a"})
@@ -296,7 +284,7 @@ func TestHealth_StalledReplication(t *testing.T) {
 			t.Error("COMMIT_STALLED reported although a quorum is committing")
 		}
 
-		resumeSecond := disks[f[1].cfg.ID].makeHang()
+		resumeSecond := disks[f[1].cfg.ID].Hang()
 		defer resumeSecond()
 
 		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
@@ -313,12 +301,12 @@ func TestHealth_StalledReplication(t *testing.T) {
 // With more voters, more candidates can split the vote while they are waiting for their disks.
 func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &slowDisk{}
+		disk := &testdisk.Disk{}
 		c := newCluster(t, 5, func(cfg *Config) { cfg.Faults = disk })
 		l := c.leader()
 		f := c.followers()
 		c.propose(f[0], catalog.PutKV{Key: "before"})
-		disk.fsync.Store(int64(250 * time.Millisecond))
+		disk.SetSyncTime(250 * time.Millisecond)
 		c.isolate(l.cfg.ID)
 		c.putWithin(15*time.Second, f[0], "after", 1)
 	})

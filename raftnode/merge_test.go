@@ -82,7 +82,7 @@ func TestMerger_OneCallerGivesUp(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		f := newForwarder(c)
 		for _, ctx := range []context.Context{t.Context(), c.timeout(time.Minute)} {
-			repair := disks[c.leader().cfg.ID].makeHang()
+			repair := disks[c.leader().cfg.ID].Hang()
 			_, send := f.hold()
 			short := c.timeout(100 * time.Millisecond)
 			before := f.put(short, "k", 1)
@@ -108,7 +108,7 @@ func TestMerger_LastCallerCancelsMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		f := newForwarder(c)
-		defer disks[c.leader().cfg.ID].makeHang()()
+		defer disks[c.leader().cfg.ID].Hang()()
 
 		m, send := f.hold()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -133,7 +133,7 @@ func TestMerger_LeaderDropsExpiredCommand(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		f := newForwarder(c)
 		l := c.leader()
-		repair := disks[l.cfg.ID].makeHang()
+		repair := disks[l.cfg.ID].Hang()
 		for range maxEntriesInFlight {
 			f.put(t.Context(), "k", 1)
 			time.Sleep(100 * time.Millisecond)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 )
 
 // The leader replicates a command in parallel with its own disk write. Until that write completes,
@@ -19,7 +20,7 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 		c.converge()
 		before := l.fsm.State().Revision()
 		last := l.Status().LastIndex
-		repair := disks[l.cfg.ID].makeHang()
+		repair := disks[l.cfg.ID].Hang()
 		defer repair()
 
 		done := make(chan error, 1)
@@ -62,11 +63,11 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 // A leader that is the only voter does not acknowledge a command before it is on disk.
 func TestNode_SingleLeaderRespondsAfterSync(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &faultyDisk{}
+		disk := &testdisk.Disk{}
 		c := newCluster(t, 1, func(c *Config) { c.Faults = disk })
 		l := c.leader()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
-		repair := disk.makeHang()
+		repair := disk.Hang()
 		defer repair()
 
 		done := make(chan error, 1)
@@ -96,7 +97,7 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 		old := c.leader()
 		id := old.cfg.ID
 		c.propose(old, catalog.CreateDatabase{Name: "shop"})
-		repair := disks[id].makeHang()
+		repair := disks[id].Hang()
 		done := make(chan error, 1)
 		go func() {
 			_, err := old.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
@@ -134,9 +135,9 @@ func TestNode_FollowerAcknowledgesAfterSync(t *testing.T) {
 		f := c.followers()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		c.converge()
-		repair := disks[f[0].cfg.ID].makeHang()
+		repair := disks[f[0].cfg.ID].Hang()
 		defer repair()
-		defer disks[f[1].cfg.ID].makeHang()()
+		defer disks[f[1].cfg.ID].Hang()()
 
 		done := make(chan error, 1)
 		go func() {

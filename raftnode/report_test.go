@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 )
 
 // Every node reports whether each member is reachable and what it has applied. An unreachable
@@ -102,7 +103,7 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 // write load.
 func TestNode_PromoteMember_Behind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &faultyDisk{}
+		disk := &testdisk.Disk{}
 		c := newCluster(t, 3, func(cfg *Config) {
 			if cfg.ID == "n4" {
 				cfg.Faults = disk
@@ -113,7 +114,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		l := c.leader()
 		c.caughtUp(n, l)
 		c.until("announced", func() bool { m, ok := l.fsm.State().Member("n4"); return ok && m.Build != "" })
-		repair := disk.makeHang()
+		repair := disk.Hang()
 		c.writeKeys(l, "behind", 5)
 		startedAt := time.Now()
 		err := l.PromoteMember(c.timeout(10*time.Second), "n4")

@@ -95,7 +95,7 @@ func TestNode_TransferToUnhealthyVoter(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		l := c.leader()
 		unhealthy := c.followers()[0]
-		defer disks[unhealthy.cfg.ID].makeHang()()
+		defer disks[unhealthy.cfg.ID].Hang()()
 
 		c.propose(l, catalog.PutKV{Key: "a"})
 		c.until("the follower detects the stall", func() bool { return hasHealth(unhealthy, "DISK_STALLED") })

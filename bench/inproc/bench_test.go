@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
@@ -29,12 +30,7 @@ type cluster struct {
 	messages, syncs  atomic.Int64
 }
 
-func (*cluster) Before(raftlog.Op) error { return nil }
-
-func (c *cluster) After(raftlog.Op) error {
-	c.syncs.Add(1)
-	return nil
-}
+func (c *cluster) countSync(raftlog.Op) { c.syncs.Add(1) }
 
 // countingListener counts the reads and writes on its connections. Frames that are sent together count
 // as one message.
@@ -80,7 +76,7 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 	var servers []*stave.Server
 	for id, l := range listeners {
 		cfg.ID, cfg.Dir, cfg.RaftListener = id, filepath.Join(b.TempDir(), id), l
-		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: c}), cfg)
+		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: testdisk.AfterWrite(c.countSync)}), cfg)
 		testkit.NoError(b, err)
 		b.Cleanup(func() { testkit.NoError(b, s.Close()) })
 		servers = append(servers, s)

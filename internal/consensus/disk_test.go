@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -17,45 +16,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 )
 
-// hangingDisk is a disk whose writes can be made to hang.
-type hangingDisk struct {
-	mu   sync.Mutex
-	hang chan struct{}
-}
-
-func (d *hangingDisk) Before(op raftlog.Op) error {
-	d.mu.Lock()
-	hang := d.hang
-	d.mu.Unlock()
-	if hang != nil && op != raftlog.OpOpen {
-		<-hang
-	}
-	return nil
-}
-
-func (d *hangingDisk) After(raftlog.Op) error { return nil }
-
-// makeHang makes writes hang until the returned function is called.
-func (d *hangingDisk) makeHang() (repair func()) {
-	ch := make(chan struct{})
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.hang = ch
-	return sync.OnceFunc(func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.hang = nil
-		close(ch)
-	})
-}
-
 // newDiskCluster gives every replica a disk that can hang.
-func newDiskCluster(t *testing.T, size int, tune func(*Config)) (*cluster, map[string]*hangingDisk) {
-	disks := map[string]*hangingDisk{}
+func newDiskCluster(t *testing.T, size int, tune func(*Config)) (*cluster, map[string]*testdisk.Disk) {
+	disks := map[string]*testdisk.Disk{}
 	for i := range size {
-		disks[fmt.Sprintf("n%d", i+1)] = &hangingDisk{}
+		disks[fmt.Sprintf("n%d", i+1)] = &testdisk.Disk{}
 	}
 	return newCluster(t, size, func(cfg *Config) {
 		cfg.Faults = disks[cfg.ID]
@@ -65,25 +33,16 @@ func newDiskCluster(t *testing.T, size int, tune func(*Config)) (*cluster, map[s
 	}), disks
 }
 
-// slowToOpen is a disk that blocks Raft startup while it hangs.
-type slowToOpen struct{ *hangingDisk }
-
-func (d slowToOpen) Before(op raftlog.Op) error {
-	if op == raftlog.OpMeta {
-		return nil
-	}
-	return d.hangingDisk.Before(op)
-}
-
 // Open and Close return in time if the disk hangs during Raft startup.
 func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
-		disk := &hangingDisk{}
-		repair := disk.makeHang()
+		disk := &testdisk.Disk{}
+		disk.Affect(raftlog.OpAppend, raftlog.OpDelete, raftlog.OpSet) // the stores open, but Raft cannot start
+		repair := disk.Hang()
 		cfg := c.config("n9", "n9")
 		cfg.InitialCluster = map[string]string{"n9": "n9:7001"}
-		cfg.Faults = slowToOpen{disk}
+		cfg.Faults = disk
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 
@@ -201,14 +160,11 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	}
 }
 
-// brokenDisk fails every operation except opening the log.
-type brokenDisk struct{}
-
 // If the disk fails or hangs while a replica is opening, Open returns the disk error or the
 // context's cause. hashicorp/raft writes its term at startup, and that write blocks until the
 // stores are closed.
 func TestReplica_OpenOnFailingDisk(t *testing.T) {
-	for name, disk := range map[string]raftlog.Faults{"broken": brokenDisk{}, "hanging": &hangingDisk{}} {
+	for name, want := range map[string]error{"broken": syscall.EIO, "hanging": context.DeadlineExceeded} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
@@ -219,9 +175,13 @@ func TestReplica_OpenOnFailingDisk(t *testing.T) {
 
 				c.stop("n1")
 				cfg := c.config("n1", "n1")
+				disk := &testdisk.Disk{}
 				cfg.Faults = disk
-				if h, ok := disk.(*hangingDisk); ok {
-					defer h.makeHang()()
+				if name == "hanging" {
+					repair := disk.Hang()
+					defer repair()
+				} else {
+					disk.Fail(syscall.EIO)
 				}
 
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -230,9 +190,7 @@ func TestReplica_OpenOnFailingDisk(t *testing.T) {
 				hangs := time.AfterFunc(time.Minute, func() { panic("Open did not return") }) // otherwise a failing test would hang
 				err := New(cfg).Open(ctx)
 				hangs.Stop()
-				if want := map[string]error{
-					"broken": syscall.EIO, "hanging": context.DeadlineExceeded,
-				}[name]; !errors.Is(err, want) {
+				if !errors.Is(err, want) {
 					t.Errorf("Open() = %v, want %v", err, want)
 				}
 			})

@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -38,8 +36,8 @@ func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 
 		c.converged()
 		f := c.followers(l)
-		defer disks[f[0]].makeHang()()
-		defer disks[f[1]].makeHang()()
+		defer disks[f[0]].Hang()()
+		defer disks[f[1]].Hang()()
 
 		c.net.CutBoth(l.cfg.ID, f[2])
 		began := time.Now()
@@ -103,7 +101,7 @@ func TestReplica_ResponseLostAfterInstall(t *testing.T) {
 		c.net.HealAll()
 		c.until("a snapshot is installed", func() bool { return late.Status().SnapshotsInstalled > 0 })
 		for range 20 { // not every round hits the race
-			repair := disks[f[0]].makeHang()
+			repair := disks[f[0]].Hang()
 			go func() { _ = propose(l, "d", time.Second) }()
 			time.Sleep(5 * time.Millisecond)
 			c.net.Reset(f[0], l.cfg.ID)
@@ -312,7 +310,7 @@ func TestReplica_TransferStuck(t *testing.T) {
 		c.write(l, "a", 3)
 		c.converged()
 		target := c.followers(l)[0]
-		repair := disks[target].makeHang()
+		repair := disks[target].Hang()
 		defer repair()
 
 		began := time.Now()
@@ -361,12 +359,3 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 		}
 	})
 }
-
-func (brokenDisk) Before(op raftlog.Op) error {
-	if op == raftlog.OpOpen {
-		return nil
-	}
-	return syscall.EIO
-}
-
-func (brokenDisk) After(raftlog.Op) error { return nil }

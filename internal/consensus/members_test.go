@@ -141,7 +141,7 @@ func TestReplica_RemoveWhileDiskHangs(t *testing.T) {
 		c.write(l, "a", 1)
 		c.converged()
 		f := c.followers(l)
-		defer disks[f[1]].makeHang()()
+		defer disks[f[1]].Hang()()
 
 		c.write(l, "seen by the disk", 1)
 		time.Sleep(5 * time.Second)

@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )
@@ -36,16 +37,11 @@ const (
 )
 
 // slowDisk delays every append by syncTime.
-type slowDisk struct{}
-
-func (slowDisk) Before(raftlog.Op) error { return nil }
-
-func (slowDisk) After(op raftlog.Op) error {
+var slowDisk = testdisk.AfterWrite(func(op raftlog.Op) {
 	if op == raftlog.OpAppend {
 		time.Sleep(syncTime)
 	}
-	return nil
-}
+})
 
 // startCluster starts three nodes, and returns the IDs of the leader and of a follower. All hosts,
 // including the host "client", are one round trip apart.
@@ -58,7 +54,7 @@ func startCluster(t *testing.T, network *memnet.Network, roundTrip time.Duration
 			network.Delay(other, id, roundTrip/2)
 		}
 
-		ctx := seams.With(t.Context(), seams.Set{Network: network.Host(id), Faults: slowDisk{}})
+		ctx := seams.With(t.Context(), seams.Set{Network: network.Host(id), Faults: slowDisk})
 		s, err := stave.Start(ctx, stave.Config{
 			ID: id, Dir: filepath.Join(t.TempDir(), id), Peers: peers, APIAddr: id + ":7401",
 			ZooKeeper: stave.ZooKeeperConfig{Addr: id + ":2181"},
