@@ -237,3 +237,10 @@ func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Write
 	}
 	return st, nil
 }
+
+// HasMember reports whether the given node ID is in the latest Raft configuration known to this
+// node.
+func (n *Node) HasMember(id string) bool {
+	_, ok := n.replica.Member(id)
+	return ok
+}

@@ -19,13 +19,6 @@ type announcer struct {
 	dispatcher *dispatcher
 }
 
-// HasMember reports whether the given node ID is in the latest Raft configuration known to this
-// node.
-func (n *Node) HasMember(id string) bool {
-	_, ok := n.replica.Member(id)
-	return ok
-}
-
 // announcement returns the command that records this node's addresses and build in
 // the state.
 func (an *announcer) announcement() state.AnnounceMember {

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -25,18 +24,6 @@ const (
 	methodAdmin       = 7 // takes an adminRequest and returns an adminResponse
 	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
 )
-
-func (r *reader) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
-	if !r.role.isLeading() {
-		return nil, r.notLeader()
-	}
-	index, err := r.rounds.join(ctx)
-	if err != nil {
-		return nil, err
-	}
-	r.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
-	return binary.BigEndian.AppendUint64(nil, index), nil
-}
 
 // maxForwarded limits the number of commands in one forwardMessage.
 const maxForwarded = 4096

@@ -3,7 +3,6 @@ package raftnode
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -46,59 +45,6 @@ type Outcome struct {
 // command; see state.Envelope.Account.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	return n.dispatcher.submitPublic(ctx, list)
-}
-
-// dispatcher passes commands to the leader: to the proposer if this node leads, and otherwise over the
-// peer connection. It also serves the commands that other nodes forward.
-type dispatcher struct {
-	*core
-	role     *role
-	proposer *proposer
-
-	merger    *merger
-	forwarded forwardTracker
-}
-
-// submitPublic implements Node.SubmitAll.
-func (d *dispatcher) submitPublic(ctx context.Context, list []Submission) []Outcome {
-	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
-	if !slices.ContainsFunc(list, rejected) {
-		return d.submitAll(ctx, list)
-	}
-
-	submitted := d.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
-	out := make([]Outcome, len(list))
-	for i, s := range list {
-		out[i].Err = checkPublic(s.Envelope, s.Command)
-		if out[i].Err == nil {
-			out[i] = submitted[0]
-			submitted = submitted[1:]
-		}
-	}
-	return out
-}
-
-// submit implements Node.Submit.
-func (d *dispatcher) submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
-	o := d.submitPublic(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
-	return o.Result, o.Err
-}
-
-// submitInternal is like Submit, but for the node's internal commands.
-func (d *dispatcher) submitInternal(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	o := d.submitAll(ctx, []Submission{{Command: cmd}})[0]
-	return o.Result, o.Err
-}
-
-// submitAll is like SubmitAll, but skips checkPublic.
-func (d *dispatcher) submitAll(ctx context.Context, list []Submission) []Outcome {
-	if l := d.role.currentLeadership(); l != nil {
-		return d.proposer.submitLocal(ctx, l, list)
-	}
-	if err := d.replica.Err(); err != nil {
-		return failAll(len(list), err)
-	}
-	return d.forward(ctx, list)
 }
 
 // proposer executes commands on the leader. The caller provides the leadership, so that a decision from

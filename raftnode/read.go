@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 // Consistency specifies how fresh the result of a read must be.
@@ -256,4 +257,16 @@ func (r *reader) roundIndex() (uint64, error) {
 		return 0, r.callError(err)
 	}
 	return index, nil
+}
+
+func (r *reader) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
+	if !r.role.isLeading() {
+		return nil, r.notLeader()
+	}
+	index, err := r.rounds.join(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
+	return binary.BigEndian.AppendUint64(nil, index), nil
 }

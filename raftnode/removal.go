@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -191,4 +192,15 @@ func (ms *membership) serveNextChanges(context.Context, consensus.Member, []byte
 		return nil, ms.notLeader()
 	}
 	return codec.Marshal(o)
+}
+
+// forgetRemoved deletes a member record left behind by an interrupted removal. The record would
+// otherwise continue to limit the quota and the feature level.
+func (ms *membership) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
+	for m := range st.Members() {
+		if _, ok := ms.replica.Member(m.NodeID); !ok {
+			return state.ForgetMember{NodeID: m.NodeID}, false
+		}
+	}
+	return nil, false
 }

@@ -178,14 +178,3 @@ func forgetBefore(st *state.State, before catalog.Millis) (catalog.Command, bool
 	}
 	return state.PurgeDropped{Max: purgeStep, Before: before, From: from}, true
 }
-
-// forgetRemoved deletes a member record left behind by an interrupted removal. The record would
-// otherwise continue to limit the quota and the feature level.
-func (ms *membership) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
-	for m := range st.Members() {
-		if _, ok := ms.replica.Member(m.NodeID); !ok {
-			return state.ForgetMember{NodeID: m.NodeID}, false
-		}
-	}
-	return nil, false
-}
