@@ -13,9 +13,8 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// Membership changes are forwarded to the leader. They fail with ErrNotLeader while there is none.
-
-// membership changes the members, the leader and the feature level. These changes run on the leader.
+// membership changes the members, the leader and the feature level. The changes are forwarded to the
+// leader, and fail with ErrNotLeader while there is none.
 type membership struct {
 	*core
 	role     *role

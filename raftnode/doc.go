@@ -30,7 +30,7 @@
 //
 // # Components
 //
-// Node starts and stops the node, and delegates everything else to unexported components. All of them
+// Node starts and stops the node, and delegates its work to unexported components. All of them
 // embed core: the configuration, logger, state machine and replica. A component's struct lists the
 // components that it uses, and then its own state. There are no cycles; see Node.createComponents.
 //

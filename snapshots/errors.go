@@ -57,9 +57,10 @@ func (e *CorruptError) Unwrap() []error {
 // LevelError is returned for an intact snapshot whose format version or feature level is too new
 // for this binary.
 type LevelError struct {
-	// The Have field is the highest feature level that the reader supports. The Need field is the
-	// snapshot's feature level.
-	Have, Need catalog.FeatureLevel
+	// Have is the highest feature level that the reader supports.
+	Have catalog.FeatureLevel
+	// Need is the snapshot's feature level.
+	Need catalog.FeatureLevel
 	// Version is the format version of the snapshot.
 	Version uint8
 }
