@@ -273,8 +273,8 @@ func (r *resolver) Resolve(directory string) (string, bool) {
 	return r.addrs.resolve(m)
 }
 
-// Unreachable implements raftnet.Resolver.
-func (r *resolver) Unreachable(directory, addr string) { r.addrs.recordFailure(directory, addr) }
+// ReportUnreachable implements raftnet.Resolver.
+func (r *resolver) ReportUnreachable(directory, addr string) { r.addrs.recordFailure(directory, addr) }
 
 // resolvingNetwork dials through a cache of names.
 type resolvingNetwork struct {

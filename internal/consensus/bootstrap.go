@@ -55,12 +55,14 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx))
 		}
 
-		cluster, initial, wait, err := r.decide(responses, missing)
+		next, err := r.decide(responses, missing)
 		if err != nil {
 			return err
 		}
+
+		wait := next.waitFor
 		if wait == "" {
-			alone := len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID()
+			alone := len(next.initial) == 1 && next.initial[r.cfg.ID] == r.DirectoryID()
 			if alone && !r.cfg.NewAddress && !waited {
 				if err := r.awaitExistingCluster(ctx); err != nil {
 					return err
@@ -69,7 +71,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 				continue // a cluster may have connected in the meantime, in order to add this node
 			}
 
-			return r.bindDirectory(cluster, initial)
+			return r.bindDirectory(next.cluster, next.initial)
 		}
 		if wait != last {
 			r.log.Info("waiting", "for", wait)
@@ -185,68 +187,72 @@ func (r *Replica) queryInitialMembers(
 	return responses, missing, err
 }
 
-// decide evaluates the responses of the initial members. It returns one of the following:
-//   - The cluster to participate in, with its initial directories if they are known.
-//   - A description of what to wait for.
-//   - An error, if this directory must not participate.
-func (r *Replica) decide(
-	responses map[string]introduction, missing []string,
-) (cluster string, initial map[string]string, wait string, err error) {
+// decision is the next step for a new directory: to wait, or to participate in a cluster.
+type decision struct {
+	waitFor string            // a description, or empty if there is nothing to wait for
+	cluster string            // empty while waiting
+	initial map[string]string // the cluster's initial directories by node ID, if they are known
+}
+
+// decide evaluates the responses of the initial members. It returns an error if this directory must not
+// participate.
+func (r *Replica) decide(responses map[string]introduction, missing []string) (decision, error) {
 	own := r.dir.identity().Directory
 	_, isInitial := r.cfg.InitialCluster[r.cfg.ID]
 	newest := uint64(0) // a lagging member may not know yet that this node was removed
-	for _, a := range responses {
-		newest = max(newest, a.Commit)
+	for _, intro := range responses {
+		newest = max(newest, intro.Commit)
 	}
 
 	// An initial member first waits for the missing ones, which may know it.
 	mustBeAdded := len(missing) == 0 || !isInitial
+	wait := ""
 	for _, peer := range slices.Sorted(maps.Keys(responses)) {
-		a := responses[peer]
-		lagging := len(a.Members) > 0 && a.Commit < newest
-		if !a.HasLog || lagging {
+		intro := responses[peer]
+		lagging := len(intro.Members) > 0 && intro.Commit < newest
+		if !intro.HasLog || lagging {
 			continue
 		}
 
-		i := slices.IndexFunc(a.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID })
+		i := slices.IndexFunc(intro.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID })
 		switch {
-		case i >= 0 && a.Members[i].Directory != own:
-			return "", nil, "", fmt.Errorf(
+		case i >= 0 && intro.Members[i].Directory != own:
+			return decision{}, fmt.Errorf(
 				"%w: node %s is a member with directory %q, but this directory is %q; a voter that has lost acknowledged "+
 					"state can cause data loss. Either start it with its original data directory, or %s",
 				ErrForgotten,
 				r.cfg.ID,
-				a.Members[i].Directory,
+				intro.Members[i].Directory,
 				own,
 				r.replaceCommands(),
 			)
 		case i >= 0:
-			return a.Cluster, a.Initial, "", nil
-		case len(a.Members) == 0:
+			return decision{cluster: intro.Cluster, initial: intro.Initial}, nil
+		case len(intro.Members) == 0:
 			wait = "node " + peer + " to start"
 		case wait == "" && mustBeAdded:
 			wait = fmt.Sprintf("'stave cluster add %s=%s' (cluster %s does not know this node)", r.cfg.ID,
-				r.cfg.Advertise, a.Cluster)
+				r.cfg.Advertise, intro.Cluster)
 		}
 	}
 
 	switch {
 	case wait != "":
-		return "", nil, wait, nil
+		return decision{waitFor: wait}, nil
 	case !isInitial:
-		return "", nil, "a member of the cluster among " +
-			strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), nil
+		names := strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", ")
+		return decision{waitFor: "a member of the cluster among " + names}, nil
 	case len(missing) > 0:
-		return "", nil, describeMissing(missing), nil
+		return decision{waitFor: describeMissing(missing)}, nil
 	}
 
-	initial = map[string]string{r.cfg.ID: own}
+	initial := map[string]string{r.cfg.ID: own}
 	for id := range r.cfg.InitialCluster {
 		if id != r.cfg.ID {
 			initial[id] = responses[id].Directory
 		}
 	}
-	return clusterID(initial), initial, "", nil
+	return decision{cluster: clusterID(initial), initial: initial}, nil
 }
 
 // describeMissing returns a message that lists the initial members that have not responded yet.
@@ -273,6 +279,7 @@ func (r *Replica) bootstrap() error {
 	if err != nil {
 		return fmt.Errorf("read last log index: %w", err)
 	}
+
 	snapshot, _ := r.snaps.newest()
 	hasState := last > 0 || snapshot > 0
 	isInitial := initial[r.cfg.ID] == r.dir.identity().Directory
@@ -358,7 +365,8 @@ func (r *Replica) ignoredMembers() string {
 	}
 	return fmt.Sprintf(
 		"the initial members %s are ignored, because %s already belongs to a one-node cluster; to keep its "+
-			"data, run 'stave cluster add ID=HOST:PORT' for each other node; to start over, stop this node and empty the directory",
+			"data, run 'stave cluster add ID=HOST:PORT' for each other node; "+
+			"to start over, stop this node and empty the directory",
 		strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "),
 		r.cfg.Dir,
 	)

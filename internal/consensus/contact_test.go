@@ -122,12 +122,12 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 
 	behind := introduction{HasLog: true, Commit: 1, Members: []raftnet.Peer{n1, n2, n3}}
 	current := introduction{HasLog: true, Commit: 9, Members: []raftnet.Peer{n1, n3}}
-	_, _, wait, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)
-	if err != nil || !strings.Contains(wait, "stave cluster add n2") {
-		t.Errorf("decide() = %q, %v; want to wait for 'stave cluster add n2'", wait, err)
+	next, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)
+	if err != nil || !strings.Contains(next.waitFor, "stave cluster add n2") {
+		t.Errorf("decide() = %q, %v; want to wait for 'stave cluster add n2'", next.waitFor, err)
 	}
 
-	_, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil)
+	_, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil)
 	if !errors.Is(err, ErrForgotten) {
 		t.Errorf("decide() for a member with another directory = %v, want ErrForgotten", err)
 	}

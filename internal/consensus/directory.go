@@ -216,6 +216,7 @@ func (d *directory) change(f func(*identity)) error {
 	before := d.identity()
 	id := before
 	f(&id)
+
 	old, err := before.encode()
 	if err != nil {
 		return err
@@ -287,6 +288,7 @@ func (i identity) save(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	file := platform.AtomicFile{
 		Path:         filepath.Join(dir, identityFile),
 		SoleWriter:   true,

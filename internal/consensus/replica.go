@@ -288,6 +288,7 @@ func (r *Replica) maintain() {
 		if len(members) == 0 { // this replica has just joined, and its log is empty
 			members = r.addrs.contacts()
 		}
+
 		dnsErr := r.trackNames(members)
 		switch {
 		case dnsErr != nil && !dnsFailing:

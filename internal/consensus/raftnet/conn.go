@@ -279,10 +279,8 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 
 	delete(k.conn.mu.waiting, k.id)
 	queued := len(k.conn.mu.queue)
-	k.conn.mu.queue = slices.DeleteFunc(
-		k.conn.mu.queue,
-		func(f frame) bool { return f.typ == frameRequest && f.id == k.id },
-	)
+	isOwn := func(f frame) bool { return f.typ == frameRequest && f.id == k.id }
+	k.conn.mu.queue = slices.DeleteFunc(k.conn.mu.queue, isOwn)
 	withdrawn := len(k.conn.mu.queue) < queued
 	return nil, &PeerError{Directory: k.conn.peer.Directory, MaybeSent: !withdrawn, Err: context.Cause(ctx)}
 }

@@ -153,7 +153,7 @@ func (m *Mux) dial(c *conn) error {
 	}
 	w, err := m.greetDirectory(c, addr, h)
 	if err != nil {
-		m.cfg.Resolver.Unreachable(c.peer.Directory, addr)
+		m.cfg.Resolver.ReportUnreachable(c.peer.Directory, addr)
 		return fmt.Errorf("dial %s: %w", addr, err)
 	}
 

@@ -156,10 +156,8 @@ func (d *dispatcher) next() *message {
 			// hashicorp/raft would receive the whole snapshot before rejecting it. Otherwise, the
 			// library would install the snapshot regardless of this node's role, and delete the log
 			// entries that follow it.
-			m.rpc.Respond(
-				&raft.InstallSnapshotResponse{RPCHeader: d.transport.header(), Term: s.term, Success: req.Term >= s.term},
-				nil,
-			)
+			resp := &raft.InstallSnapshotResponse{RPCHeader: d.transport.header(), Term: s.term, Success: req.Term >= s.term}
+			m.rpc.Respond(resp, nil)
 		default:
 			return m
 		}

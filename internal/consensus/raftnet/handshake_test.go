@@ -184,7 +184,7 @@ type recordingResolver struct {
 	unreachable []string
 }
 
-func (n *recordingResolver) Unreachable(directory, addr string) {
+func (n *recordingResolver) ReportUnreachable(directory, addr string) {
 	n.unreachable = append(n.unreachable, directory+" at "+addr)
 }
 

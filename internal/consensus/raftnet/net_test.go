@@ -31,7 +31,7 @@ func (anyNode) Resolve(directory string) (string, bool) {
 	return addrOf(strings.TrimPrefix(directory, dirOf(""))), true
 }
 
-func (anyNode) Unreachable(string, string) {}
+func (anyNode) ReportUnreachable(string, string) {}
 
 // newMux returns a node's Raft port. If change is not nil, it can modify the configuration.
 func newMux(t testing.TB, n *memnet.Network, node string, change func(*MuxConfig)) *Mux {
@@ -61,7 +61,7 @@ func (s static) Resolve(directory string) (string, bool) {
 	return a, ok
 }
 
-func (static) Unreachable(string, string) {}
+func (static) ReportUnreachable(string, string) {}
 
 // tcpMuxes returns the Raft ports of two nodes, a and b, on real sockets.
 func tcpMuxes(t testing.TB) (a, b *Mux) {

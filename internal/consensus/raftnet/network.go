@@ -30,7 +30,7 @@ func (TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 type Resolver interface {
 	// Resolve returns an address to try, or false if it knows none.
 	Resolve(directory string) (addr string, ok bool)
-	// Unreachable reports that the directory could not be reached at an address. If another address
+	// ReportUnreachable reports that the directory could not be reached at an address. If another address
 	// is known, the next call to Resolve returns that address.
-	Unreachable(directory, addr string)
+	ReportUnreachable(directory, addr string)
 }
