@@ -132,7 +132,7 @@ suite_cross() {
 
 suite_python() {
 	go build -o bin/ ./cmd/stave ./examples/bucketkv
-	STAVE_PYTHON=required examples/python/run.sh
+	STAVE_PYTHON=required examples/clients/python/run.sh
 }
 
 suite_console() {

@@ -3,7 +3,7 @@
 # `make suite NAME=python` builds the binaries and runs this script. If gRPC for Python is not installed, the
 # script prints a message and succeeds, unless STAVE_PYTHON=required.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 
 python=
 for p in python3 /usr/bin/python3; do
@@ -14,7 +14,7 @@ for p in python3 /usr/bin/python3; do
 done
 plugin=$(command -v grpc_python_plugin || true)
 if [ -z "$python" ] || [ -z "$plugin" ] || ! command -v protoc >/dev/null; then
-	echo "skipping examples/python: it needs the Debian packages python3-grpcio, protobuf-compiler, libprotobuf-dev and protobuf-compiler-grpc"
+	echo "skipping examples/clients/python: it needs the Debian packages python3-grpcio, protobuf-compiler, libprotobuf-dev and protobuf-compiler-grpc"
 	[ "${STAVE_PYTHON:-}" != required ]
 	exit
 fi
@@ -66,4 +66,4 @@ endpoints=$(await "$dir/stave.log" "ready: export STAVE_ENDPOINTS=")
 bin/bucketkv --endpoints "$endpoints" --id 0 --dir "$dir/buckets" >"$dir/bucketkv.log" 2>&1 &
 jobs+=($!)
 await "$dir/bucketkv.log" "serving on" >/dev/null
-PYTHONPATH=$dir "$python" examples/python/client.py "${endpoints%%,*}"
+PYTHONPATH=$dir "$python" examples/clients/python/client.py "${endpoints%%,*}"

@@ -3,7 +3,7 @@
 It follows docs/reference/hashing.md. Run as a program, it checks itself against the
 vectors in docs/reference/hashing.json:
 
-    python3 examples/python/hashing.py docs/reference/hashing.json
+    python3 examples/clients/python/hashing.py docs/reference/hashing.json
 """
 
 import base64

@@ -1,6 +1,6 @@
 """Getting started with Stave's HTTP API, using only the standard library.
 
-    python3 examples/python/shop.py http://127.0.0.1:7501
+    python3 examples/clients/python/shop.py http://127.0.0.1:7501
 """
 
 import json

@@ -1,7 +1,7 @@
 // Getting started with Stave's HTTP API, using only fetch. Run it with Node.js; Stave rejects
 // cross-origin requests from web pages.
 //
-//     node examples/javascript/shop.mjs http://127.0.0.1:7501
+//     node examples/clients/javascript/shop.mjs http://127.0.0.1:7501
 
 const node = process.argv[2];
 
