@@ -83,9 +83,6 @@ linters:
       # In tests, an unchecked error surfaces in the next assertion.
       - path: _test\.go$
         linters: [errcheck, errorlint, exhaustive]
-      # To stay short, this example does not check errors on shutdown.
-      - path: examples/(sharded|replicated)/
-        linters: [errcheck]
       # Java's short time zone IDs.
       - path: autopartition/zone\.go$
         linters: [misspell]
@@ -96,10 +93,6 @@ linters:
       - linters: [unused]
         path: ^catalog/
         text: (field|type) hashed is unused
-      # The example is quoted in a guide. Cache.List returns the error that Changes yields.
-      - linters: [errcheck]
-        path: ^examples/configstore/
-        text: cache\.Changes
       # Only the replicated state machine is barred from using clocks and randomness.
       - path-except: ^(catalog|fsm)/
         linters: [forbidigo]

@@ -2,7 +2,6 @@ package stave_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"net"
@@ -53,10 +52,14 @@ func Example() {
 	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler())) // JSON API, console, metrics
 
 	value, _, err := c.Get(ctx, "greeting")
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	w := httptest.NewRecorder()
 	mux.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/stave/v1/kv/greeting", nil))
-	fmt.Println(string(value), err, w.Code)
-	// Output: hello <nil> 200
+	fmt.Println(string(value), w.Code)
+	// Output: hello 200
 }
 
 // This example starts three nodes. Usually each runs in its own process, and has a fixed address in
@@ -91,10 +94,16 @@ func ExampleStart_cluster() {
 		log.Fatal(err)
 	}
 
-	_, err := nodes[0].Client().Put(ctx, "k", []byte("written on one node"))
-	value, _, getErr := nodes[1].Client().Get(ctx, "k")
-	fmt.Println(string(value), errors.Join(err, getErr))
-	// Output: written on one node <nil>
+	if _, err := nodes[0].Client().Put(ctx, "k", []byte("written on one node")); err != nil {
+		log.Fatal(err)
+	}
+
+	value, _, err := nodes[1].Client().Get(ctx, "k")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(string(value))
+	// Output: written on one node
 }
 
 // This example runs a tablet server and a router. A rescale changes the bucket count of new
@@ -125,10 +134,15 @@ func Example_shardedServer() {
 		return nil // write to req.Bucket here
 	}
 
-	err = errors.Join(c.CreateDatabase(ctx, "shop"), c.CreateTable(ctx, "shop.orders", client.TableSpec{
-		Columns:    []catalog.NewColumn{{Name: "day", Type: "STRING"}, {Name: "id", Type: "INT"}},
-		PrimaryKey: []string{"day", "id"}, PartitionKeys: []string{"day"}, Buckets: 4,
-	}))
+	if err := c.CreateDatabase(ctx, "shop"); err != nil {
+		log.Fatal(err)
+	}
+	err = c.CreateTable(ctx, "shop.orders", client.TableSpec{
+		Columns:       []catalog.NewColumn{{Name: "day", Type: "STRING"}, {Name: "id", Type: "INT"}},
+		PrimaryKey:    []string{"day", "id"},
+		PartitionKeys: []string{"day"},
+		Buckets:       4,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -139,22 +153,26 @@ func Example_shardedServer() {
 	}
 	defer router.Close()
 
-	write := func(day string, id int32) error {
+	write := func(day string, id int32) {
 		var sent routing.Route
-		err := router.Do(ctx, []routing.Value{routing.String(day), routing.Int(id)},
-			func(_ context.Context, r routing.Route) error {
-				sent = r
-				return handle(r.Request()) // a real client sends the request to r.Addr()
-			}, client.CreatePartition())
+		send := func(_ context.Context, route routing.Route) error {
+			sent = route
+			return handle(route.Request()) // a real client sends the request to route.Addr()
+		}
+
+		row := []routing.Value{routing.String(day), routing.Int(id)}
+		if err := router.Do(ctx, row, send, client.CreatePartition()); err != nil {
+			log.Fatal(err)
+		}
 		fmt.Printf("%s: bucket %d of %d\n", day, sent.Bucket, sent.Count)
-		return err
 	}
 
-	err = write("monday", 7)
-	_, rescaleErr := c.Rescale(ctx, client.Rescale{Table: "shop.orders", Buckets: 6})
-	err = errors.Join(err, rescaleErr, write("monday", 7), write("tuesday", 7))
-
-	fmt.Println(err)
+	write("monday", 7)
+	if _, err := c.Rescale(ctx, client.Rescale{Table: "shop.orders", Buckets: 6}); err != nil {
+		log.Fatal(err)
+	}
+	write("monday", 7)
+	write("tuesday", 7)
 
 	res, err := c.Txn(ctx, catalog.Txn{
 		Compares: []catalog.Compare{{Key: "owners/friday", Exists: catalog.Some(false)}},
@@ -163,13 +181,15 @@ func Example_shardedServer() {
 			Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "day", Value: "friday"}}},
 		}),
 	})
-	fmt.Println("friday:", res.BucketCount, "buckets", err)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("friday:", res.BucketCount, "buckets")
 	// Output:
 	// monday: bucket 2 of 4
 	// monday: bucket 2 of 4
 	// tuesday: bucket 0 of 6
-	// <nil>
-	// friday: 6 buckets <nil>
+	// friday: 6 buckets
 }
 
 func TestSurvivesLeaderLoss(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 
@@ -15,81 +16,173 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// files is a tablet.LogStore that keeps one file per bucket in a directory.
-type files string
+// logNameFormat names a log file after its table, partition and bucket.
+const logNameFormat = "%d_%d_%d.log"
 
-func (files) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	return call(ctx, "POST", addr+"/fetch", request)
+// fileStore is a tablet.LogStore that keeps one file per bucket in a directory.
+type fileStore struct {
+	dir string
 }
 
-func (dir files) Delete(_ context.Context, d tablet.Deletion) (err error) {
-	entries, err := os.ReadDir(string(dir))
-	for _, e := range entries {
-		var b routing.TableBucket
-		if n, _ := fmt.Sscanf(e.Name(), "%d_%d_%d.log", &b.Table, &b.Partition, &b.Bucket); n == 3 && d.Covers(b) {
-			err = errors.Join(err, os.Remove(filepath.Join(string(dir), e.Name())))
+// Fetch carries a follower's request to the leader at addr.
+func (fileStore) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
+	return call(ctx, http.MethodPost, addr, "/fetch", request)
+}
+
+// Delete removes the logs that a deletion covers.
+func (s fileStore) Delete(_ context.Context, deletion tablet.Deletion) error {
+	entries, err := os.ReadDir(s.dir)
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		bucket, isLog := parseLogName(entry.Name())
+		if !isLog || !deletion.Covers(bucket) {
+			continue
+		}
+		if err := os.Remove(filepath.Join(s.dir, entry.Name())); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// Open loads a log, and removes an incomplete last record.
-func (dir files) Open(b routing.TableBucket) (tablet.Log, error) {
-	path := filepath.Join(string(dir), fmt.Sprintf("%d_%d_%d.log", b.Table, b.Partition, b.Bucket))
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
-	parent, parentErr := os.Open(string(dir))
-	data, readErr := io.ReadAll(f)
-	l := &file{File: f}
-	for len(data) >= 12 && uint32(len(data)-12) >= binary.BigEndian.Uint32(data[4:]) {
-		end := 12 + int(binary.BigEndian.Uint32(data[4:]))
-		if crc32.ChecksumIEEE(data[4:end]) != binary.BigEndian.Uint32(data) {
-			break
+func parseLogName(name string) (bucket routing.TableBucket, ok bool) {
+	_, err := fmt.Sscanf(name, logNameFormat, &bucket.Table, &bucket.Partition, &bucket.Bucket)
+	return bucket, err == nil
+}
+
+// Open loads or creates the log of a bucket.
+func (s fileStore) Open(bucket routing.TableBucket) (tablet.Log, error) {
+	name := fmt.Sprintf(logNameFormat, bucket.Table, bucket.Partition, bucket.Bucket)
+	file, err := os.OpenFile(filepath.Join(s.dir, name), os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	// A new file survives a power failure only once its directory is synced.
+	if err := syncDir(s.dir); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+
+	l := &fileLog{file: file}
+	if err := l.load(); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return l, nil
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+
+	err = dir.Sync()
+	return errors.Join(err, dir.Close())
+}
+
+// fileLog is a tablet.Log that also keeps its records in memory.
+type fileLog struct {
+	file    *os.File
+	records []tablet.Record
+}
+
+// load reads the records, and removes a last record that a crash left incomplete.
+func (l *fileLog) load() error {
+	data, err := io.ReadAll(l.file)
+	if err != nil {
+		return err
+	}
+
+	for {
+		record, ok := decodeRecord(data)
+		if !ok {
+			return l.Truncate(l.End())
 		}
-		epoch := catalog.LeaderEpoch(binary.BigEndian.Uint32(data[8:]))
-		l.records = append(l.records, tablet.Record{Epoch: epoch, Data: data[12:end]})
-		data = data[end:]
+		l.records = append(l.records, record)
+		data = data[encodedSize(record):]
 	}
-
-	if err = errors.Join(err, parentErr, readErr, parent.Sync(), parent.Close()); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return l, l.Truncate(l.End())
 }
 
-// file is a tablet.Log that also keeps its records in memory. On disk, each record is a checksum,
-// the length of the data and the epoch, as 32-bit numbers, followed by the data.
-type file struct {
-	*os.File // provides Sync and Close
-	records  []tablet.Record
+func (l *fileLog) End() catalog.LogOffset { return catalog.LogOffset(len(l.records)) }
+
+func (l *fileLog) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, error) {
+	var records []tablet.Record
+	size := 0
+	for offset := from; offset < l.End() && size < maxBytes; offset++ {
+		records = append(records, l.records[offset])
+		size += len(l.records[offset].Data)
+	}
+	return records, nil
 }
 
-func (l *file) End() catalog.LogOffset { return catalog.LogOffset(len(l.records)) }
-
-func (l *file) Read(from catalog.LogOffset, maxBytes int) (out []tablet.Record, err error) {
-	for ; from < l.End() && maxBytes > 0; from++ {
-		out = append(out, l.records[from])
-		maxBytes = maxBytes - len(l.records[from].Data)
+func (l *fileLog) Append(records []tablet.Record) error {
+	var data []byte
+	for _, record := range records {
+		data = append(data, encodeRecord(record)...)
 	}
-	return out, nil
-}
-
-func (l *file) Append(records []tablet.Record) error {
-	var out []byte
-	for _, r := range records {
-		body := binary.BigEndian.AppendUint32(nil, uint32(len(r.Data)))
-		body = append(binary.BigEndian.AppendUint32(body, uint32(r.Epoch)), r.Data...)
-		out = append(binary.BigEndian.AppendUint32(out, crc32.ChecksumIEEE(body)), body...)
+	if _, err := l.file.Write(data); err != nil {
+		return err
 	}
+
 	l.records = append(l.records, records...)
-	_, err := l.Write(out)
-	return err
+	return nil
 }
 
-func (l *file) Truncate(end catalog.LogOffset) error {
-	size := int64(0)
-	for _, r := range l.records[:end] {
-		size += int64(12 + len(r.Data))
+func (l *fileLog) Truncate(end catalog.LogOffset) error {
+	var size int64
+	for _, record := range l.records[:end] {
+		size += int64(encodedSize(record))
 	}
+	if err := l.file.Truncate(size); err != nil {
+		return err
+	}
+
 	l.records = l.records[:end]
-	return l.File.Truncate(size)
+	return nil
+}
+
+func (l *fileLog) Sync() error { return l.file.Sync() }
+
+func (l *fileLog) Close() error { return l.file.Close() }
+
+// On disk, a record is three big-endian 32-bit numbers and the data. The checksum covers everything
+// after it.
+//
+//	| checksum | data length | leader epoch | data ...
+const (
+	lengthOffset = 4
+	epochOffset  = 8
+	headerSize   = 12
+)
+
+func encodedSize(record tablet.Record) int { return headerSize + len(record.Data) }
+
+func encodeRecord(record tablet.Record) []byte {
+	data := make([]byte, encodedSize(record))
+	binary.BigEndian.PutUint32(data[lengthOffset:], uint32(len(record.Data)))
+	binary.BigEndian.PutUint32(data[epochOffset:], uint32(record.Epoch))
+	copy(data[headerSize:], record.Data)
+
+	binary.BigEndian.PutUint32(data, crc32.ChecksumIEEE(data[lengthOffset:]))
+	return data
+}
+
+// decodeRecord returns the first record in data, or false if it is incomplete or corrupt.
+func decodeRecord(data []byte) (tablet.Record, bool) {
+	if len(data) < headerSize {
+		return tablet.Record{}, false
+	}
+
+	checksum := binary.BigEndian.Uint32(data)
+	length := binary.BigEndian.Uint32(data[lengthOffset:])
+	epoch := binary.BigEndian.Uint32(data[epochOffset:])
+
+	end := headerSize + int64(length)
+	if end > int64(len(data)) || crc32.ChecksumIEEE(data[lengthOffset:end]) != checksum {
+		return tablet.Record{}, false
+	}
+	return tablet.Record{Epoch: catalog.LeaderEpoch(epoch), Data: data[headerSize:end]}, true
 }

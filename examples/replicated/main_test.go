@@ -18,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -43,8 +44,8 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		c := stavetest.NewCluster(t, 1).Client()
-		must(0, c.CreateDatabase(ctx, "logs"))
-		must(0, c.CreateTable(ctx, "logs.events", client.TableSpec{
+		testkit.NoError(t, c.CreateDatabase(ctx, "logs"))
+		testkit.NoError(t, c.CreateTable(ctx, "logs.events", client.TableSpec{
 			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, BucketKeys: []string{"key"}, Buckets: 1,
 			ReplicationFactor: 3,
 		}))
@@ -53,12 +54,13 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 		run := func(method, row string) string {
 			for _, id := range []catalog.ServerID{2, 1, 0} { // they stop in the opposite order
 				addr := fmt.Sprintf("s%d:80", id)
-				ts := must(tablet.Start(ctx, c, tablet.Config{ID: id, Addr: addr, Dir: dirs[id], Logs: files(dirs[id])}))
+				cfg := tablet.Config{ID: id, Addr: addr, Dir: dirs[id], Logs: fileStore{dir: dirs[id]}}
+				ts := testkit.Must(tablet.Start(ctx, c, cfg))(t)
 				defer ts.Close()
-				hosts.Store(addr, handler(ts, must(c.OpenRouter(ctx, "logs.events"))))
+				hosts.Store(addr, newHandler(ts, testkit.Must(c.OpenRouter(ctx, "logs.events"))(t)))
 			}
 			time.Sleep(5 * time.Second)
-			return string(must(call(ctx, method, "s2:80/log/k", []byte(row))))
+			return string(testkit.Must(call(ctx, method, "s2:80", "/log/k", []byte(row)))(t))
 		}
 
 		run(http.MethodPost, "first")
@@ -71,26 +73,26 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 }
 
 func TestOpen_RemovesIncompleteRecord(t *testing.T) {
-	dir := files(t.TempDir())
+	store := fileStore{dir: t.TempDir()}
 	bucket := routing.TableBucket{Table: 1, Partition: routing.NoPartition}
 	want := []tablet.Record{{Epoch: 1, Data: []byte("a")}, {Epoch: 2, Data: []byte{}}, {Epoch: 2, Data: []byte("c")}}
-	l := must(dir.Open(bucket))
-	must(0, l.Append([]tablet.Record{want[0], want[1], {Epoch: 2, Data: []byte("torn")}}))
-	must(0, l.Close())
-	path := must(filepath.Glob(string(dir) + "/*.log"))[0]
-	must(0, os.Truncate(path, must(os.Stat(path)).Size()-1))
+	l := testkit.Must(store.Open(bucket))(t)
+	testkit.NoError(t, l.Append([]tablet.Record{want[0], want[1], {Epoch: 2, Data: []byte("torn")}}))
+	testkit.NoError(t, l.Close())
+	path := testkit.Must(filepath.Glob(store.dir + "/*.log"))(t)[0]
+	testkit.NoError(t, os.Truncate(path, testkit.Must(os.Stat(path))(t).Size()-1))
 
-	l = must(dir.Open(bucket))
-	must(0, l.Append(want[2:]))
-	must(0, l.Close())
-	l = must(dir.Open(bucket))
-	if diff := cmp.Diff(want, must(l.Read(0, 100))); diff != "" {
+	l = testkit.Must(store.Open(bucket))(t)
+	testkit.NoError(t, l.Append(want[2:]))
+	testkit.NoError(t, l.Close())
+	l = testkit.Must(store.Open(bucket))(t)
+	if diff := cmp.Diff(want, testkit.Must(l.Read(0, 100))(t)); diff != "" {
 		t.Errorf("records (-want +got):\n%s", diff)
 	}
 
-	must(0, l.Close())
-	must(0, dir.Delete(t.Context(), tablet.Deletion{Table: 1}))
-	if left := must(os.ReadDir(string(dir))); len(left) > 0 {
+	testkit.NoError(t, l.Close())
+	testkit.NoError(t, store.Delete(t.Context(), tablet.Deletion{Table: 1}))
+	if left := testkit.Must(os.ReadDir(store.dir))(t); len(left) > 0 {
 		t.Errorf("Delete left %v", left)
 	}
 }

@@ -4,162 +4,143 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"log"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/tablet"
+)
+
+const (
+	maxRequestBytes = 1 << 20
+	shutdownGrace   = 2 * time.Second
 )
 
 func main() {
-	id := flag.Int("id", 0, "index of this process in -peers")
-	raft := flag.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702",
-		"comma-separated Raft addresses of all processes")
-	addr := flag.String("addr", "127.0.0.1:8000", "HTTP address of this process")
-	dir := flag.String("dir", "sharded-data", "data directory, shared by all processes")
-	flag.Parse()
+	opts, err := parseFlags(os.Args[1:])
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "sharded: %v; see -help\n", err)
+		os.Exit(2)
+	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
+	err = run(ctx, opts)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "sharded:", err)
+		os.Exit(1)
+	}
+}
 
+type options struct {
+	id    int
+	peers []string // Raft addresses, indexed by ID
+	addr  string
+	dir   string
+}
+
+func parseFlags(args []string) (options, error) {
+	var opts options
+	flags := flag.NewFlagSet("sharded", flag.ExitOnError)
+	flags.IntVar(&opts.id, "id", 0, "index of this process in -peers")
+	flags.StringVar(&opts.addr, "addr", "127.0.0.1:8000", "HTTP address of this process")
+	flags.StringVar(&opts.dir, "dir", "sharded-data", "data directory, shared by all processes")
+	peers := flags.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702",
+		"comma-separated Raft addresses of all processes")
+	if err := flags.Parse(args); err != nil {
+		return options{}, err
+	}
+	if flags.NArg() > 0 {
+		return options{}, fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	}
+
+	opts.peers = strings.Split(*peers, ",")
+	if opts.id < 0 || opts.id >= len(opts.peers) {
+		return options{}, fmt.Errorf("-id is %d, want 0 to %d", opts.id, len(opts.peers)-1)
+	}
+	return opts, nil
+}
+
+func (o options) nodeConfig() stave.Config {
 	peers := map[string]string{}
-	for i, a := range strings.Split(*raft, ",") {
-		peers[fmt.Sprint(i)] = a
+	for i, addr := range o.peers {
+		peers[strconv.Itoa(i)] = addr
 	}
 
-	listener := must(net.Listen("tcp", *addr))
-	node := must(stave.Start(ctx, stave.Config{
-		ID: fmt.Sprint(*id), Dir: filepath.Join(*dir, fmt.Sprint("node", *id)), Peers: peers,
-	}))
-	defer node.Close()
-
-	s := must(newShard(ctx, node.Client(), *id, *addr, *dir))
-	defer s.Close()
-
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /kv/{day}/{key}", s.forward)
-	mux.HandleFunc("PUT /kv/{day}/{key}", s.forward)
-	mux.HandleFunc("/bucket/kv/{day}/{key}", s.serve)
-	mux.Handle("/stave/", http.StripPrefix("/stave", node.Handler()))
-	go (&http.Server{Handler: http.MaxBytesHandler(mux, 1<<20), ReadHeaderTimeout: time.Minute}).Serve(listener)
-	select {
-	case <-ctx.Done():
-	case <-s.Done():
-		log.Print(s.Err())
-	case <-node.Done():
-		log.Print(node.Err())
-	}
+	id := strconv.Itoa(o.id)
+	return stave.Config{ID: id, Dir: filepath.Join(o.dir, "node"+id), Peers: peers}
 }
 
-func must[T any](v T, err error) T {
+// run serves requests until ctx is done or a component fails.
+func run(ctx context.Context, opts options) (err error) {
+	// Listen first, so that an address that is in use is never registered.
+	listener, err := net.Listen("tcp", opts.addr)
 	if err != nil {
-		log.Fatal(err)
-	}
-	return v
-}
-
-type shard struct {
-	*tablet.Server
-	router *client.Router
-	dir    string
-}
-
-func newShard(ctx context.Context, c *client.Client, id int, addr, dir string) (*shard, error) {
-	ts, err := tablet.Start(ctx, c, tablet.Config{
-		ID: catalog.ServerID(id), Addr: addr, Store: tablet.SharedStore{}, TTL: 2 * time.Second,
-	})
-	if err != nil {
-		return nil, err
-	}
-	err = errors.Join(c.CreateDatabase(ctx, "kv"), c.CreateTable(ctx, "kv.items", client.TableSpec{
-		Columns:    []catalog.NewColumn{{Name: "day", Type: "STRING"}, {Name: "key", Type: "STRING"}},
-		PrimaryKey: []string{"day", "key"}, PartitionKeys: []string{"day"}, Buckets: 4, ReplicationFactor: 3,
-	}))
-	router, routerErr := c.OpenRouter(ctx, "kv.items")
-	return &shard{ts, router, dir}, errors.Join(err, routerErr)
-}
-
-// forward sends a request to the process that leads the key's bucket. If the day's partition does
-// not exist, only a PUT creates it.
-func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
-	value, err := io.ReadAll(r.Body)
-	row := []routing.Value{routing.String(r.PathValue("day")), routing.String(r.PathValue("key"))}
-	opts := []client.RouteOption{client.Idempotent()}
-	if r.Method == http.MethodPut {
-		opts = append(opts, client.CreatePartition())
-	}
-
-	status := 0
-	body := []byte(nil)
-	if err == nil {
-		err = s.router.Do(r.Context(), row, func(ctx context.Context, route routing.Route) error {
-			req := must(http.NewRequestWithContext(ctx, r.Method, "http://"+route.Addr()+"/bucket"+r.URL.EscapedPath(),
-				bytes.NewReader(value)))
-			req.Header.Set("Bucket", route.Request().String())
-			res, err := http.DefaultClient.Do(req)
-			if err != nil {
-				return err
-			}
-			defer res.Body.Close()
-
-			body, err = io.ReadAll(res.Body)
-			if err == nil && res.StatusCode == http.StatusMisdirectedRequest {
-				return routing.ParseError(string(body))
-			}
-
-			status = res.StatusCode
-			return err
-		}, opts...)
-	}
-	if errors.Is(err, catalog.ErrPartitionNotExists) {
-		http.NotFound(w, r)
-	} else if err != nil {
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
-	} else {
-		w.WriteHeader(status)
-		w.Write(body)
-	}
-}
-
-// serve executes a request if this process leads the requested bucket.
-func (s *shard) serve(w http.ResponseWriter, r *http.Request) {
-	value, readErr := io.ReadAll(r.Body) // read the request body before the leadership check, because reading can be slow
-	req, err := routing.ParseRequest(r.Header.Get("Bucket"))
-	if err = errors.Join(readErr, err); err == nil {
-		err = s.Check(req)
-	}
-
-	path := filepath.Join(s.dir, fmt.Sprintf("%d-%d-%x", req.Bucket.Partition, req.Bucket.Bucket, r.PathValue("key")))
-	if err != nil {
-		http.Error(w, routing.FormatError(err), http.StatusMisdirectedRequest)
-	} else if r.Method != http.MethodPut {
-		http.ServeFile(w, r, path)
-	} else if err := replace(path, value); err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-	}
-}
-
-// replace writes a file atomically.
-func replace(path string, value []byte) error {
-	tmp := path + "." + rand.Text()
-	if err := os.WriteFile(tmp, value, 0o600); err != nil {
 		return err
 	}
-	return os.Rename(tmp, path)
+	defer listener.Close() //nolint:errcheck // already closed, unless the startup failed
+
+	node, err := stave.Start(ctx, opts.nodeConfig())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, node.Close()) }()
+
+	shard, err := startShard(ctx, node.Client(), opts)
+	if err != nil {
+		return err
+	}
+
+	server := &http.Server{Handler: newHandler(node, shard), ReadHeaderTimeout: time.Minute}
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(listener) }()
+	log.Print("serving on ", listener.Addr())
+
+	select {
+	case <-ctx.Done():
+	case err = <-served:
+	case <-shard.tablet.Done():
+		err = fmt.Errorf("tablet server stopped: %w", shard.tablet.Err())
+	case <-node.Done():
+		err = fmt.Errorf("node stopped: %w", node.Err())
+	}
+
+	// Transfer the buckets first. Until then, the other processes send their requests here.
+	if err := shard.close(); err != nil {
+		// This is expected in the last process to stop, which has no quorum.
+		log.Print("the buckets will move when the lease expires: ", err)
+	}
+	return errors.Join(err, shutDown(server))
+}
+
+func newHandler(node *stave.Server, shard *shard) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /kv/{day}/{key}", shard.forward)
+	mux.HandleFunc("PUT /kv/{day}/{key}", shard.forward)
+	mux.HandleFunc("/bucket/kv/{day}/{key}", shard.serve)
+	mux.Handle("/stave/", http.StripPrefix("/stave", node.Handler()))
+	return http.MaxBytesHandler(mux, maxRequestBytes)
+}
+
+// shutDown stops an HTTP server. It interrupts the requests that outlast the grace period.
+func shutDown(server *http.Server) error {
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownGrace)
+	defer cancel()
+
+	err := server.Shutdown(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return server.Close()
+	}
+	return err
 }

@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 
-	err = run(os.Args[1:], func(name string) {
+	err = run(context.Background(), os.Args[1:], func(name string) {
 		n--
 		if n == 0 {
 			fmt.Println("killed after:", name)
