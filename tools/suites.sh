@@ -295,7 +295,7 @@ bench_migrate() { go -C test/interop run ./cmd/bench-migrate $FLAGS; }
 demo_rescale() {
 	bash test/demo.sh
 	go -C examples/tiering build -o ../../bin/tiering .
-	go build -o bin/ ./cmd/stave ./examples/bucketkv ./examples/bucketkv-load
+	go build -o bin/ ./cmd/stave ./examples/bucketkv
 	bash examples/tiering/demo.sh
 }
 

@@ -33,7 +33,7 @@ await() {
 	return 1
 }
 # load PARTITIONS writes 400 rows, each with an older and then a newer value.
-load() { bin/bucketkv-load --endpoints "$endpoints" --rate 2000 --rows 400 --partitions "$1"; }
+load() { bin/bucketkv load --endpoints "$endpoints" --rate 2000 --rows 400 --partitions "$1"; }
 # copy WANT copies the new rows and fails unless the output contains the line WANT.
 copy() {
 	bin/tiering --endpoints "$endpoints" --lake "$dir/lake" --every 0 | tee "$dir/round"

@@ -49,9 +49,9 @@ func (p *process) kill() {
 	_ = p.cmd.Wait()
 }
 
-// The until method reads the process's output until it finds a line with the given prefix, and
+// awaitLine reads the process's output until it finds a line with the given prefix, and
 // returns the rest of that line. It returns "" if the process exits first.
-func (p *process) until(prefix string) string {
+func (p *process) awaitLine(prefix string) string {
 	for p.out.Scan() {
 		if rest, ok := strings.CutPrefix(p.out.Text(), prefix); ok {
 			go func() { // drop the remaining output
@@ -77,16 +77,16 @@ func build(t *testing.T, dir string, packages ...string) {
 func startCluster(t *testing.T, program, dir string) string {
 	t.Helper()
 	endpoints := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port",
-		"0").until("ready: export STAVE_ENDPOINTS=")
+		"0").awaitLine("ready: export STAVE_ENDPOINTS=")
 	if endpoints == "" {
 		t.Fatal("stave dev exited before it was ready")
 	}
 	return endpoints
 }
 
-// The acknowledged method waits until n rows have been written and read back, or the load has
+// awaitWritten waits until n rows have been written and read back, or the load has
 // finished.
-func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
+func (l *load) awaitWritten(t *testing.T, n int, ended <-chan struct{}) {
 	t.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
@@ -114,12 +114,12 @@ func TestLoad_ServersKilled(t *testing.T) {
 	testkit.FullOnly(t)
 	bin := t.TempDir()
 	dir := t.TempDir()
-	build(t, bin, "../../cmd/stave", "../bucketkv")
+	build(t, bin, "../../cmd/stave", ".")
 	endpoints := startCluster(t, filepath.Join(bin, "stave"), t.TempDir())
 	server := func(id int) *process {
 		p := start(t, filepath.Join(bin, "bucketkv"), "--endpoints", endpoints, "--id", strconv.Itoa(id),
 			"--dir", dir, "--ttl", "2s")
-		if p.until("serving on ") == "" {
+		if p.awaitLine("serving on ") == "" {
 			t.Fatalf("server %d did not start serving", id)
 		}
 		return p
@@ -152,34 +152,37 @@ func TestLoad_ServersKilled(t *testing.T) {
 	// bucket count intended for that partition.
 	second := make(chan struct{})
 	third := make(chan struct{})
-	l := load{home: map[string]int32{}, counts: map[string]int32{}, before: func(row int) {
+	l := newLoad(loadOptions{
+		endpoints: endpoints, table: "shop.orders", partitions: 3, rows: rows, rowsPerSecond: 150, writers: 8,
+	})
+	l.beforeRow = func(row int) {
 		switch row {
 		case rows / 3:
 			<-second
 		case rows / 3 * 2:
 			<-third
 		}
-	}}
+	}
 
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		if err := l.run(endpoints, "shop.orders", 3, rows, 150, 8); err != nil {
+		if err := l.run(t.Context()); err != nil {
 			t.Error(err)
 		}
 	}()
 
-	l.acknowledged(t, 100, ended)
+	l.awaitWritten(t, 100, ended)
 	servers[0].kill()
 	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 6})
 	close(second)
-	l.acknowledged(t, 250, ended)
+	l.awaitWritten(t, 250, ended)
 	servers[0] = server(0)
-	l.acknowledged(t, 400, ended)
+	l.awaitWritten(t, 400, ended)
 	servers[1].kill()
 	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 5})
 	close(third)
-	l.acknowledged(t, 550, ended)
+	l.awaitWritten(t, 550, ended)
 	servers[1] = server(1)
 	<-ended
 	want := map[string]int32{"p0": 4, "p1": 6, "p2": 5}
