@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // These are the special results that Buckets.java can return instead of a bucket number.
@@ -37,7 +37,7 @@ func (a answer) agrees(bucket int32) bool {
 // libraries is a JVM that runs Buckets.java.
 type libraries struct {
 	t   *testing.T
-	jvm *process.Process
+	jvm *testproc.Process
 	in  io.Writer
 	out *bufio.Reader
 }
@@ -48,13 +48,13 @@ func startLibraries(t *testing.T) *libraries {
 	testkit.NoError(t, err)
 	classes, err = maven.Compile(t.Context(), classes, "testdata/java")
 	testkit.NoError(t, err)
-	cmd := exec.Command("java", append(process.SmallJVM("512m"),
+	cmd := exec.Command("java", append(testproc.SmallJVM("512m"),
 		"--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", classes.String(), "Buckets")...)
 	in, err := cmd.StdinPipe()
 	testkit.NoError(t, err)
 	out, err := cmd.StdoutPipe()
 	testkit.NoError(t, err)
-	jvm, err := process.Start(cmd, filepath.Join(t.TempDir(), "java.log"))
+	jvm, err := testproc.Start(cmd, filepath.Join(t.TempDir(), "java.log"))
 	testkit.NoError(t, err)
 	t.Cleanup(jvm.Kill)
 	return &libraries{t: t, jvm: jvm, in: in, out: bufio.NewReader(out)}

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -42,7 +42,10 @@ func TestRecreatedInStave_JobFails(t *testing.T) {
 
 	// The job recreates the partition with 6 buckets, but the partition's existing files use 4.
 	testkit.NoError(t, example.Exec(ctx, "rescale", "--buckets", "6"))
-	testkit.NoError(t, example.Call(ctx, http.MethodPost, table+"/partitions:drop", `{"partitions": [{"dt": "old"}]}`, nil))
+	testkit.NoError(
+		t,
+		example.Call(ctx, http.MethodPost, table+"/partitions:drop", `{"partitions": [{"dt": "old"}]}`, nil),
+	)
 	wantFailure(ctx, t, example, runLocal(ctx, t, example, "old"), flinkjob.Keys,
 		"partition {dt=old} has 6 buckets in Stave, but was written to Paimon with 4")
 
@@ -53,7 +56,7 @@ func TestRecreatedInStave_JobFails(t *testing.T) {
 }
 
 // runLocal starts a new job whose input is one row for each key of the partition.
-func runLocal(ctx context.Context, t *testing.T, example *flinkjob.Example, partition string) *process.Process {
+func runLocal(ctx context.Context, t *testing.T, example *flinkjob.Example, partition string) *testproc.Process {
 	t.Helper()
 	testkit.NoError(t, example.Orders.Clear())
 	testkit.NoError(t, example.Orders.Write(partition))
@@ -67,7 +70,7 @@ func runLocal(ctx context.Context, t *testing.T, example *flinkjob.Example, part
 // wantFailure checks that the job exits and logs the given message. It also checks that the table
 // has only the given number of input rows.
 func wantFailure(
-	ctx context.Context, t *testing.T, example *flinkjob.Example, job *process.Process, rows int, message string,
+	ctx context.Context, t *testing.T, example *flinkjob.Example, job *testproc.Process, rows int, message string,
 ) {
 	t.Helper()
 	if example.Await(ctx, job) == nil {

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // sessionConfig is Flink's config.yaml. It sets the memory sizes that Flink's scripts would
@@ -55,7 +55,7 @@ execution.checkpointing.dir: file://%s
 type session struct {
 	example                 *flinkjob.Example
 	dir, rest               string
-	jobManager, taskManager *process.Process
+	jobManager, taskManager *testproc.Process
 	job                     string // the ID of the job that was submitted last
 }
 
@@ -79,9 +79,9 @@ func startSession(ctx context.Context, t *testing.T, example *flinkjob.Example) 
 	return s
 }
 
-func (s *session) start(ctx context.Context, name, class string) (*process.Process, error) {
+func (s *session) start(ctx context.Context, name, class string) (*testproc.Process, error) {
 	cmd := s.example.Java(ctx, s.example.Flink, "org.apache.flink.runtime."+class, "--configDir", s.dir)
-	return process.Start(cmd, s.example.Log(name))
+	return testproc.Start(cmd, s.example.Log(name))
 }
 
 func (s *session) startTaskManager(ctx context.Context) error {

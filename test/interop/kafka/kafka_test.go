@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/secured"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
@@ -76,20 +76,20 @@ func brokerName(id int) string { return fmt.Sprint("broker-", id) }
 func logFile(t *testing.T, name string) string { return filepath.Join(t.ArtifactDir(), name+".log") }
 
 // startKafka starts the brokers and the workload, and returns the workload's process.
-func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *process.Process {
+func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *testproc.Process {
 	ports, err := testkit.Reserve(brokers)
 	testkit.NoError(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 
-	java := func(name string, args ...string) *process.Process {
-		args = slices.Concat(process.SmallJVM("384m"), []string{"-cp", classPath.String()}, args)
-		p, err := process.Start(exec.Command("java", args...), logFile(t, name))
+	java := func(name string, args ...string) *testproc.Process {
+		args = slices.Concat(testproc.SmallJVM("384m"), []string{"-cp", classPath.String()}, args)
+		p, err := testproc.Start(exec.Command("java", args...), logFile(t, name))
 		testkit.NoError(t, err)
 		t.Cleanup(p.Kill)
 		return p
 	}
 
-	var started []*process.Process
+	var started []*testproc.Process
 	for id, addr := range ports.Addrs {
 		dir := filepath.Join(t.ArtifactDir(), brokerName(id))
 		testkit.NoError(t, os.WriteFile(dir+".properties", []byte(strings.Join([]string{
@@ -122,7 +122,7 @@ func count(t *testing.T, name, message string) int {
 func rounds(t *testing.T) int { return count(t, "workload", "verified round") }
 
 // awaitRounds waits for two rounds to finish, because the first may have started before the call.
-func awaitRounds(t *testing.T, workload *process.Process) {
+func awaitRounds(t *testing.T, workload *testproc.Process) {
 	t.Helper()
 	want := rounds(t) + 2
 	await(t, workload, func() error {
@@ -133,7 +133,7 @@ func awaitRounds(t *testing.T, workload *process.Process) {
 	})
 }
 
-func await(t *testing.T, p *process.Process, ready func() error) {
+func await(t *testing.T, p *testproc.Process, ready func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -15,8 +15,8 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -108,7 +108,7 @@ func wantSame(t *testing.T, source, target *ensemble.Ensemble, root string) {
 func TestCopy_PreservesTree(t *testing.T) {
 	summary.Verdict(t, "copy from ZooKeeper")
 	user, password, _ := strings.Cut(superuser, ":")
-	withSuperuser := ensemble.Config{System: ensemble.ZooKeeper, JVMOptions: append(process.SmallJVM("256m"),
+	withSuperuser := ensemble.Config{System: ensemble.ZooKeeper, JVMOptions: append(testproc.SmallJVM("256m"),
 		"-Dzookeeper.DigestAuthenticationProvider.superDigest="+zk.DigestACL(0, user, password)[0].ID)}
 	source := start(t, withSuperuser)
 	stave := start(t, ensemble.Config{System: ensemble.Stave})

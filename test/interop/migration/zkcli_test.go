@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -66,7 +66,7 @@ func zkCli(t *testing.T, system ensemble.System) (lines []string) {
 	}
 
 	classPath := testkit.Must(ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper39))(t)
-	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-Dlogback.configurationFile="+noLog,
+	cmd := exec.CommandContext(ctx, "java", append(testproc.SmallJVM("128m"), "-Dlogback.configurationFile="+noLog,
 		"-cp", classPath.String(), "org.apache.zookeeper.ZooKeeperMain",
 		"-server", e.ConnectString(), "-waitforconnection")...)
 	cmd.Stdin = strings.NewReader(zkCliScript)

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/failover"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -73,7 +73,7 @@ func (c *cluster) Start(i int) {
 		"PATRONI_POSTGRESQL_BIN_DIR="+c.bin, "PATRONI_POSTGRESQL_DATA_DIR="+c.dir(i),
 		"PATRONI_POSTGRESQL_PGPASS="+c.dir(i)+".pgpass", "PYTHONDONTWRITEBYTECODE=1",
 	)
-	p, err := process.Start(cmd, c.dir(i)+".log")
+	p, err := testproc.Start(cmd, c.dir(i)+".log")
 	failover.Must(c.t, err)
 	c.kill[i] = func() {
 		p.Kill()

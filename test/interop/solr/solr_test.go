@@ -15,9 +15,9 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/failover"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -58,7 +58,7 @@ type cluster struct {
 	store     *failover.Store
 	classPath maven.ClassPath
 	addrs     []string
-	nodes     [failover.Servers]*process.Process
+	nodes     [failover.Servers]*testproc.Process
 }
 
 const solrXML = `<solr><solrcloud>
@@ -77,9 +77,9 @@ func (c *cluster) Start(i int) {
 	config := fmt.Appendf(nil, solrXML, host, port, c.store.ConnectString(), failover.SessionTimeout.Milliseconds())
 	failover.Must(c.t, os.MkdirAll(c.home(i), 0o755))
 	failover.Must(c.t, os.WriteFile(filepath.Join(c.home(i), "solr.xml"), config, 0o644))
-	args := append(process.SmallJVM("384m"), "-Dlog4j2.level=INFO", "-cp", c.classPath.String(),
+	args := append(testproc.SmallJVM("384m"), "-Dlog4j2.level=INFO", "-cp", c.classPath.String(),
 		"Node", c.home(i), port)
-	c.nodes[i], err = process.Start(exec.Command("java", args...), c.home(i)+".log")
+	c.nodes[i], err = testproc.Start(exec.Command("java", args...), c.home(i)+".log")
 	failover.Must(c.t, err)
 	c.t.Cleanup(c.nodes[i].Kill)
 	failover.AwaitProcess(c.t, c.nodes[i], func(ctx context.Context) error {

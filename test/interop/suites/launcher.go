@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // startTimeout limits the wait for a server to serve requests.
@@ -49,8 +49,8 @@ type launcher struct {
 	dir    string // directory for the servers' log and configuration files
 	http   *httptest.Server
 
-	mu           sync.Mutex                    // held for the duration of a request
-	servers      map[string][]*process.Process // by client port
+	mu           sync.Mutex                     // held for the duration of a request
+	servers      map[string][]*testproc.Process // by client port
 	reservations map[string]*testkit.Reservation
 	launches     int
 }
@@ -58,7 +58,7 @@ type launcher struct {
 func startLauncher(target target, dir string) *launcher {
 	l := &launcher{
 		target: target, dir: dir,
-		servers: map[string][]*process.Process{}, reservations: map[string]*testkit.Reservation{},
+		servers: map[string][]*testproc.Process{}, reservations: map[string]*testkit.Reservation{},
 	}
 	l.http = httptest.NewServer(l)
 	return l
@@ -136,7 +136,7 @@ func (l *launcher) start(ctx context.Context, s settings, async bool) (err error
 	}()
 
 	for _, cmd := range cmds {
-		p, err := process.Start(cmd, filepath.Join(l.dir, "server.log"))
+		p, err := testproc.Start(cmd, filepath.Join(l.dir, "server.log"))
 		if err != nil {
 			return err
 		}
@@ -162,7 +162,7 @@ func (l *launcher) stop(port string) {
 	delete(l.servers, port)
 }
 
-func awaitServing(ctx context.Context, server *process.Process, addr string) error {
+func awaitServing(ctx context.Context, server *testproc.Process, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	return server.Await(ctx, func() error {

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/test/interop/internal/process"
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // classTimeout limits one run of a class. The slowest class takes about five minutes.
@@ -96,7 +96,7 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 	// Some tests start their own processes, so run the class in its own process group.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	start := time.Now()
-	p, err := process.Start(cmd, filepath.Join(logs, "tests.log"))
+	p, err := testproc.Start(cmd, filepath.Join(logs, "tests.log"))
 	if err != nil {
 		servers.close()
 		return result{}, err

@@ -16,10 +16,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // A class is a JUnit class or a Python module. Each class runs in its own process.
@@ -114,7 +114,7 @@ func curator(artifact string) junit {
 // javaOptions returns the JVM options for every JUnit class. The suites were written for Java 8 and
 // use reflection on JDK internals.
 func javaOptions() []string {
-	options := append(process.SmallJVM("768m"), "-ea", "-Djunit.jupiter.execution.timeout.default=4m")
+	options := append(testproc.SmallJVM("768m"), "-ea", "-Djunit.jupiter.execution.timeout.default=4m")
 	for _, pkg := range []string{
 		"java.io", "java.lang", "java.net", "java.nio", "java.util", "java.util.concurrent",
 		"java.util.concurrent.atomic", "sun.nio.ch",

@@ -16,8 +16,8 @@ import (
 
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // staveTarget returns a target that translates ZooKeeper's settings to the flags of one Stave node.
@@ -117,7 +117,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 
 	jars = slices.DeleteFunc(jars, func(jar string) bool { return strings.Contains(filepath.Base(jar), "logback") })
 	command := func(dir string, s settings, archiveOption string) (*exec.Cmd, error) {
-		args := append(process.SmallJVM("128m"), archiveOption, "-cp", jars.String())
+		args := append(testproc.SmallJVM("128m"), archiveOption, "-cp", jars.String())
 		config := "clientPortAddress=127.0.0.1\nadmin.enableServer=false\nforceSync=no\npreAllocSize=1024\n"
 		if s["secureClientPort"] != "" {
 			config += "secureClientPortAddress=127.0.0.1\n"
@@ -149,7 +149,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 		return nil, err
 	}
 
-	server, err := process.Start(cmd, filepath.Join(dir, "server.log"))
+	server, err := testproc.Start(cmd, filepath.Join(dir, "server.log"))
 	if err != nil {
 		return nil, err
 	}

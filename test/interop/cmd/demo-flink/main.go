@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 var days = []string{"2026-11-30", "2026-12-01", "2026-12-02"}
@@ -100,7 +100,7 @@ func demo(ctx context.Context, dir string) error {
 }
 
 // write writes every key in the given partitions, and waits for the job to commit the rows.
-func write(ctx context.Context, example *flinkjob.Example, job *process.Process, partitions []string) error {
+func write(ctx context.Context, example *flinkjob.Example, job *testproc.Process, partitions []string) error {
 	fmt.Printf("    Writing %d keys to %s\n", flinkjob.Keys, strings.Join(partitions, ", "))
 	if err := example.Orders.Write(partitions...); err != nil {
 		return err

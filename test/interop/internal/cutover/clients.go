@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // progressTimeout limits each wait for clients. It is not a limit on the pause, which the session timeout is. It
@@ -105,7 +105,7 @@ func (c *Clients) StartCurator(ctx context.Context, m *Migration) error {
 		return err
 	}
 
-	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-cp", classPath.String(),
+	cmd := exec.CommandContext(ctx, "java", append(testproc.SmallJVM("128m"), "-cp", classPath.String(),
 		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS",
 		"CuratorClients", m.ConnectString())...)
 	in, err := cmd.StdinPipe()
@@ -115,7 +115,7 @@ func (c *Clients) StartCurator(ctx context.Context, m *Migration) error {
 
 	out, stdout := io.Pipe()
 	cmd.Stdout = stdout
-	p, err := process.Start(cmd, filepath.Join(m.cfg.Dir, "curator.log"))
+	p, err := testproc.Start(cmd, filepath.Join(m.cfg.Dir, "curator.log"))
 	if err != nil {
 		return err
 	}

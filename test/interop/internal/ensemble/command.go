@@ -12,9 +12,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // StaveBinary returns the absolute path of the stave binary. It uses the path in the environment
@@ -98,7 +98,7 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 
 	jvm := cfg.JVMOptions
 	if jvm == nil {
-		jvm = process.SmallJVM("256m")
+		jvm = testproc.SmallJVM("256m")
 	}
 
 	for _, property := range cfg.JVMProperties {

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/test/interop/internal/process"
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // System identifies a server implementation.
@@ -59,7 +59,7 @@ type Config struct {
 	// ZooKeeperSettings are additional lines for zoo.cfg, which override the defaults. Stave ignores
 	// them.
 	ZooKeeperSettings []string
-	// JVMOptions are the options of ZooKeeper's JVM. The default is process.SmallJVM("256m").
+	// JVMOptions are the options of ZooKeeper's JVM. The default is testproc.SmallJVM("256m").
 	JVMOptions []string
 	// JVMProperties are additional system properties for ZooKeeper, as KEY=VALUE.
 	JVMProperties []string
@@ -77,7 +77,7 @@ type node struct {
 	addr, peerAddr, apiAddr, httpAddr string
 	tlsAddr                           string
 	command                           []string
-	process                           *process.Process // nil while the node is down
+	process                           *testproc.Process // nil while the node is down
 }
 
 // Start starts an ensemble and waits until every node serves requests. The caller must call Close.
@@ -212,7 +212,7 @@ func (e *Ensemble) Restart(ctx context.Context) (err error) {
 		if n.process != nil {
 			continue
 		}
-		n.process, err = process.Start(exec.Command(n.command[0], n.command[1:]...), n.dir+".log")
+		n.process, err = testproc.Start(exec.Command(n.command[0], n.command[1:]...), n.dir+".log")
 		if err != nil {
 			return fmt.Errorf("start node %s: %w", n.name, err)
 		}

@@ -16,8 +16,8 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 const (
@@ -209,7 +209,7 @@ func Await(t *testing.T, ready func(context.Context) error) {
 }
 
 // AwaitProcess is like Await, but also fails when the process exits, and shows the end of its log.
-func AwaitProcess(t *testing.T, p *process.Process, ready func(context.Context) error) {
+func AwaitProcess(t *testing.T, p *testproc.Process, ready func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), awaitTimeout)
 	defer cancel()

@@ -15,10 +15,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // Nodes is the number of Stave nodes.
@@ -95,7 +95,7 @@ func (e *Example) Java(ctx context.Context, classPath maven.ClassPath, args ...s
 		"-Dorg.slf4j.simpleLogger.showShortLogName=true",
 		"--add-opens=java.base/java.lang=ALL-UNNAMED", "--add-opens=java.base/java.util=ALL-UNNAMED",
 	}
-	return exec.CommandContext(ctx, "java", slices.Concat(process.SmallJVM("768m"), options, args)...)
+	return exec.CommandContext(ctx, "java", slices.Concat(testproc.SmallJVM("768m"), options, args)...)
 }
 
 // Log returns the path of the log file with the given name.
@@ -123,13 +123,13 @@ func (e *Example) warehouse() string { return filepath.Join(e.Dir, "warehouse") 
 // Launch starts one of the example's commands. The output goes to a log file that is named after
 // the command. If a flag is repeated, the last value is used. The process is killed when ctx is
 // done.
-func (e *Example) Launch(ctx context.Context, command string, flags ...string) (*process.Process, error) {
+func (e *Example) Launch(ctx context.Context, command string, flags ...string) (*testproc.Process, error) {
 	args, err := e.Args(ctx, command, flags...)
 	if err != nil {
 		return nil, err
 	}
 	args = append([]string{"com.github.stavedb.flink.Orders"}, args...)
-	return process.Start(e.Java(ctx, append(maven.ClassPath{e.Jar}, e.Flink...), args...), e.Log(command))
+	return testproc.Start(e.Java(ctx, append(maven.ClassPath{e.Jar}, e.Flink...), args...), e.Log(command))
 }
 
 // Exec runs one of the example's commands to completion.
@@ -145,7 +145,7 @@ func (e *Example) Exec(ctx context.Context, command string, flags ...string) err
 }
 
 // RunLocal starts the job on a MiniCluster. The process exits when a task fails.
-func (e *Example) RunLocal(ctx context.Context, parallelism int) (*process.Process, error) {
+func (e *Example) RunLocal(ctx context.Context, parallelism int) (*testproc.Process, error) {
 	return e.Launch(ctx, "run", "--parallelism.default", fmt.Sprint(parallelism), "--restart-strategy.type", "none",
 		"--rest.bind-address", "127.0.0.1", "--jobmanager.bind-host", "127.0.0.1", "--pekko.ask.timeout", "2min")
 }

@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // The violations that Check and Await report.
@@ -71,7 +71,7 @@ func (e *Example) Read(ctx context.Context) (Lake, error) { return e.reader.read
 
 // Await waits until the table contains as many input rows as were written. It fails early if a bucket
 // had two writers, or if the job's process exits.
-func (e *Example) Await(ctx context.Context, job *process.Process) error {
+func (e *Example) Await(ctx context.Context, job *testproc.Process) error {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 
@@ -97,7 +97,7 @@ func (e *Example) Await(ctx context.Context, job *process.Process) error {
 
 // Check calls Await, and then compares the table with the input and with Stave's bucket counts. It
 // reports all violations.
-func (e *Example) Check(ctx context.Context, job *process.Process) ([]Partition, error) {
+func (e *Example) Check(ctx context.Context, job *testproc.Process) ([]Partition, error) {
 	if err := e.Await(ctx, job); err != nil {
 		return nil, err
 	}
@@ -194,7 +194,7 @@ func checkWriters(files []file) error {
 
 // reader is a JVM that reads the table with Paimon's own reader.
 type reader struct {
-	process *process.Process
+	process *testproc.Process
 	in      io.Writer
 	pipe    *os.File
 	out     *json.Decoder
@@ -225,7 +225,7 @@ func (e *Example) startReader(ctx context.Context) (*reader, error) {
 	defer stdout.Close() //nolint:errcheck // the child has its own descriptor
 
 	cmd.Stdout = stdout
-	p, err := process.Start(cmd, e.Log("reader"))
+	p, err := testproc.Start(cmd, e.Log("reader"))
 	if err != nil {
 		return nil, errors.Join(err, pipe.Close())
 	}

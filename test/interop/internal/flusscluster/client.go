@@ -10,15 +10,15 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 // Client is a JVM that executes one request at a time. It is not safe for concurrent use. If the
 // context of a request is done before the response is complete, the JVM is killed.
 type Client struct {
-	process *process.Process
+	process *testproc.Process
 	in      io.Writer
 	pipe    *os.File
 	out     *bufio.Scanner
@@ -78,7 +78,7 @@ func (c *Cluster) startClient(ctx context.Context, name, heap string, extra []st
 	defer stdout.Close() //nolint:errcheck // the child has its own descriptor
 
 	cmd.Stdout = stdout
-	p, err := process.Start(cmd, filepath.Join(c.cfg.Dir, name+".log"))
+	p, err := testproc.Start(cmd, filepath.Join(c.cfg.Dir, name+".log"))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start client %s: %w", name, err), pipe.Close())
 	}

@@ -19,9 +19,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
-	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
 const (
@@ -57,7 +57,7 @@ type Cluster struct {
 	cfg       Config
 	classPath maven.ClassPath
 	ports     *testkit.Reservation
-	servers   [Servers]*process.Process // nil while a server is stopped
+	servers   [Servers]*testproc.Process // nil while a server is stopped
 	probe     *Client
 }
 
@@ -258,7 +258,7 @@ func (c *Cluster) start(i int) (err error) {
 
 	args = append(args, "--configDir", c.cfg.Dir, "-Dbind.listeners=FLUSS://"+c.ports.Addrs[i])
 	args = slices.Concat(c.cfg.JVMOptions, args)
-	c.servers[i], err = process.Start(c.java("384m", c.classPath, args...), c.logFile(i))
+	c.servers[i], err = testproc.Start(c.java("384m", c.classPath, args...), c.logFile(i))
 	return err
 }
 
@@ -289,7 +289,7 @@ func (c *Cluster) java(heap string, classPath maven.ClassPath, args ...string) *
 	for _, pkg := range []string{"java.lang", "java.nio", "java.util", "sun.nio.ch"} {
 		options = append(options, "--add-opens=java.base/"+pkg+"=ALL-UNNAMED")
 	}
-	return exec.Command("java", slices.Concat(process.SmallJVM(heap), options, args)...)
+	return exec.Command("java", slices.Concat(testproc.SmallJVM(heap), options, args)...)
 }
 
 func dial(ctx context.Context, addr string) error {

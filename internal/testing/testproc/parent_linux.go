@@ -1,4 +1,4 @@
-package process
+package testproc
 
 import (
 	"os/exec"

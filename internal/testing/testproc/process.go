@@ -1,6 +1,6 @@
-// Package process runs child processes. On Linux, the kernel kills them when the parent exits, even
+// Package testproc runs child processes. On Linux, the kernel kills them when the parent exits, even
 // if a test panics or times out.
-package process
+package testproc
 
 import (
 	"context"
