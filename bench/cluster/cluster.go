@@ -68,9 +68,14 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 	}
 
 	for i := range size {
-		n := &node{name: fmt.Sprintf("n%d", i+1), reader: i >= shape.Voters}
-		for k := range n.ports {
-			n.ports[k] = int(netip.MustParseAddrPort(c.ports.Addrs[i*portsPerNode+k]).Port())
+		addrs := c.ports.Addrs[i*portsPerNode:]
+		n := &node{
+			name:         fmt.Sprintf("n%d", i+1),
+			reader:       i >= shape.Voters,
+			clientPort:   portOf(addrs[0]),
+			peerPort:     portOf(addrs[1]),
+			auxPort:      portOf(addrs[2]),
+			listenerPort: portOf(addrs[3]),
 		}
 		n.dir = filepath.Join(dir, n.name)
 		if err := os.Mkdir(n.dir, 0o755); err != nil {
@@ -79,15 +84,18 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 		c.nodes = append(c.nodes, n)
 	}
 
-	err = c.Run(ctx)
-	if err == nil && shape.Readers > 0 {
-		err = c.addReaders(ctx)
-	}
-	if err != nil {
+	if err := c.Run(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
+	}
+	if shape.Readers > 0 {
+		if err := c.addReaders(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	return c, nil
 }
+
+func portOf(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 
 // addReaders adds the readers as members and waits until they are ready.
 func (c *Cluster) addReaders(ctx context.Context) error {
@@ -100,7 +108,7 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 		if !n.reader {
 			continue
 		}
-		add := exec.CommandContext(ctx, s.program, "cluster", "add", n.name+"="+loopback(n.ports[1]),
+		add := exec.CommandContext(ctx, s.program, "cluster", "add", n.name+"="+loopback(n.peerPort),
 			"--endpoints", c.Endpoints()[0])
 		if out, err := add.CombinedOutput(); err != nil {
 			return fmt.Errorf("add %s: %w: %s", n.name, err, out)
@@ -111,19 +119,19 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 
 // Endpoints returns the client addresses in node order.
 func (c *Cluster) Endpoints() []string {
-	port := 0
-	if c.Kind == Listener {
-		port = 3
-	}
 	out := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		out[i] = loopback(n.ports[port])
+		port := n.clientPort
+		if c.Kind == Listener {
+			port = n.listenerPort
+		}
+		out[i] = loopback(port)
 	}
 	return out
 }
 
 // HTTP returns a Stave node's HTTP address, at which the node serves profiles.
-func (c *Cluster) HTTP(i int) string { return loopback(c.nodes[i].ports[2]) }
+func (c *Cluster) HTTP(i int) string { return loopback(c.nodes[i].auxPort) }
 
 // Run starts the nodes that are not running and waits until every voter is ready.
 func (c *Cluster) Run(ctx context.Context) error {
@@ -137,15 +145,14 @@ func (c *Cluster) Run(ctx context.Context) error {
 
 func (c *Cluster) launch(i int) error {
 	n := c.nodes[i]
-	if n.proc != nil && n.proc.running() {
+	if n.proc != nil && n.proc.IsRunning() {
 		return nil
 	}
 	args, err := c.sys.command(c.nodes, i)
 	if err != nil {
 		return err
 	}
-	n.proc, err = startProcess(n.dir, "server.log", args)
-	return err
+	return n.start(args)
 }
 
 // Ready waits until every voter is ready. If the readers argument is true, it also waits for every
@@ -175,8 +182,8 @@ func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 
 		select {
 		case <-time.After(pollEvery):
-		case <-n.proc.done:
-			return fmt.Errorf("%s node %s exited: %s", c.Kind, n.name, tail(filepath.Join(n.dir, "server.log"), 5))
+		case <-n.proc.Exited():
+			return fmt.Errorf("%s node %s exited: %s", c.Kind, n.name, n.proc.LogTail())
 		case <-ctx.Done():
 			return fmt.Errorf("%s node %s is not ready: %w", c.Kind, n.name, err)
 		}
@@ -184,14 +191,14 @@ func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 }
 
 // Kill sends SIGKILL to one node.
-func (c *Cluster) Kill(i int) { c.nodes[i].proc.kill() }
+func (c *Cluster) Kill(i int) { c.nodes[i].proc.Kill() }
 
 // Stop shuts down all nodes gracefully. Their data is kept for the next Run.
 func (c *Cluster) Stop() {
 	var group sync.WaitGroup
 	for _, n := range c.nodes {
 		if n.proc != nil {
-			group.Go(n.proc.stop)
+			group.Go(n.stop)
 		}
 	}
 	group.Wait()
@@ -202,7 +209,7 @@ func (c *Cluster) Close() error {
 	var group sync.WaitGroup
 	for _, n := range c.nodes {
 		if n.proc != nil {
-			group.Go(n.proc.kill)
+			group.Go(n.proc.Kill)
 		}
 	}
 	group.Wait()
@@ -218,7 +225,7 @@ func (c *Cluster) PeakResident() ([]int64, error) { return c.memory("VmHWM") }
 func (c *Cluster) memory(field string) ([]int64, error) {
 	var out []int64
 	for _, n := range c.nodes {
-		b, err := n.proc.memory(field)
+		b, err := n.memory(field)
 		if err != nil {
 			return nil, err
 		}
@@ -231,7 +238,7 @@ func (c *Cluster) memory(field string) ([]int64, error) {
 func (c *Cluster) CPUTime() ([]time.Duration, error) {
 	var out []time.Duration
 	for _, n := range c.nodes {
-		d, err := n.proc.cpuTime()
+		d, err := n.cpuTime()
 		if err != nil {
 			return nil, err
 		}
@@ -246,7 +253,7 @@ func (c *Cluster) CountWakeups() func() int64 {
 	read := func() map[string]int64 {
 		out := map[string]int64{}
 		for _, n := range c.nodes {
-			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.proc.cmd.Process.Pid)) // a valid pattern
+			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.pid)) // a valid pattern
 			for _, path := range threads {
 				if count, err := statusField(path, "voluntary_ctxt_switches"); err == nil {
 					out[path] = count
@@ -308,7 +315,7 @@ func (c *Cluster) Snapshots() []map[string]time.Time {
 // Logged reports whether the log of any node contains the given text.
 func (c *Cluster) Logged(text string) bool {
 	return slices.ContainsFunc(c.nodes, func(n *node) bool {
-		b, err := os.ReadFile(filepath.Join(n.dir, "server.log"))
+		b, err := os.ReadFile(n.logPath())
 		return err == nil && strings.Contains(string(b), text)
 	})
 }

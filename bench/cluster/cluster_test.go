@@ -4,7 +4,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
@@ -17,28 +16,27 @@ func TestProcess(t *testing.T) {
 		t.Skip("no shell to run as a process")
 	}
 
-	dir := t.TempDir()
-	p, err := startProcess(dir, "log", []string{shell, "-c", "echo started; exec sleep 60"})
-	if err != nil {
+	n := &node{dir: t.TempDir()}
+	if err := n.start([]string{shell, "-c", "echo started; exec sleep 60"}); err != nil {
 		t.Fatal(err)
 	}
-	if !p.running() {
+	if !n.proc.IsRunning() {
 		t.Error("the process exited on its own")
 	}
 
-	p.stop()
-	if p.running() {
+	n.stop()
+	if n.proc.IsRunning() {
 		t.Error("the process is still running after stop")
 	}
 
-	q, err := startProcess(dir, "log2", []string{shell, "-c", "echo one; echo two"})
-	if err != nil {
+	n = &node{dir: t.TempDir()}
+	if err := n.start([]string{shell, "-c", "echo one; echo two"}); err != nil {
 		t.Fatal(err)
 	}
 
-	<-q.done
-	if got := tail(filepath.Join(dir, "log2"), 1); got != "two" {
-		t.Errorf("last line is %q, want two", got)
+	<-n.proc.Exited()
+	if got := n.proc.LogTail(); got != "one\ntwo\n" {
+		t.Errorf("the log is %q, want both lines", got)
 	}
 }
 
@@ -46,7 +44,8 @@ func TestProcess(t *testing.T) {
 func TestProcess_ExitsWithParent(t *testing.T) {
 	const dirVar = "STAVE_BENCH_TEST_DIR"
 	if dir := os.Getenv(dirVar); dir != "" {
-		if _, err := startProcess(dir, "log", []string{"sleep", "30"}); err != nil {
+		n := &node{dir: dir}
+		if err := n.start([]string{"sleep", "30"}); err != nil {
 			t.Fatal(err)
 		}
 		syscall.Kill(os.Getpid(), syscall.SIGKILL)
@@ -115,7 +114,7 @@ func TestCluster_PeakResident(t *testing.T) {
 
 // thisProcess returns a cluster whose only node is the test's own process.
 func thisProcess() *Cluster {
-	return &Cluster{nodes: []*node{{proc: &process{cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}}}}
+	return &Cluster{nodes: []*node{{pid: os.Getpid()}}}
 }
 
 // newSystem accepts every Kind and nothing else.

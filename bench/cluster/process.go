@@ -7,13 +7,14 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // stopTimeout is how long a process may take to stop before it is killed.
@@ -29,76 +30,34 @@ func SignalContext() (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(context.Background(), signals...)
 }
 
-// process is a server process.
-type process struct {
-	cmd  *exec.Cmd
-	done chan struct{} // closed once the process has been reaped
-}
-
-// startProcess starts a binary and appends its output to a file. The process gets its own process
-// group, so that Ctrl-C reaches only the benchmark, which then stops its servers cleanly. If the
-// benchmark crashes or is killed, the kernel kills the process.
-func startProcess(dir, logName string, args []string) (*process, error) {
-	log, err := os.OpenFile(filepath.Join(dir, logName), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, fmt.Errorf("open log file for %s: %w", args[0], err)
-	}
-	defer log.Close() //nolint:errcheck // the process has its own handle
-
+// start runs a command line in the node's directory. The process gets its own process group, so that
+// Ctrl-C reaches only the benchmark, which then stops its servers cleanly.
+func (n *node) start(args []string) error {
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Dir = dir
-	cmd.Stdout = log
-	cmd.Stderr = log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	p := &process{cmd: cmd, done: make(chan struct{})}
-	started := make(chan error)
-	go func() {
-		// Linux sends Pdeathsig when the thread that started the process exits. The lock keeps
-		// another goroutine from terminating this thread.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		defer close(p.done)
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			_ = cmd.Wait() // the exit status is irrelevant, because the process is stopped or killed
-		}
-	}()
-
-	if err := <-started; err != nil {
-		return nil, fmt.Errorf("start %s: %w", args[0], err)
+	cmd.Dir = n.dir
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	proc, err := testproc.Start(cmd, n.logPath())
+	if err != nil {
+		return fmt.Errorf("start %s: %w", args[0], err)
 	}
-	return p, nil
+
+	n.proc = proc
+	n.pid = proc.PID()
+	return nil
 }
 
-func (p *process) running() bool {
-	select {
-	case <-p.done:
-		return false
-	default:
-		return true
-	}
-}
-
-// kill sends SIGKILL and waits for the process to exit.
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // the process may have exited already
-	<-p.done
-}
+func (n *node) logPath() string { return filepath.Join(n.dir, "server.log") }
 
 // stop sends SIGTERM, and kills the process if it does not exit in time.
-func (p *process) stop() {
-	_ = p.cmd.Process.Signal(syscall.SIGTERM)
-	select {
-	case <-p.done:
-	case <-time.After(stopTimeout):
-		p.kill()
-	}
+func (n *node) stop() {
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	defer cancel()
+	_ = n.proc.Stop(ctx, syscall.SIGTERM) // the process has exited either way
 }
 
-// memory returns a size from the status file of a process, such as VmRSS, in bytes.
-func (p *process) memory(field string) (int64, error) {
-	kb, err := statusField(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid), field)
+// memory returns a size from the status file of the node's process, such as VmRSS, in bytes.
+func (n *node) memory(field string) (int64, error) {
+	kb, err := statusField(fmt.Sprintf("/proc/%d/status", n.pid), field)
 	return kb << 10, err
 }
 
@@ -117,22 +76,11 @@ func statusField(path, field string) (int64, error) {
 }
 
 // cpuTime returns the user and system CPU time that a process has used.
-func (p *process) cpuTime() (time.Duration, error) {
-	clock := int32(^p.cmd.Process.Pid<<3 | 2) // as computed by clock_getcpuclockid(3)
+func (n *node) cpuTime() (time.Duration, error) {
+	clock := int32(^n.pid<<3 | 2) // as computed by clock_getcpuclockid(3)
 	var used unix.Timespec
 	if err := unix.ClockGettime(clock, &used); err != nil {
 		return 0, fmt.Errorf("read CPU time: %w", err)
 	}
 	return time.Duration(used.Nano()), nil
-}
-
-// tail returns the last lines of a log. They are included in the error message when a cluster fails
-// to start.
-func tail(path string, n int) string {
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return ""
-	}
-	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }

@@ -68,22 +68,25 @@ func (c *Cluster) Silence(ctx context.Context, i int) (end func() error, err err
 	}
 
 	p := c.nodes[i].proc
-	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := p.Signal(syscall.SIGSTOP); err != nil {
 		return nil, err
 	}
 
-	rules, err := dropRules(p.cmd.Process.Pid)
-	if err == nil {
-		// The rules are in the input hook, because the kernel reports a drop on output to the sender.
-		err = nft(ctx, "table inet silence {\nchain input {\ntype filter hook input priority 0\n"+rules+"}\n}\n")
-	}
+	rules, err := dropRules(p.PID())
 	if err != nil {
-		p.kill()
+		p.Kill()
+		return nil, err
+	}
+
+	// The rules are in the input hook, because the kernel reports a drop on output to the sender.
+	script := "table inet silence {\nchain input {\ntype filter hook input priority 0\n" + rules + "}\n}\n"
+	if err := nft(ctx, script); err != nil {
+		p.Kill()
 		return nil, err
 	}
 
 	return func() error {
-		p.kill()
+		p.Kill()
 		return nft(context.WithoutCancel(ctx), "delete table inet silence\n")
 	}, nil
 }

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // Kind identifies a system.
@@ -58,10 +60,14 @@ const portsPerNode = 4
 
 // node is one server and its ports.
 type node struct {
-	name  string
-	dir   string
-	ports [portsPerNode]int // client, peer, HTTP or election, and Stave's ZooKeeper listener
-	proc  *process
+	name         string
+	dir          string
+	clientPort   int
+	peerPort     int
+	auxPort      int               // for HTTP, or for ZooKeeper's elections
+	listenerPort int               // for Stave's ZooKeeper listener
+	proc         *testproc.Process // nil until the first start
+	pid          int
 	// reader is true for a non-voter, which is added after the cluster has started.
 	reader bool
 }
@@ -102,58 +108,64 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 	var members []string
 	for _, n := range nodes {
 		if !n.reader {
-			members = append(members, n.name+"="+loopback(n.ports[1]))
+			members = append(members, n.name+"="+loopback(n.peerPort))
 		}
 	}
 
 	n := nodes[i]
-	args := []string{
-		s.program, "server", "--id", n.name, "--data-dir", filepath.Join(n.dir, "data"),
-		"--api-addr", loopback(n.ports[0]), "--raft-addr", loopback(n.ports[1]), "--http-addr", loopback(n.ports[2]),
-		"--initial-cluster", strings.Join(members, ","), "--log-level", "warn", "--pprof",
+	server := testproc.Server{
+		Binary:         s.program,
+		ID:             n.name,
+		DataDir:        filepath.Join(n.dir, "data"),
+		RaftAddr:       loopback(n.peerPort),
+		APIAddr:        loopback(n.clientPort),
+		HTTPAddr:       loopback(n.auxPort),
+		InitialCluster: members,
+		Flags:          []string{"--log-level", "warn", "--pprof"},
 	}
 	if s.listener {
-		args = append(args, "--zookeeper-addr", loopback(n.ports[3]))
+		server.ZooKeeperAddr = loopback(n.listenerPort)
 	}
-
 	if every := s.tuning.SnapshotEvery; every > 0 {
-		args = append(args, "--snapshot-threshold", strconv.Itoa(every), "--snapshot-interval", "200ms")
+		server.Flags = append(server.Flags, "--snapshot-threshold", strconv.Itoa(every), "--snapshot-interval", "200ms")
 	}
-	return args, nil
+	return server.CommandLine(), nil
 }
 
 func (staveSystem) leads(ctx context.Context, n *node) bool {
-	return gaugeIsSet(ctx, loopback(n.ports[2]), "stave_raft_leading")
+	return gaugeIsSet(ctx, loopback(n.auxPort), "stave_raft_leading")
 }
 
 func (staveSystem) snapshots() string { return "snapshots/snapshots/*[0-9]/state.bin" }
 
 func (staveSystem) ready(ctx context.Context, n *node) error {
-	return probe(ctx, "http://"+loopback(n.ports[2])+"/readyz")
+	return probe(ctx, "http://"+loopback(n.auxPort)+"/readyz")
 }
 
 type bareSystem struct{ program string }
 
 func (b bareSystem) command(nodes []*node, i int) ([]string, error) {
-	ports := nodes[i].ports
 	args := []string{
-		b.program, "-client-addr", loopback(ports[0]), "-raft-addr", loopback(ports[1]), "-http-addr", loopback(ports[2]),
+		b.program,
+		"-client-addr", loopback(nodes[i].clientPort),
+		"-raft-addr", loopback(nodes[i].peerPort),
+		"-http-addr", loopback(nodes[i].auxPort),
 	}
 	for _, n := range nodes {
-		args = append(args, loopback(n.ports[1]))
+		args = append(args, loopback(n.peerPort))
 	}
 	return args, nil
 }
 
 func (bareSystem) leads(ctx context.Context, n *node) bool {
-	leader, err := get(ctx, "http://"+loopback(n.ports[2]))
-	return err == nil && string(leader) == loopback(n.ports[1])
+	leader, err := get(ctx, "http://"+loopback(n.auxPort))
+	return err == nil && string(leader) == loopback(n.peerPort)
 }
 
 func (bareSystem) snapshots() string { return "" }
 
 func (bareSystem) ready(ctx context.Context, n *node) error {
-	return probe(ctx, "http://"+loopback(n.ports[2]))
+	return probe(ctx, "http://"+loopback(n.auxPort))
 }
 
 type etcdSystem struct {
@@ -164,12 +176,12 @@ type etcdSystem struct {
 func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	var members []string
 	for _, n := range nodes {
-		members = append(members, n.name+"=http://"+loopback(n.ports[1]))
+		members = append(members, n.name+"=http://"+loopback(n.peerPort))
 	}
 
 	n := nodes[i]
-	client := "http://" + loopback(n.ports[0])
-	peer := "http://" + loopback(n.ports[1])
+	client := "http://" + loopback(n.clientPort)
+	peer := "http://" + loopback(n.peerPort)
 	args := []string{
 		e.program, "--name", n.name, "--data-dir", filepath.Join(n.dir, "data"),
 		"--listen-client-urls", client, "--advertise-client-urls", client,
@@ -187,13 +199,13 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 }
 
 func (etcdSystem) leads(ctx context.Context, n *node) bool {
-	return gaugeIsSet(ctx, loopback(n.ports[0]), "etcd_server_is_leader")
+	return gaugeIsSet(ctx, loopback(n.clientPort), "etcd_server_is_leader")
 }
 
 func (etcdSystem) snapshots() string { return "member/snap/*.snap" }
 
 func (etcdSystem) ready(ctx context.Context, n *node) error {
-	return probe(ctx, "http://"+loopback(n.ports[0])+"/health")
+	return probe(ctx, "http://"+loopback(n.clientPort)+"/health")
 }
 
 // zooKeeperSystem runs ZooKeeper with the settings of its sample configuration and the heap size of
@@ -207,7 +219,7 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	var b bytes.Buffer
 	n := nodes[i]
 	data := filepath.Join(n.dir, "data")
-	fmt.Fprintf(&b, "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=%s\nclientPort=%d\n", data, n.ports[0])
+	fmt.Fprintf(&b, "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=%s\nclientPort=%d\n", data, n.clientPort)
 	fmt.Fprintln(&b,
 		"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\nmaxClientCnxns=0")
 	if every := z.tuning.SnapshotEvery; every > 0 {
@@ -215,7 +227,7 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	}
 
 	for j, m := range nodes {
-		fmt.Fprintf(&b, "server.%d=127.0.0.1:%d:%d\n", j+1, m.ports[1], m.ports[2])
+		fmt.Fprintf(&b, "server.%d=127.0.0.1:%d:%d\n", j+1, m.peerPort, m.auxPort)
 	}
 
 	if err := os.MkdirAll(data, 0o755); err != nil {
@@ -243,7 +255,7 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 }
 
 func (zooKeeperSystem) leads(ctx context.Context, n *node) bool {
-	response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
+	response, err := fourLetters(ctx, loopback(n.clientPort), "srvr")
 	return err == nil && strings.Contains(response, "Mode: leader")
 }
 
@@ -252,7 +264,7 @@ func (zooKeeperSystem) snapshots() string { return "version-2/snapshot.*" }
 // ready sends the four-letter command "srvr". The response includes a mode only once the server is
 // serving.
 func (zooKeeperSystem) ready(ctx context.Context, n *node) error {
-	response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
+	response, err := fourLetters(ctx, loopback(n.clientPort), "srvr")
 	if err != nil {
 		return err
 	}

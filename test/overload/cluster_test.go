@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // nodeBytes is the memory limit of a container in the Helm chart.
@@ -49,30 +49,32 @@ func startCluster(t *testing.T) *cluster {
 		t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: 365 * 24 * time.Hour},
 	}
 	binary := filepath.Join(dir, "stave")
-	if out, err := exec.Command("go", "build", "-o", binary, "../../cmd/stave").CombinedOutput(); err != nil {
-		t.Fatalf("build stave: %v\n%s", err, out)
-	}
-
-	if err := c.issue.CA(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, testproc.BuildStave(t.Context(), ".", binary))
+	testkit.NoError(t, c.issue.CA())
 
 	addrs := testkit.Addrs(t, 12)
 	for i := range 3 {
 		n := &node{id: fmt.Sprint("n", i+1), raft: addrs[i], api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
-		cmd := exec.Command(binary, "server", "--id", n.id, "--data-dir", filepath.Join(dir, n.id), "--pprof",
-			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
-			"--zookeeper-addr", n.zooKeeper, "--zookeeper-plaintext",
-			"--certs-dir", testkit.Must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
-			"--initial-cluster", fmt.Sprintf("n1=%s,n2=%s,n3=%s", addrs[0], addrs[1], addrs[2]))
-		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // the limit that the binary would derive from a cgroup
-		log := testkit.Must(os.Create(filepath.Join(c.out, n.id+".log")))(t)
-		cmd.Stderr = log
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
+		certsDir := testkit.Must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t)
+		server := testproc.Server{
+			Binary:         binary,
+			ID:             n.id,
+			DataDir:        filepath.Join(dir, n.id),
+			RaftAddr:       n.raft,
+			APIAddr:        n.api,
+			HTTPAddr:       n.http,
+			InitialCluster: []string{"n1=" + addrs[0], "n2=" + addrs[1], "n3=" + addrs[2]},
+			ZooKeeperAddr:  n.zooKeeper,
+			CertsDir:       certsDir,
+			Flags:          []string{"--pprof", "--zookeeper-plaintext"},
+			// The limit that the binary would derive from a cgroup.
+			Env: []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)},
 		}
-		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait(); log.Close() })
-		n.pid, c.nodes = cmd.Process.Pid, append(c.nodes, n)
+		process := testkit.Must(server.Start(filepath.Join(c.out, n.id+".log")))(t)
+		t.Cleanup(process.Kill)
+
+		n.pid = process.PID()
+		c.nodes = append(c.nodes, n)
 	}
 
 	c.operator = c.principal("operator", catalog.Permission{})

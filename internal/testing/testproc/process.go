@@ -1,5 +1,5 @@
-// Package testproc runs child processes. On Linux, the kernel kills them when the parent exits, even
-// if a test panics or times out.
+// Package testproc builds the stave binary, and runs it and other child processes for tests and
+// benchmarks. On Linux, the kernel kills them when the parent exits, even if a test panics or times out.
 package testproc
 
 import (
@@ -72,6 +72,19 @@ func (p *Process) PID() int { return p.cmd.Process.Pid }
 // Exited returns a channel that is closed when the process has exited.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
+// IsRunning reports whether the process has not exited yet.
+func (p *Process) IsRunning() bool {
+	select {
+	case <-p.exited:
+		return false
+	default:
+		return true
+	}
+}
+
+// Signal sends sig to the process.
+func (p *Process) Signal(sig os.Signal) error { return p.cmd.Process.Signal(sig) }
+
 // Wait waits for the process to exit, and returns the result of [exec.Cmd.Wait].
 func (p *Process) Wait() error {
 	<-p.exited
@@ -120,9 +133,17 @@ func (p *Process) Await(ctx context.Context, ready func() error) error {
 
 // Explain wraps err in an error that includes the end of the process's log.
 func (p *Process) Explain(err error) error {
+	return fmt.Errorf("%w\nend of %s:\n%s", err, p.log, p.LogTail())
+}
+
+// LogTail returns the last 4 KiB of the process's log, or the reason why it is unreadable.
+func (p *Process) LogTail() string {
 	const limit = 4 << 10
-	content, _ := os.ReadFile(p.log) // err is still useful without the log
-	return fmt.Errorf("%w\nend of %s:\n%s", err, p.log, content[max(0, len(content)-limit):])
+	content, err := os.ReadFile(p.log)
+	if err != nil {
+		return err.Error()
+	}
+	return string(content[max(0, len(content)-limit):])
 }
 
 // RSS returns the resident memory of the process in bytes.

@@ -18,6 +18,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // page is a browser tab.
@@ -141,7 +143,7 @@ func (p *page) text(selector string) string {
 // awaitText waits until an element contains all of the given strings.
 func (p *page) awaitText(selector string, want ...string) {
 	p.t.Helper()
-	await(p.t, 30*time.Second, fmt.Sprintf("%s with %q", selector, want), func() error {
+	testkit.Poller{Timeout: 30 * time.Second}.AwaitNoError(p.t, fmt.Sprintf("%s with %q", selector, want), func() error {
 		got := p.text(selector)
 		for _, w := range want {
 			if !strings.Contains(got, w) {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 var program = flag.String("stave", "../../../bin/stave", "path of the stave binary")
@@ -26,14 +27,14 @@ type cluster struct {
 	t     *testing.T
 	urls  map[string]string // HTTP URLs by node
 	api   map[string]string // gRPC addresses by node
-	nodes map[string]*exec.Cmd
+	nodes map[string]*testproc.Process
 }
 
 // newCluster starts the nodes and waits until all are ready. If certs is not empty, the nodes use
 // the certificates in that directory.
 func newCluster(t *testing.T, size int, certs string) *cluster {
 	t.Helper()
-	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*exec.Cmd{}}
+	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*testproc.Process{}}
 	free := testkit.Addrs(t, 3*size)
 	var initial []string
 	for i := range size {
@@ -50,26 +51,23 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 		id := fmt.Sprintf("n%d", i+1)
 		c.urls[id] = scheme + free[3*i+2]
 		c.api[id] = free[3*i+1]
-		cmd := exec.Command(*program, "server", "--id", id, "--data-dir", filepath.Join(dir, id), "--initial-cluster",
-			strings.Join(initial, ","),
-			"--raft-addr", free[3*i], "--api-addr", free[3*i+1], "--http-addr", free[3*i+2], "--log-level", "error",
-			"--certs-dir", certs)
-		var log bytes.Buffer
-		cmd.Stderr = &log
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
+		server := testproc.Server{
+			Binary:         *program,
+			ID:             id,
+			DataDir:        filepath.Join(dir, id),
+			RaftAddr:       free[3*i],
+			APIAddr:        free[3*i+1],
+			HTTPAddr:       free[3*i+2],
+			InitialCluster: initial,
+			CertsDir:       certs,
+			Flags:          []string{"--log-level", "error"},
 		}
-		t.Cleanup(func() {
-			kill(cmd)
-			if t.Failed() {
-				t.Logf("%s: %s", id, log.String())
-			}
-		})
-		c.nodes[id] = cmd
+		c.nodes[id] = testkit.Must(server.Start(filepath.Join(dir, id+".log")))(t)
+		killOnCleanup(t, id, c.nodes[id])
 	}
 
 	for id := range c.urls {
-		await(t, time.Minute, id+" ready", func() error { return c.try("GET", id, "/readyz", nil, nil) })
+		testkit.AwaitNoError(t, id+" ready", func() error { return c.try("GET", id, "/readyz", nil, nil) })
 	}
 	return c
 }
@@ -86,11 +84,14 @@ func stave(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func kill(cmd *exec.Cmd) {
-	if cmd.ProcessState == nil {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	}
+// killOnCleanup kills a process after the test, and prints its log if the test has failed.
+func killOnCleanup(t *testing.T, name string, process *testproc.Process) {
+	t.Cleanup(func() {
+		process.Kill()
+		if t.Failed() {
+			t.Logf("%s: %s", name, process.LogTail())
+		}
+	})
 }
 
 // This client is used only for /readyz when TLS is on.
@@ -139,7 +140,7 @@ func (c *cluster) do(method, path string, body, response any) {
 
 func (c *cluster) any() string {
 	for _, id := range []string{"n1", "n2", "n3"} {
-		if c.nodes[id].ProcessState == nil {
+		if c.nodes[id].IsRunning() {
 			return id
 		}
 	}
@@ -150,7 +151,7 @@ func (c *cluster) any() string {
 // leader returns the leader, and another node that is running.
 func (c *cluster) leader() (leader, follower string) {
 	c.t.Helper()
-	await(c.t, 30*time.Second, "a leader", func() error {
+	testkit.Poller{Timeout: 30 * time.Second}.AwaitNoError(c.t, "a leader", func() error {
 		var status struct {
 			Header struct {
 				Leader struct {
@@ -164,31 +165,18 @@ func (c *cluster) leader() (leader, follower string) {
 		}
 
 		leader = status.Header.Leader.NodeID
-		if leader == "" || c.nodes[leader].ProcessState != nil {
+		if leader == "" || !c.nodes[leader].IsRunning() {
 			return errors.New("none")
 		}
 		return nil
 	})
 
-	for id, cmd := range c.nodes {
-		if id != leader && cmd.ProcessState == nil {
+	for id, node := range c.nodes {
+		if id != leader && node.IsRunning() {
 			follower = id
 		}
 	}
 	return leader, follower
-}
-
-// await calls f until it returns no error.
-func await(t *testing.T, within time.Duration, what string, f func() error) {
-	t.Helper()
-	deadline := time.Now().Add(within)
-	err := f()
-	for ; err != nil && time.Now().Before(deadline); err = f() {
-		time.Sleep(20 * time.Millisecond)
-	}
-	if err != nil {
-		t.Fatalf("timed out waiting for %s after %s: %v", what, within, err)
-	}
 }
 
 type object map[string]any

@@ -11,6 +11,8 @@ import (
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Each view shows the cluster's state and updates live. The console keeps working when the leader
@@ -104,12 +106,18 @@ func (p *page) phone(name string) {
 	p.t.Helper()
 	p.resize(400, 860)
 	p.setColorScheme("dark")
-	await(p.t, 10*time.Second, "the page to fit", func() error { // charts are redrawn in the frame after a resize
-		if width := evaluate(p, chromedp.Evaluate[int]("document.documentElement.scrollWidth")); width > 400 {
-			return fmt.Errorf("the page is %d pixels wide on a 400-pixel screen", width)
-		}
-		return nil
-	})
+	testkit.Poller{
+		Timeout: 10 * time.Second,
+	}.AwaitNoError(
+		p.t,
+		"the page to fit",
+		func() error { // charts are redrawn in the frame after a resize
+			if width := evaluate(p, chromedp.Evaluate[int]("document.documentElement.scrollWidth")); width > 400 {
+				return fmt.Errorf("the page is %d pixels wide on a 400-pixel screen", width)
+			}
+			return nil
+		},
+	)
 	p.screenshot(name)
 	p.setColorScheme("light")
 	p.resize(1280, 860)
@@ -196,7 +204,7 @@ func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context
 	p.awaitText("main", "up to date")
 	p.open("#/cluster")
 
-	kill(c.nodes[leader])
+	c.nodes[leader].Kill()
 	next, _ := c.leader()
 	p.awaitText("#node", next)
 	p.awaitText("main", "unreachable")
@@ -206,9 +214,9 @@ func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context
 	c.do("PUT", "/v1/kv/after", object{"value": "eA=="}, nil)
 	p.screenshot("leader-killed")
 
-	for id, cmd := range c.nodes {
+	for id, node := range c.nodes {
 		if id != follower {
-			kill(cmd)
+			node.Kill()
 		}
 	}
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // register registers a tablet server whose lease is never renewed.
@@ -41,7 +43,7 @@ func (c *cluster) smallTable(path, replication string) {
 // contain none.
 func (p *page) awaitColor(variable string, want bool) {
 	p.t.Helper()
-	await(p.t, 30*time.Second, "the bars to be drawn", func() error {
+	testkit.Poller{Timeout: 30 * time.Second}.AwaitNoError(p.t, "the bars to be drawn", func() error {
 		if got := evaluate(p, chromedp.Evaluate[bool](fmt.Sprintf(`(() => {
   const canvas = document.querySelector('.scroller canvas');
   canvas.style.color = 'var(%s)';
@@ -125,7 +127,7 @@ const pagedBuckets = `(() => {
 
 func (p *page) loadNextPage() {
 	p.t.Helper()
-	await(p.t, 30*time.Second, "a request for buckets", func() error {
+	testkit.Poller{Timeout: 30 * time.Second}.AwaitNoError(p.t, "a request for buckets", func() error {
 		if !evaluate(p, chromedp.Evaluate[bool]("window.nextPage?.() ?? false")) {
 			return errors.New("none")
 		}

@@ -1,18 +1,17 @@
 package browser
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testproc"
 )
 
 // startNginx serves a node below /stave/ with the default proxy settings, and returns the port.
@@ -37,19 +36,13 @@ http {
 	}
 
 	cmd := exec.Command(program, "-p", dir, "-c", config, "-e", "stderr")
-	var log bytes.Buffer
-	cmd.Stderr = &log
-	if err := cmd.Start(); err != nil {
+	nginx, err := testproc.Start(cmd, filepath.Join(dir, "nginx.log"))
+	if err != nil {
 		t.Fatal("nginx is not installed: ", err)
 	}
-	t.Cleanup(func() {
-		kill(cmd)
-		if t.Failed() {
-			t.Logf("nginx: %s", log.String())
-		}
-	})
+	killOnCleanup(t, "nginx", nginx)
 
-	await(t, time.Minute, "nginx", func() error {
+	testkit.AwaitNoError(t, "nginx", func() error {
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			return err

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -27,12 +26,7 @@ func StaveBinary(ctx context.Context) (string, error) {
 	var path string
 	err := checkout.Locked("stave", func(cache string) error {
 		path = filepath.Join(cache, "stave")
-		cmd := exec.CommandContext(ctx, "go", "build", "-o", path, "./cmd/stave")
-		cmd.Dir = checkout.Path()
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("build stave: %w\n%s", err, out)
-		}
-		return nil
+		return testproc.BuildStave(ctx, checkout.Path(), path)
 	})
 	return path, err
 }
@@ -57,11 +51,18 @@ func configureStave(ctx context.Context, cfg Config, nodes []*node) error {
 	}
 
 	for _, n := range nodes {
-		n.command = append([]string{
-			binary, "server", "--id", n.name, "--data-dir", n.dir, "--zookeeper-addr", n.addr,
-			"--raft-addr", n.peerAddr, "--api-addr", n.apiAddr, "--http-addr", n.httpAddr,
-			"--initial-cluster", strings.Join(members, ","),
-		}, cfg.StaveFlags...)
+		server := testproc.Server{
+			Binary:         binary,
+			ID:             n.name,
+			DataDir:        n.dir,
+			RaftAddr:       n.peerAddr,
+			APIAddr:        n.apiAddr,
+			HTTPAddr:       n.httpAddr,
+			InitialCluster: members,
+			ZooKeeperAddr:  n.addr,
+			Flags:          cfg.StaveFlags,
+		}
+		n.command = server.CommandLine()
 		if cfg.Advertise {
 			n.command = append(n.command, "--advertise-zookeeper", n.addr)
 		}
@@ -123,8 +124,10 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		own := []string{"dataDir=" + n.dir, "clientPortAddress=" + host, "clientPort=" + port, ""}
 		settings := filepath.Join(n.dir, "zoo.cfg")
 		logback := filepath.Join(n.dir, "logback.xml")
+		if err := os.MkdirAll(n.dir, 0o755); err != nil {
+			return err
+		}
 		if err := errors.Join(
-			os.MkdirAll(n.dir, 0o755),
 			os.WriteFile(settings, []byte(strings.Join(slices.Concat(shared, own), "\n")), 0o644),
 			os.WriteFile(logback, []byte(logbackConfig), 0o644),
 			os.WriteFile(filepath.Join(n.dir, "myid"), fmt.Appendln(nil, i+1), 0o644),
