@@ -299,9 +299,9 @@ demo_rescale() {
 	bash examples/tiering/demo.sh
 }
 
-demo_fluss() { go -C test/interop run ./cmd/demo-fluss; }
-demo_flink() { go -C test/interop run ./cmd/demo-flink; }
-demo_migrate() { go -C test/interop run ./cmd/demo-migrate; }
+demo_fluss() { go -C test/interop run ./cmd/demo fluss; }
+demo_flink() { go -C test/interop run ./cmd/demo flink; }
+demo_migrate() { go -C test/interop run ./cmd/demo migrate; }
 
 # list KIND prints the rows of a kind.
 list() {

@@ -1,15 +1,9 @@
-// Demo-flink runs examples/flink on a MiniCluster. While the job runs, the demo rescales the table
-// and kills Stave's leader. It then reads the table back with Paimon's reader. It needs Go, Java 17
-// and Maven.
 package main
 
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/signal"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/testproc"
@@ -18,29 +12,10 @@ import (
 
 var days = []string{"2026-11-30", "2026-12-01", "2026-12-02"}
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx)
-	stop()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "demo-flink:", err)
-		os.Exit(1)
-	}
-}
-
-func run(ctx context.Context) error {
-	dir, err := os.MkdirTemp("", "stave-demo-flink-")
-	if err != nil {
-		return err
-	}
-	if err := demo(ctx, dir); err != nil {
-		return fmt.Errorf("%w\nthe logs are in %s", err, dir)
-	}
-	return os.RemoveAll(dir)
-}
-
-func demo(ctx context.Context, dir string) error {
-	step("Starting three Stave nodes, and creating shop.orders with 4 buckets")
+// runFlink runs examples/flink on a MiniCluster. While the job runs, the demo rescales the table
+// and kills Stave's leader. It then reads the table back with Paimon's reader.
+func runFlink(ctx context.Context, dir string) error {
+	printStep("Starting three Stave nodes, and creating shop.orders with 4 buckets")
 	example, err := flinkjob.Start(ctx, dir)
 	if err != nil {
 		return err
@@ -50,7 +25,7 @@ func demo(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 
-	step("Starting the Flink job at parallelism 3")
+	printStep("Starting the Flink job at parallelism 3")
 	job, err := example.RunLocal(ctx, 3)
 	if err != nil {
 		return err
@@ -61,7 +36,7 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 
-	step("Rescaling to 6 buckets")
+	printStep("Rescaling to 6 buckets")
 	if err := example.Exec(ctx, "rescale", "--buckets", "6"); err != nil {
 		return err
 	}
@@ -69,7 +44,7 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 
-	step("Rescaling to 5 buckets, and killing Stave's leader")
+	printStep("Rescaling to 5 buckets, and killing Stave's leader")
 	if err := example.Exec(ctx, "rescale", "--buckets", "5"); err != nil {
 		return err
 	}
@@ -84,7 +59,7 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 
-	step("Reading the table with Paimon's reader")
+	printStep("Reading the table with Paimon's reader")
 	partitions, err := example.Check(ctx, job)
 	const format = "    %-12s%-15v%-16v%-14v%v\n"
 	fmt.Printf(format, "partition", "Stave buckets", "Paimon buckets", "keys by scan", "by point query")
@@ -93,10 +68,11 @@ func demo(ctx context.Context, dir string) error {
 			fmt.Sprint(p.Scanned, " of ", flinkjob.Keys), fmt.Sprint(p.Queried, " of ", flinkjob.Keys))
 	}
 
-	if err == nil {
-		fmt.Println("\nEvery key was found once with its latest value, and no bucket had two writers.")
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Println("\nEvery key was found once with its latest value, and no bucket had two writers.")
+	return nil
 }
 
 // write writes every key in the given partitions, and waits for the job to commit the rows.
@@ -107,5 +83,3 @@ func write(ctx context.Context, example *flinkjob.Example, job *testproc.Process
 	}
 	return example.Await(ctx, job)
 }
-
-func step(title string) { fmt.Println("==>", title) }
