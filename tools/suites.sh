@@ -240,18 +240,18 @@ suite_slow_commands() {
 
 build_benchmarks() {
 	go build -o bin/ ./cmd/stave
-	go -C bench build -o ../bin/ ./bareraft ./etcd ./cmd/...
+	go -C bench build -o ../bin/ ./bareraft ./etcd ./cmd/bench
 }
 
 suite_bench_smoke() {
 	build_benchmarks
 	go_test_in bench ./...
-	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
-	bin/peers -smoke -reps 1 -systems bare -workloads write -callers 1
-	bin/scaling -smoke -stave bin/stave
-	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
-	bin/failover -partitions 5000 -ttl 2s
-	bin/leases -servers 100 -connections 1 -ttl 1s -duration 1s
+	bin/bench peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
+	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
+	bin/bench scaling -smoke -stave bin/stave
+	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
+	bin/bench failover -partitions 5000 -ttl 2s
+	bin/bench leases -servers 100 -connections 1 -ttl 1s -duration 1s
 }
 
 bench_go() {
@@ -264,28 +264,28 @@ bench_peers() {
 	rm -rf bin/zookeeper # it may contain another version
 	mvn -B -q -f bench/zookeeper/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
 		-DoutputDirectory="$PWD/bin/zookeeper"
-	bin/peers -out bench $FLAGS
+	bin/bench peers -out bench $FLAGS
 }
 
 bench_scaling() {
 	build_benchmarks
-	bin/scaling -stave bin/stave $FLAGS
+	bin/bench scaling -stave bin/stave $FLAGS
 }
 
 bench_leases() {
 	build_benchmarks
-	bin/leases $FLAGS
+	bin/bench leases $FLAGS
 }
 
 bench_failover() {
 	build_benchmarks
-	bin/failover -servers 6 $FLAGS
-	bin/failover -servers 100 $FLAGS
+	bin/bench failover -servers 6 $FLAGS
+	bin/bench failover -servers 100 $FLAGS
 }
 
 bench_watchers() {
 	build_benchmarks
-	bin/watchers $FLAGS
+	bin/bench watchers $FLAGS
 }
 
 bench_report() { go_test_in bench ./report -run TestPublished -update; }

@@ -1,7 +1,7 @@
-// Command peers compares Stave with etcd and ZooKeeper in a single run. It prints the results. With
+// Package peers compares Stave with etcd and ZooKeeper in a single run. It prints the results. With
 // -out, a complete run with the default settings also replaces results.json, RESULTS.md, the charts
 // and the table in the README.
-package main
+package peers
 
 import (
 	"context"
@@ -36,18 +36,6 @@ type options struct {
 	workload.Runner
 	// out is the directory in which to publish the results. It is empty if they are only printed.
 	out string
-}
-
-func main() {
-	ctx, stop := cluster.SignalContext()
-	err := run(ctx, os.Args[1:])
-	stop()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && err == error(exit) {
-		os.Exit(1) // the isolated process has reported the error
-	} else if err != nil && !errors.Is(err, flag.ErrHelp) {
-		fmt.Fprintln(os.Stderr, "peers:", err)
-		os.Exit(1)
-	}
 }
 
 // list returns a flag function that parses each element of a comma-separated list into *to.
@@ -98,7 +86,7 @@ func parse(args []string) (*options, error) {
 		fmt.Fprintf(&names, "\n  %-20s %s", w.Name, w.Summary)
 	}
 
-	f := flag.NewFlagSet("peers", flag.ContinueOnError)
+	f := flag.NewFlagSet("bench peers", flag.ExitOnError)
 	f.Func("systems", fmt.Sprint("comma-separated `list` of systems (default: all) ", cluster.Kinds),
 		list(&o.Systems, parseSystem))
 	f.Func("workloads", "comma-separated `list` of workloads (default: all)"+names.String(),
@@ -177,7 +165,8 @@ func (o *options) onDisk(slow bool) []workload.Workload {
 	})
 }
 
-func run(ctx context.Context, args []string) error {
+// Run implements "bench peers". It exits the process if it cannot parse a flag.
+func Run(ctx context.Context, args []string) error {
 	o, err := parse(args)
 	if err != nil {
 		return err
@@ -187,10 +176,13 @@ func run(ctx context.Context, args []string) error {
 	if path := os.Getenv(slowResultsVar); path != "" {
 		return o.runSlowChild(ctx, path)
 	}
+
+	// Some workloads run this binary again, with the same subcommand.
+	childArgs := append([]string{"peers"}, args...)
 	if slices.ContainsFunc(o.Workloads, named(report.Silent)) && !cluster.IsIsolated() {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		cmd, err := cluster.Isolated(ctx, args)
+		cmd, err := cluster.Isolated(ctx, childArgs)
 		if err == nil {
 			err = cmd.Start()
 		}
@@ -209,7 +201,7 @@ func run(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	return o.measure(ctx, args)
+	return o.measure(ctx, childArgs)
 }
 
 // collect runs the workloads of one disk, and adds their results to r.
@@ -233,14 +225,14 @@ func (o *options) collect(ctx context.Context, r *report.Results, slow bool) err
 }
 
 // measure runs the workloads, prints the results, and publishes them if the run is complete.
-func (o *options) measure(ctx context.Context, args []string) error {
+func (o *options) measure(ctx context.Context, childArgs []string) error {
 	r := o.describe(ctx)
 	err := o.collect(ctx, r, false)
 	// The slow disk comes last, because it changes the scheduling priority of this process.
 	if len(o.onDisk(true)) > 0 && ctx.Err() == nil {
 		debug.FreeOSMemory() // otherwise, the runtime does this during the measurements
 		var failed error
-		r, failed = measureSlow(ctx, args, r)
+		r, failed = measureSlow(ctx, childArgs, r)
 		if failed != nil {
 			k := report.Key{Workload: report.Slow + "disk", System: report.NoSystem}
 			r.Failures = append(r.Failures, report.Failure{Key: k, Error: failed.Error()})

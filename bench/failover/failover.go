@@ -1,8 +1,8 @@
-// Command failover measures how a tablet server's failure affects everything else. It runs Stave
+// Package failover measures how a tablet server's failure affects everything else. It runs Stave
 // nodes on loopback, creates partitions with random placements, and lets one server's lease expire
 // while a client writes. It prints when the first and the last new leader learned of its election,
 // the longest write, and whether any other server missed a renewal or stopped serving.
-package main
+package failover
 
 import (
 	"context"
@@ -37,19 +37,10 @@ type options struct {
 	ttl                                               time.Duration
 }
 
-func main() {
-	ctx, stop := cluster.SignalContext()
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "failover:", err)
-		stop()
-		os.Exit(1) // the deferred stop has already been called
-	}
-}
-
-func run(ctx context.Context, args []string) (err error) {
+// Run implements "bench failover". It exits the process if it cannot parse a flag.
+func Run(ctx context.Context, args []string) (err error) {
 	var o options
-	f := flag.NewFlagSet("failover", flag.ContinueOnError)
+	f := flag.NewFlagSet("bench failover", flag.ExitOnError)
 	f.StringVar(&o.stave, "stave", "bin/stave", "path of the stave binary")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "directory for the nodes' data")
 	f.IntVar(&o.voters, "voters", 3, "number of Stave nodes")

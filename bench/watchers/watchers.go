@@ -1,10 +1,10 @@
-// Command watchers measures the cost and latency of Stave watches in several scenarios: a single
+// Package watchers measures the cost and latency of Stave watches in several scenarios: a single
 // watcher, many unfiltered watchers, many filtered watchers, many watchers of one write at a time,
 // many idle watchers, many watches that are never read, and a watcher whose process is stopped
 // during writes.
 //
 // Each scenario gets a fresh multi-process cluster. The results are printed as table rows.
-package main
+package watchers
 
 import (
 	"context"
@@ -58,23 +58,14 @@ func (b *bench) report(goal, format string, args ...any) {
 	fmt.Printf("| %s | %s |\n", goal, fmt.Sprintf(format, args...))
 }
 
-func main() {
-	ctx, stop := cluster.SignalContext()
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "watchers:", err)
-		stop()
-		os.Exit(1) // the deferred stop has already been called
-	}
-}
-
-func run(ctx context.Context, args []string) error {
+// Run implements "bench watchers". It exits the process if it cannot parse a flag.
+func Run(ctx context.Context, args []string) error {
 	var names []string
 	for _, p := range parts {
 		names = append(names, p.name)
 	}
 
-	f := flag.NewFlagSet("watchers", flag.ContinueOnError)
+	f := flag.NewFlagSet("bench watchers", flag.ExitOnError)
 	program := f.String("stave", "bin/stave", "path of the stave binary")
 	dir := f.String("dir", os.TempDir(),
 		"data directory for the servers; must be on a real disk to include the cost of fsync")
@@ -86,9 +77,7 @@ func run(ctx context.Context, args []string) error {
 	f.DurationVar(&s.duration, "duration", 10*time.Second, "duration of each measurement")
 	f.IntVar(&s.rounds, "rounds", 5, "number of measurement rounds in the stopped-watcher scenario")
 	profile := f.String("cpuprofile", "", "write a CPU profile of the watcher process to this file")
-	if err := f.Parse(args); errors.Is(err, flag.ErrHelp) {
-		return nil
-	} else if err != nil {
+	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if s.watchers < 1 || s.perClient < 1 || s.idle < 1 || s.rounds < 1 || s.duration < time.Second {

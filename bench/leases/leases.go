@@ -1,8 +1,8 @@
-// Command leases measures the cost of many tablet server leases. It runs three nodes on loopback.
+// Package leases measures the cost of many tablet server leases. It runs three nodes on loopback.
 // Each simulated server renews its lease three times per TTL, and sends each renewal as a separate
 // request to an arbitrary node. The command prints the CPU usage of each node and the number of log
 // entries per second.
-package main
+package leases
 
 import (
 	"context"
@@ -30,19 +30,10 @@ type options struct {
 	ttl, duration        time.Duration
 }
 
-func main() {
-	ctx, stop := cluster.SignalContext()
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "leases:", err)
-		stop()
-		os.Exit(1) // the deferred stop has already been called
-	}
-}
-
-func run(ctx context.Context, args []string) (err error) {
+// Run implements "bench leases". It exits the process if it cannot parse a flag.
+func Run(ctx context.Context, args []string) (err error) {
 	var o options
-	f := flag.NewFlagSet("leases", flag.ContinueOnError)
+	f := flag.NewFlagSet("bench leases", flag.ExitOnError)
 	f.StringVar(&o.stave, "stave", "bin/stave", "path of the stave binary")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "directory for the nodes' data")
 	f.IntVar(&o.servers, "servers", 10_000, "number of tablet servers")

@@ -1,7 +1,4 @@
-// Command scaling measures Stave clusters of increasing size and prints the results. A complete run
-// with the default settings also writes them to docs/guides/scaling.md. It fails if an operation
-// grows faster than its limit.
-package main
+package scaling
 
 import (
 	"context"
@@ -16,48 +13,37 @@ import (
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/report"
-	"github.com/stavedb/stave/bench/scaling"
 )
-
-func main() {
-	ctx, stop := cluster.SignalContext()
-	defer stop()
-	if err := run(ctx); err != nil {
-		fmt.Fprintln(os.Stderr, "scaling:", err)
-		stop()
-		os.Exit(1) // the deferred stop has already been called
-	}
-}
 
 // plan is a series with the sizes to measure.
 type plan struct {
-	scaling.Series
+	Series
 	sizes   []int
-	measure func(ctx context.Context, size int) scaling.Point
+	measure func(ctx context.Context, size int) Point
 }
 
 // plans returns the series in the order of the document, up to the given number of partitions.
-func plans(o scaling.Options, largest int) []*plan {
+func plans(o Options, largest int) []*plan {
 	return []*plan{
-		newPlan("Partitions in one table, one node", "partitions", scaling.PartitionColumns, powers(1000, largest),
-			func(ctx context.Context, n int) scaling.Point { return o.Partitions(ctx, 1, n) }),
-		newPlan("Partitions in one table, three voters", "partitions", scaling.PartitionColumns,
+		newPlan("Partitions in one table, one node", "partitions", PartitionColumns, powers(1000, largest),
+			func(ctx context.Context, n int) Point { return o.Partitions(ctx, 1, n) }),
+		newPlan("Partitions in one table, three voters", "partitions", PartitionColumns,
 			[]int{min(largest, 1_000_000)},
-			func(ctx context.Context, n int) scaling.Point { return o.Partitions(ctx, 3, n) }),
-		newPlan("Tables with ten partitions each, one node", "tables", scaling.TableColumns,
+			func(ctx context.Context, n int) Point { return o.Partitions(ctx, 3, n) }),
+		newPlan("Tables with ten partitions each, one node", "tables", TableColumns,
 			powers(100, min(largest/10, 100_000)),
-			func(ctx context.Context, n int) scaling.Point { return o.Tables(ctx, 1, n) }),
-		newPlan("Voters", "voters", scaling.NodeColumns, []int{3, 5, 7},
-			func(ctx context.Context, n int) scaling.Point { return o.Nodes(ctx, cluster.Shape{Voters: n}) }),
-		newPlan("Three voters and two non-voters", "nodes", scaling.NodeColumns, []int{5},
-			func(ctx context.Context, n int) scaling.Point {
+			func(ctx context.Context, n int) Point { return o.Tables(ctx, 1, n) }),
+		newPlan("Voters", "voters", NodeColumns, []int{3, 5, 7},
+			func(ctx context.Context, n int) Point { return o.Nodes(ctx, cluster.Shape{Voters: n}) }),
+		newPlan("Three voters and two non-voters", "nodes", NodeColumns, []int{5},
+			func(ctx context.Context, n int) Point {
 				return o.Nodes(ctx, cluster.Shape{Voters: 3, Readers: n - 3})
 			}),
 	}
 }
 
-func newPlan(title, unit string, c []scaling.Column, sizes []int, f func(context.Context, int) scaling.Point) *plan {
-	return &plan{scaling.Series{Title: title, Unit: unit, Columns: c}, sizes, f}
+func newPlan(title, unit string, c []Column, sizes []int, f func(context.Context, int) Point) *plan {
+	return &plan{Series{Title: title, Unit: unit, Columns: c}, sizes, f}
 }
 
 func powers(from, to int) (out []int) {
@@ -67,20 +53,27 @@ func powers(from, to int) (out []int) {
 	return out
 }
 
-func run(ctx context.Context) error {
-	program := flag.String("stave", "bin/stave", "path of the stave binary")
-	out := flag.String("out", "docs/guides/scaling.md",
+// Run implements "bench scaling", which measures clusters of increasing size and prints the results. A
+// complete run with the default settings also writes them to docs/guides/scaling.md. Run fails if an
+// operation grows faster than its limit, and exits the process if it cannot parse a flag.
+func Run(ctx context.Context, args []string) error {
+	flags := flag.NewFlagSet("bench scaling", flag.ExitOnError)
+	program := flags.String("stave", "bin/stave", "path of the stave binary")
+	out := flags.String("out", "docs/guides/scaling.md",
 		"Markdown file in which to update the results section; ignored if it is empty, if the run is incomplete,\n"+
 			"or if -duration, -partitions, -series or -smoke is set")
-	dir := flag.String("dir", os.TempDir(),
+	dir := flags.String("dir", os.TempDir(),
 		"data directory for the servers; must be on a real disk to include the cost of fsync")
-	duration := flag.Duration("duration", 2*time.Second, "duration of each throughput measurement")
-	largest := flag.Int("partitions", 10_000_000, "largest number of partitions; the default needs 12 GB of memory")
-	only := flag.String("series", "", "only measure the series whose titles contain this string")
-	timeout := flag.Duration("timeout", 15*time.Minute, "time after which the remaining measurements fail")
-	smoke := flag.Bool("smoke", false, "run a small smoke test")
-	flag.Parse()
-	flag.Visit(func(set *flag.Flag) {
+	duration := flags.Duration("duration", 2*time.Second, "duration of each throughput measurement")
+	largest := flags.Int("partitions", 10_000_000, "largest number of partitions; the default needs 12 GB of memory")
+	only := flags.String("series", "", "only measure the series whose titles contain this string")
+	timeout := flags.Duration("timeout", 15*time.Minute, "time after which the remaining measurements fail")
+	smoke := flags.Bool("smoke", false, "run a small smoke test")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+
+	flags.Visit(func(set *flag.Flag) {
 		if !slices.Contains([]string{"stave", "out", "dir", "timeout"}, set.Name) {
 			*out = ""
 		}
@@ -91,7 +84,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	o := scaling.Options{
+	o := Options{
 		Programs: cluster.Programs{Stave: path}, Dir: *dir, Duration: *duration,
 		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
 	}
@@ -146,7 +139,7 @@ func run(ctx context.Context) error {
 // or a timeout makes the remaining measurements fail.
 func publish(path, preamble string, all []*plan) error {
 	for _, p := range all {
-		if slices.ContainsFunc(p.Points, func(point scaling.Point) bool { return point.Err != nil }) {
+		if slices.ContainsFunc(p.Points, func(point Point) bool { return point.Err != nil }) {
 			return errors.New("the run is incomplete, so its results were not published")
 		}
 	}
@@ -157,10 +150,10 @@ func publish(path, preamble string, all []*plan) error {
 	return os.WriteFile(path, []byte(report.Insert(string(document), preamble+sections(all))), 0o644)
 }
 
-func preamble(o scaling.Options, begin time.Time, commit string) string {
+func preamble(o Options, begin time.Time, commit string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Measured at commit %s on %s in %s, %s per throughput measurement, with %d callers.\n\n", commit,
-		begin.UTC().Format("2006-01-02 15:04 MST"), time.Since(begin).Round(time.Second), o.Duration, scaling.Callers)
+		begin.UTC().Format("2006-01-02 15:04 MST"), time.Since(begin).Round(time.Second), o.Duration, Callers)
 	report.MarkdownTable(&b, report.Describe(o.Dir).Lines())
 	return b.String()
 }

@@ -1,12 +1,10 @@
-package main
+package scaling
 
 import (
 	"context"
 	"os"
 	"path/filepath"
 	"testing"
-
-	"github.com/stavedb/stave/bench/scaling"
 )
 
 func TestPublish_RequiresCompleteRun(t *testing.T) {
@@ -15,7 +13,7 @@ func TestPublish_RequiresCompleteRun(t *testing.T) {
 		if err := os.WriteFile(path, nil, 0o644); err != nil {
 			t.Fatal(err)
 		}
-		all := []*plan{{Series: scaling.Series{Points: []scaling.Point{{Size: 1}, {Size: 2, Err: failure}}}}}
+		all := []*plan{{Series: Series{Points: []Point{{Size: 1}, {Size: 2, Err: failure}}}}}
 		err := publish(path, "", all)
 		document, _ := os.ReadFile(path)
 		if want := failure == nil; (err == nil) != want || (len(document) > 0) != want {
