@@ -46,8 +46,8 @@ type snapshot struct {
 }
 
 const (
-	roundFile = "round.json"
-	staged    = ".tmp"
+	roundFile    = "round.json"
+	stagedSuffix = ".tmp"
 )
 
 func openLake(dir string) (*lake, error) {
@@ -68,9 +68,9 @@ func (l *lake) close() error { return l.lock.Close() }
 
 func (l *lake) tableDir(t catalog.TableID) string { return filepath.Join(l.dir, fmt.Sprint(t)) }
 
-// newest returns a table's newest snapshot, and removes uncommitted snapshots left by killed
+// recoverNewest returns a table's newest snapshot, and removes uncommitted snapshots left by killed
 // processes.
-func (l *lake) newest(t catalog.TableID) (snapshot, error) {
+func (l *lake) recoverNewest(t catalog.TableID) (snapshot, error) {
 	var s snapshot
 	entries, err := os.ReadDir(l.tableDir(t))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -79,7 +79,7 @@ func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 
 	for _, e := range entries {
 		path := filepath.Join(l.tableDir(t), e.Name())
-		if strings.HasSuffix(path, staged) {
+		if strings.HasSuffix(path, stagedSuffix) {
 			if err := os.RemoveAll(path); err != nil {
 				return s, err
 			}
@@ -97,16 +97,18 @@ func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 	}
 
 	raw, err := os.ReadFile(filepath.Join(l.tableDir(t), fmt.Sprint(s.ID), roundFile))
-	if err == nil {
-		err = json.Unmarshal(raw, &s.Round)
+	if err != nil {
+		return s, err
 	}
+	err = json.Unmarshal(raw, &s.Round)
 	return s, err
 }
 
 // stage creates the directory of a new snapshot and returns it.
 func (l *lake) stage(t catalog.TableID, id catalog.SnapshotID) (string, error) {
-	dir := filepath.Join(l.tableDir(t), fmt.Sprint(id)+staged)
-	return dir, os.MkdirAll(dir, 0o755)
+	dir := filepath.Join(l.tableDir(t), fmt.Sprint(id)+stagedSuffix)
+	err := os.MkdirAll(dir, 0o755)
+	return dir, err
 }
 
 // commit commits a staged snapshot, making it the newest.
@@ -121,20 +123,17 @@ func (l *lake) commit(dir string, r sink.Round) error {
 		return err
 	}
 
-	_, err = f.Write(raw)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+	if _, err := f.Write(raw); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := syncAndClose(f); err != nil {
 		return err
 	}
-	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() {
-			return err
-		}
-		return syncDir(path)
-	}); err != nil {
+	if err := syncDirTree(dir); err != nil {
 		return err
 	}
 
-	if err := os.Rename(dir, strings.TrimSuffix(dir, staged)); err != nil {
+	if err := os.Rename(dir, strings.TrimSuffix(dir, stagedSuffix)); err != nil {
 		return err
 	}
 	return errors.Join(syncDir(filepath.Dir(dir)), syncDir(l.dir))
@@ -145,37 +144,64 @@ func syncDir(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.Sync(), d.Close())
+	return syncAndClose(d)
+}
+
+// syncDirTree syncs root and all directories below it.
+func syncDirTree(root string) error {
+	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.IsDir() {
+			return err
+		}
+		return syncDir(path)
+	})
+}
+
+func syncAndClose(f *os.File) error {
+	err := f.Sync()
+	return errors.Join(err, f.Close())
 }
 
 // file is the Parquet file of one bucket in one snapshot. The file is created when its first row is
 // written.
 type file struct {
-	path string
-	f    *os.File
-	w    *parquet.GenericWriter[row]
-	err  error // the first error
+	path   string
+	out    *os.File
+	writer *parquet.GenericWriter[row]
+	err    error // the first error
+}
+
+func (f *file) create() error {
+	if err := os.MkdirAll(filepath.Dir(f.path), 0o755); err != nil {
+		return err
+	}
+	out, err := os.Create(f.path)
+	if err != nil {
+		return err
+	}
+
+	f.out = out
+	f.writer = parquet.NewGenericWriter[row](out)
+	return nil
 }
 
 func (f *file) write(offset int64, r *pb.Row) error {
-	if f.f == nil {
-		f.err = os.MkdirAll(filepath.Dir(f.path), 0o755)
-		if f.err == nil {
-			f.f, f.err = os.Create(f.path)
-		}
+	if f.out == nil {
+		f.err = f.create()
 		if f.err != nil {
 			return f.err
 		}
-		f.w = parquet.NewGenericWriter[row](f.f)
 	}
-	_, f.err = f.w.Write([]row{{Offset: offset, Key: r.GetKey(), Value: r.GetValue()}})
+	_, f.err = f.writer.Write([]row{{Offset: offset, Key: r.GetKey(), Value: r.GetValue()}})
 	return f.err
 }
 
 // close closes the file. It returns nil if all rows are on disk.
 func (f *file) close() error {
-	if f.f == nil {
+	if f.out == nil {
 		return f.err
 	}
-	return errors.Join(f.err, f.w.Close(), f.f.Sync(), f.f.Close())
+	flushErr := f.writer.Close()
+	syncErr := syncAndClose(f.out)
+	return errors.Join(f.err, flushErr, syncErr)
 }

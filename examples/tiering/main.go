@@ -73,7 +73,7 @@ func run(ctx context.Context, args []string, step func(name string)) (err error)
 func (s *service) runRounds(ctx context.Context, interval time.Duration) error {
 	oneShot := interval == 0
 	for {
-		rows, err := s.round(ctx)
+		rows, err := s.runRound(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return nil

@@ -26,16 +26,16 @@ type service struct {
 	step   func(name string)
 }
 
-// round copies the new rows of all buckets into one snapshot and returns the number of rows. If a
+// runRound copies the new rows of all buckets into one snapshot and returns the number of rows. If a
 // bucket cannot be read to the end, the snapshot contains the rows read so far, and the method
 // returns an error. The next round resumes after those rows.
-func (s *service) round(ctx context.Context) (int, error) {
+func (s *service) runRound(ctx context.Context) (int, error) {
 	l, err := s.client.CompleteLayout(ctx, s.path)
 	if err != nil {
 		return 0, err
 	}
 
-	last, err := s.newest(ctx, l.Table().ID)
+	last, err := s.findNewest(ctx, l.Table().ID)
 	if err != nil {
 		return 0, err
 	}
@@ -74,17 +74,18 @@ func (s *service) round(ctx context.Context) (int, error) {
 	return done.rows, errors.Join(done.unread, err)
 }
 
-// The copied type summarizes what one round has read. The unread field joins the errors for all
-// buckets that could not be read to the end.
-type copied struct {
-	rows, buckets int
-	unread        error
+// copyResult summarizes what one round has read.
+type copyResult struct {
+	rows    int
+	buckets int
+	// unread joins the errors for all buckets that could not be read to the end.
+	unread error
 }
 
 // copy writes the new rows of each bucket to a separate file and advances the offsets. It returns
 // an error only if writing to the lake fails.
-func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round, dir string) (copied, error) {
-	var done copied
+func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round, dir string) (copyResult, error) {
+	var done copyResult
 	for i := range next.Offsets {
 		o := &next.Offsets[i]
 		p, _ := l.PartitionByID(o.Bucket.Partition)
@@ -97,8 +98,8 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round,
 			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at offset %d: %w", o.Bucket, reached, err))
 		}
 		if reached > o.Offset {
-			done.rows = done.rows + int(reached-o.Offset)
-			done.buckets = done.buckets + 1
+			done.rows += int(reached - o.Offset)
+			done.buckets++
 			o.Offset = reached
 			s.step("bucket copied")
 		}
@@ -106,10 +107,10 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round,
 	return done, nil
 }
 
-// newest returns the newest snapshot in the lake. If the lake is empty, copying starts from the
+// findNewest returns the newest snapshot in the lake. If the lake is empty, copying starts from the
 // beginning, and snapshot IDs continue after the last ID that was announced in Stave.
-func (s *service) newest(ctx context.Context, t catalog.TableID) (snapshot, error) {
-	last, err := s.lake.newest(t)
+func (s *service) findNewest(ctx context.Context, t catalog.TableID) (snapshot, error) {
+	last, err := s.lake.recoverNewest(t)
 	if err != nil || last.ID > 0 {
 		return last, err
 	}
@@ -141,9 +142,9 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 			continue
 		}
 
-		id := catalog.Opt[catalog.PartitionID]{Set: o.Bucket.Partition != routing.NoPartition}
-		if id.Set {
-			id.V = o.Bucket.Partition
+		var id catalog.Opt[catalog.PartitionID]
+		if o.Bucket.Partition != routing.NoPartition {
+			id = catalog.Some(o.Bucket.Partition)
 		}
 		if n := len(c.Offsets); n == 0 || c.Offsets[n-1].Partition != id {
 			c.Offsets = append(c.Offsets, catalog.LakeOffsets{Partition: id})
@@ -156,12 +157,13 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 	}
 
 	_, err := s.client.Do(ctx, c)
-	var rejected *catalog.Error
-	switch {
-	case errors.Is(err, catalog.ErrPartitionNotExists):
+	if errors.Is(err, catalog.ErrPartitionNotExists) || isAlreadyAnnounced(err, snap.ID) {
 		return nil
-	case errors.As(err, &rejected) && rejected.Code == catalog.ErrVersionConflict && rejected.Current == uint64(snap.ID):
-		return nil // already announced
 	}
 	return err
+}
+
+func isAlreadyAnnounced(err error, id catalog.SnapshotID) bool {
+	rejected, ok := errors.AsType[*catalog.Error](err)
+	return ok && rejected.Code == catalog.ErrVersionConflict && rejected.Current == uint64(id)
 }

@@ -71,7 +71,10 @@ func (c *conn) Close() {
 func (c *conn) bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(c.life, cancel)
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 func (c *conn) key(file string) string { return path.Join(c.root, file) }

@@ -18,15 +18,9 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // runSuite runs Vitess's conformance suite. Each of its checks gets a new root.
 func runSuite(t *testing.T, addr string, ignore []string, open func(check int, root string) (*topo.Server, error)) {
@@ -42,8 +36,8 @@ func runSuite(t *testing.T, addr string, ignore []string, open func(check int, r
 		checks++
 		root := fmt.Sprint("/check", checks)
 		ts, err := open(checks, root+"/global")
-		must(t, err)
-		must(t, ts.CreateCellInfo(t.Context(), test.LocalCellName,
+		testkit.NoError(t, err)
+		testkit.NoError(t, ts.CreateCellInfo(t.Context(), test.LocalCellName,
 			&topodatapb.CellInfo{ServerAddress: addr, Root: root + "/local"}))
 		return ts
 	}, ignore)
@@ -66,8 +60,9 @@ func TestVitessSuite_ZooKeeper(t *testing.T) {
 	var addrs []string
 	stavetest.NewCluster(t, 3, func(cfg *stave.Config) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		must(t, err)
-		cfg.ZooKeeper.Listener, addrs = l, append(addrs, l.Addr().String())
+		testkit.NoError(t, err)
+		cfg.ZooKeeper.Listener = l
+		addrs = append(addrs, l.Addr().String())
 	})
 	addr := strings.Join(addrs, ",")
 	runSuite(t, addr, []string{"checkList"}, func(_ int, root string) (*topo.Server, error) {
@@ -101,7 +96,7 @@ func inCluster(t *testing.T, f func(t *testing.T, c *stavetest.Cluster, connect 
 		c := stavetest.NewCluster(t, 3)
 		f(t, c, func() *conn {
 			cell, err := Factory{Client: c.Client()}.Create("", "", "/cell")
-			must(t, err)
+			testkit.NoError(t, err)
 			t.Cleanup(cell.Close)
 			return cell.(*conn)
 		})
@@ -111,7 +106,7 @@ func inCluster(t *testing.T, f func(t *testing.T, c *stavetest.Cluster, connect 
 func put(t *testing.T, c topo.Conn, file, contents string) topo.Version {
 	t.Helper()
 	v, err := c.Update(t.Context(), file, []byte(contents), nil)
-	must(t, err)
+	testkit.NoError(t, err)
 	return v
 }
 
@@ -119,7 +114,7 @@ func TestVersion_DoesNotMatchRecreatedFile(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, connect func() *conn) {
 		c := connect()
 		old := put(t, c, "f", "a")
-		must(t, c.Delete(t.Context(), "f", nil))
+		testkit.NoError(t, c.Delete(t.Context(), "f", nil))
 		put(t, c, "f", "a")
 		_, err := c.Update(t.Context(), "f", nil, old)
 		for _, err := range []error{err, c.Delete(t.Context(), "f", old)} {
@@ -136,9 +131,9 @@ func TestWatch_SurvivesFailover(t *testing.T) {
 		c := connect()
 		put(t, c, "d/f", "0")
 		_, file, err := c.Watch(t.Context(), "d/f")
-		must(t, err)
+		testkit.NoError(t, err)
 		_, tree, err := c.WatchRecursive(t.Context(), "d")
-		must(t, err)
+		testkit.NoError(t, err)
 		cluster.Crash(cluster.Leader())
 		for i, name := range []string{"d2/f", "d/f2", "d/f"} {
 			put(t, c, name, fmt.Sprint(i+1))
@@ -163,7 +158,7 @@ func TestPartition_OneHolder(t *testing.T) {
 		b := connect()
 		put(t, a, "shard/Shard", "")
 		held, err := a.Lock(t.Context(), "shard", "reparenting")
-		must(t, err)
+		testkit.NoError(t, err)
 		if _, err := b.TryLock(t.Context(), "shard", ""); err == nil || !strings.Contains(err.Error(), "reparenting") {
 			t.Errorf("TryLock() = %v, want an error with the holder's purpose", err)
 		}
@@ -171,22 +166,22 @@ func TestPartition_OneHolder(t *testing.T) {
 		first, _ := a.NewLeaderParticipation("vtorc", "a")
 		second, _ := b.NewLeaderParticipation("vtorc", "b")
 		leading, err := first.WaitForLeadership()
-		must(t, err)
+		testkit.NoError(t, err)
 		leaders, err := second.WaitForNewLeader(t.Context())
-		must(t, err)
+		testkit.NoError(t, err)
 		cluster.IsolateClient(a.client)
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 
 		_, err = b.Lock(ctx, "shard", "")
-		must(t, err)
+		testkit.NoError(t, err)
 		if err := held.Check(ctx); !errors.Is(err, client.ErrLockLost) {
 			t.Errorf("Check() of the old holder = %v, want ErrLockLost", err)
 		}
 
 		_, err = second.WaitForLeadership()
-		must(t, err)
+		testkit.NoError(t, err)
 		if leading.Err() == nil {
 			t.Error("two candidates lead")
 		}

@@ -22,7 +22,10 @@ func (c *conn) session(ctx, life context.Context, ttl time.Duration) (*client.Se
 	}
 	closeSession := sync.OnceFunc(func() { _ = s.Close() }) // if this fails, the session expires
 	stop := context.AfterFunc(life, closeSession)
-	return s, func() { stop(); closeSession() }, nil
+	return s, func() {
+		stop()
+		closeSession()
+	}, nil
 }
 
 func (c *conn) Lock(ctx context.Context, dir, contents string) (topo.LockDescriptor, error) {
@@ -62,7 +65,7 @@ func (c *conn) lock(
 		closeSession()
 		return nil, topoError(err, dir)
 	}
-	return &lock{held, closeSession}, nil
+	return &lock{held: held, closeSession: closeSession}, nil
 }
 
 // lock implements topo.LockDescriptor.
@@ -84,7 +87,8 @@ func (l *lock) Unlock(ctx context.Context) error {
 // candidate implements topo.LeaderParticipation.
 type candidate struct {
 	conn     *conn
-	name, id string
+	name     string
+	id       string
 	election client.Election
 	life     context.Context // canceled by Stop
 	cancel   context.CancelFunc
@@ -146,9 +150,12 @@ func (p *candidate) WaitForNewLeader(ctx context.Context) (<-chan string, error)
 		defer close(out)
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(p.life, cancel)()
+		detach := context.AfterFunc(p.life, cancel)
+		defer detach()
+
 		for leader, err := range p.election.Observe(ctx) {
-			if err == nil && leader.Token != 0 && leader.Token != last.Token {
+			isSuccessor := leader.Token != 0 && leader.Token != last.Token
+			if err == nil && isSuccessor {
 				select {
 				case out <- string(leader.Value):
 				case <-ctx.Done():

@@ -20,7 +20,10 @@ func (c *conn) watch(
 ) (now []*change, later iter.Seq[*change], stop func(), err error) {
 	ctx, cancel := c.bind(ctx)
 	pull, release := iter.Pull2(c.client.WatchKeys(ctx, prefix))
-	stop = func() { cancel(); release() }
+	stop = func() {
+		cancel()
+		release()
+	}
 	next := func() (list []*change, err error) {
 		event, err, ok := pull()
 		if !ok {
@@ -42,13 +45,13 @@ func (c *conn) watch(
 		return nil, nil, nil, err
 	}
 
-	return now, func(yield func(*change) bool) {
+	later = func(yield func(*change) bool) {
 		defer stop()
-		for err := error(nil); err == nil; {
-			var list []*change
-			list, err = next()
+		for {
+			list, err := next()
 			if err != nil {
-				list = []*change{{Path: prefix, WatchData: topo.WatchData{Err: err}}}
+				yield(&change{Path: prefix, WatchData: topo.WatchData{Err: err}})
+				return
 			}
 			for _, ch := range list {
 				if !yield(ch) {
@@ -56,7 +59,8 @@ func (c *conn) watch(
 				}
 			}
 		}
-	}, stop, nil
+	}
+	return now, later, stop, nil
 }
 
 func (c *conn) Watch(ctx context.Context, file string) (*topo.WatchData, <-chan *topo.WatchData, error) {

@@ -3,9 +3,10 @@ package kv
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,7 +15,10 @@ import (
 
 // Found summarizes the data that CheckDir found.
 type Found struct {
-	Partitions, Buckets, Rows, Records int
+	Partitions int
+	Buckets    int
+	Rows       int
+	Records    int
 	// Writers lists the servers that wrote records, in ascending order.
 	Writers []catalog.ServerID
 }
@@ -34,67 +38,82 @@ func CheckDir(dir string) (Found, error) {
 		return Found{}, err
 	}
 
-	var found Found
-	var errs []error
-	homes := map[string]map[string]string{} // partition directory -> key -> bucket
-	writers := map[catalog.ServerID]bool{}
+	c := checker{homes: map[string]map[string]string{}, writers: map[catalog.ServerID]bool{}}
 	for _, path := range files {
-		raw, err := os.ReadFile(path)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-
-		part := filepath.Dir(path)
-		bucket := strings.TrimSuffix(filepath.Base(path), ".log")
-		if _, err := strconv.ParseInt(bucket, 10, 32); err != nil {
-			errs = append(errs, fmt.Errorf("%s is not a bucket file", path))
-			continue
-		}
-
-		home := homes[part]
-		if home == nil {
-			home = map[string]string{}
-			homes[part] = home
-		}
-
-		found.Buckets++
-		var last row
-		for n := 0; ; {
-			size, key, r := decodeRecord(raw[n:])
-			if size == 0 {
-				break
-			}
-
-			n += size
-			found.Records++
-			writers[r.server] = true
-			if r.epoch < last.epoch {
-				errs = append(errs, fmt.Errorf("%s: leader epoch %d of server %d follows epoch %d of server %d", path, r.epoch,
-					r.server, last.epoch, last.server))
-			}
-			if last.value != nil && r.epoch == last.epoch && r.server != last.server {
-				errs = append(errs, fmt.Errorf("%s: servers %d and %d both wrote in leader epoch %d", path,
-					last.server, r.server, r.epoch))
-			}
-
-			last = r
-			if other, ok := home[key]; ok && other != bucket {
-				errs = append(errs, fmt.Errorf("%s: key %x is in bucket %s and in bucket %s", part, key, other, bucket))
-			}
-			home[key] = bucket
-		}
+		c.checkFile(path)
 	}
 
-	found.Partitions = len(homes)
-	for _, home := range homes {
-		found.Rows += len(home)
+	c.found.Partitions = len(c.homes)
+	for _, home := range c.homes {
+		c.found.Rows += len(home)
+	}
+	c.found.Writers = slices.Sorted(maps.Keys(c.writers))
+	return c.found, errors.Join(c.errs...)
+}
+
+// checker accumulates the results of CheckDir.
+type checker struct {
+	found   Found
+	homes   map[string]map[string]string // partition directory -> key -> bucket
+	writers map[catalog.ServerID]bool
+	errs    []error
+}
+
+func (c *checker) failf(format string, args ...any) {
+	c.errs = append(c.errs, fmt.Errorf(format, args...))
+}
+
+func (c *checker) checkFile(path string) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		c.errs = append(c.errs, err)
+		return
 	}
 
-	for id := range writers {
-		found.Writers = append(found.Writers, id)
+	partition := filepath.Dir(path)
+	bucket := strings.TrimSuffix(filepath.Base(path), ".log")
+	if _, err := strconv.ParseInt(bucket, 10, 32); err != nil {
+		c.failf("%s is not a bucket file", path)
+		return
+	}
+	c.found.Buckets++
+
+	home := c.homes[partition]
+	if home == nil {
+		home = map[string]string{}
+		c.homes[partition] = home
 	}
 
-	sort.Slice(found.Writers, func(i, j int) bool { return found.Writers[i] < found.Writers[j] })
-	return found, errors.Join(errs...)
+	var last row
+	for {
+		size, key, next := decodeRecord(data)
+		if size == 0 {
+			return
+		}
+		data = data[size:]
+		c.found.Records++
+		c.writers[next.server] = true
+
+		c.checkSuccession(path, last, next)
+		last = next
+
+		if other, ok := home[key]; ok && other != bucket {
+			c.failf("%s: key %x is in bucket %s and in bucket %s", partition, key, other, bucket)
+		}
+		home[key] = bucket
+	}
+}
+
+// checkSuccession checks that two consecutive records do not come from concurrent writers. For the
+// first record, last is the zero value.
+func (c *checker) checkSuccession(path string, last, next row) {
+	if next.epoch < last.epoch {
+		c.failf("%s: leader epoch %d of server %d follows epoch %d of server %d",
+			path, next.epoch, next.server, last.epoch, last.server)
+	}
+
+	sameEpoch := last.value != nil && next.epoch == last.epoch
+	if sameEpoch && next.server != last.server {
+		c.failf("%s: servers %d and %d both wrote in leader epoch %d", path, last.server, next.server, next.epoch)
+	}
 }

@@ -21,7 +21,7 @@ func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse
 	out := &pb.StatsResponse{Buckets: make([]*pb.BucketStats, len(r.GetBuckets()))}
 	for i, b := range r.GetBuckets() {
 		var err error
-		out.Buckets[i], err = v.s.stats(requestOf(b))
+		out.Buckets[i], err = v.server.stats(requestOf(b))
 		if err != nil {
 			out.Buckets[i] = &pb.BucketStats{Outcome: outcomeOf(err)}
 		}
@@ -30,19 +30,21 @@ func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse
 }
 
 func (s *Server) stats(req routing.Request) (*pb.BucketStats, error) {
-	f, err := s.file(req)
+	f, err := s.checkedFile(req)
 	if err != nil {
 		return nil, err
 	}
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return &pb.BucketStats{Rows: int64(f.rows.Len()), Bytes: f.size, LogEnd: int64(len(f.starts))}, f.err
+	return &pb.BucketStats{Rows: int64(f.rows.Len()), Bytes: f.size, LogEnd: int64(len(f.positions))}, f.err
 }
 
 // BucketStats describes the size of a bucket. Its log has the offsets [0, LogEnd).
 type BucketStats struct {
-	Bucket              routing.TableBucket
-	Rows, Bytes, LogEnd int64
+	Bucket routing.TableBucket
+	Rows   int64
+	Bytes  int64
+	LogEnd int64
 }
 
 // Stats queries the leaders for the size of every bucket in every partition. The result is sorted
@@ -151,8 +153,9 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 	primary := slices.DeleteFunc(slices.Clone(table.PrimaryKey), func(column string) bool {
 		return slices.Contains(table.PartitionKeys, column)
 	})
-	if n := len(table.BucketKeys); n > len(primary) || !slices.Equal(table.BucketKeys, primary[:n]) ||
-		table.LakeFormat() != "" {
+	n := len(table.BucketKeys)
+	bucketKeyIsPrefix := n <= len(primary) && slices.Equal(table.BucketKeys, primary[:n])
+	if !bucketKeyIsPrefix || table.LakeFormat() != "" {
 		return nil, routing.Route{}, &catalog.Error{
 			Code: catalog.ErrInvalidArgument,
 			Message: fmt.Sprintf("table %s does not support prefix lookups: bucket key %v, primary key %v, lake format %q",

@@ -69,8 +69,8 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 				t.Errorf("%s is out of order: want bucket %d", b.Bucket, buckets[b.Bucket.Partition])
 			}
 			buckets[b.Bucket.Partition]++
-			rows = rows + b.Rows
-			end = end + b.LogEnd
+			rows += b.Rows
+			end += b.LogEnd
 		}
 
 		if len(buckets) != 2 || buckets[0] != 2 || buckets[1] != 4 || rows != 60 || end != 120 {

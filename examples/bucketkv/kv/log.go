@@ -26,20 +26,20 @@ func (v logService) ReadLog(_ context.Context, r *pb.ReadLogRequest) (*pb.ReadLo
 	if err != nil {
 		return nil, err
 	}
-	rows, end, err := f.log(r.GetOffset())
+	rows, end, err := f.readLog(r.GetOffset())
 	if err != nil {
 		return nil, statusError(err)
 	}
 	return &pb.ReadLogResponse{Rows: rows, End: end}, nil
 }
 
-// log returns rows starting at the given offset, along with the log end offset. All returned rows
+// readLog returns rows starting at the given offset, along with the log end offset. All returned rows
 // are on disk.
-func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
+func (b *bucketFile) readLog(from int64) ([]*pb.Row, int64, error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 
-	end := int64(len(b.starts))
+	end := int64(len(b.positions))
 	switch {
 	case b.err != nil:
 		return nil, 0, b.err
@@ -52,12 +52,12 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	}
 
 	to := from + 1
-	for to < end && b.position(to+1)-b.starts[from] <= maxLogRead {
+	for to < end && b.position(to+1)-b.positions[from] <= maxLogRead {
 		to++
 	}
 
-	raw := make([]byte, b.position(to)-b.starts[from])
-	if _, err := b.f.ReadAt(raw, b.starts[from]); err != nil {
+	raw := make([]byte, b.position(to)-b.positions[from])
+	if _, err := b.file.ReadAt(raw, b.positions[from]); err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 	}
 
@@ -67,7 +67,7 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 		if n == 0 {
 			return nil, 0, fmt.Errorf("%w: the row at log offset %d is corrupt", catalog.ErrStorage, from+int64(len(rows)))
 		}
-		rows = append(rows, rowTo(key, r))
+		rows = append(rows, rowToProto(key, r))
 		raw = raw[n:]
 	}
 	return rows, end, nil
@@ -76,10 +76,10 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 // position returns the file position of the row at a log offset. For the log end offset, it returns
 // the position at which the next row will be written.
 func (b *bucketFile) position(offset int64) int64 {
-	if offset == int64(len(b.starts)) {
+	if offset == int64(len(b.positions)) {
 		return b.size
 	}
-	return b.starts[offset]
+	return b.positions[offset]
 }
 
 // ReadLog calls f for each row in a bucket's log, starting at the given offset, and returns the
@@ -97,7 +97,8 @@ func (t *Table) ReadLog(
 		return from, err
 	}
 
-	for end := int64(-1); ; {
+	end := int64(-1) // unknown until the first response
+	for {
 		got, err := pb.NewBucketLogClient(conn).ReadLog(ctx, &pb.ReadLogRequest{Bucket: bucketOf(&route), Offset: from},
 			grpc.MaxCallRecvMsgSize(2*maxRow))
 		if err != nil {

@@ -29,7 +29,7 @@ func TestStore_Log(t *testing.T) {
 		end := int64(opened+1) * 10
 		reads := 0
 		for at := int64(0); at < end; reads++ {
-			rows, got, err := b.log(at)
+			rows, got, err := b.readLog(at)
 			if err != nil || got != end || len(rows) == 0 {
 				t.Fatalf("log(%d) returned %d rows, end offset %d and error %v", at, len(rows), got, err)
 			}
@@ -45,12 +45,12 @@ func TestStore_Log(t *testing.T) {
 		if reads < 2 {
 			t.Errorf("the whole log was returned in %d reads, want it split into more", reads)
 		}
-		if rows, got, err := b.log(end); rows != nil || got != end || err != nil {
+		if rows, got, err := b.readLog(end); rows != nil || got != end || err != nil {
 			t.Errorf("log() at the end returned %d rows, end offset %d and error %v; want no rows", len(rows), got, err)
 		}
 
 		for _, at := range []int64{-1, end + 1} {
-			if _, _, err := b.log(at); catalog.ErrLogOffsetOutOfRange != err.(*catalog.Error).Code {
+			if _, _, err := b.readLog(at); catalog.ErrLogOffsetOutOfRange != err.(*catalog.Error).Code {
 				t.Errorf("log(%d) error = %v, want an out-of-range error", at, err)
 			}
 		}

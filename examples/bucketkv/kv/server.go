@@ -82,8 +82,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	}
 
 	rpc := grpc.NewServer(grpc.MaxRecvMsgSize(maxRow))
-	pb.RegisterBucketKVServer(rpc, service{s: s})
-	pb.RegisterBucketLogServer(rpc, logService{service: service{s: s}})
+	pb.RegisterBucketKVServer(rpc, service{server: s})
+	pb.RegisterBucketLogServer(rpc, logService{service: service{server: s}})
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -91,7 +91,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	var wg sync.WaitGroup
 	served := make(chan error, 1)
 	wg.Go(func() { served <- rpc.Serve(l) })
-	wg.Go(func() { s.snapshots(ctx) })
+	wg.Go(func() { s.runSnapshots(ctx) })
 	select {
 	case <-ctx.Done():
 	case <-s.tablet.Done():
@@ -109,8 +109,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-// file checks that this server may execute req, and returns the file of the requested bucket.
-func (s *Server) file(req routing.Request) (*bucketFile, error) {
+// checkedFile checks that this server may execute req, and returns the file of the requested bucket.
+func (s *Server) checkedFile(req routing.Request) (*bucketFile, error) {
 	epoch, err := s.tablet.CheckEpoch(req)
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketF
 	if f == nil || f.epoch != epoch {
 		return nil, errClosed
 	}
-	if !f.broken() {
+	if !f.isBroken() {
 		return f, nil
 	}
 
@@ -186,7 +186,8 @@ func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketF
 		return nil, fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 	}
 
-	f.epoch, fs.open[b] = epoch, f
+	f.epoch = epoch
+	fs.open[b] = f
 	return f, nil
 }
 

@@ -16,13 +16,13 @@ const maxScan = 1000
 // executes it.
 type service struct {
 	pb.UnimplementedBucketKVServer
-	s *Server
+	server *Server
 }
 
 // ledFile returns the file of the requested bucket. It returns a gRPC status error if this server
 // may not serve the bucket.
 func (v service) ledFile(b *pb.Bucket) (*bucketFile, error) {
-	f, err := v.s.file(requestOf(b))
+	f, err := v.server.checkedFile(requestOf(b))
 	if err != nil {
 		return nil, statusError(err)
 	}
@@ -43,7 +43,7 @@ func requestOf(b *pb.Bucket) routing.Request {
 
 // Put implements pb.BucketKVServer.
 func (v service) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
-	if err := v.s.put(requestOf(r.GetBucket()), r.GetRows()); err != nil {
+	if err := v.server.put(requestOf(r.GetBucket()), r.GetRows()); err != nil {
 		return nil, statusError(err)
 	}
 	return &pb.PutResponse{}, nil
@@ -54,7 +54,10 @@ func (v service) PutMany(_ context.Context, r *pb.PutManyRequest) (*pb.PutManyRe
 	out := &pb.PutManyResponse{Outcomes: make([]*pb.Outcome, len(r.GetBuckets()))}
 	var wg sync.WaitGroup
 	for i, b := range r.GetBuckets() {
-		wg.Go(func() { out.Outcomes[i] = outcomeOf(v.s.put(requestOf(b.GetBucket()), b.GetRows())) })
+		wg.Go(func() {
+			err := v.server.put(requestOf(b.GetBucket()), b.GetRows())
+			out.Outcomes[i] = outcomeOf(err)
+		})
 	}
 	wg.Wait()
 	return out, nil
@@ -69,7 +72,7 @@ func outcomeOf(err error) *pb.Outcome {
 
 // put validates a request and stores its rows.
 func (s *Server) put(req routing.Request, rows []*pb.Row) error {
-	f, err := s.file(req)
+	f, err := s.checkedFile(req)
 	if err != nil {
 		return err
 	}
@@ -95,10 +98,10 @@ func (v service) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, erro
 	case !ok:
 		return &pb.GetResponse{}, nil
 	}
-	return &pb.GetResponse{Row: rowTo(string(r.GetKey()), got)}, nil
+	return &pb.GetResponse{Row: rowToProto(string(r.GetKey()), got)}, nil
 }
 
-func rowTo(key string, r row) *pb.Row {
+func rowToProto(key string, r row) *pb.Row {
 	return &pb.Row{Key: []byte(key), Value: r.value, ServerId: int32(r.server), LeaderEpoch: int32(r.epoch)}
 }
 
@@ -116,7 +119,7 @@ func (v service) Scan(_ context.Context, r *pb.ScanRequest) (*pb.ScanResponse, e
 
 	out := &pb.ScanResponse{}
 	err = f.scan(string(r.GetPrefix()), string(r.GetAfter()), func(k string, got row) bool {
-		out.Rows = append(out.Rows, rowTo(k, got))
+		out.Rows = append(out.Rows, rowToProto(k, got))
 		return len(out.Rows) < limit
 	})
 	if err != nil {

@@ -23,31 +23,30 @@ import (
 // ends with the leader epoch, so that a former leader cannot overwrite its successor's file.
 const snapshotsDir = "snapshots"
 
-// snapshots periodically takes a snapshot of each bucket that this server leads and that has new
+// runSnapshots periodically takes a snapshot of each bucket that this server leads and that has new
 // rows. The interval is Config.Snapshots.
-func (s *Server) snapshots(ctx context.Context) {
+func (s *Server) runSnapshots(ctx context.Context) {
 	if s.cfg.Snapshots <= 0 {
 		return
 	}
-	for sleep(ctx, s.cfg.Snapshots); ctx.Err() == nil; sleep(ctx, s.cfg.Snapshots) {
-		if err := s.snapshot(ctx); err != nil && ctx.Err() == nil {
+	for {
+		select {
+		case <-time.After(s.cfg.Snapshots):
+		case <-ctx.Done():
+			return
+		}
+
+		if err := s.takeSnapshots(ctx); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("failed to snapshot buckets", "error", err)
 		}
 	}
 }
 
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
-// snapshot writes and commits bucket snapshots, and deletes obsolete snapshot files. Each commit
+// takeSnapshots writes and commits bucket snapshots, and deletes obsolete snapshot files. Each commit
 // includes the leader epoch in which the snapshot was taken. Failed work is retried by the next
 // call.
-func (s *Server) snapshot(ctx context.Context) error {
-	led := s.grown()
+func (s *Server) takeSnapshots(ctx context.Context) error {
+	led := s.listGrown()
 	lease, registered := s.tablet.Lease()
 	if len(led) == 0 || !registered {
 		return nil
@@ -73,7 +72,7 @@ func (s *Server) snapshot(ctx context.Context) error {
 	for i, code := range r.Buckets {
 		switch code {
 		case catalog.Done, catalog.ErrInvalidUpdateVersion: // on a version error, an existing snapshot already has all rows
-			led[i].file.setCopied(commit.Snapshots[i].Snapshot.Offset)
+			led[i].file.setSnapshotEnd(commit.Snapshots[i].Snapshot.Offset)
 			tables[led[i].Table] = true
 		default:
 			err = errors.Join(err, fmt.Errorf("%s: %w", led[i].Bucket, code))
@@ -96,25 +95,42 @@ func (s *Server) prune(ctx context.Context, table string) error {
 
 	for _, p := range list {
 		for bucket, kept := range p.Buckets {
-			if len(kept) == 0 {
-				continue
-			}
-
 			prefix := snapshotPrefix(p.Table, p.ID) + fmt.Sprint(bucket, "-")
-			// Only an invalid pattern fails.
-			files, _ := glob(filepath.Join(s.cfg.Dir, snapshotsDir), prefix+"*")
-			for _, f := range files {
-				end, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(f), prefix), "-")
-				id, err := strconv.ParseUint(end, 10, 64)
-				location := filepath.Join(snapshotsDir, filepath.Base(f))
-				if err != nil || id >= uint64(kept[len(kept)-1].ID) ||
-					slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Location == location }) {
-					continue
-				}
-				if err := os.Remove(f); err != nil {
-					return err
-				}
+			if err := s.pruneBucket(prefix, kept); err != nil {
+				return err
 			}
+		}
+	}
+	return nil
+}
+
+// pruneBucket deletes the obsolete snapshots of the bucket whose file names start with prefix.
+func (s *Server) pruneBucket(prefix string, kept []catalog.BucketSnapshot) error {
+	if len(kept) == 0 {
+		return nil
+	}
+	newestID := uint64(kept[len(kept)-1].ID)
+
+	paths, err := glob(filepath.Join(s.cfg.Dir, snapshotsDir), prefix+"*")
+	if err != nil {
+		return err
+	}
+
+	for _, path := range paths {
+		name := filepath.Base(path)
+		idText, _, _ := strings.Cut(strings.TrimPrefix(name, prefix), "-")
+		id, err := strconv.ParseUint(idText, 10, 64)
+		if err != nil || id >= newestID {
+			continue // not a snapshot, or one that may yet be committed
+		}
+
+		location := filepath.Join(snapshotsDir, name)
+		retained := slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Location == location })
+		if retained {
+			continue
+		}
+		if err := os.Remove(path); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -133,30 +149,32 @@ func refOf(b routing.TableBucket) catalog.BucketRef {
 	return ref
 }
 
-// grown returns the buckets that have received rows since their last snapshot. The result is
+// listGrown returns the buckets that have received rows since their last snapshot. The result is
 // limited to the number of buckets that fit in one command. The next call returns the remaining
 // buckets.
-func (s *Server) grown() (out []ledBucket) {
+func (s *Server) listGrown() (out []ledBucket) {
 	s.files.mu.Lock()
 	defer s.files.mu.Unlock()
 	for b, f := range s.files.open {
-		if r, ok := s.tablet.Replica(b); ok && r.LeaderEpoch == f.epoch && f.grown() && len(out) < catalog.MaxBucketChanges {
-			out = append(out, ledBucket{r, f})
+		replica, ok := s.tablet.Replica(b)
+		stillLed := ok && replica.LeaderEpoch == f.epoch
+		if stillLed && f.hasNewRows() && len(out) < catalog.MaxBucketChanges {
+			out = append(out, ledBucket{Replica: replica, file: f})
 		}
 	}
 	return out
 }
 
-func (b *bucketFile) grown() bool {
+func (b *bucketFile) hasNewRows() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return b.err == nil && catalog.LogOffset(len(b.starts)) > b.copied
+	return b.err == nil && catalog.LogOffset(len(b.positions)) > b.snapshotEnd
 }
 
-func (b *bucketFile) setCopied(end catalog.LogOffset) {
+func (b *bucketFile) setSnapshotEnd(end catalog.LogOffset) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.copied = end
+	b.snapshotEnd = end
 }
 
 // copyTo writes a snapshot of the bucket. Existing records never change, so puts can continue
@@ -164,16 +182,15 @@ func (b *bucketFile) setCopied(end catalog.LogOffset) {
 func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSnapshot, error) {
 	b.mu.RLock()
 	size := b.size
-	end := len(b.starts)
+	end := len(b.positions)
 	b.mu.RUnlock()
 
 	location := filepath.Join(snapshotsDir,
 		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
-	err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755)
-	if err == nil {
-		err = writeAtomic(filepath.Join(dir, location), io.NewSectionReader(b.f, 0, size))
+	if err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755); err != nil {
+		return catalog.BucketSnapshot{}, err
 	}
-	if err != nil {
+	if err := writeAtomic(filepath.Join(dir, location), io.NewSectionReader(b.file, 0, size)); err != nil {
 		return catalog.BucketSnapshot{}, err
 	}
 	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Location: location}, nil
@@ -187,13 +204,13 @@ func writeAtomic(path string, r io.Reader) error {
 	}
 	defer func() { _ = os.Remove(f.Name()) }() // fails harmlessly after the rename
 
-	if _, err = io.Copy(f, r); err == nil {
-		err = f.Sync()
+	if _, err := io.Copy(f, r); err != nil {
+		return errors.Join(err, f.Close())
 	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
+	if err := f.Sync(); err != nil {
+		return errors.Join(err, f.Close())
 	}
-	if err != nil {
+	if err := f.Close(); err != nil {
 		return err
 	}
 	return os.Rename(f.Name(), path)

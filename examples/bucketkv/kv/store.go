@@ -24,9 +24,14 @@ var ErrLocked = errors.New("bucket file is locked by another server")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
+const maxRow = 16 << 20
+
+// The positions of the fields in a record's header, and its size. See bucketFile.
 const (
-	recordHeader = 16
-	maxRow       = 16 << 20
+	checksumOffset = 4
+	serverOffset   = 8
+	epochOffset    = 12
+	recordHeader   = 16
 )
 
 // row is a stored value, together with the ID and leader epoch of the server that wrote it.
@@ -47,14 +52,14 @@ type bucketFile struct {
 	epoch catalog.LeaderEpoch
 
 	mu   sync.RWMutex
-	f    *os.File
+	file *os.File
 	size int64 // size of the complete records
-	// The starts field maps each log offset to the file position of its record.
-	starts []int64
-	// The copied field is the log end offset of the bucket's last known snapshot.
-	copied catalog.LogOffset
-	rows   btree.Map[string, row]
-	err    error // if set, the file serves no more requests
+	// positions maps each log offset to the file position of its record.
+	positions []int64
+	// snapshotEnd is the log end offset of the bucket's last known snapshot.
+	snapshotEnd catalog.LogOffset
+	rows        btree.Map[string, row]
+	err         error // if set, the file serves no more requests
 }
 
 // bucketPath returns dir/TABLE/PARTITION/BUCKET.log. For an unpartitioned table, PARTITION is
@@ -83,7 +88,7 @@ func openBucket(path string) (*bucketFile, error) {
 		return nil, err
 	}
 
-	b := &bucketFile{f: f}
+	b := &bucketFile{file: f}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return nil, errors.Join(ErrLocked, f.Close())
 	}
@@ -94,7 +99,7 @@ func openBucket(path string) (*bucketFile, error) {
 }
 
 func (b *bucketFile) load() error {
-	raw, err := io.ReadAll(b.f)
+	raw, err := io.ReadAll(b.file)
 	if err != nil {
 		return err
 	}
@@ -105,29 +110,31 @@ func (b *bucketFile) load() error {
 			break
 		}
 		b.rows.Set(key, r)
-		b.starts = append(b.starts, b.size)
+		b.positions = append(b.positions, b.size)
 		b.size += int64(n)
 		rest = rest[n:]
 	}
 
 	if b.size < int64(len(raw)) {
-		if err := b.f.Truncate(b.size); err != nil {
+		if err := b.file.Truncate(b.size); err != nil {
 			return err
 		}
 	}
-	return b.f.Sync() // the rows that were read must survive another crash
+	return b.file.Sync() // the rows that were read must survive another crash
 }
 
 func appendRecord(out []byte, key, value []byte, server catalog.ServerID, epoch catalog.LeaderEpoch) []byte {
-	at := len(out)
+	start := len(out)
 	out = append(out, make([]byte, recordHeader)...)
 	out = binary.AppendUvarint(out, uint64(len(key)))
-	out = append(append(out, key...), value...)
-	h := out[at:]
-	binary.LittleEndian.PutUint32(h, uint32(len(h)-recordHeader))
-	binary.LittleEndian.PutUint32(h[8:], uint32(server))
-	binary.LittleEndian.PutUint32(h[12:], uint32(epoch))
-	binary.LittleEndian.PutUint32(h[4:], crc32.Checksum(h[8:], castagnoli))
+	out = append(out, key...)
+	out = append(out, value...)
+
+	record := out[start:]
+	binary.LittleEndian.PutUint32(record, uint32(len(record)-recordHeader))
+	binary.LittleEndian.PutUint32(record[serverOffset:], uint32(server))
+	binary.LittleEndian.PutUint32(record[epochOffset:], uint32(epoch))
+	binary.LittleEndian.PutUint32(record[checksumOffset:], crc32.Checksum(record[serverOffset:], castagnoli))
 	return out
 }
 
@@ -143,20 +150,22 @@ func decodeRecord(b []byte) (int, string, row) {
 		return 0, "", row{}
 	}
 
-	n := recordHeader + int(body)
-	if crc32.Checksum(b[8:n], castagnoli) != binary.LittleEndian.Uint32(b[4:]) {
+	end := recordHeader + int(body)
+	if crc32.Checksum(b[serverOffset:end], castagnoli) != binary.LittleEndian.Uint32(b[checksumOffset:]) {
 		return 0, "", row{}
 	}
 
-	k, width := binary.Uvarint(b[recordHeader:n])
-	if width <= 0 || k > uint64(n-recordHeader-width) {
+	keyLength, width := binary.Uvarint(b[recordHeader:end])
+	keyStart := recordHeader + width
+	if width <= 0 || keyLength > uint64(end-keyStart) {
 		return 0, "", row{}
 	}
 
-	at := recordHeader + width
-	return n, string(b[at : at+int(k)]), row{
-		value: b[at+int(k) : n : n], server: catalog.ServerID(binary.LittleEndian.Uint32(b[8:])),
-		epoch: catalog.LeaderEpoch(binary.LittleEndian.Uint32(b[12:])),
+	valueStart := keyStart + int(keyLength)
+	return end, string(b[keyStart:valueStart]), row{
+		value:  b[valueStart:end:end],
+		server: catalog.ServerID(binary.LittleEndian.Uint32(b[serverOffset:])),
+		epoch:  catalog.LeaderEpoch(binary.LittleEndian.Uint32(b[epochOffset:])),
 	}
 }
 
@@ -177,22 +186,26 @@ func (b *bucketFile) put(keys, values [][]byte, server catalog.ServerID, epoch c
 		return b.err
 	}
 
-	_, err := b.f.WriteAt(out, b.size)
-	if err == nil {
-		err = b.f.Sync()
-	}
-	if err != nil {
+	if err := b.writeDurably(out); err != nil {
 		b.err = fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 		return b.err
 	}
 
 	for i := range keys {
-		b.starts = append(b.starts, b.size+starts[i])
+		b.positions = append(b.positions, b.size+starts[i])
 		b.rows.Set(string(keys[i]), row{value: values[i], server: server, epoch: epoch})
 	}
 
 	b.size += int64(len(out))
 	return nil
+}
+
+// writeDurably writes records after the last complete one, and syncs them. The caller holds b.mu.
+func (b *bucketFile) writeDurably(records []byte) error {
+	if _, err := b.file.WriteAt(records, b.size); err != nil {
+		return err
+	}
+	return b.file.Sync()
 }
 
 func (b *bucketFile) get(key []byte) (row, bool, error) {
@@ -211,7 +224,13 @@ func (b *bucketFile) scan(prefix, after string, f func(key string, r row) bool) 
 		return b.err
 	}
 	b.rows.Ascend(max(prefix, after), func(k string, r row) bool {
-		return strings.HasPrefix(k, prefix) && (after != "" && k == after || f(k, r))
+		if !strings.HasPrefix(k, prefix) {
+			return false
+		}
+		if after != "" && k == after {
+			return true // Ascend includes the key at which it starts
+		}
+		return f(k, r)
 	})
 	return nil
 }
@@ -223,10 +242,10 @@ func (b *bucketFile) close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.err = errClosed
-	return b.f.Close()
+	return b.file.Close()
 }
 
-func (b *bucketFile) broken() bool {
+func (b *bucketFile) isBroken() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	return b.err != nil

@@ -24,7 +24,7 @@ type Table struct {
 	path   string
 	router *client.Router
 	keys   *routing.TableKeys
-	// The order field extends the per-key ordering of Router.Do to PutAll and PutLater, so that a
+	// order extends the per-key ordering of Router.Do to PutAll and PutLater, so that a
 	// retry never overwrites a newer row.
 	order routing.KeyOrder
 
@@ -40,11 +40,11 @@ func OpenTable(ctx context.Context, c *client.Client, path string) (*Table, erro
 		return nil, err
 	}
 	l, err := r.Layout(ctx)
-	if err == nil && l.Keys().PrimaryKey() == nil {
-		err = fmt.Errorf("table %s has no primary key", path)
-	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
+	}
+	if l.Keys().PrimaryKey() == nil {
+		return nil, errors.Join(fmt.Errorf("table %s has no primary key", path), r.Close())
 	}
 	return &Table{client: c, path: path, router: r, keys: l.Keys(), conns: map[string]*grpc.ClientConn{}}, nil
 }
@@ -63,7 +63,8 @@ func (t *Table) Close() error {
 // Put stores a row and returns its route. Puts are idempotent, so Put retries until it gets a
 // response.
 func (t *Table) Put(ctx context.Context, row []routing.Value, value []byte) (routing.Route, error) {
-	return t.PutLater(ctx, row, value)()
+	wait := t.PutLater(ctx, row, value)
+	return wait()
 }
 
 // PutLater starts a Put and returns a function that waits for its result. If several calls put the
@@ -81,9 +82,11 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 	go func() {
 		defer close(done)
 		defer turn.Leave()
-		if err = turn.Wait(ctx); err == nil {
-			route, err = t.putNow(ctx, row, value)
+		err = turn.Wait(ctx)
+		if err != nil {
+			return
 		}
+		route, err = t.putNow(ctx, row, value)
 	}()
 
 	return func() (routing.Route, error) {
@@ -147,7 +150,8 @@ func (t *Table) call(
 		if err != nil {
 			return err
 		}
-		return errorOf(f(ctx, pb.NewBucketKVClient(conn), bucketOf(&r)))
+		err = f(ctx, pb.NewBucketKVClient(conn), bucketOf(&r))
+		return errorOf(err)
 	}, append(opts, client.Idempotent())...)
 	return route, err
 }
@@ -181,8 +185,10 @@ func (t *Table) conn(addr string) (*grpc.ClientConn, error) {
 	}
 
 	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err == nil {
-		t.conns[addr] = c
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+
+	t.conns[addr] = c
+	return c, nil
 }
