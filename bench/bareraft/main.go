@@ -47,7 +47,10 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		go func() { log.Print(errors.Join(serve(r, c), c.Close())) }()
+		go func() {
+			err := serve(r, c)
+			log.Print(errors.Join(err, c.Close()))
+		}()
 	}
 }
 

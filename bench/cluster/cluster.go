@@ -174,7 +174,7 @@ func (c *Cluster) Ready(ctx context.Context, readers bool) error {
 func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 	for {
 		try, cancel := context.WithTimeout(ctx, probeTimeout)
-		err := c.sys.ready(try, n)
+		err := c.sys.checkReady(try, n)
 		cancel()
 		if err == nil {
 			return nil
@@ -280,7 +280,7 @@ func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	for {
 		var leaders []int
 		for i, n := range c.nodes {
-			if c.sys.leads(ctx, n) {
+			if c.sys.isLeader(ctx, n) {
 				leaders = append(leaders, i)
 			}
 		}
@@ -302,7 +302,7 @@ func (c *Cluster) Snapshots() []map[string]time.Time {
 	out := make([]map[string]time.Time, len(c.nodes))
 	for i, n := range c.nodes {
 		out[i] = map[string]time.Time{}
-		paths, _ := filepath.Glob(filepath.Join(n.dir, "data", c.sys.snapshots())) // the pattern is valid
+		paths, _ := filepath.Glob(filepath.Join(n.dir, "data", c.sys.snapshotPattern())) // the pattern is valid
 		for _, path := range paths {
 			if info, err := os.Stat(path); err == nil { // a node deletes its old snapshots
 				out[i][path] = info.ModTime()

@@ -59,7 +59,8 @@ func TestProcess_ExitsWithParent(t *testing.T) {
 	defer r.Close()
 
 	parent := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-	parent.Env, parent.ExtraFiles = append(os.Environ(), dirVar+"="+t.TempDir()), []*os.File{w}
+	parent.Env = append(os.Environ(), dirVar+"="+t.TempDir())
+	parent.ExtraFiles = []*os.File{w}
 	if out, err := parent.CombinedOutput(); err == nil || parent.ProcessState.ExitCode() != -1 {
 		t.Fatalf("the parent was not killed: %v: %s", err, out)
 	}

@@ -31,15 +31,22 @@ const (
 	Bare Kind = "bare"
 )
 
+// IsStave reports whether the system's servers are Stave nodes.
+func (k Kind) IsStave() bool { return k == Stave || k == Listener }
+
 // Kinds lists all systems in display order.
 var Kinds = []Kind{Stave, Etcd, ZooKeeper, Listener, Bare}
 
 // Programs contains the paths of the server binaries, and their settings.
 type Programs struct {
-	Stave, Etcd, Bare string
-	// Java is the java binary, and ZooKeeperClasses is the class path of ZooKeeper.
-	Java, ZooKeeperClasses string
-	Tuning                 Tuning
+	Stave string
+	Etcd  string
+	Bare  string
+	// Java is the java binary.
+	Java string
+	// ZooKeeperClasses is the class path of ZooKeeper.
+	ZooKeeperClasses string
+	Tuning           Tuning
 }
 
 // Tuning lists the settings that differ from a system's defaults.
@@ -76,12 +83,12 @@ type node struct {
 type system interface {
 	// command writes any files that node i needs and returns its command line.
 	command(nodes []*node, i int) ([]string, error)
-	// ready returns an error if a node is not ready yet.
-	ready(ctx context.Context, n *node) error
-	// leads reports whether a node is the leader.
-	leads(ctx context.Context, n *node) bool
-	// snapshots returns a pattern that matches the snapshot files in a node's data directory.
-	snapshots() string
+	// checkReady returns an error if a node is not ready yet.
+	checkReady(ctx context.Context, n *node) error
+	// isLeader reports whether a node is the leader.
+	isLeader(ctx context.Context, n *node) bool
+	// snapshotPattern returns a pattern that matches the snapshot files in a node's data directory.
+	snapshotPattern() string
 }
 
 func newSystem(k Kind, p Programs) (system, error) {
@@ -132,13 +139,13 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 	return server.CommandLine(), nil
 }
 
-func (staveSystem) leads(ctx context.Context, n *node) bool {
+func (staveSystem) isLeader(ctx context.Context, n *node) bool {
 	return gaugeIsSet(ctx, loopback(n.auxPort), "stave_raft_leading")
 }
 
-func (staveSystem) snapshots() string { return "snapshots/snapshots/*[0-9]/state.bin" }
+func (staveSystem) snapshotPattern() string { return "snapshots/snapshots/*[0-9]/state.bin" }
 
-func (staveSystem) ready(ctx context.Context, n *node) error {
+func (staveSystem) checkReady(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.auxPort)+"/readyz")
 }
 
@@ -157,14 +164,14 @@ func (b bareSystem) command(nodes []*node, i int) ([]string, error) {
 	return args, nil
 }
 
-func (bareSystem) leads(ctx context.Context, n *node) bool {
+func (bareSystem) isLeader(ctx context.Context, n *node) bool {
 	leader, err := get(ctx, "http://"+loopback(n.auxPort))
 	return err == nil && string(leader) == loopback(n.peerPort)
 }
 
-func (bareSystem) snapshots() string { return "" }
+func (bareSystem) snapshotPattern() string { return "" }
 
-func (bareSystem) ready(ctx context.Context, n *node) error {
+func (bareSystem) checkReady(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.auxPort))
 }
 
@@ -198,21 +205,22 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	return args, nil
 }
 
-func (etcdSystem) leads(ctx context.Context, n *node) bool {
+func (etcdSystem) isLeader(ctx context.Context, n *node) bool {
 	return gaugeIsSet(ctx, loopback(n.clientPort), "etcd_server_is_leader")
 }
 
-func (etcdSystem) snapshots() string { return "member/snap/*.snap" }
+func (etcdSystem) snapshotPattern() string { return "member/snap/*.snap" }
 
-func (etcdSystem) ready(ctx context.Context, n *node) error {
+func (etcdSystem) checkReady(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.clientPort)+"/health")
 }
 
 // zooKeeperSystem runs ZooKeeper with the settings of its sample configuration and the heap size of
 // zkServer.sh. The connection limit is removed, because all clients have the same address.
 type zooKeeperSystem struct {
-	java, classes string
-	tuning        Tuning
+	java    string
+	classes string
+	tuning  Tuning
 }
 
 func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
@@ -254,16 +262,16 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	return append(args, "org.apache.zookeeper.server.quorum.QuorumPeerMain", cfg), nil
 }
 
-func (zooKeeperSystem) leads(ctx context.Context, n *node) bool {
+func (zooKeeperSystem) isLeader(ctx context.Context, n *node) bool {
 	response, err := fourLetters(ctx, loopback(n.clientPort), "srvr")
 	return err == nil && strings.Contains(response, "Mode: leader")
 }
 
-func (zooKeeperSystem) snapshots() string { return "version-2/snapshot.*" }
+func (zooKeeperSystem) snapshotPattern() string { return "version-2/snapshot.*" }
 
-// ready sends the four-letter command "srvr". The response includes a mode only once the server is
+// checkReady sends the four-letter command "srvr". The response includes a mode only once the server is
 // serving.
-func (zooKeeperSystem) ready(ctx context.Context, n *node) error {
+func (zooKeeperSystem) checkReady(ctx context.Context, n *node) error {
 	response, err := fourLetters(ctx, loopback(n.clientPort), "srvr")
 	if err != nil {
 		return err

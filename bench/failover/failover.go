@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const (
@@ -32,9 +33,15 @@ const (
 )
 
 type options struct {
-	stave, dir                                        string
-	voters, servers, full, partitions, buckets, group int
-	ttl                                               time.Duration
+	stave      string
+	dir        string
+	voters     int
+	servers    int
+	full       int
+	partitions int
+	buckets    int
+	group      int
+	ttl        time.Duration
 }
 
 // Run implements "bench failover". It exits the process if it cannot parse a flag.
@@ -53,7 +60,9 @@ func Run(ctx context.Context, args []string) (err error) {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	if o.servers <= replicas || o.full < 0 || o.full >= o.servers || min(o.voters, o.partitions, o.buckets, o.group) < 1 {
+	enoughServers := o.servers > replicas && o.servers > o.full
+	positive := min(o.voters, o.partitions, o.buckets, o.group) > 0
+	if !enoughServers || !positive || o.full < 0 {
 		return fmt.Errorf("-servers must be above %d and above -full, and the other numbers must be positive", replicas)
 	}
 
@@ -88,11 +97,11 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 	}
 
 	// Wait for the snapshot that the load has made due.
-	if err := load.Sleep(ctx, min(30*time.Second, time.Duration(o.partitions)*30*time.Microsecond)); err != nil {
+	if err := platform.Sleep(ctx, min(30*time.Second, time.Duration(o.partitions)*30*time.Microsecond)); err != nil {
 		return context.Cause(ctx)
 	}
 
-	w := &writer{c: c}
+	w := &writer{client: c}
 	start := time.Now()
 	before, err := w.run(ctx, func() (bool, error) { return time.Since(start) > quietPhase, nil })
 	if err != nil {
@@ -100,7 +109,7 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 	}
 
 	fleet.killOne()
-	if _, err := w.run(ctx, func() (bool, error) { return fleet.almostExpired(), nil }); err != nil {
+	if _, err := w.run(ctx, func() (bool, error) { return fleet.isAboutToExpire(), nil }); err != nil {
 		return err
 	}
 
@@ -110,15 +119,17 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 		finished = time.Now()
 		return r.GetCounts().GetExpiredServers() > 0 && r.GetCounts().GetFailingOverServers() == 0, err
 	})
-	if err == nil {
-		err = load.Sleep(ctx, o.ttl) // a feed that lags can still make a lease lapse
-	}
 	if err != nil {
 		return errors.Join(err, context.Cause(ctx))
 	}
 
+	// A feed that lags can still make a lease lapse.
+	if err := platform.Sleep(ctx, o.ttl); err != nil {
+		return errors.Join(err, context.Cause(ctx))
+	}
+
 	fmt.Printf("%d partitions of %d buckets, %d tablet servers, %d nodes\n", o.partitions, o.buckets, o.servers, o.voters)
-	fmt.Printf("writes before the failover: %s\nwrites during the failover: %s\n", summary(before), summary(during))
+	fmt.Printf("writes before the failover: %s\nwrites during the failover: %s\n", summarize(before), summarize(during))
 	return fleet.report(finished)
 }
 
@@ -142,7 +153,9 @@ func (o *options) fill(ctx context.Context, c *client.Client, fleet *fleet) erro
 		return err
 	}
 
-	return load.Each(ctx, max(2, 256/o.group), (o.partitions+o.group-1)/o.group, func(ctx context.Context, i int) error {
+	workers := max(2, 256/o.group)
+	commands := (o.partitions + o.group - 1) / o.group
+	return load.Each(ctx, workers, commands, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: table, Assignment: make([][]catalog.ServerID, o.buckets)}
 		for n := i * o.group; n < min((i+1)*o.group, o.partitions); n++ {
 			cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "p", Value: fmt.Sprintf("v%09d", n)}})
@@ -159,7 +172,7 @@ func (o *options) fill(ctx context.Context, c *client.Client, fleet *fleet) erro
 }
 
 // writer writes one key at a time.
-type writer struct{ c *client.Client }
+type writer struct{ client *client.Client }
 
 // run writes until the done function, which is polled concurrently, returns true. It returns the
 // latency of each write.
@@ -169,14 +182,18 @@ func (w *writer) run(ctx context.Context, done func() (bool, error)) (latencies 
 	var pollErr error
 	wg.Go(func() {
 		defer stop()
-		for finished := false; !finished && pollErr == nil && load.Sleep(polling, 20*time.Millisecond) == nil; {
-			finished, pollErr = done()
+		for platform.Sleep(polling, 20*time.Millisecond) == nil {
+			finished, err := done()
+			if finished || err != nil {
+				pollErr = err
+				return
+			}
 		}
 	})
 
-	for err == nil && load.Sleep(polling, writeInterval) == nil {
+	for err == nil && platform.Sleep(polling, writeInterval) == nil {
 		start := time.Now()
-		_, err = w.c.Put(ctx, "key", []byte("value"))
+		_, err = w.client.Put(ctx, "key", []byte("value"))
 		latencies = append(latencies, time.Since(start))
 	}
 
@@ -185,7 +202,7 @@ func (w *writer) run(ctx context.Context, done func() (bool, error)) (latencies 
 	return latencies, errors.Join(err, pollErr, context.Cause(ctx))
 }
 
-func summary(latencies []time.Duration) string {
+func summarize(latencies []time.Duration) string {
 	if len(latencies) == 0 {
 		return "none"
 	}

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -23,25 +23,29 @@ type fleet struct {
 	fail      func(error)
 	wg        sync.WaitGroup
 
-	mu sync.Mutex
-	// The killed field is when server 0 stopped renewing, renewed is its last renewal, and expired
-	// is when its feed reported the expiry.
-	killed, renewed, expired time.Time
+	mu      sync.Mutex
+	killed  time.Time // when server 0 stopped renewing
+	renewed time.Time // its last renewal
+	expired time.Time // when its feed reported the expiry
+
 	// The remaining fields count from the time that server 0 was killed.
-	firstLeader, lastLeader time.Time
-	elected, missed, lapses int
+	firstLeader time.Time
+	lastLeader  time.Time
+	elected     int
+	missed      int
+	lapses      int
 	// slowest is the longest time from sending a renewal until the feed had reached its revision.
 	slowest time.Duration
 }
 
-func (f *fleet) locked(update func()) {
+func (f *fleet) withLock(update func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	update()
 }
 
 func (f *fleet) killOne() {
-	f.locked(func() {
+	f.withLock(func() {
 		f.killed = time.Now()
 		f.missed = 0
 		f.lapses = 0
@@ -49,15 +53,15 @@ func (f *fleet) killOne() {
 	})
 }
 
-func (f *fleet) almostExpired() (soon bool) {
-	f.locked(func() { soon = time.Since(f.renewed) > f.ttl-100*time.Millisecond })
+func (f *fleet) isAboutToExpire() (soon bool) {
+	f.withLock(func() { soon = time.Since(f.renewed) > f.ttl-100*time.Millisecond })
 	return soon
 }
 
-// lead records that a server has learned that it leads a bucket.
-func (f *fleet) lead(epoch catalog.LeaderEpoch) {
+// recordElection records that a server has learned that it leads a bucket.
+func (f *fleet) recordElection(epoch catalog.LeaderEpoch) {
 	if epoch > 0 {
-		f.locked(func() {
+		f.withLock(func() {
 			f.lastLeader = time.Now()
 			if f.elected == 0 {
 				f.firstLeader = f.lastLeader
@@ -101,44 +105,45 @@ func (f *fleet) start(ctx context.Context) error {
 
 type store struct {
 	tablet.SharedStore
-	f *fleet
+	fleet *fleet
 }
 
 func (s store) Lead(_ context.Context, r tablet.Replica) error {
-	s.f.lead(r.LeaderEpoch)
+	s.fleet.recordElection(r.LeaderEpoch)
 	return nil
 }
 
 // startFull starts a server that runs package tablet, and polls whether its lease is valid.
 func (f *fleet) startFull(ctx context.Context, c *client.Client, id catalog.ServerID) error {
 	ts, err := tablet.Start(ctx, c, tablet.Config{
-		ID: id, Addr: fmt.Sprintf("ts%d:9123", id), Store: store{f: f}, TTL: f.ttl, Logger: slog.New(slog.DiscardHandler),
+		ID: id, Addr: fmt.Sprintf("ts%d:9123", id), Store: store{fleet: f}, TTL: f.ttl, Logger: slog.New(slog.DiscardHandler),
 	})
-	if err == nil {
-		f.wg.Go(func() {
-			for load.Sleep(ctx, 10*time.Millisecond) == nil {
-				if errors.Is(ts.Check(routing.Request{}), tablet.ErrLeaseExpired) {
-					f.locked(func() { f.lapses++ })
-				}
-			}
-		})
+	if err != nil {
+		return err
 	}
-	return err
+
+	f.wg.Go(func() {
+		for platform.Sleep(ctx, 10*time.Millisecond) == nil {
+			if errors.Is(ts.Check(routing.Request{}), tablet.ErrLeaseExpired) {
+				f.withLock(func() { f.lapses++ })
+			}
+		}
+	})
+	return nil
 }
 
-// light is a server that follows the lease rules of package tablet, but does not keep its buckets.
-// fleet.mu guards the fields that change.
-type light struct {
+// lightServer is a server that follows the lease rules of package tablet, but does not keep its buckets.
+// fleet.mu protects the fields that change.
+type lightServer struct {
 	*fleet
-	api   pb.PlacementClient
-	lease *pb.Lease
-	// The revision is the feed's position. The lease is valid for one TTL from the confirmed time.
-	revision  uint64
-	confirmed time.Time
+	api       pb.PlacementClient
+	lease     *pb.Lease
+	revision  uint64    // the feed's position
+	confirmed time.Time // the lease is valid for one TTL from this time
 }
 
 func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.ServerID) error {
-	l := &light{fleet: f, api: pb.NewPlacementClient(c), confirmed: time.Now()}
+	l := &lightServer{fleet: f, api: pb.NewPlacementClient(c), confirmed: time.Now()}
 	r, err := c.Do(ctx, catalog.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:9123", id)},
 		TTL: catalog.Millis(f.ttl.Milliseconds()), Storage: catalog.StorageShared,
@@ -154,19 +159,19 @@ func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.Ser
 	return nil
 }
 
-func (l *light) renew(ctx context.Context) {
+func (l *lightServer) renew(ctx context.Context) {
 	victim := l.lease.GetServerId() == 0
 	interval := l.ttl / 3
-	for sent := time.Now(); load.Sleep(ctx, interval-time.Since(sent)) == nil; {
+	for sent := time.Now(); platform.Sleep(ctx, interval-time.Since(sent)) == nil; {
 		dead := false
-		l.locked(func() { dead = victim && !l.killed.IsZero() })
+		l.withLock(func() { dead = victim && !l.killed.IsZero() })
 		if dead {
 			return
 		}
 
 		sent = time.Now()
 		r, err := l.api.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: []*pb.Lease{l.lease}})
-		l.locked(func() {
+		l.withLock(func() {
 			if victim {
 				l.renewed = time.Now()
 			} else if err != nil || len(r.GetLost()) > 0 || time.Since(sent) > interval {
@@ -182,40 +187,53 @@ func (l *light) renew(ctx context.Context) {
 }
 
 // confirm waits until the feed has reached the revision of a renewal.
-func (l *light) confirm(ctx context.Context, sent time.Time, revision uint64) {
-	for done := false; !done && load.Sleep(ctx, 50*time.Millisecond) == nil; {
-		l.locked(func() {
+func (l *lightServer) confirm(ctx context.Context, sent time.Time, revision uint64) {
+	for done := false; !done && platform.Sleep(ctx, 50*time.Millisecond) == nil; {
+		l.withLock(func() {
 			if time.Since(l.confirmed) > l.ttl {
 				l.lapses++
 			}
 			done = l.revision >= revision
 			if done && sent.After(l.confirmed) {
-				l.confirmed, l.slowest = sent, max(l.slowest, time.Since(sent))
+				l.confirmed = sent
+				l.slowest = max(l.slowest, time.Since(sent))
 			}
 		})
 	}
 }
 
-func (l *light) follow(ctx context.Context) {
-	for ctx.Err() == nil {
-		req := &pb.FeedRequest{ServerId: l.lease.GetServerId(), Incarnation: l.lease.GetIncarnation()}
-		stream, err := l.api.Feed(ctx, req)
-		for err == nil {
-			var m *pb.FeedResponse
-			m, err = stream.Recv()
-			if err == nil && !m.GetMore() {
-				l.locked(func() { l.revision = m.GetRevision() })
-			}
-			for _, a := range m.GetActivations() {
-				// The failover changes each bucket once, so this counts each election once.
-				if s := a.GetState(); s.GetLeader() == l.lease.GetServerId() {
-					l.lead(catalog.LeaderEpoch(s.GetLeaderEpoch()))
-				}
-			}
+// readFeed opens the server's feed, and reads it until it fails.
+func (l *lightServer) readFeed(ctx context.Context) error {
+	id := l.lease.GetServerId()
+	stream, err := l.api.Feed(ctx, &pb.FeedRequest{ServerId: id, Incarnation: l.lease.GetIncarnation()})
+	if err != nil {
+		return err
+	}
+
+	for {
+		m, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		if !m.GetMore() {
+			l.withLock(func() { l.revision = m.GetRevision() })
 		}
 
+		for _, a := range m.GetActivations() {
+			// The failover changes each bucket once, so this counts each election once.
+			if s := a.GetState(); s.GetLeader() == id {
+				l.recordElection(catalog.LeaderEpoch(s.GetLeaderEpoch()))
+			}
+		}
+	}
+}
+
+// follow reopens the feed until ctx is done or the lease has expired.
+func (l *lightServer) follow(ctx context.Context) {
+	for ctx.Err() == nil {
+		err := l.readFeed(ctx)
 		if errors.Is(err, catalog.ErrSessionExpired) {
-			l.locked(func() {
+			l.withLock(func() {
 				if l.lease.GetServerId() == 0 && !l.killed.IsZero() {
 					l.expired = time.Now()
 				} else {
@@ -224,6 +242,6 @@ func (l *light) follow(ctx context.Context) {
 			})
 			return
 		}
-		_ = load.Sleep(ctx, 100*time.Millisecond)
+		_ = platform.Sleep(ctx, 100*time.Millisecond)
 	}
 }

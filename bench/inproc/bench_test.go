@@ -75,7 +75,9 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 
 	var servers []*stave.Server
 	for id, l := range listeners {
-		cfg.ID, cfg.Dir, cfg.RaftListener = id, filepath.Join(b.TempDir(), id), l
+		cfg.ID = id
+		cfg.Dir = filepath.Join(b.TempDir(), id)
+		cfg.RaftListener = l
 		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: testdisk.AfterWrite(c.countSync)}), cfg)
 		testkit.NoError(b, err)
 		b.Cleanup(func() { testkit.NoError(b, s.Close()) })

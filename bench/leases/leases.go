@@ -22,12 +22,16 @@ import (
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 type options struct {
-	stave, dir           string
-	servers, connections int
-	ttl, duration        time.Duration
+	stave       string
+	dir         string
+	servers     int
+	connections int
+	ttl         time.Duration
+	duration    time.Duration
 }
 
 // Run implements "bench leases". It exits the process if it cannot parse a flag.
@@ -76,7 +80,7 @@ type fleet struct {
 	renewed    atomic.Int64
 	failed     atomic.Int64
 	lost       atomic.Int64
-	first      atomic.Pointer[error] // the first renewal error
+	firstErr   atomic.Pointer[error] // the first renewal error
 }
 
 func dial(endpoints []string, o options) (*fleet, error) {
@@ -116,13 +120,15 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 		all.Go(func() { f.serve(ctx, i) })
 	}
 
-	for deadline := time.Now().Add(3 * time.Minute); f.registered.Load() < int64(f.servers); time.Sleep(100 * time.Millisecond) {
+	deadline := time.Now().Add(3 * time.Minute)
+	for f.registered.Load() < int64(f.servers) {
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			return fmt.Errorf("only %d of %d servers registered within three minutes", f.registered.Load(), f.servers)
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
 
-	if err := sleep(ctx, f.ttl); err != nil {
+	if err := platform.Sleep(ctx, f.ttl); err != nil {
 		return err
 	}
 
@@ -130,7 +136,7 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	if err != nil {
 		return err
 	}
-	if err := sleep(ctx, f.duration); err != nil {
+	if err := platform.Sleep(ctx, f.duration); err != nil {
 		return err
 	}
 
@@ -139,12 +145,16 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 		return err
 	}
 
-	took := after.at.Sub(before.at).Seconds()
+	return f.report(before, after)
+}
+
+func (f *fleet) report(before, after sample) error {
+	took := after.takenAt.Sub(before.takenAt).Seconds()
 	fmt.Printf("%d tablet servers with a TTL of %s, %d connections, measured for %.1f s\n", f.servers,
 		f.ttl, len(f.conns), took)
 	fmt.Printf("%.0f renewals/s (%.0f expected), %d failed, %d leases lost\n",
 		float64(after.renewed-before.renewed)/took, 3*float64(f.servers)/f.ttl.Seconds(), f.failed.Load(), f.lost.Load())
-	if err := f.first.Load(); err != nil {
+	if err := f.firstErr.Load(); err != nil {
 		fmt.Printf("first error: %v\n", *err)
 	}
 
@@ -163,18 +173,9 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	return nil
 }
 
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
-}
-
 // sample is a point-in-time reading of the counters.
 type sample struct {
-	at       time.Time
+	takenAt  time.Time
 	leader   string
 	revision uint64
 	renewed  int64
@@ -188,7 +189,13 @@ func (f *fleet) takeSample(ctx context.Context, c *cluster.Cluster) (sample, err
 	}
 	cpu, err := c.CPUTime()
 	h := st.GetHeader()
-	return sample{time.Now(), h.GetLeader().GetAddress(), h.GetRevision(), f.renewed.Load(), cpu}, err
+	return sample{
+		takenAt:  time.Now(),
+		leader:   h.GetLeader().GetAddress(),
+		revision: h.GetRevision(),
+		renewed:  f.renewed.Load(),
+		cpu:      cpu,
+	}, err
 }
 
 // serve simulates one tablet server. It registers and then renews its lease periodically until ctx
@@ -200,7 +207,7 @@ func (f *fleet) serve(ctx context.Context, i int) {
 	lease := f.register(ctx, id)
 	f.registered.Add(1)
 	next := time.Now().Add(period * time.Duration(i) / time.Duration(f.servers))
-	for sleep(ctx, time.Until(next)) == nil {
+	for platform.Sleep(ctx, time.Until(next)) == nil {
 		call, cancel := context.WithTimeout(ctx, f.ttl)
 		r, err := node.KeepAlive(call, &pb.KeepAliveRequest{Leases: []*pb.Lease{lease}})
 		cancel()
@@ -209,7 +216,7 @@ func (f *fleet) serve(ctx context.Context, i int) {
 			return
 		case err != nil:
 			f.failed.Add(1)
-			f.first.CompareAndSwap(nil, &err)
+			f.firstErr.CompareAndSwap(nil, &err)
 		case len(r.GetLost()) > 0:
 			f.lost.Add(1)
 			lease = f.register(ctx, id)
@@ -229,7 +236,7 @@ func (f *fleet) register(ctx context.Context, id catalog.ServerID) *pb.Lease {
 		if err == nil {
 			return &pb.Lease{ServerId: int32(id), Incarnation: uint64(r.ServerIncarnation)}
 		}
-		if sleep(ctx, 100*time.Millisecond) != nil {
+		if platform.Sleep(ctx, 100*time.Millisecond) != nil {
 			return &pb.Lease{}
 		}
 	}

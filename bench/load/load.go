@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Op performs the nth call of a caller. It must be safe for concurrent use.
@@ -15,9 +17,10 @@ type Op func(ctx context.Context, caller, n int) error
 // Options configures Run.
 type Options struct {
 	Callers int
-	// Warmup is how long calls run before the measurement starts. Duration is the length of the
-	// measurement.
-	Warmup, Duration time.Duration
+	// Warmup is how long calls run before the measurement starts.
+	Warmup time.Duration
+	// Duration is the length of the measurement.
+	Duration time.Duration
 	// Timeout is the timeout of each call. Zero disables it.
 	Timeout time.Duration
 	// During, if set, is called when the measurement starts, with a context that is done when the
@@ -72,45 +75,22 @@ func Run(ctx context.Context, o Options, op Op) Result {
 		group.Go(func() {
 			window, cancel := context.WithDeadline(ctx, end)
 			defer cancel()
-			if Sleep(ctx, time.Until(begin)) == nil {
+			if platform.Sleep(ctx, time.Until(begin)) == nil {
 				o.During(window)
 			}
 		})
 	}
 
 	for caller := range parts {
-		group.Go(func() {
-			// With one parent for all calls, the callers would mostly contend for its mutex.
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-
-			var r Result
-			for n, start := 0, time.Now(); ctx.Err() == nil && start.Before(end); n++ {
-				err := call(ctx, o.Timeout, op, caller, n)
-				now := time.Now()
-				switch {
-				case !now.After(begin):
-				case err != nil:
-					r.Errors = r.Errors + 1
-					r.First = cmp.Or(r.First, err)
-				default:
-					r.Latencies = append(r.Latencies, now.Sub(start))
-					if !now.After(end) {
-						r.Completed++
-					}
-				}
-				start = now
-			}
-			parts[caller] = r
-		})
+		group.Go(func() { parts[caller] = runCaller(ctx, o.Timeout, op, caller, begin, end) })
 	}
 
 	group.Wait()
 	r := Result{Elapsed: min(o.Duration, max(time.Since(begin), 0))}
 	for _, p := range parts {
 		r.Latencies = append(r.Latencies, p.Latencies...)
-		r.Completed = r.Completed + p.Completed
-		r.Errors = r.Errors + p.Errors
+		r.Completed += p.Completed
+		r.Errors += p.Errors
 		r.First = cmp.Or(r.First, p.First)
 	}
 
@@ -118,13 +98,39 @@ func Run(ctx context.Context, o Options, op Op) Result {
 	return r
 }
 
-// Sleep waits for d, and returns ctx's error if ctx is done first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
+// runCaller is the loop of one caller. The measurement lasts from begin to end.
+func runCaller(ctx context.Context, timeout time.Duration, op Op, caller int, begin, end time.Time) Result {
+	// With one parent for all calls, the callers would mostly contend for its mutex.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	var r Result
+	now := time.Now()
+	for n := 0; ctx.Err() == nil && now.Before(end); n++ {
+		start := now
+		err := call(ctx, timeout, op, caller, n)
+		now = time.Now()
+
+		if !now.After(begin) {
+			continue // still warming up
+		}
+		if err != nil {
+			r.addError(err)
+			continue
+		}
+
+		r.Latencies = append(r.Latencies, now.Sub(start))
+		if !now.After(end) {
+			r.Completed++
+		}
+	}
+	return r
+}
+
+func (r *Result) addError(err error) {
+	r.Errors++
+	if r.First == nil {
+		r.First = err
 	}
 }
 

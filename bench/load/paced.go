@@ -1,7 +1,6 @@
 package load
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -62,13 +61,15 @@ func paced(
 			defer mu.Unlock()
 			r.Latencies = append(r.Latencies, took)
 			if err != nil {
-				r.Errors = r.Errors + 1
-				r.First = cmp.Or(r.First, err)
+				r.addError(err)
 			} else {
 				r.Completed++
 			}
 		})
-		err = cmp.Or(err, context.Cause(ctx))
+		if err != nil {
+			break
+		}
+		err = context.Cause(ctx)
 	}
 
 	elapsed := time.Since(begin)

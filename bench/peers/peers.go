@@ -182,10 +182,7 @@ func Run(ctx context.Context, args []string) error {
 	if slices.ContainsFunc(o.Workloads, named(report.Silent)) && !cluster.IsIsolated() {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		cmd, err := cluster.Isolated(ctx, childArgs)
-		if err == nil {
-			err = cmd.Start()
-		}
+		cmd, err := startIsolated(ctx, childArgs)
 		if err == nil {
 			return cmd.Wait()
 		}
@@ -202,6 +199,18 @@ func Run(ctx context.Context, args []string) error {
 		}
 	}
 	return o.measure(ctx, childArgs)
+}
+
+// startIsolated starts the command of cluster.Isolated. The caller must be locked to its thread.
+func startIsolated(ctx context.Context, args []string) (*exec.Cmd, error) {
+	cmd, err := cluster.Isolated(ctx, args)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	return cmd, nil
 }
 
 // collect runs the workloads of one disk, and adds their results to r.
@@ -239,7 +248,9 @@ func (o *options) measure(ctx context.Context, childArgs []string) error {
 		}
 	}
 
-	err = errors.Join(err, r.Print(os.Stdout), o.publish(ctx, r))
+	printErr := r.Print(os.Stdout)
+	publishErr := o.publish(ctx, r)
+	err = errors.Join(err, printErr, publishErr)
 	for _, f := range r.Failures {
 		err = errors.Join(err, fmt.Errorf("%s: %s", f.Key, f.Error))
 	}
@@ -263,10 +274,8 @@ func (o *options) publish(ctx context.Context, r *report.Results) error {
 // describe returns empty results that describe this run and the versions that it uses.
 func (o *options) describe(ctx context.Context) *report.Results {
 	find := func(pattern string, command ...string) string {
-		out, _ := exec.CommandContext(
-			ctx,
-			command[0],
-			command[1:]...).CombinedOutput() // on failure, the pattern does not match
+		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+		out, _ := cmd.CombinedOutput() // on failure, the pattern does not match
 		if m := regexp.MustCompile(pattern).FindSubmatch(out); m != nil {
 			return string(m[1])
 		}

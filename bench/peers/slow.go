@@ -49,5 +49,9 @@ func (o *options) runSlowChild(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(o.collect(ctx, r, true), r.Save(path))
+
+	// The parent also reports the results of a failed run.
+	collectErr := o.collect(ctx, r, true)
+	saveErr := r.Save(path)
+	return errors.Join(collectErr, saveErr)
 }

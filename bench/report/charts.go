@@ -32,9 +32,10 @@ func (r *Results) bySize(workload, system, metric string) []Point {
 	var out []Point
 	last := 0.0
 	for _, size := range slices.Compact(sizes) {
-		if s, _ := r.best(workload, size, system, metric); s.Rejected != "" {
+		s, _ := r.best(workload, size, system, metric)
+		if s.Rejected != "" {
 			return append(out, Point{X: float64(size), Y: last, Failed: true})
-		} else if s.measured() {
+		} else if s.isMeasured() {
 			last = s.Median()
 			out = append(out, Point{X: float64(size), Y: last})
 		}

@@ -23,9 +23,9 @@ func (r *Results) costTable() [][]string {
 				fastest, _ := r.best(workload, 1, system, Rate)
 				s := r.find(fastest.Key, row.metric)
 				series = append(series, s)
-				cells = append(cells, s.withRange()+r.mark(s))
+				cells = append(cells, s.formatWithRange()+r.mark(s))
 			}
-			if slices.ContainsFunc(series, Series.measured) {
+			if slices.ContainsFunc(series, Series.isMeasured) {
 				ratio, goal := compareWithBare(series[0], series[3])
 				out = append(out, append(cells, ratio, goal))
 			}
@@ -35,7 +35,7 @@ func (r *Results) costTable() [][]string {
 }
 
 func compareWithBare(own, limit Series) (ratio, goal string) {
-	if !own.measured() || !limit.measured() {
+	if !own.isMeasured() || !limit.isMeasured() {
 		return "", ""
 	}
 	times := own.Median() / limit.Median()

@@ -1,7 +1,9 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -24,11 +26,11 @@ type row struct {
 	goal   goal
 }
 
-func (r row) slow() bool { return strings.HasPrefix(r.workload, Slow) }
+func (r row) isSlow() bool { return strings.HasPrefix(r.workload, Slow) }
 
 // title identifies the row outside its table.
 func (r row) title() string {
-	if r.slow() {
+	if r.isSlow() {
 		return r.label + ", slow disk"
 	}
 	return r.label
@@ -38,9 +40,10 @@ func (r row) title() string {
 type goal struct {
 	// id is the key of the goal's explanation in the missed map.
 	id string
-	// times is the minimum advantage over the better peer. If it is zero, the value must be at most
-	// limit.
-	times, limit float64
+	// times is the minimum advantage over the better peer.
+	times float64
+	// limit is the highest acceptable value. It applies if times is zero.
+	limit float64
 }
 
 const million = 1_000_000
@@ -165,18 +168,24 @@ var fastRows = []row{
 // line is a row with its data.
 type line struct {
 	row
-	// cells contains the series of Stave, etcd and ZooKeeper. A missing series is the zero value.
-	cells [3]Series
+	// A missing series is the zero value.
+	stave     Series
+	etcd      Series
+	zooKeeper Series
 	// lead is Stave's advantage over the better peer, or 0 if there is nothing to compare.
 	lead float64
 }
+
+// cells returns the series in the order of the columns.
+func (l line) cells() []Series { return []Series{l.stave, l.etcd, l.zooKeeper} }
 
 // lines returns the rows that have data or a goal.
 func (r *Results) lines(rows []row) []line {
 	var out []line
 	for _, row := range rows {
 		l := r.line(row)
-		if row.goal.id != "" || l.cells[0].Metric+l.cells[1].Metric+l.cells[2].Metric != "" {
+		hasData := slices.ContainsFunc(l.cells(), func(s Series) bool { return s.Metric != "" })
+		if hasData || row.goal.id != "" {
 			out = append(out, l)
 		}
 	}
@@ -184,47 +193,54 @@ func (r *Results) lines(rows []row) []line {
 }
 
 func (r *Results) line(row row) line {
-	l := line{row: row}
-	systems := [3]string{stave, etcd, zooKeeper}
-	workloads := [3]string{row.workload, row.workload, row.workload}
+	peerWorkload := cmp.Or(row.peers, row.workload)
+	l := line{row: row, zooKeeper: r.cell(row, peerWorkload, zooKeeper)}
 	if row.listener {
-		systems[0], systems[1] = listener, ""
-	}
-	if row.peers != "" {
-		workloads[1], workloads[2] = row.peers, row.peers
-	}
-
-	floor := r.median(Key{Workload: Floor, System: NoSystem}, P50)
-	if row.slow() {
-		floor = r.median(Key{Workload: Slow + Floor, System: NoSystem}, P50)
-	}
-	if row.floor && floor == 0 {
-		return l
+		l.stave = r.cell(row, row.workload, listener)
+	} else {
+		l.stave = r.cell(row, row.workload, stave)
+		l.etcd = r.cell(row, peerWorkload, etcd)
 	}
 
-	for i, system := range systems {
-		s, _ := r.best(workloads[i], row.size, system, row.metric)
-		if row.topology != "" {
-			s = r.find(Key{workloads[i], row.size, system, row.topology}, row.metric)
+	for _, peer := range []Series{l.etcd, l.zooKeeper} {
+		if !l.stave.isMeasured() || !peer.isMeasured() {
+			continue
 		}
-		if values := s.Values; row.floor {
-			s.Values = nil
-			for _, v := range values {
-				s.Values = append(s.Values, v/floor)
-			}
-		}
-
-		l.cells[i] = s
-		if i > 0 && s.measured() && l.cells[0].measured() {
-			if a := advantage(row.metric, l.cells[0].Median(), s.Median()); l.lead == 0 || a < l.lead {
-				l.lead = a
-			}
+		lead := advantage(row.metric, l.stave.Median(), peer.Median())
+		if l.lead == 0 || lead < l.lead {
+			l.lead = lead
 		}
 	}
 	return l
 }
 
-func (s Series) measured() bool { return s.Median() > 0 && s.Rejected == "" }
+// cell returns the series that a row shows for one system.
+func (r *Results) cell(row row, workload, system string) Series {
+	s, _ := r.best(workload, row.size, system, row.metric)
+	if row.topology != "" {
+		s = r.find(Key{Workload: workload, Size: row.size, System: system, Topology: row.topology}, row.metric)
+	}
+	if !row.floor {
+		return s
+	}
+
+	floorWorkload := Floor
+	if row.isSlow() {
+		floorWorkload = Slow + Floor
+	}
+	floor := r.median(Key{Workload: floorWorkload, System: NoSystem}, P50)
+	if floor == 0 {
+		return Series{}
+	}
+
+	s.Values = slices.Clone(s.Values)
+	for i := range s.Values {
+		s.Values[i] /= floor
+	}
+	return s
+}
+
+func (s Series) isMeasured() bool { return s.Median() > 0 && s.Rejected == "" }
 
 // verdict is the result of evaluating a goal.
 type verdict string
@@ -238,15 +254,27 @@ const (
 // verdict evaluates the line's goal. A relative goal needs every peer that supports the workload,
 // because a missing one could be the better one.
 func (l line) verdict() verdict {
-	relative := l.goal.times > 0
-	embedded := l.workload == EmbeddedWrite || l.workload == EmbeddedRead
-	switch {
-	case !l.cells[0].measured() || relative && (!l.cells[1].measured() || !embedded && !l.cells[2].measured()):
+	if !l.stave.isMeasured() {
 		return goalUnknown
-	case relative && l.lead >= l.goal.times, !relative && l.cells[0].Median() <= l.goal.limit:
+	}
+
+	relative := l.goal.times > 0
+	switch {
+	case relative && !l.hasAllPeers():
+		return goalUnknown
+	case relative && l.lead >= l.goal.times:
+		return goalMet
+	case !relative && l.stave.Median() <= l.goal.limit:
 		return goalMet
 	}
 	return goalMissed
+}
+
+func (l line) hasAllPeers() bool {
+	if l.workload == EmbeddedWrite || l.workload == EmbeddedRead {
+		return l.etcd.isMeasured() // ZooKeeper cannot be embedded
+	}
+	return l.etcd.isMeasured() && l.zooKeeper.isMeasured()
 }
 
 func (g goal) String() string {

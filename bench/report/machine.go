@@ -85,7 +85,8 @@ func fileSystem(dir string) (string, bool) {
 		return "", false
 	}
 
-	best, kind := "", ""
+	best := ""
+	kind := ""
 	for line := range strings.Lines(string(b)) {
 		f := strings.Fields(line)
 		if len(f) < 4 {

@@ -58,10 +58,15 @@ func (r *Results) documents(dir string) (map[string]string, error) {
 	files := map[string]string{filepath.Join(dir, "RESULTS.md"): results}
 	path := filepath.Join(dir, "..", "README.md")
 	readme, err := os.ReadFile(path)
-	if err == nil && strings.Contains(string(readme), BeginMark) {
-		files[path] = Insert(string(readme), markdownTable(r.summary())+r.caveats())
-	} else if err != nil && !os.IsNotExist(err) {
+	if os.IsNotExist(err) {
+		return files, nil
+	}
+	if err != nil {
 		return nil, err
+	}
+
+	if strings.Contains(string(readme), BeginMark) {
+		files[path] = Insert(string(readme), markdownTable(r.summary())+r.caveats())
 	}
 	return files, nil
 }
@@ -91,21 +96,26 @@ func markdownTable(lines [][]string) string {
 	return b.String()
 }
 
-// markdown returns the content of RESULTS.md.
-func (r *Results) markdown() (string, error) {
-	var goals, notes, images []string
+// missedGoals returns an explanation for each goal that was missed.
+func (r *Results) missedGoals() []string {
+	var goals []string
 	for _, l := range r.lines(slices.Concat(slowRows, fastRows)) {
 		if l.goal.id == "" || l.verdict() != goalMissed {
 			continue
 		}
 		result := l.leadText()
 		if l.goal.times == 0 {
-			result = formatValue(l.cells[0].Median())
+			result = formatValue(l.stave.Median())
 		}
 		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.title(), result, l.goal,
 			cmp.Or(missed[l.goal.id], "The cause has not been analyzed.")))
 	}
+	return goals
+}
 
+// notes lists the rejections and the errors.
+func (r *Results) notes() []string {
+	var notes []string
 	for _, s := range r.Series {
 		note := fmt.Sprintf("%s, `%s`: %s.", displayNames[s.System], s.Workload, s.Rejected)
 		if s.Rejected != "" && !slices.Contains(notes, note) {
@@ -116,7 +126,12 @@ func (r *Results) markdown() (string, error) {
 	for _, f := range r.Failures {
 		notes = append(notes, fmt.Sprintf("`%s` had an error: `%s`", f.Key, strings.Join(strings.Fields(f.Error), " ")))
 	}
+	return notes
+}
 
+// markdown returns the content of RESULTS.md.
+func (r *Results) markdown() (string, error) {
+	var images []string
 	for _, c := range r.charts() {
 		images = append(images, fmt.Sprintf("![%s](charts/%s)", c.Title, c.file))
 	}
@@ -124,7 +139,7 @@ func (r *Results) markdown() (string, error) {
 	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
 		"floor": func(workload, metric string) string {
 			if s, ok := r.best(workload, 0, NoSystem, metric); ok {
-				return s.withRange()
+				return s.formatWithRange()
 			}
 			return ""
 		},
@@ -135,7 +150,7 @@ func (r *Results) markdown() (string, error) {
 
 	var b strings.Builder
 	err = t.Execute(&b, map[string]any{
-		"Machine": r.Machine, "Run": r.Run, "Missed": goals, "Notes": notes,
+		"Machine": r.Machine, "Run": r.Run, "Missed": r.missedGoals(), "Notes": r.notes(),
 		"Charts": images, "Delay": slowMillis, "Cost": markdownTable(r.costTable()),
 		"Slow": markdownTable(r.table(slowRows)), "Fast": markdownTable(r.table(fastRows)),
 		"Routing": markdownTable(r.routingTable()),

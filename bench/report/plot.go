@@ -19,7 +19,8 @@ import (
 // Point is one point of a line. Failed is true if the system rejected the operation. A failed point
 // is drawn as a cross, at a height of 1 if it has no Y.
 type Point struct {
-	X, Y   float64
+	X      float64
+	Y      float64
 	Failed bool
 }
 
@@ -31,9 +32,12 @@ type Line struct {
 
 // Chart is a line chart.
 type Chart struct {
-	Title, XTitle, YTitle string
-	LogX, LogY            bool
-	Lines                 []Line
+	Title  string
+	XTitle string
+	YTitle string
+	LogX   bool
+	LogY   bool
+	Lines  []Line
 	// XTicks, if not empty, replaces the default ticks of the x axis.
 	XTicks plot.ConstantTicks
 	// file is the chart's file name.
@@ -51,10 +55,16 @@ var colors = map[string]color.Color{
 // WriteSVG draws the chart. A chart without points is labeled "not measured".
 func (c Chart) WriteSVG(w io.Writer) error {
 	p := plot.New()
-	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = c.Title, c.XTitle, c.YTitle
+	p.Title.Text = c.Title
+	p.X.Label.Text = c.XTitle
+	p.Y.Label.Text = c.YTitle
 	sans := font.Font{Typeface: "Liberation", Variant: "Sans", Size: 10}
-	p.X.Label.TextStyle.Font, p.Y.Label.TextStyle.Font, p.Legend.TextStyle.Font = sans, sans, sans
-	p.X.Tick.Label.Font, p.Y.Tick.Label.Font, p.Title.TextStyle.Font = sans, sans, font.From(sans, 12)
+	p.X.Label.TextStyle.Font = sans
+	p.Y.Label.TextStyle.Font = sans
+	p.Legend.TextStyle.Font = sans
+	p.X.Tick.Label.Font = sans
+	p.Y.Tick.Label.Font = sans
+	p.Title.TextStyle.Font = font.From(sans, 12)
 	p.Title.Padding = 8
 	p.Legend.Top = true
 	p.Legend.Left = true
@@ -102,7 +112,8 @@ func scale(a *plot.Axis, log bool) {
 		return
 	}
 
-	a.Scale, a.Tick.Marker = plot.LogScale{}, plot.TickerFunc(func(low, high float64) []plot.Tick {
+	a.Scale = plot.LogScale{}
+	a.Tick.Marker = plot.TickerFunc(func(low, high float64) []plot.Tick {
 		ticks := plot.LogTicks{}.Ticks(low, high)
 		for i, t := range ticks {
 			if t.Label != "" && t.Value >= 1 {
@@ -119,10 +130,10 @@ func scale(a *plot.Axis, log bool) {
 func (l Line) addTo(p *plot.Plot) error {
 	var measured, rejected plotter.XYs
 	for _, point := range l.Points {
-		if xy := (plotter.XY{X: point.X, Y: point.Y}); !point.Failed {
-			measured = append(measured, xy)
+		if point.Failed {
+			rejected = append(rejected, plotter.XY{X: point.X, Y: cmp.Or(point.Y, 1)})
 		} else {
-			rejected = append(rejected, plotter.XY{X: xy.X, Y: cmp.Or(xy.Y, 1)})
+			measured = append(measured, plotter.XY{X: point.X, Y: point.Y})
 		}
 	}
 
@@ -137,7 +148,7 @@ func (l Line) addTo(p *plot.Plot) error {
 	}
 
 	system, _, secondary := strings.Cut(l.Name, ",") // such as "Stave, one RPC each"
-	line.Color = color.Color(color.Gray{0x66})
+	line.Color = color.Gray{Y: 0x66}
 	line.Width = 1.5
 	if colors[system] != nil {
 		line.Color = colors[system]

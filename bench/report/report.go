@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Names of the workloads, as used on the command line and in results.json.
@@ -206,8 +208,11 @@ func (r *Results) Complete() bool {
 // best returns a system's series in the topology that has the better median.
 func (r *Results) best(workload string, size int, system, metric string) (best Series, ok bool) {
 	for _, s := range r.Series {
-		if s.Workload == workload && s.Size == size && s.System == system && s.Metric == metric &&
-			(!ok || advantage(metric, s.Median(), best.Median()) > 1) {
+		sameMeasurement := s.Workload == workload && s.Size == size && s.System == system
+		if !sameMeasurement || s.Metric != metric {
+			continue
+		}
+		if !ok || advantage(metric, s.Median(), best.Median()) > 1 {
 			best = s
 			ok = true
 		}
@@ -255,10 +260,7 @@ func (r *Results) Save(path string) error {
 
 	b = fmt.Appendf(bytes.TrimSuffix(b, []byte("\n}")), ",\n \"series\": [\n  %s\n ]\n}\n",
 		bytes.Join(lines, []byte(",\n  ")))
-	if err := os.WriteFile(path+".tmp", b, 0o644); err != nil {
-		return err
-	}
-	return os.Rename(path+".tmp", path)
+	return platform.AtomicFile{Path: path, Mode: 0o644}.Replace(b)
 }
 
 // Load reads a file written by Save.

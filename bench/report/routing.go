@@ -22,7 +22,7 @@ func (r *Results) routingTable() [][]string {
 		cells := []string{row.label}
 		for _, workload := range []string{row.workload, Slow + row.workload} {
 			s, _ := r.best(workload, row.size, stave, row.metric)
-			cells = append(cells, s.withRange()+r.mark(s))
+			cells = append(cells, s.formatWithRange()+r.mark(s))
 		}
 		out = append(out, cells)
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/bench/slowsync"
 )
 
-// short formats the median.
-func (s Series) short() string {
+// formatMedian formats the median.
+func (s Series) formatMedian() string {
 	switch {
 	case s.Rejected != "":
 		return "rejected"
@@ -22,12 +22,17 @@ func (s Series) short() string {
 	return formatValue(s.Median())
 }
 
-// withRange formats the median and the range.
-func (s Series) withRange() string {
+// formatWithRange formats the median and the range.
+func (s Series) formatWithRange() string {
 	if s.Rejected != "" || len(s.Values) < 2 {
-		return s.short()
+		return s.formatMedian()
 	}
-	return fmt.Sprintf("%s (%s–%s)", s.short(), formatValue(slices.Min(s.Values)), formatValue(slices.Max(s.Values)))
+	return fmt.Sprintf(
+		"%s (%s–%s)",
+		s.formatMedian(),
+		formatValue(slices.Min(s.Values)),
+		formatValue(slices.Max(s.Values)),
+	)
 }
 
 // failureMark follows a result if one of its repetitions had an error.
@@ -82,8 +87,8 @@ func (r *Results) table(rows []row) [][]string {
 	out := [][]string{append(r.header(), "Lead", "Goal")}
 	for _, l := range r.lines(rows) {
 		cells := []string{l.label}
-		for _, s := range l.cells {
-			cell := s.withRange() + r.mark(s)
+		for _, s := range l.cells() {
+			cell := s.formatWithRange() + r.mark(s)
 			if cpu := r.cpu(s); cpu != "" {
 				cell += "<br><sub>" + cpu + "</sub>"
 			}
@@ -107,13 +112,13 @@ var slowMillis = fmt.Sprint(float64(slowsync.CloudDisk.Microseconds()) / 1000)
 // section returns a heading and the measured README rows, or nothing if there are none.
 func (r *Results) section(heading string, rows []row) (out [][]string) {
 	for _, l := range r.lines(rows) {
-		if l.readme && l.cells[0].measured() {
+		if l.readme && l.stave.isMeasured() {
 			if out == nil {
 				out = [][]string{{"**" + heading + "**", "", "", ""}}
 			}
 			cells := []string{l.label}
-			for _, s := range l.cells {
-				cells = append(cells, s.short()+r.mark(s))
+			for _, s := range l.cells() {
+				cells = append(cells, s.formatMedian()+r.mark(s))
 			}
 			out = append(out, cells)
 		}
@@ -126,7 +131,7 @@ func Brief(results []Series) string {
 	var parts []string
 	for _, s := range results {
 		if s.Metric != P90 {
-			parts = append(parts, s.short()+" "+s.Metric)
+			parts = append(parts, s.formatMedian()+" "+s.Metric)
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -140,14 +145,14 @@ func (r *Results) gains(series []Series) string {
 		s.System += Baseline
 		old := r.find(s.Key, s.Metric)
 		minor := slices.Contains([]string{LeaderCPU, ClientCPU, P90, P999, Max}, s.Metric)
-		if minor || !old.measured() || len(old.Values) != len(s.Values) {
+		if minor || !old.isMeasured() || len(old.Values) != len(s.Values) {
 			continue
 		}
 		var ratios Series
 		for i, v := range s.Values {
 			ratios.Values = append(ratios.Values, advantage(s.Metric, v, old.Values[i]))
 		}
-		parts = append(parts, s.Metric+" "+ratios.withRange())
+		parts = append(parts, s.Metric+" "+ratios.formatWithRange())
 	}
 	return strings.Join(parts, ", ")
 }
@@ -166,7 +171,7 @@ func (r *Results) Print(w io.Writer) error {
 
 	for _, k := range keys {
 		first := byKey[k][0]
-		fmt.Fprintf(&b, "%s\t%s %s\t%s\n", k, first.withRange(), first.Metric, Brief(byKey[k][1:]))
+		fmt.Fprintf(&b, "%s\t%s %s\t%s\n", k, first.formatWithRange(), first.Metric, Brief(byKey[k][1:]))
 	}
 
 	b.WriteString("\n")
@@ -177,9 +182,9 @@ func (r *Results) Print(w io.Writer) error {
 	}
 
 	for _, l := range r.lines(slices.Concat(slowRows, fastRows)) {
-		if l.cells[0].measured() && !l.floor {
-			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.title(), l.cells[0].short(), l.cells[1].short(),
-				l.cells[2].short(), l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
+		if l.stave.isMeasured() && !l.floor {
+			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.title(), l.stave.formatMedian(), l.etcd.formatMedian(),
+				l.zooKeeper.formatMedian(), l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
 		}
 	}
 

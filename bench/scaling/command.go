@@ -43,7 +43,7 @@ func plans(o Options, largest int) []*plan {
 }
 
 func newPlan(title, unit string, c []Column, sizes []int, f func(context.Context, int) Point) *plan {
-	return &plan{Series{Title: title, Unit: unit, Columns: c}, sizes, f}
+	return &plan{Series: Series{Title: title, Unit: unit, Columns: c}, sizes: sizes, measure: f}
 }
 
 func powers(from, to int) (out []int) {

@@ -77,20 +77,21 @@ func (s *Series) growth(c Column) (fit, bool) {
 		costs = append(costs, float64(c.Kind)*math.Log(p.Values[c]))
 	}
 
+	limit := slope(sizes, reference) + tolerance
 	if c.Constant {
-		return fit{slope(sizes, costs), constantLimit}, true
+		limit = constantLimit
 	}
-	return fit{slope(sizes, costs), slope(sizes, reference) + tolerance}, true
+	return fit{exponent: slope(sizes, costs), limit: limit}, true
 }
 
 // slope returns the slope of the least-squares line through the points (x[i], y[i]).
 func slope(x, y []float64) float64 {
 	var sumX, sumY, sumXX, sumXY float64
 	for i := range x {
-		sumX = sumX + x[i]
-		sumY = sumY + y[i]
-		sumXX = sumXX + x[i]*x[i]
-		sumXY = sumXY + x[i]*y[i]
+		sumX += x[i]
+		sumY += y[i]
+		sumXX += x[i] * x[i]
+		sumXY += x[i] * y[i]
 	}
 	n := float64(len(x))
 	return (n*sumXY - sumX*sumY) / (n*sumXX - sumX*sumX)

@@ -24,7 +24,9 @@ func columnsOf(call string) callColumns {
 }
 
 var (
-	writes, reads, staleReads = columnsOf("write"), columnsOf("read"), columnsOf("stale read")
+	writes     = columnsOf("write")
+	reads      = columnsOf("read")
+	staleReads = columnsOf("stale read")
 
 	// NodeColumns are the columns that Nodes reports.
 	NodeColumns = []Column{
@@ -37,10 +39,10 @@ var (
 // Nodes measures an empty cluster of the given shape. The point's size is the number of nodes.
 // Reads go to a non-voter if there is one, and to a follower otherwise.
 func (o Options) Nodes(ctx context.Context, shape cluster.Shape) Point {
-	return o.measure(ctx, shape.Voters+shape.Readers, shape, settle, resident(emptyMemory), calls)
+	return o.measure(ctx, shape.Voters+shape.Readers, shape, settle, recordResident(emptyMemory), measureCalls)
 }
 
-func calls(ctx context.Context, b *testbed) (err error) {
+func measureCalls(ctx context.Context, b *testbed) (err error) {
 	leader, err := b.Leader(ctx)
 	if err != nil {
 		return err
@@ -52,8 +54,8 @@ func calls(ctx context.Context, b *testbed) (err error) {
 	}
 
 	value := make([]byte, 200)
-	err = b.costs(ctx, writes, leader, other, func(ctx context.Context, caller, _ int) error {
-		_, err := b.c.Put(ctx, fmt.Sprint("k", caller), value)
+	err = b.measureCosts(ctx, writes, leader, other, func(ctx context.Context, caller, _ int) error {
+		_, err := b.client.Put(ctx, fmt.Sprint("k", caller), value)
 		return err
 	})
 	if err != nil {
@@ -73,15 +75,16 @@ func calls(ctx context.Context, b *testbed) (err error) {
 		}
 	}
 
-	if err := b.costs(ctx, reads, leader, other, read(pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE)); err != nil {
+	linearizable := read(pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE)
+	if err := b.measureCosts(ctx, reads, leader, other, linearizable); err != nil {
 		return err
 	}
-	return b.costs(ctx, staleReads, leader, other, read(pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE))
+	return b.measureCosts(ctx, staleReads, leader, other, read(pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE))
 }
 
-// costs measures one kind of call. It has no warm-up, so that the CPU time and the calls cover the
+// measureCosts measures one kind of call. It has no warm-up, so that the CPU time and the calls cover the
 // same period.
-func (b *testbed) costs(ctx context.Context, c callColumns, leader, other int, op load.Op) error {
+func (b *testbed) measureCosts(ctx context.Context, c callColumns, leader, other int, op load.Op) error {
 	before, err := b.CPUTime()
 	if err != nil {
 		return err
@@ -101,6 +104,8 @@ func (b *testbed) costs(ctx context.Context, c callColumns, leader, other int, o
 		return float64(after[node]-before[node]) / float64(time.Microsecond) / float64(len(r.Latencies))
 	}
 	v := b.point.Values
-	v[c.rate], v[c.leader], v[c.other] = r.PerSecond(), perCall(leader), perCall(other)
+	v[c.rate] = r.PerSecond()
+	v[c.leader] = perCall(leader)
+	v[c.other] = perCall(other)
 	return nil
 }

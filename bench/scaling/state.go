@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // The columns of Partitions and Tables.
@@ -47,8 +48,9 @@ const (
 	snapshotRows = 50_000
 	pollInterval = 5 * time.Millisecond
 
-	quietPeriod, quietCPU = 500 * time.Millisecond, 50 * time.Millisecond
-	quietTimeout          = 30 * time.Second
+	quietPeriod  = 500 * time.Millisecond
+	quietCPU     = 50 * time.Millisecond
+	quietTimeout = 30 * time.Second
 )
 
 // Partitions measures a cluster that has one table with n placed partitions.
@@ -69,7 +71,7 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 		}
 
 		b.partitions = bulk
-		err = b.timed(createTime, n-bulk, func(int) error {
+		err = b.recordMedian(createTime, n-bulk, func(int) error {
 			b.partitions++
 			return b.createPartitions(ctx, 0, b.partitions-1, b.partitions)
 		})
@@ -82,15 +84,33 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 	}
 
 	list := func(ctx context.Context, b *testbed) error {
-		return b.timed(listTime, repeats, func(int) error {
-			s, err := pb.NewCatalogClient(b.plain).ListPartitions(ctx, &pb.ListPartitionsRequest{Table: path(0), Compact: true})
-			return expect(n, s, err, func(m *pb.ListPartitionsResponse) int { return len(m.GetPartitions()) })
+		return b.recordMedian(listTime, repeats, func(int) error {
+			req := &pb.ListPartitionsRequest{Table: tablePath(0), Compact: true}
+			s, err := pb.NewCatalogClient(b.directConn).ListPartitions(ctx, req)
+			if err != nil {
+				return err
+			}
+			return expectRows(n, s, func(m *pb.ListPartitionsResponse) int { return len(m.GetPartitions()) })
 		})
 	}
 
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
-		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(1, n), rescale, list,
-		save, restart, settle, resident(freshMemory), failover, drop)
+		prepare,
+		fill,
+		recordResident(busyMemory),
+		awaitSnapshot,
+		settle,
+		recordResident(idleMemory),
+		get(1, n),
+		rescale,
+		list,
+		save,
+		restart,
+		settle,
+		recordResident(freshMemory),
+		failover,
+		drop,
+	)
 }
 
 // Tables measures a cluster that has n tables with perTable placed partitions each.
@@ -106,15 +126,31 @@ func (o Options) Tables(ctx context.Context, voters, n int) Point {
 	}
 
 	list := func(ctx context.Context, b *testbed) error {
-		return b.timed(listTime, repeats, func(int) error {
-			s, err := pb.NewCatalogClient(b.plain).ListTables(ctx, &pb.ListTablesRequest{Database: database})
-			return expect(n, s, err, func(m *pb.ListTablesResponse) int { return len(m.GetTables()) })
+		return b.recordMedian(listTime, repeats, func(int) error {
+			s, err := pb.NewCatalogClient(b.directConn).ListTables(ctx, &pb.ListTablesRequest{Database: database})
+			if err != nil {
+				return err
+			}
+			return expectRows(n, s, func(m *pb.ListTablesResponse) int { return len(m.GetTables()) })
 		})
 	}
 
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
-		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(n, perTable), rescale,
-		list, save, restart, settle, resident(freshMemory), failover)
+		prepare,
+		fill,
+		recordResident(busyMemory),
+		awaitSnapshot,
+		settle,
+		recordResident(idleMemory),
+		get(n, perTable),
+		rescale,
+		list,
+		save,
+		restart,
+		settle,
+		recordResident(freshMemory),
+		failover,
+	)
 }
 
 // prepare creates the database and the tablet servers, whose leases outlast the measurement.
@@ -142,13 +178,13 @@ func registration(id catalog.ServerID) catalog.RegisterServer {
 	}
 }
 
-func path(table int) string { return fmt.Sprintf("%s.t%06d", database, table) }
+func tablePath(table int) string { return fmt.Sprintf("%s.t%06d", database, table) }
 
 func partitionName(n int) string { return fmt.Sprintf("v%09d", n) }
 
 func (b *testbed) createTable(ctx context.Context, table int) error {
 	return b.do(ctx, catalog.CreateTable{
-		Table: path(table), Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partition, Type: "STRING"}},
+		Table: tablePath(table), Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partition, Type: "STRING"}},
 		PartitionKeys: []string{partition}, BucketKeys: []string{"id"}, Buckets: catalog.Some[int32](buckets),
 		ReplicationFactor: replicas,
 	})
@@ -156,7 +192,7 @@ func (b *testbed) createTable(ctx context.Context, table int) error {
 
 // createPartitions creates the partitions with numbers in [from, to) with one command.
 func (b *testbed) createPartitions(ctx context.Context, table, from, to int) error {
-	cmd := catalog.CreatePartitions{Table: path(table)}
+	cmd := catalog.CreatePartitions{Table: tablePath(table)}
 	for n := from; n < to; n++ {
 		cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: partition, Value: partitionName(n)}})
 	}
@@ -165,8 +201,8 @@ func (b *testbed) createPartitions(ctx context.Context, table, from, to int) err
 
 // load calls f for each index in [0, n) and records the total time.
 func (b *testbed) load(ctx context.Context, workers, n int, f func(context.Context, int) error) error {
-	err := b.timed(loadTime, 1, func(int) error { return load.Each(ctx, workers, n, f) })
-	b.loaded = time.Now()
+	err := b.recordMedian(loadTime, 1, func(int) error { return load.Each(ctx, workers, n, f) })
+	b.loadedAt = time.Now()
 	return err
 }
 
@@ -176,7 +212,7 @@ func awaitSnapshot(ctx context.Context, b *testbed) error {
 	if b.partitions < snapshotRows {
 		return nil
 	}
-	if err := load.Sleep(ctx, b.o.SnapshotWait-time.Since(b.loaded)); err != nil {
+	if err := platform.Sleep(ctx, b.opts.SnapshotWait-time.Since(b.loadedAt)); err != nil {
 		return err
 	}
 	return awaitQuiet(ctx, b.CPUTime) // a large snapshot is still being written
@@ -186,28 +222,39 @@ func awaitSnapshot(ctx context.Context, b *testbed) error {
 // quietTimeout.
 func awaitQuiet(ctx context.Context, cpuTime func() ([]time.Duration, error)) error {
 	before, err := cpuTime()
-	for busy, end := true, time.Now().Add(quietTimeout); busy && err == nil && time.Now().Before(end); {
-		if err := load.Sleep(ctx, quietPeriod); err != nil {
+	if err != nil {
+		return err
+	}
+
+	deadline := time.Now().Add(quietTimeout)
+	for time.Now().Before(deadline) {
+		if err := platform.Sleep(ctx, quietPeriod); err != nil {
 			return fmt.Errorf("wait for the nodes to become idle: %w", err)
 		}
-		var after []time.Duration
-		after, err = cpuTime()
-		busy = false
+		after, err := cpuTime()
+		if err != nil {
+			return err
+		}
+
+		var busiest time.Duration
 		for i := range after {
-			busy = busy || after[i]-before[i] > quietCPU
+			busiest = max(busiest, after[i]-before[i])
+		}
+		if busiest <= quietCPU {
+			return nil
 		}
 		before = after
 	}
-	return err
+	return nil
 }
 
 // get measures linearizable reads of partitions that are spread over all tables.
 func get(tables, partitions int) step {
 	return func(ctx context.Context, b *testbed) error {
-		r, err := b.run(ctx, b.o.Duration/8, func(ctx context.Context, caller, i int) error {
+		r, err := b.run(ctx, b.opts.Duration/8, func(ctx context.Context, caller, i int) error {
 			n := caller*7919 + i*104729
-			_, err := pb.NewCatalogClient(b.c).GetPartition(ctx, &pb.GetPartitionRequest{
-				Table: path(n % tables), Name: partitionName(n / tables % partitions),
+			_, err := pb.NewCatalogClient(b.client).GetPartition(ctx, &pb.GetPartitionRequest{
+				Table: tablePath(n % tables), Name: partitionName(n / tables % partitions),
 			})
 			return err
 		})
@@ -220,15 +267,15 @@ func get(tables, partitions int) step {
 }
 
 func rescale(ctx context.Context, b *testbed) error {
-	return b.timed(rescaleTime, repeats, func(i int) error {
-		return b.do(ctx, catalog.RescaleTable{Table: path(0), Buckets: int32(buckets + 1 + i)})
+	return b.recordMedian(rescaleTime, repeats, func(i int) error {
+		return b.do(ctx, catalog.RescaleTable{Table: tablePath(0), Buckets: int32(buckets + 1 + i)})
 	})
 }
 
 // save downloads a snapshot.
 func save(ctx context.Context, b *testbed) error {
-	return b.timed(saveTime, repeats, func(int) error {
-		s, err := pb.NewClusterClient(b.plain).SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
+	return b.recordMedian(saveTime, repeats, func(int) error {
+		s, err := pb.NewClusterClient(b.directConn).SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
 		for err == nil {
 			_, err = s.Recv()
 		}
@@ -239,20 +286,20 @@ func save(ctx context.Context, b *testbed) error {
 	})
 }
 
-// expect reads a list without retaining it, and verifies the number of rows.
-func expect[M any](want int, s grpc.ServerStreamingClient[M], err error, rows func(*M) int) error {
+// expectRows reads a list without retaining it, and verifies the number of rows.
+func expectRows[M any](want int, s grpc.ServerStreamingClient[M], rows func(*M) int) error {
 	got := 0
-	for err == nil {
-		var m *M
-		m, err = s.Recv()
-		if err == nil {
-			got += rows(m)
+	for {
+		m, err := s.Recv()
+		if errors.Is(err, io.EOF) {
+			break
 		}
+		if err != nil {
+			return err
+		}
+		got += rows(m)
 	}
 
-	if !errors.Is(err, io.EOF) {
-		return err
-	}
 	if got != want {
 		return fmt.Errorf("received %d rows, want %d", got, want)
 	}
@@ -263,18 +310,21 @@ func expect[M any](want int, s grpc.ServerStreamingClient[M], err error, rows fu
 // reads. It then verifies that every partition exists and is placed.
 func restart(ctx context.Context, b *testbed) error {
 	b.Stop()
-	if err := b.timed(restartTime, 1, func(int) error { return b.Run(ctx) }); err != nil {
+	if err := b.recordMedian(restartTime, 1, func(int) error { return b.Run(ctx) }); err != nil {
 		return err
 	}
 	n, err := b.counts(ctx)
-	if err == nil && (n.GetPartitions() != uint64(b.partitions) || n.GetUnassigned() > 0) {
+	if err != nil {
+		return err
+	}
+	if n.GetPartitions() != uint64(b.partitions) || n.GetUnassigned() > 0 {
 		return fmt.Errorf("the restarted cluster has %v, want %d placed partitions", n, b.partitions)
 	}
-	return err
+	return nil
 }
 
 func (b *testbed) counts(ctx context.Context) (*pb.StateCounts, error) {
-	res, err := pb.NewClusterClient(b.c).Status(ctx, &pb.StatusRequest{
+	res, err := pb.NewClusterClient(b.client).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})
 	return res.GetCounts(), err
@@ -283,29 +333,45 @@ func (b *testbed) counts(ctx context.Context) (*pb.StateCounts, error) {
 // failover registers a tablet server again, as after its restart, and waits until the server has
 // left every ISR.
 func failover(ctx context.Context, b *testbed) error {
-	var n *pb.StateCounts
-	err := b.timed(failoverTime, 1, func(int) error {
-		err := b.do(ctx, registration(0))
-		for err == nil {
-			n, err = b.counts(ctx)
-			if err != nil || n.GetFailingOverServers() == 0 {
-				break
-			}
-			err = load.Sleep(ctx, 5*time.Millisecond)
+	var counts *pb.StateCounts
+	err := b.recordMedian(failoverTime, 1, func(int) (err error) {
+		if err := b.do(ctx, registration(0)); err != nil {
+			return err
 		}
+		counts, err = b.awaitFailover(ctx)
 		return err
 	})
-	if err == nil && n.GetUnderReplicatedBuckets() == 0 {
+	if err != nil {
+		return err
+	}
+
+	if counts.GetUnderReplicatedBuckets() == 0 {
 		return errors.New("the failover changed no ISR")
 	}
-	return err
+	return nil
+}
+
+// awaitFailover returns the counts as soon as no server is failing over.
+func (b *testbed) awaitFailover(ctx context.Context) (*pb.StateCounts, error) {
+	for {
+		counts, err := b.counts(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if counts.GetFailingOverServers() == 0 {
+			return counts, nil
+		}
+		if err := platform.Sleep(ctx, pollInterval); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // drop drops the table and waits until its partitions are purged. The measurement excludes the wait
 // for the leader's next purge, which is up to a second at any size.
 func drop(ctx context.Context, b *testbed) error {
 	begin := time.Now()
-	if err := b.do(ctx, catalog.DropTable{Table: path(0)}); err != nil {
+	if err := b.do(ctx, catalog.DropTable{Table: tablePath(0)}); err != nil {
 		return err
 	}
 
@@ -322,7 +388,7 @@ func drop(ctx context.Context, b *testbed) error {
 			purging = time.Now()
 		}
 
-		if err := load.Sleep(ctx, pollInterval); err != nil {
+		if err := platform.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}

@@ -48,7 +48,9 @@ func runFiltered(cmd *exec.Cmd, delay time.Duration) error {
 
 	prioritize()
 	if err := serve(listener, cmd.Process.Pid, delay); err != nil {
-		return errors.Join(fmt.Errorf("delay syncs: %w", err), cmd.Process.Kill(), cmd.Wait())
+		killErr := cmd.Process.Kill()
+		waitErr := cmd.Wait()
+		return errors.Join(fmt.Errorf("delay syncs: %w", err), killErr, waitErr)
 	}
 	return cmd.Wait()
 }
@@ -138,7 +140,7 @@ func serve(listener, pid int, delay time.Duration) error {
 			var n notification
 			errno = ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_RECV, &n)
 			if errno == 0 {
-				queue = append(queue, call{n.id, time.Now().Add(delay)})
+				queue = append(queue, call{id: n.id, due: time.Now().Add(delay)})
 			}
 		case len(queue) > 0 && time.Until(queue[0].due) <= 0:
 			resume := response{id: queue[0].id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}

@@ -16,7 +16,9 @@ func TestRun_DelaysSyncsConcurrently(t *testing.T) {
 	const delay, childVar = 200 * time.Millisecond, "SLOWSYNC_TEST_CHILD"
 	if os.Getenv(childVar) == "" {
 		cmd := exec.Command("sh", "-c", `"$@"; exit $?`, "sh", os.Args[0], "-test.run", t.Name(), "-test.timeout", "20s")
-		cmd.Env, cmd.Stdout, cmd.Stderr = append(cmd.Environ(), childVar+"=1"), t.Output(), t.Output()
+		cmd.Env = append(cmd.Environ(), childVar+"=1")
+		cmd.Stdout = t.Output()
+		cmd.Stderr = t.Output()
 		if err := Run(cmd, delay); err != nil {
 			t.Fatal(err)
 		}

@@ -102,7 +102,9 @@ func embedEtcd(ctx context.Context, dir string, peers map[string]string, f func(
 
 	members, err := startAll(peers, func(id string) (*embed.Etcd, error) {
 		cfg := embed.NewConfig()
-		cfg.Name, cfg.Dir, cfg.InitialCluster = id, filepath.Join(dir, id), strings.Join(initial, ",")
+		cfg.Name = id
+		cfg.Dir = filepath.Join(dir, id)
+		cfg.InitialCluster = strings.Join(initial, ",")
 		cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: peers[id]}}
 		cfg.AdvertisePeerUrls = cfg.ListenPeerUrls
 		cfg.ListenClientUrls = nil

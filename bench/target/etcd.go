@@ -92,9 +92,9 @@ func (s etcdSession) fill(ctx context.Context, table string, n int, value []byte
 	return s.putAll(ctx, n, func(i int) (string, []byte) { return etcdPartition(table, PartitionName(i)), value })
 }
 
-// table reads a table's record. It also returns the record's modification revision, for use in a
-// transaction guard.
-func (s etcdSession) table(ctx context.Context, table string) (record, int64, error) {
+// readTable reads a table's record. It also returns the record's modification revision, for use in a
+// transaction's comparison.
+func (s etcdSession) readTable(ctx context.Context, table string) (record, int64, error) {
 	res, err := s.Client.Get(ctx, etcdTable(table))
 	if err != nil {
 		return record{}, 0, err
@@ -106,19 +106,24 @@ func (s etcdSession) table(ctx context.Context, table string) (record, int64, er
 	return r, res.Kvs[0].ModRevision, err
 }
 
+func tableUnchanged(table string, revision int64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", revision)
+}
+
+func putRecord(key string, r record) clientv3.Op { return clientv3.OpPut(key, string(r.encode())) }
+
 // CreatePartition reads the table's bucket count and then writes the partition in a transaction.
 // The transaction succeeds only if the table is unchanged.
 func (s etcdSession) CreatePartition(ctx context.Context, table, name string) error {
 	key := etcdPartition(table, name)
 	for {
-		t, rev, err := s.table(ctx, table)
+		t, rev, err := s.readTable(ctx, table)
 		if err != nil {
 			return err
 		}
-		res, err := s.Txn(ctx).If(
-			clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev),
-			clientv3.Compare(clientv3.CreateRevision(key), "=", 0),
-		).Then(clientv3.OpPut(key, string(record{Buckets: t.Buckets, Epoch: t.Epoch}.encode()))).Commit()
+		absent := clientv3.Compare(clientv3.CreateRevision(key), "=", 0)
+		put := putRecord(key, record{Buckets: t.Buckets, Epoch: t.Epoch})
+		res, err := s.Txn(ctx).If(tableUnchanged(table, rev), absent).Then(put).Commit()
 		if err != nil || res.Succeeded {
 			return err
 		}
@@ -140,12 +145,12 @@ func (s etcdSession) Partition(ctx context.Context, table, name string) error {
 
 func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) error {
 	for {
-		t, rev, err := s.table(ctx, table)
+		t, rev, err := s.readTable(ctx, table)
 		if err != nil {
 			return err
 		}
-		res, err := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev)).
-			Then(clientv3.OpPut(etcdTable(table), string(record{Buckets: buckets, Epoch: t.Epoch + 1}.encode()))).Commit()
+		put := putRecord(etcdTable(table), record{Buckets: buckets, Epoch: t.Epoch + 1})
+		res, err := s.Txn(ctx).If(tableUnchanged(table, rev)).Then(put).Commit()
 		if err != nil || res.Succeeded {
 			return err
 		}
@@ -156,7 +161,7 @@ func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) e
 // table's bucket count. With separate transactions, a reader could apply the new count to
 // partitions that were written with the old count.
 func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
-	t, rev, err := s.table(ctx, table)
+	t, rev, err := s.readTable(ctx, table)
 	if err != nil {
 		return err
 	}
@@ -166,13 +171,13 @@ func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets 
 		return err
 	}
 
-	ops := []clientv3.Op{clientv3.OpPut(etcdTable(table), string(record{Buckets: buckets, Epoch: t.Epoch + 1}.encode()))}
+	ops := []clientv3.Op{putRecord(etcdTable(table), record{Buckets: buckets, Epoch: t.Epoch + 1})}
 	own := string(record{Buckets: t.Buckets}.encode())
 	for _, kv := range res.Kvs {
 		ops = append(ops, clientv3.OpPut(string(kv.Key), own))
 	}
 
-	done, err := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev)).Then(ops...).Commit()
+	done, err := s.Txn(ctx).If(tableUnchanged(table, rev)).Then(ops...).Commit()
 	switch {
 	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return fmt.Errorf("%w: %w", ErrRejected, err)

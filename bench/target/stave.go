@@ -17,30 +17,31 @@ const (
 	partitionKey  = "p"
 	// staveFill is the number of partitions per command when filling a table, and staveImport is
 	// the number of rows per import batch.
-	staveFill, staveImport = 1000, 1000
+	staveFill   = 1000
+	staveImport = 1000
 )
 
-type staveSession struct{ c *client.Client }
+type staveSession struct{ client *client.Client }
 
 func openStave(o Options) (Session, error) {
 	c, err := client.New(o.Endpoints, client.WithBatching(!o.Unbatched))
 	return staveSession{c}, err
 }
 
-func (s staveSession) Close() error { return s.c.Close() }
+func (s staveSession) Close() error { return s.client.Close() }
 
 func (s staveSession) Put(ctx context.Context, key string, value []byte) error {
-	_, err := s.c.Put(ctx, key, value)
+	_, err := s.client.Put(ctx, key, value)
 	return err
 }
 
 func (s staveSession) Get(ctx context.Context, key string) ([]byte, error) {
-	value, _, err := s.c.Get(ctx, key)
+	value, _, err := s.client.Get(ctx, key)
 	return value, err
 }
 
 func (s staveSession) GetStale(ctx context.Context, key string) ([]byte, error) {
-	value, _, err := s.c.Get(ctx, key, client.Stale())
+	value, _, err := s.client.Get(ctx, key, client.Stale())
 	return value, err
 }
 
@@ -49,12 +50,12 @@ func (s staveSession) Prepare(ctx context.Context, keys []string, value []byte) 
 }
 
 func (s staveSession) do(ctx context.Context, cmd catalog.Command) error {
-	_, err := s.c.Do(ctx, cmd)
+	_, err := s.client.Do(ctx, cmd)
 	return err
 }
 
-func (s staveSession) database(ctx context.Context) error {
-	if err := s.c.CreateDatabase(ctx, staveDatabase); err != nil {
+func (s staveSession) createDatabase(ctx context.Context) error {
+	if err := s.client.CreateDatabase(ctx, staveDatabase); err != nil {
 		return err
 	}
 	return s.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions}})
@@ -67,10 +68,10 @@ func (s staveSession) CreateTable(ctx context.Context, table string) error {
 }
 
 func (s staveSession) createTable(ctx context.Context, table string, replicas int32) error {
-	if err := s.database(ctx); err != nil {
+	if err := s.createDatabase(ctx); err != nil {
 		return err
 	}
-	return s.c.CreateTable(ctx, stavePath(table), client.TableSpec{
+	return s.client.CreateTable(ctx, stavePath(table), client.TableSpec{
 		Columns:       []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partitionKey, Type: "STRING"}},
 		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"},
 		Buckets: LegacyBuckets, ReplicationFactor: replicas,
@@ -109,21 +110,24 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 	}
 
 	last := &pb.GetPartitionRequest{Table: stavePath(table), Name: PartitionName(n - 1)}
-	res, err := pb.NewCatalogClient(s.c).GetPartition(ctx, last)
-	if placed := len(res.GetPartition().GetAssignment().GetBuckets()); err == nil && placed != LegacyBuckets {
-		err = fmt.Errorf("partition %s has %d placed buckets, want %d", last.GetName(), placed, LegacyBuckets)
+	res, err := pb.NewCatalogClient(s.client).GetPartition(ctx, last)
+	if err != nil {
+		return err
 	}
-	return err
+	if placed := len(res.GetPartition().GetAssignment().GetBuckets()); placed != LegacyBuckets {
+		return fmt.Errorf("partition %s has %d placed buckets, want %d", last.GetName(), placed, LegacyBuckets)
+	}
+	return nil
 }
 
 // Import loads the partitions as import batches. In Stave, only an import can create partitions
 // that have no bucket count.
 func (s staveSession) Import(ctx context.Context, table string, n int) error {
-	if err := s.database(ctx); err != nil {
+	if err := s.createDatabase(ctx); err != nil {
 		return err
 	}
 
-	_, meta, err := s.c.Database(ctx, staveDatabase)
+	_, meta, err := s.client.Database(ctx, staveDatabase)
 	if err != nil {
 		return err
 	}
@@ -135,7 +139,7 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 		return err
 	}
 
-	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
+	_, err = s.client.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
 	if err != nil {
 		return fmt.Errorf("import table: %w", err)
 	}
@@ -148,7 +152,7 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 				Table: row.ID, ID: first + catalog.PartitionID(j), Name: PartitionName(j), Legacy: true,
 			})
 		}
-		_, err := s.c.Do(ctx, b)
+		_, err := s.client.Do(ctx, b)
 		return err
 	}
 
@@ -158,18 +162,18 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 		}
 	}
 
-	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
+	_, err = s.client.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
 	return err
 }
 
 func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 	var columns []catalog.Column
-	for i, c := range [][2]string{{"id", "INT"}, {partitionKey, "STRING"}} {
-		t, err := datatype.Parse(c[1])
+	for i, c := range []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partitionKey, Type: "STRING"}} {
+		t, err := datatype.Parse(string(c.Type))
 		if err != nil {
 			return catalog.Table{}, err
 		}
-		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: c[0], Type: t})
+		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: c.Name, Type: t})
 	}
 
 	return catalog.Table{
@@ -185,7 +189,7 @@ func (s staveSession) CreatePartition(ctx context.Context, table, name string) e
 }
 
 func (s staveSession) Partition(ctx context.Context, table, name string) error {
-	_, _, err := s.c.Partition(ctx, stavePath(table), name)
+	_, _, err := s.client.Partition(ctx, stavePath(table), name)
 	return err
 }
 
@@ -198,7 +202,7 @@ func (s staveSession) RescaleImported(ctx context.Context, table string, buckets
 }
 
 func (s staveSession) Watch(ctx context.Context, key string, seen func()) error {
-	w, err := s.c.Watch(ctx, client.WatchOptions{
+	w, err := s.client.Watch(ctx, client.WatchOptions{
 		Snapshot: true, Filter: client.WatchFilter{KeyPrefix: key, Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}},
 	})
 	if err != nil {

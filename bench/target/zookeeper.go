@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const (
@@ -26,17 +27,18 @@ const (
 	zkRetry = 20 * time.Millisecond
 )
 
-type quiet struct{}
+type discardLogger struct{}
 
-func (quiet) Printf(string, ...any) {}
+func (discardLogger) Printf(string, ...any) {}
 
 // zkHosts chooses the servers of a session in a fixed order. It also shortens the client's pause
 // between two rounds of attempts to zkRetry. The default of one second would be most of
 // ZooKeeper's measured failover time.
 type zkHosts struct {
-	servers        []string
-	next, attempts int
-	closed         atomic.Bool
+	servers  []string
+	next     int
+	attempts int
+	closed   atomic.Bool
 }
 
 func (*zkHosts) Init([]string) error { return nil }
@@ -50,8 +52,8 @@ func (h *zkHosts) Next() (server string, pause bool) {
 		time.Sleep(zkRetry)
 	}
 	server = h.servers[h.next%len(h.servers)]
-	h.next = h.next + 1
-	h.attempts = h.attempts + 1
+	h.next++
+	h.attempts++
 	return server, h.closed.Load()
 }
 
@@ -70,13 +72,13 @@ func openZooKeeper(ctx context.Context, c *cluster.Cluster, o Options) (Session,
 		buffer = cluster.MaxRequestBytes
 	}
 
-	conn, events, err := zk.Connect(o.Endpoints, zkTimeout, zk.WithLogger(quiet{}), zk.WithHostProvider(hosts),
+	conn, events, err := zk.Connect(o.Endpoints, zkTimeout, zk.WithLogger(discardLogger{}), zk.WithHostProvider(hosts),
 		zk.WithMaxConnBufferSize(buffer), zk.WithMaxBufferSize(buffer))
 	if err != nil {
 		return nil, fmt.Errorf("zookeeper client: %w", err)
 	}
 
-	s := zkSession{conn, c, hosts}
+	s := zkSession{Conn: conn, cluster: c, hosts: hosts}
 	context.AfterFunc(ctx, func() { _ = s.Close() })
 	for conn.State() != zk.StateHasSession {
 		if _, ok := <-events; !ok {
@@ -148,8 +150,13 @@ func (s zkSession) Prepare(ctx context.Context, keys []string, value []byte) err
 }
 
 func (s zkSession) CreateTable(_ context.Context, table string) error {
-	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: LegacyBuckets}.encode()),
-		s.ensure(zkPartitions(table), nil))
+	if err := s.ensure("/tables", nil); err != nil {
+		return err
+	}
+	if err := s.ensure(zkTable(table), record{Buckets: LegacyBuckets}.encode()); err != nil {
+		return err
+	}
+	return s.ensure(zkPartitions(table), nil)
 }
 
 func (s zkSession) Fill(ctx context.Context, table string, n int) error {
@@ -167,9 +174,9 @@ func (s zkSession) fill(ctx context.Context, table string, n int, value []byte) 
 	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(i)) }, value)
 }
 
-// table reads a table's record. It also returns the znode's version, for use in a conditional
+// readTable reads a table's record. It also returns the znode's version, for use in a conditional
 // write.
-func (s zkSession) table(table string) (record, int32, error) {
+func (s zkSession) readTable(table string) (record, int32, error) {
 	b, stat, err := s.Conn.Get(zkTable(table))
 	if err != nil {
 		return record{}, 0, err
@@ -182,7 +189,7 @@ func (s zkSession) table(table string) (record, int32, error) {
 // The request succeeds only if the table is unchanged.
 func (s zkSession) CreatePartition(_ context.Context, table, name string) error {
 	for {
-		t, version, err := s.table(table)
+		t, version, err := s.readTable(table)
 		if err != nil {
 			return err
 		}
@@ -212,7 +219,7 @@ func (s zkSession) Partition(_ context.Context, table, name string) error {
 
 func (s zkSession) Rescale(_ context.Context, table string, buckets int32) error {
 	for {
-		t, version, err := s.table(table)
+		t, version, err := s.readTable(table)
 		if err != nil {
 			return err
 		}
@@ -227,7 +234,7 @@ func (s zkSession) Rescale(_ context.Context, table string, buckets int32) error
 // table's bucket count. If a request exceeds jute.maxbuffer, the server closes the connection and
 // reports the reason only in its log.
 func (s zkSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
-	t, version, err := s.table(table)
+	t, version, err := s.readTable(table)
 	if err != nil {
 		return err
 	}
@@ -245,7 +252,8 @@ func (s zkSession) RescaleImported(ctx context.Context, table string, buckets in
 		ops = append(ops, &zk.SetDataRequest{Path: zkPartition(table, name), Data: own, Version: -1})
 	}
 
-	if _, err = s.Multi(ops...); err != nil && s.loggedTooLarge(ctx) {
+	_, err = s.Multi(ops...)
+	if err != nil && s.loggedTooLarge(ctx) {
 		return fmt.Errorf("%w: the request exceeds jute.maxbuffer", ErrRejected)
 	}
 	return err
@@ -257,7 +265,7 @@ func (s zkSession) loggedTooLarge(ctx context.Context) bool {
 		if s.cluster.Logged("Len error") {
 			return true
 		}
-		if load.Sleep(ctx, 50*time.Millisecond) != nil {
+		if platform.Sleep(ctx, 50*time.Millisecond) != nil {
 			break
 		}
 	}

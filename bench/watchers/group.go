@@ -31,7 +31,7 @@ type watcherGroup struct {
 	reached chan struct{}
 
 	mu     sync.Mutex
-	delays []time.Duration // guarded by mu
+	delays []time.Duration // protected by mu
 }
 
 // openWatchers opens n watchers. Watcher i watches the keys that start with prefix(i).
@@ -39,7 +39,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 	life, stop := context.WithCancel(ctx)
 	c := &watcherGroup{stop: stop, failed: make(chan error, 1), reached: make(chan struct{}, 1)}
 	for range (n + b.perClient - 1) / b.perClient {
-		cl, err := client.New(b.c.Endpoints())
+		cl, err := client.New(b.cluster.Endpoints())
 		if err != nil {
 			return nil, errors.Join(err, c.close())
 		}
@@ -95,22 +95,31 @@ func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 
 		for _, change := range b.Event.Changes {
 			if kv, ok := change.After.(*catalog.KeyValue); ok {
-				delays = append(delays, time.Duration(time.Now().UnixNano()-int64(binary.BigEndian.Uint64(kv.Value))))
-				if c.events.Add(1) == c.want.Load() {
-					select {
-					case c.reached <- struct{}{}:
-					default:
-					}
-				}
+				writtenNanos := int64(binary.BigEndian.Uint64(kv.Value))
+				delays = append(delays, time.Duration(time.Now().UnixNano()-writtenNanos))
+				c.countEvent()
 			}
 		}
 	}
 }
 
-// await waits until a total of n events have arrived.
-func (c *watcherGroup) await(ctx context.Context, n int64) error {
+func (c *watcherGroup) countEvent() {
+	events := c.events.Add(1)
+	if events != c.want.Load() {
+		return
+	}
+
+	select {
+	case c.reached <- struct{}{}:
+	default: // already signaled
+	}
+}
+
+// awaitEvents waits until a total of n events have arrived.
+func (c *watcherGroup) awaitEvents(ctx context.Context, n int64) error {
 	deadline := time.After(deliveryTimeout)
-	for c.want.Store(n); c.events.Load() < n; {
+	c.want.Store(n)
+	for c.events.Load() < n {
 		select {
 		case <-c.reached:
 		case err := <-c.failed:
@@ -137,8 +146,8 @@ func (c *watcherGroup) close() error {
 	return errors.Join(errs...)
 }
 
-// stamped returns a value that contains the current time.
-func stamped() []byte {
+// timestampedValue returns a value that contains the current time.
+func timestampedValue() []byte {
 	return binary.BigEndian.AppendUint64(make([]byte, 0, 8), uint64(time.Now().UnixNano()))
 }
 
@@ -153,7 +162,7 @@ func write(ctx context.Context, c *client.Client, perSecond int, d time.Duration
 		if wait := time.Until(begin.Add(time.Duration(i) * time.Second / time.Duration(perSecond))); wait > 0 {
 			time.Sleep(wait)
 		}
-		group.Go(func() { _, errs[i] = c.Do(ctx, catalog.PutKV{Key: key(i), Value: stamped()}) })
+		group.Go(func() { _, errs[i] = c.Do(ctx, catalog.PutKV{Key: key(i), Value: timestampedValue()}) })
 	}
 	group.Wait()
 	return n, errors.Join(errs...)

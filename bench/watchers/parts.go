@@ -26,8 +26,8 @@ const (
 	mib    = 1 << 20
 )
 
-// grown returns the memory growth of each node and the total growth, in MiB.
-func grown(before, after []int64) (each []int64, sum int64) {
+// memoryGrowth returns the memory growth of each node and the total growth, in MiB.
+func memoryGrowth(before, after []int64) (each []int64, sum int64) {
 	for i := range after {
 		each = append(each, (after[i]-before[i])/mib)
 		sum += each[i]
@@ -35,10 +35,10 @@ func grown(before, after []int64) (each []int64, sum int64) {
 	return each, sum
 }
 
-// The one function runs the single-watcher scenario. It measures the time between the response to a
+// measureOne runs the single-watcher scenario. It measures the time between the response to a
 // write and the delivery of the write's event, on the leader and on each follower.
-func one(ctx context.Context, b *bench) (err error) {
-	c, err := client.New(b.c.Endpoints())
+func measureOne(ctx context.Context, b *bench) (err error) {
+	c, err := client.New(b.cluster.Endpoints())
 	if err != nil {
 		return err
 	}
@@ -48,8 +48,8 @@ func one(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 
-	for _, addr := range b.c.Endpoints() {
-		after, err := b.alone(ctx, c, addr)
+	for _, addr := range b.cluster.Endpoints() {
+		after, err := b.measureDelays(ctx, c, addr)
 		if err != nil {
 			return err
 		}
@@ -64,9 +64,13 @@ func one(ctx context.Context, b *bench) (err error) {
 	return nil
 }
 
-// alone writes keys one at a time, and waits after each write until a watcher at addr receives the
+// measureDelays writes keys one at a time, and waits after each write until a watcher at addr receives the
 // event. It returns the sorted delays between each response and its event.
-func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (after []time.Duration, err error) {
+func (b *bench) measureDelays(
+	ctx context.Context,
+	writer *client.Client,
+	addr string,
+) (after []time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -99,7 +103,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	}()
 
 	for begin := time.Now(); time.Since(begin) < b.duration; {
-		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: stamped()}); err != nil {
+		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: timestampedValue()}); err != nil {
 			return nil, err
 		}
 		responded := time.Now()
@@ -114,9 +118,9 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	return after, nil
 }
 
-// The all function runs the scenario with many unfiltered watchers. Each watcher receives 100
+// measureAll runs the scenario with many unfiltered watchers. Each watcher receives 100
 // events per second.
-func all(ctx context.Context, b *bench) error {
+func measureAll(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d watchers of 100 revisions/s: all delivered, p99 < 500 ms, a server grows by < 256 MB",
 		b.watchers)
 	return b.fanOut(ctx, goal, 100, b.watchers, func(int) string { return prefix }, func(int) string {
@@ -124,9 +128,9 @@ func all(ctx context.Context, b *bench) error {
 	})
 }
 
-// filtered runs the scenario in which many watchers each watch a single key. The total write rate
+// measureFiltered runs the scenario in which many watchers each watch a single key. The total write rate
 // is 1,000 per second.
-func filtered(ctx context.Context, b *bench) error {
+func measureFiltered(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d filtered watchers at 1,000 revisions/s: all delivered", b.watchers)
 	return b.fanOut(ctx, goal, 1000, 1, func(i int) string { return fmt.Sprintf("%s%d/", prefix, i) },
 		func(i int) string { return fmt.Sprintf("%s%d/", prefix, i%b.watchers) })
@@ -136,7 +140,7 @@ func filtered(ctx context.Context, b *bench) error {
 func (b *bench) fanOut(
 	ctx context.Context, goal string, perSecond, reach int, watched, key func(int) string,
 ) (err error) {
-	writer, err := client.New(b.c.Endpoints())
+	writer, err := client.New(b.cluster.Endpoints())
 	if err != nil {
 		return err
 	}
@@ -146,7 +150,7 @@ func (b *bench) fanOut(
 		return err
 	}
 
-	before, err := b.c.Resident()
+	before, err := b.cluster.Resident()
 	if err != nil {
 		return err
 	}
@@ -157,16 +161,20 @@ func (b *bench) fanOut(
 	}
 
 	n, err := write(ctx, writer, perSecond, b.duration, key)
-	if err == nil {
-		err = c.await(ctx, int64(n)*int64(reach))
+	if err != nil {
+		return errors.Join(err, c.close())
+	}
+	if err := c.awaitEvents(ctx, int64(n)*int64(reach)); err != nil {
+		return errors.Join(err, c.close())
 	}
 
-	after, rerr := b.c.Resident()
-	if err = errors.Join(err, rerr, c.close()); err != nil {
+	after, err := b.cluster.Resident()
+	closeErr := c.close()
+	if err := errors.Join(err, closeErr); err != nil {
 		return err
 	}
 
-	each, _ := grown(before, after)
+	each, _ := memoryGrowth(before, after)
 	b.report(goal, "%d of %d events, p50 %s, p99 %s, max %s after the write started; servers grew by %v MiB",
 		len(c.delays), n*reach, round(load.Quantile(c.delays, 0.5)), round(load.Quantile(c.delays, 0.99)),
 		round(load.Quantile(c.delays, 1)), each)
@@ -175,9 +183,9 @@ func (b *bench) fanOut(
 
 func round(d time.Duration) time.Duration { return d.Round(10 * time.Microsecond) }
 
-// idle measures how much server memory is used by watchers that receive no events.
-func idle(ctx context.Context, b *bench) error {
-	before, err := b.c.Resident()
+// measureIdle measures how much server memory is used by watchers that receive no events.
+func measureIdle(ctx context.Context, b *bench) error {
+	before, err := b.cluster.Resident()
 	if err != nil {
 		return err
 	}
@@ -188,12 +196,13 @@ func idle(ctx context.Context, b *bench) error {
 	}
 
 	time.Sleep(3 * time.Second) // let the servers' garbage collectors catch up
-	after, err := b.c.Resident()
-	if err = errors.Join(err, c.close()); err != nil {
+	after, err := b.cluster.Resident()
+	closeErr := c.close()
+	if err := errors.Join(err, closeErr); err != nil {
 		return err
 	}
 
-	each, sum := grown(before, after)
+	each, sum := memoryGrowth(before, after)
 	b.report(fmt.Sprintf("%d idle watchers < 400 MB", b.idle), "%d MiB in total, by node %v", sum, each)
 	return nil
 }
@@ -202,19 +211,20 @@ func idle(ctx context.Context, b *bench) error {
 // measured.
 const pendingBytes = 10 * mib
 
-// stopped runs the stopped-watcher scenario. It measures write latency in alternating rounds. In
+// measureStopped runs the stopped-watcher scenario. It measures write latency in alternating rounds. In
 // one kind of round, the watcher keeps reading. In the other, the watcher's process is suspended.
-func stopped(ctx context.Context, b *bench) (err error) {
-	c, err := client.New(b.c.Endpoints())
+func measureStopped(ctx context.Context, b *bench) (err error) {
+	c, err := client.New(b.cluster.Endpoints())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 
-	var p99 [2][]time.Duration
+	var readingP99, stoppedP99 []time.Duration
 	for round := range 2 * b.rounds {
-		stop := (round + round/2) % 2 // the order 0, 1, 1, 0 cancels out performance drift
-		w := exec.CommandContext(ctx, b.stave, "watch", "-o", "json", "--endpoints", strings.Join(b.c.Endpoints(), ","))
+		// The order reading, stopped, stopped, reading cancels out performance drift.
+		stop := round%4 == 1 || round%4 == 2
+		w := exec.CommandContext(ctx, b.stave, "watch", "-o", "json", "--endpoints", strings.Join(b.cluster.Endpoints(), ","))
 		out, err := w.StdoutPipe()
 		if err != nil {
 			return err
@@ -223,24 +233,26 @@ func stopped(ctx context.Context, b *bench) (err error) {
 			return err
 		}
 
-		d, err := b.withWatcher(ctx, c, w, out, stop == 1)
+		d, err := b.withWatcher(ctx, c, w, out, stop)
 		_ = w.Process.Kill() // the process may have exited already
 		_ = w.Wait()         // as above
 		if err != nil {
 			return err
 		}
-		p99[stop] = append(p99[stop], d)
+		if stop {
+			stoppedP99 = append(stoppedP99, d)
+		} else {
+			readingP99 = append(readingP99, d)
+		}
 	}
 
-	for i := range p99 {
-		slices.Sort(p99[i])
-	}
-
-	reads := load.Quantile(p99[0], 0.5)
-	stops := load.Quantile(p99[1], 0.5)
+	slices.Sort(readingP99)
+	slices.Sort(stoppedP99)
+	reads := load.Quantile(readingP99, 0.5)
+	stops := load.Quantile(stoppedP99, 0.5)
 	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %",
 		"%+.0f %%: median p99 %s with a reading watcher, %s with a stopped one, %d rounds of each: %v and %v",
-		100*(float64(stops)/float64(reads)-1), round(reads), round(stops), b.rounds, p99[0], p99[1])
+		100*(float64(stops)/float64(reads)-1), round(reads), round(stops), b.rounds, readingP99, stoppedP99)
 	return nil
 }
 

@@ -12,11 +12,11 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// rounds runs a closed loop: it writes one key and waits until all watchers have received the
+// measureRounds runs a closed loop: it writes one key and waits until all watchers have received the
 // event. It reports the throughput, and the CPU time that the watchers and the servers use per
 // delivery.
-func rounds(ctx context.Context, b *bench) (err error) {
-	writer, err := client.New(b.c.Endpoints())
+func measureRounds(ctx context.Context, b *bench) (err error) {
+	writer, err := client.New(b.cluster.Endpoints())
 	if err != nil {
 		return err
 	}
@@ -35,10 +35,10 @@ func rounds(ctx context.Context, b *bench) (err error) {
 
 	res := load.Run(ctx, load.Options{Callers: 1, Duration: b.duration}, func(ctx context.Context, _, _ int) error {
 		want := c.events.Load() + int64(b.watchers)
-		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: stamped()}); err != nil {
+		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: timestampedValue()}); err != nil {
 			return err
 		}
-		return c.await(ctx, want)
+		return c.awaitEvents(ctx, want)
 	})
 
 	ownAfter, serversAfter, err := b.cpuTime()
@@ -59,7 +59,7 @@ func (b *bench) cpuTime() (own, servers time.Duration, err error) {
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		return 0, 0, err
 	}
-	each, err := b.c.CPUTime()
+	each, err := b.cluster.CPUTime()
 	for _, d := range each {
 		servers += d
 	}

@@ -24,10 +24,10 @@ const (
 	windowBytes  = 64 << 10
 )
 
-// unread runs the scenario in which watches are never read, and measures the memory usage of one
+// measureUnread runs the scenario in which watches are never read, and measures the memory usage of one
 // node.
-func unread(ctx context.Context, b *bench) (err error) {
-	addr := b.c.Endpoints()[0]
+func measureUnread(ctx context.Context, b *bench) (err error) {
+	addr := b.cluster.Endpoints()[0]
 	writer, err := client.New([]string{addr})
 	if err != nil {
 		return err
@@ -39,7 +39,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 
-	before, err := b.c.Resident()
+	before, err := b.cluster.Resident()
 	if err != nil {
 		return err
 	}
@@ -76,11 +76,11 @@ func unread(ctx context.Context, b *bench) (err error) {
 		if err != nil {
 			return err
 		}
-		after, err := b.c.Resident()
+		after, err := b.cluster.Resident()
 		if err != nil {
 			return err
 		}
-		_, sum := grown(before, after)
+		_, sum := memoryGrowth(before, after)
 		b.report(fmt.Sprintf("%d watches that are never read", b.idle),
 			"the server grew by %d MiB after %s more, %.1f MB/s of events", sum, d, rate)
 	}

@@ -23,10 +23,11 @@ import (
 
 // scale sets the size of the measurements.
 type scale struct {
-	watchers, idle int
-	perClient      int // number of watchers that share one client, and therefore one stream
-	duration       time.Duration
-	rounds         int
+	watchers  int
+	idle      int
+	perClient int // number of watchers that share one client, and therefore one stream
+	duration  time.Duration
+	rounds    int
 }
 
 // part is one scenario, which runs on its own cluster.
@@ -37,20 +38,20 @@ type part struct {
 }
 
 var parts = []part{
-	{"one", 3, one},
-	{"all", 3, all},
-	{"filtered", 3, filtered},
-	{"rounds", 3, rounds},
-	{"idle", 3, idle},
-	{"unread", 1, unread},
-	{"stopped", 3, stopped},
+	{name: "one", voters: 3, run: measureOne},
+	{name: "all", voters: 3, run: measureAll},
+	{name: "filtered", voters: 3, run: measureFiltered},
+	{name: "rounds", voters: 3, run: measureRounds},
+	{name: "idle", voters: 3, run: measureIdle},
+	{name: "unread", voters: 1, run: measureUnread},
+	{name: "stopped", voters: 3, run: measureStopped},
 }
 
 // bench is the environment of a scenario.
 type bench struct {
 	scale
-	c     *cluster.Cluster
-	stave string // path of the binary
+	cluster *cluster.Cluster
+	stave   string // path of the binary
 }
 
 // report prints one line of the table.
@@ -123,5 +124,5 @@ func measure(ctx context.Context, p part, program, dir string, s scale) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	return p.run(ctx, &bench{scale: s, c: c, stave: program})
+	return p.run(ctx, &bench{scale: s, cluster: c, stave: program})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// write measures durable writes. The bare group has no keys, and thus no target.Session.
-func write(ctx context.Context, t *trial) error {
+// measureWrites measures durable writes. The bare group has no keys, and thus no target.Session.
+func measureWrites(ctx context.Context, t *trial) error {
 	if t.system() != cluster.Bare {
 		return calls(put, false)(ctx, t)
 	}
@@ -33,8 +33,10 @@ func write(ctx context.Context, t *trial) error {
 // dial opens a connection that is closed when ctx is done.
 func dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-	if err == nil {
-		context.AfterFunc(ctx, func() { _ = c.Close() })
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+
+	context.AfterFunc(ctx, func() { _ = c.Close() })
+	return c, nil
 }

@@ -25,21 +25,21 @@ var (
 	value = bytes.Repeat([]byte("v"), target.RecordBytes)
 )
 
-// pick returns the key for the nth call of a caller, so that calls are spread over all keys.
-func pick(caller, n int) string { return keys[(caller*61+n)%len(keys)] }
+// pickKey returns the key for the nth call of a caller, so that calls are spread over all keys.
+func pickKey(caller, n int) string { return keys[(caller*61+n)%len(keys)] }
 
 // operation is one call on one key.
 type operation func(ctx context.Context, s target.Session, key string) error
 
 func put(ctx context.Context, s target.Session, key string) error { return s.Put(ctx, key, value) }
 
-func get(ctx context.Context, s target.Session, key string) error { return check(s.Get(ctx, key)) }
+func get(ctx context.Context, s target.Session, key string) error { return checkValue(s.Get(ctx, key)) }
 
 func getStale(ctx context.Context, s target.Session, key string) error {
-	return check(s.GetStale(ctx, key))
+	return checkValue(s.GetStale(ctx, key))
 }
 
-func check(got []byte, err error) error {
+func checkValue(got []byte, err error) error {
 	if err == nil && !bytes.Equal(got, value) {
 		return fmt.Errorf("read %q, want %q", got, value)
 	}
@@ -49,7 +49,7 @@ func check(got []byte, err error) error {
 // on returns a load that distributes the callers over the sessions.
 func (op operation) on(sessions ...target.Session) load.Op {
 	return func(ctx context.Context, caller, n int) error {
-		return op(ctx, sessions[caller%len(sessions)], pick(caller, n))
+		return op(ctx, sessions[caller%len(sessions)], pickKey(caller, n))
 	}
 }
 
@@ -118,30 +118,31 @@ func (t *trial) writeAtRate(ctx context.Context, s target.Session, more func(n i
 	return load.Paced(ctx, time.Second/time.Duration(t.Scale.Rate), more, func(ctx context.Context, _, n int) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		return put(ctx, s, pick(0, n))
+		return put(ctx, s, pickKey(0, n))
 	})
 }
 
-// lasting returns a condition for writeAtRate that holds for the given duration.
-func (t *trial) lasting(d time.Duration) func(n int) bool {
+// whileWithin returns a condition for writeAtRate that holds for the given duration.
+func (t *trial) whileWithin(d time.Duration) func(n int) bool {
 	return func(n int) bool { return float64(n) < d.Seconds()*float64(t.Scale.Rate) }
 }
 
-// latency measures write latency at a fixed rate. It runs for two windows, because measuring tail
+// measureLatency measures write latency at a fixed rate. It runs for two windows, because measuring tail
 // latency requires more calls than measuring throughput.
-func latency(ctx context.Context, t *trial) error {
+func measureLatency(ctx context.Context, t *trial) error {
 	t.key.Size = t.Scale.Rate
-	s, err := t.open(ctx, t.direct())
+	s, err := t.open(ctx, t.directOptions())
 	if err != nil {
 		return err
 	}
-	if _, err := t.writeAtRate(ctx, s, t.lasting(t.Scale.Warmup)); err != nil {
+	if _, err := t.writeAtRate(ctx, s, t.whileWithin(t.Scale.Warmup)); err != nil {
 		return err
 	}
 
 	stop := t.profile(ctx, 2*t.Scale.Window)
-	res, err := t.writeAtRate(ctx, s, t.lasting(2*t.Scale.Window))
-	if err := errors.Join(err, stop()); err != nil {
+	res, err := t.writeAtRate(ctx, s, t.whileWithin(2*t.Scale.Window))
+	profileErr := stop()
+	if err := errors.Join(err, profileErr); err != nil {
 		return err
 	}
 	return t.addLatencies(res)

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // These constants set the timing of the failover workloads. Writes start at a fixed rate without
@@ -30,12 +31,12 @@ type acks struct {
 	list []ack
 }
 
-type ack struct{ started, at time.Time }
+type ack struct{ started, finished time.Time }
 
 func (a *acks) add(started time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.list = append(a.list, ack{started, time.Now()})
+	a.list = append(a.list, ack{started: started, finished: time.Now()})
 }
 
 // startedAfter counts the acknowledged writes that started after t. Unlike a late acknowledgment
@@ -51,14 +52,14 @@ func (a *acks) startedAfter(t time.Time) (n int) {
 	return n
 }
 
-// gap returns the longest interval between two consecutive acknowledgments, considering only
+// longestGap returns the longest interval between two consecutive acknowledgments, considering only
 // intervals that end after t.
-func (a *acks) gap(t time.Time) (longest time.Duration) {
+func (a *acks) longestGap(t time.Time) (longest time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for i := 1; i < len(a.list); i++ {
-		if a.list[i].at.After(t) {
-			longest = max(longest, a.list[i].at.Sub(a.list[i-1].at))
+		if a.list[i].finished.After(t) {
+			longest = max(longest, a.list[i].finished.Sub(a.list[i-1].finished))
 		}
 	}
 	return longest
@@ -68,8 +69,8 @@ func (a *acks) gap(t time.Time) (longest time.Duration) {
 // recovered does not hide the outage of another.
 type clientAcks []acks
 
-// steadySince reports whether every client has steadyWrites acknowledged writes that started after t.
-func (c clientAcks) steadySince(t time.Time) bool {
+// isSteadySince reports whether every client has steadyWrites acknowledged writes that started after t.
+func (c clientAcks) isSteadySince(t time.Time) bool {
 	for i := range c {
 		if c[i].startedAfter(t) < steadyWrites {
 			return false
@@ -78,10 +79,10 @@ func (c clientAcks) steadySince(t time.Time) bool {
 	return true
 }
 
-// gap returns the longest gap of any client.
-func (c clientAcks) gap(t time.Time) (longest time.Duration) {
+// longestGap returns the longest gap of any client.
+func (c clientAcks) longestGap(t time.Time) (longest time.Duration) {
 	for i := range c {
-		longest = max(longest, c[i].gap(t))
+		longest = max(longest, c[i].longestGap(t))
 	}
 	return longest
 }
@@ -90,23 +91,23 @@ func (c clientAcks) gap(t time.Time) (longest time.Duration) {
 type fault func(ctx context.Context, leader int) (end func() error, err error)
 
 func killLeader(ctx context.Context, t *trial) error {
-	return t.failovers(ctx, func(_ context.Context, leader int) (func() error, error) {
+	return t.measureFailovers(ctx, func(_ context.Context, leader int) (func() error, error) {
 		t.cluster.Kill(leader)
 		return func() error { return nil }, nil
 	})
 }
 
 func silenceLeader(ctx context.Context, t *trial) error {
-	return t.failovers(ctx, func(ctx context.Context, leader int) (func() error, error) {
+	return t.measureFailovers(ctx, func(ctx context.Context, leader int) (func() error, error) {
 		return t.cluster.Silence(ctx, leader)
 	})
 }
 
-func (t *trial) failovers(ctx context.Context, f fault) error {
+func (t *trial) measureFailovers(ctx context.Context, f fault) error {
 	if err := t.start(ctx, cluster.Tuning{}); err != nil {
 		return err
 	}
-	if err := t.warmUp(ctx, t.warmup(t.system())/8); err != nil {
+	if err := t.warmUp(ctx, t.warmupDuration(t.system())/8); err != nil {
 		return err
 	}
 
@@ -115,16 +116,16 @@ func (t *trial) failovers(ctx context.Context, f fault) error {
 		if err := t.cluster.Run(ctx); err != nil {
 			return errors.Join(errs, err)
 		}
-		if err := t.failover(ctx, f); err != nil {
+		if err := t.measureFailover(ctx, f); err != nil {
 			errs = errors.Join(errs, fmt.Errorf("round %d: %w", round+1, err))
 		}
 	}
 	return errs
 }
 
-// failover injects a fault while one client per server is writing, and records the longest gap
+// measureFailover injects a fault while one client per server is writing, and records the longest gap
 // between two acknowledgments to the same client.
-func (t *trial) failover(ctx context.Context, f fault) (err error) {
+func (t *trial) measureFailover(ctx context.Context, f fault) (err error) {
 	var writer sync.WaitGroup
 	defer writer.Wait()
 
@@ -148,17 +149,19 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 			defer cancel()
 			client := n % len(sessions)
 			started := time.Now()
-			err := put(ctx, sessions[client], pick(0, n))
-			if err == nil {
-				a[client].add(started)
+			err := put(ctx, sessions[client], pickKey(0, n))
+			if err != nil {
+				return err
 			}
-			return err
+
+			a[client].add(started)
+			return nil
 		})
 	})
 
 	awaitWrites := func(when string) error {
-		for since := time.Now(); !a.steadySince(since); {
-			if err := load.Sleep(ctx, 20*time.Millisecond); err != nil {
+		for since := time.Now(); !a.isSteadySince(since); {
+			if err := platform.Sleep(ctx, 20*time.Millisecond); err != nil {
 				return fmt.Errorf("no steady writes %s the fault: %w", when, err)
 			}
 		}
@@ -179,8 +182,10 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 	if err != nil {
 		return err
 	}
-	if err = awaitWrites("after"); err == nil {
-		t.add(report.Millis, millis(a.gap(failed)))
+	if err := awaitWrites("after"); err != nil {
+		return errors.Join(err, end())
 	}
-	return errors.Join(err, end())
+
+	t.add(report.Millis, millis(a.longestGap(failed)))
+	return end()
 }

@@ -23,7 +23,7 @@ func (c *countdown) expect(n int) <-chan struct{} {
 	return c.all
 }
 
-func (c *countdown) seen() {
+func (c *countdown) countDelivery() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.left--
@@ -42,7 +42,7 @@ func fanOut(shared bool) func(context.Context, *trial) error {
 			clients = 1
 		}
 
-		writer, err := t.open(ctx, t.direct())
+		writer, err := t.open(ctx, t.directOptions())
 		if err != nil {
 			return err
 		}
@@ -62,13 +62,13 @@ func fanOut(shared bool) func(context.Context, *trial) error {
 		all := c.expect(watches)
 		for i := range watches {
 			group.Go(func() {
-				if err := sessions[i%clients].Watch(ctx, keys[0], c.seen); err != nil {
+				if err := sessions[i%clients].Watch(ctx, keys[0], c.countDelivery); err != nil {
 					stop(fmt.Errorf("watch: %w", err))
 				}
 			})
 		}
 
-		if err := await(ctx, all); err != nil {
+		if err := awaitDeliveries(ctx, all); err != nil {
 			return err
 		}
 
@@ -77,12 +77,12 @@ func fanOut(shared bool) func(context.Context, *trial) error {
 			if err := put(ctx, writer, keys[0]); err != nil {
 				return err
 			}
-			return await(ctx, all)
+			return awaitDeliveries(ctx, all)
 		})
 	}
 }
 
-func await(ctx context.Context, all <-chan struct{}) error {
+func awaitDeliveries(ctx context.Context, all <-chan struct{}) error {
 	select {
 	case <-all:
 		return nil

@@ -16,10 +16,10 @@ import (
 // floorFileBytes is the size of the file that the floor workload overwrites.
 const floorFileBytes = 4 << 20
 
-// floor measures the minimum latency of a replicated durable write on this machine: a round trip
+// measureFloor measures the minimum latency of a replicated durable write on this machine: a round trip
 // from the client to the leader, one from the leader to a follower, and one fdatasync. It also
 // measures the parts. The file is written in advance, so that a sync does not have to update metadata.
-func floor(ctx context.Context, t *trial) error {
+func measureFloor(ctx context.Context, t *trial) error {
 	f, err := os.CreateTemp(t.Dir, "bench-floor-")
 	if err != nil {
 		return err
@@ -41,21 +41,23 @@ func floor(ctx context.Context, t *trial) error {
 	var offset int64
 	fsync := func() error {
 		offset = (offset + int64(len(value))) % (floorFileBytes - int64(len(value)))
-		_, err := f.WriteAt(value, offset)
-		return errors.Join(err, syscall.Fdatasync(int(f.Fd())))
+		if _, err := f.WriteAt(value, offset); err != nil {
+			return err
+		}
+		return syscall.Fdatasync(int(f.Fd()))
 	}
 
-	roundTrip, err := t.remote(func() error { return nil })
+	roundTrip, err := t.serveOverLoopback(func() error { return nil })
 	if err != nil {
 		return err
 	}
 
-	follower, err := t.remote(fsync)
+	follower, err := t.serveOverLoopback(fsync)
 	if err != nil {
 		return err
 	}
 
-	leader, err := t.remote(follower)
+	leader, err := t.serveOverLoopback(follower)
 	if err != nil {
 		return err
 	}
@@ -74,9 +76,9 @@ func floor(ctx context.Context, t *trial) error {
 	return nil
 }
 
-// remote returns a function that calls f through a loopback connection, with one value as the
+// serveOverLoopback returns a function that calls f through a loopback connection, with one value as the
 // request and as the response.
-func (t *trial) remote(f func() error) (call func() error, err error) {
+func (t *trial) serveOverLoopback(f func() error) (call func() error, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
@@ -96,16 +98,8 @@ func (t *trial) remote(f func() error) (call func() error, err error) {
 	var group sync.WaitGroup
 	var failed error
 	group.Go(func() {
-		for request := make([]byte, len(value)); failed == nil; {
-			if _, err := io.ReadFull(server, request); err != nil {
-				break // the client has closed the connection
-			}
-			failed = f()
-			if failed == nil {
-				_, failed = server.Write(request)
-			}
-		}
-		failed = errors.Join(failed, server.Close())
+		err := serveCalls(server, f)
+		failed = errors.Join(err, server.Close())
 	})
 
 	t.cleanups = append(t.cleanups, func() error {
@@ -121,4 +115,20 @@ func (t *trial) remote(f func() error) (call func() error, err error) {
 		_, err := io.ReadFull(client, response)
 		return err
 	}, nil
+}
+
+// serveCalls calls f for each request, and echoes the request as the response.
+func serveCalls(conn net.Conn, f func() error) error {
+	request := make([]byte, len(value))
+	for {
+		if _, err := io.ReadFull(conn, request); err != nil {
+			return nil // the client has closed the connection
+		}
+		if err := f(); err != nil {
+			return err
+		}
+		if _, err := conn.Write(request); err != nil {
+			return err
+		}
+	}
 }

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
-	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
-func idle(ctx context.Context, t *trial) error {
+func measureIdle(ctx context.Context, t *trial) error {
 	if err := t.start(ctx, cluster.Tuning{}); err != nil {
 		return err
 	}
@@ -21,7 +21,7 @@ func idle(ctx context.Context, t *trial) error {
 
 // addMemory records the resident memory of each node after an idle period.
 func (t *trial) addMemory(ctx context.Context, metric string) error {
-	if err := load.Sleep(ctx, t.Scale.Settle); err != nil {
+	if err := platform.Sleep(ctx, t.Scale.Settle); err != nil {
 		return err
 	}
 	return t.addBytes(metric, t.cluster.Resident)
@@ -38,14 +38,14 @@ func (t *trial) addBytes(metric string, read func() ([]int64, error)) error {
 
 const millionTable = "large"
 
-// million loads the partitions once, and then measures memory, write latency during snapshots, and
+// measureMillion loads the partitions once, and then measures memory, write latency during snapshots, and
 // restarts.
-func million(ctx context.Context, t *trial) error {
+func measureMillion(ctx context.Context, t *trial) error {
 	t.key.Size = t.Scale.Partitions
 	if err := t.start(ctx, cluster.Tuning{LargeHeap: true, SnapshotEvery: t.Scale.SnapshotEvery}); err != nil {
 		return err
 	}
-	if err := t.warmUp(ctx, t.warmup(t.system())/4); err != nil {
+	if err := t.warmUp(ctx, t.warmupDuration(t.system())/4); err != nil {
 		return err
 	}
 
@@ -54,18 +54,24 @@ func million(ctx context.Context, t *trial) error {
 		return fmt.Errorf("load partitions: %w", err)
 	}
 
-	errs := []error{t.addMemory(ctx, report.Resident)}
+	// A failed measurement does not prevent the following ones.
+	errs := t.addMemory(ctx, report.Resident)
 	for range t.Reps {
-		errs = append(errs, t.withSession(ctx, func(s target.Session) error { return t.duringSnapshots(ctx, s) }))
+		err := t.withSession(ctx, func(s target.Session) error { return t.measureDuringSnapshots(ctx, s) })
+		errs = errors.Join(errs, err)
 	}
 
-	errs = append(errs, t.addBytes(report.Peak, t.cluster.PeakResident))
+	err = t.addBytes(report.Peak, t.cluster.PeakResident)
+	errs = errors.Join(errs, err)
+
 	for range t.Reps {
 		if err := t.restart(ctx); err != nil {
-			return errors.Join(append(errs, fmt.Errorf("restart: %w", err))...)
+			return errors.Join(errs, fmt.Errorf("restart: %w", err))
 		}
 	}
-	return errors.Join(append(errs, t.addMemory(ctx, report.Restarted))...)
+
+	err = t.addMemory(ctx, report.Restarted)
+	return errors.Join(errs, err)
 }
 
 // withSession calls f with a new session on the current leader.
@@ -74,11 +80,12 @@ func (t *trial) withSession(ctx context.Context, f func(target.Session) error) (
 	if err != nil {
 		return err
 	}
-	s, err := target.Open(ctx, t.cluster, t.direct())
+	s, err := target.Open(ctx, t.cluster, t.directOptions())
 	if err != nil {
 		return err
 	}
-	return errors.Join(f(s), s.Close())
+	err = f(s)
+	return errors.Join(err, s.Close())
 }
 
 // restart measures the time from starting all stopped nodes until each of them is ready.
@@ -93,10 +100,12 @@ func (t *trial) restart(ctx context.Context) error {
 	err := t.withSession(ctx, func(s target.Session) error {
 		return s.Partition(ctx, millionTable, target.PartitionName(t.key.Size-1))
 	})
-	if err == nil {
-		t.add(report.Restart, millis(took))
+	if err != nil {
+		return err
 	}
-	return err
+
+	t.add(report.Restart, millis(took))
+	return nil
 }
 
 const (
@@ -107,9 +116,9 @@ const (
 	snapshotTimeout = time.Minute
 )
 
-// duringSnapshots measures write latency at a fixed rate. It writes at least Scale.SnapshotEvery
+// measureDuringSnapshots measures write latency at a fixed rate. It writes at least Scale.SnapshotEvery
 // times, and continues until every node has written a whole snapshot.
-func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
+func (t *trial) measureDuringSnapshots(ctx context.Context, s target.Session) error {
 	if err := put(ctx, s, keys[0]); err != nil { // connect
 		return err
 	}
@@ -122,7 +131,7 @@ func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for !verified && load.Sleep(wait, snapshotPoll) == nil {
+		for !verified && platform.Sleep(wait, snapshotPoll) == nil {
 			verified = allSnapshotted(before, t.cluster.Snapshots(), time.Now())
 		}
 	}()
@@ -138,11 +147,11 @@ func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
 
 	cancel()
 	<-done
-	if err == nil && !verified {
-		err = fmt.Errorf("not every node wrote a snapshot within %s", snapshotTimeout)
-	}
 	if err != nil {
 		return err
+	}
+	if !verified {
+		return fmt.Errorf("not every node wrote a snapshot within %s", snapshotTimeout)
 	}
 	return t.addLatencies(res)
 }
@@ -153,7 +162,10 @@ func allSnapshotted(before, after []map[string]time.Time, now time.Time) bool {
 		found := false
 		for path, modified := range files {
 			_, old := before[i][path]
-			found = found || !old && now.Sub(modified) >= snapshotIdle
+			complete := now.Sub(modified) >= snapshotIdle
+			if complete && !old {
+				found = true
+			}
 		}
 		if !found {
 			return false

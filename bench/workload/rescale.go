@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
-	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // rescalePause is the pause between the rescales that compete with partition creation.
@@ -18,7 +18,7 @@ const rescalePause = 100 * time.Millisecond
 // createDuringRescales measures partition creation while another client rescales the table.
 func createDuringRescales(ctx context.Context, t *trial) error {
 	table := fmt.Sprintf("t%d_%d%s", t.key.Size, t.rep, t.key.Topology)
-	rescaler, err := t.open(ctx, t.direct())
+	rescaler, err := t.open(ctx, t.directOptions())
 	if err != nil {
 		return err
 	}
@@ -43,11 +43,13 @@ func (t *trial) keepRescaling(ctx context.Context, rescale func(buckets int32) e
 	life, stop := context.WithCancel(ctx)
 	rescaled := make(chan error, 1)
 	go func() {
-		var err error
-		for n := 0; err == nil && load.Sleep(life, rescalePause) == nil; n++ {
-			err = rescale(int32(5 + n%64))
+		defer close(rescaled)
+		for n := 0; platform.Sleep(life, rescalePause) == nil; n++ {
+			if err := rescale(int32(5 + n%64)); err != nil {
+				rescaled <- err
+				return
+			}
 		}
-		rescaled <- err
 	}()
 
 	t.cleanups = append(t.cleanups, func() error {
@@ -68,7 +70,7 @@ func rescale(raised bool) func(context.Context, *trial) error {
 			return err
 		}
 
-		o := t.direct()
+		o := t.directOptions()
 		o.Large = true
 		s, err := t.open(ctx, o)
 		if err != nil {
@@ -78,14 +80,17 @@ func rescale(raised bool) func(context.Context, *trial) error {
 			return err
 		}
 
-		for n, end := 0, time.Now().Add(t.warmup(t.system())/4); time.Now().Before(end); n++ {
+		end := time.Now().Add(t.warmupDuration(t.system()) / 4)
+		for n := 0; time.Now().Before(end); n++ {
 			if err := s.RescaleImported(ctx, "warmup", int32(5+n%64)); err != nil {
 				return fmt.Errorf("warm-up: %w", err)
 			}
 		}
 
 		var rejected error
-		for _, t.key.Size = range t.Scale.RescaleSizes {
+		for _, size := range t.Scale.RescaleSizes {
+			t.key.Size = size
+			// After a rejection, the larger sizes count as rejected without an attempt.
 			if rejected == nil {
 				if err := t.rescaleTables(ctx, s); errors.Is(err, target.ErrRejected) {
 					rejected = err
@@ -117,7 +122,7 @@ func (t *trial) rescaleTables(ctx context.Context, s target.Session) error {
 			return err
 		}
 
-		if err := load.Sleep(ctx, t.Scale.Warmup/2); err != nil { // followers catch up
+		if err := platform.Sleep(ctx, t.Scale.Warmup/2); err != nil { // followers catch up
 			return err
 		}
 

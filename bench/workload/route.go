@@ -19,9 +19,11 @@ import (
 )
 
 const (
-	routedTable, routedBuckets = "bench.rows", 16
+	routedTable   = "bench.rows"
+	routedBuckets = 16
 	// Each call of a routing workload routes routedRows rows to the livePartitions newest partitions.
-	routedRows, livePartitions = 10_000, 8
+	routedRows     = 10_000
+	livePartitions = 8
 )
 
 // startTable starts a cluster with tablet servers, and creates routedTable. It returns a client and
@@ -47,19 +49,22 @@ func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []str
 		return nil, nil, err
 	}
 
-	return c, tablets, c.CreateTable(ctx, routedTable, client.TableSpec{
+	err = c.CreateTable(ctx, routedTable, client.TableSpec{
 		Columns:       []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "day", Type: "STRING"}},
 		PartitionKeys: []string{"day"}, BucketKeys: []string{"id"},
 		Buckets: routedBuckets, ReplicationFactor: target.Replicas,
 	})
+	return c, tablets, err
 }
 
 func (t *trial) newClient() (*client.Client, error) {
 	c, err := client.New(t.cluster.Endpoints())
-	if err == nil {
-		t.cleanups = append(t.cleanups, c.Close)
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+
+	t.cleanups = append(t.cleanups, c.Close)
+	return c, nil
 }
 
 // startTablet starts a tablet server that checks requests, but stores nothing.
@@ -81,7 +86,11 @@ func (t *trial) startTablet(ctx context.Context, id catalog.ServerID) (addr stri
 
 	var group sync.WaitGroup
 	group.Go(func() {
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return // closed by the cleanup
+			}
 			group.Go(func() { serveChecks(s, conn) })
 		}
 	})
@@ -97,16 +106,20 @@ func (t *trial) startTablet(ctx context.Context, id catalog.ServerID) (addr stri
 func serveChecks(s *tablet.Server, conn net.Conn) {
 	defer conn.Close() //nolint:errcheck // the client has disconnected
 	for in := bufio.NewScanner(conn); in.Scan(); {
-		req, err := routing.ParseRequest(in.Text())
-		if err == nil {
-			err = s.Check(req)
-		}
 		response := ""
-		if err != nil {
+		if err := checkRequest(s, in.Text()); err != nil {
 			response = routing.FormatError(err)
 		}
 		fmt.Fprintln(conn, response)
 	}
+}
+
+func checkRequest(s *tablet.Server, line string) error {
+	req, err := routing.ParseRequest(line)
+	if err != nil {
+		return err
+	}
+	return s.Check(req)
 }
 
 // routeFunc routes one row, and creates its partition if necessary.

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/bench/target"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -46,9 +47,10 @@ func (w *rowWriter) open(ctx context.Context, endpoints, tablets []string) (err 
 		}
 	}
 	w.client, err = client.New(endpoints)
-	if err == nil {
-		w.router, err = w.client.OpenRouter(ctx, routedTable)
+	if err != nil {
+		return err
 	}
+	w.router, err = w.client.OpenRouter(ctx, routedTable)
 	return err
 }
 
@@ -71,8 +73,8 @@ func (w *rowWriter) write(ctx context.Context, id, day int) error {
 	}, client.CreatePartition())
 }
 
-// rush measures how long it takes until many routers have written to the same new partition.
-func rush(ctx context.Context, t *trial) error {
+// measureRush measures how long it takes until many routers have written to the same new partition.
+func measureRush(ctx context.Context, t *trial) error {
 	admin, tablets, err := t.startTable(ctx)
 	if err != nil {
 		return err
@@ -113,9 +115,12 @@ func (t *trial) rushDay(ctx context.Context, tablets []string, day int) error {
 		}
 		return writers[i].write(ctx, i, 0)
 	})
+	if err != nil {
+		return err
+	}
 
 	runtime.GC()
-	if err := errors.Join(err, load.Sleep(ctx, t.Scale.Warmup)); err != nil {
+	if err := platform.Sleep(ctx, t.Scale.Warmup); err != nil {
 		return err
 	}
 	return t.measureRush(ctx, writers, day)
@@ -131,7 +136,8 @@ func (t *trial) measureRush(ctx context.Context, writers []rowWriter, day int) e
 
 	took := time.Since(begin)
 	after, errAfter := t.rushTotals(ctx)
-	if err := errors.Join(errBefore, err, errAfter, stop()); err != nil {
+	errProfile := stop()
+	if err := errors.Join(errBefore, err, errAfter, errProfile); err != nil {
 		return err
 	}
 

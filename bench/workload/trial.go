@@ -37,7 +37,7 @@ func (t *trial) system() cluster.Kind {
 	return k
 }
 
-func (t *trial) do(ctx context.Context, w Workload) (err error) {
+func (t *trial) run(ctx context.Context, w Workload) (err error) {
 	if w.stage != alone && t.key.System != report.NoSystem {
 		t.cluster, err = t.sharedCluster(ctx, t.key.System)
 		if err != nil {
@@ -59,7 +59,8 @@ func (t *trial) do(ctx context.Context, w Workload) (err error) {
 
 	runtime.GC() // the load generator starts each trial with the same heap
 	t.awaitQuiet(ctx)
-	return errors.Join(w.run(ctx, t), t.cleanUp())
+	err = w.run(ctx, t)
+	return errors.Join(err, t.cleanUp())
 }
 
 func (t *trial) cleanUp() (err error) {
@@ -89,23 +90,25 @@ const callersPerClient = 64
 // open opens a session that lasts until the trial has finished.
 func (t *trial) open(ctx context.Context, o target.Options) (target.Session, error) {
 	s, err := target.Open(ctx, t.cluster, o)
-	if err == nil {
-		t.cleanups = append(t.cleanups, s.Close)
+	if err != nil {
+		return nil, err
 	}
-	return s, err
+
+	t.cleanups = append(t.cleanups, s.Close)
+	return s, nil
 }
 
-// direct returns the options of a client that sends its writes straight to the leader.
-func (t *trial) direct() target.Options {
+// directOptions returns the options of a client that sends its writes straight to the leader.
+func (t *trial) directOptions() target.Options {
 	if t.cluster.Kind == cluster.Stave {
 		return target.Options{}
 	}
 	return target.Options{Endpoints: t.cluster.Endpoints()[t.leader : t.leader+1]}
 }
 
-// nth returns the options of the nth of several clients that know all endpoints. ZooKeeper sessions
+// spreadOptions returns the options of the nth of several clients that know all endpoints. ZooKeeper sessions
 // are distributed evenly over the servers, starting with a follower.
-func (t *trial) nth(n int) target.Options {
+func (t *trial) spreadOptions(n int) target.Options {
 	all := t.cluster.Endpoints()
 	first := (t.leader + 1 + n) % len(all)
 	return target.Options{Endpoints: slices.Concat(all[first:], all[:first])}
@@ -127,13 +130,15 @@ func (t *trial) openSpread(ctx context.Context, n int) ([]target.Session, error)
 		})
 	})
 
-	return sessions, each(ctx, func(i int) error {
-		s, err := target.Open(ctx, t.cluster, t.nth(i))
-		if err == nil {
-			sessions[i] = s
+	err := each(ctx, func(i int) error {
+		s, err := target.Open(ctx, t.cluster, t.spreadOptions(i))
+		if err != nil {
+			return err
 		}
-		return err
+		sessions[i] = s
+		return nil
 	})
+	return sessions, err
 }
 
 // openTopology opens the sessions that the callers share in the trial's client topology.
@@ -141,7 +146,7 @@ func (t *trial) openTopology(ctx context.Context, unbatched bool) ([]target.Sess
 	if t.key.Topology == report.Spread {
 		return t.openSpread(ctx, (t.key.Size+callersPerClient-1)/callersPerClient)
 	}
-	o := t.direct()
+	o := t.directOptions()
 	o.Unbatched = unbatched
 	s, err := t.open(ctx, o)
 	return []target.Session{s}, err
@@ -233,7 +238,7 @@ func (t *trial) cpuTimes() (times []time.Duration, err error) {
 // profile starts CPU profiles of the load generator, Stave's leader and one follower, if profiles
 // were requested. The returned function saves them, and replaces those of earlier repetitions.
 func (t *trial) profile(ctx context.Context, d time.Duration) (stop func() error) {
-	if t.ProfileDir == "" || t.system() != cluster.Stave && t.system() != cluster.Listener {
+	if t.ProfileDir == "" || !t.system().IsStave() {
 		return func() error { return nil }
 	}
 
@@ -242,17 +247,19 @@ func (t *trial) profile(ctx context.Context, d time.Duration) (stop func() error
 	}
 	nodes := map[string]int{}
 	if t.cluster != nil {
-		nodes["leader"], nodes["follower"] = t.leader, (t.leader+1)%len(t.cluster.Endpoints())
+		nodes["leader"] = t.leader
+		nodes["follower"] = (t.leader + 1) % len(t.cluster.Endpoints())
 	}
 
 	errs := make(chan error, len(nodes))
 	for role, i := range nodes {
 		go func() {
 			b, err := t.cluster.Profile(ctx, i, d)
-			if err == nil {
-				err = save(role, b)
+			if err != nil {
+				errs <- err
+				return
 			}
-			errs <- err
+			errs <- save(role, b)
 		}()
 	}
 

@@ -10,17 +10,20 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
-	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Scale sets the durations and sizes of the workloads.
 type Scale struct {
-	// Warmup precedes each measurement, and Window is the duration of the measurement.
-	Warmup, Window time.Duration
-	// ClusterWarmup is how long a new cluster is exercised before its first measurement. JVMWarmup
-	// replaces it for ZooKeeper, whose hot paths must be compiled first.
-	ClusterWarmup, JVMWarmup time.Duration
+	// Warmup precedes each measurement.
+	Warmup time.Duration
+	// Window is the duration of a measurement.
+	Window time.Duration
+	// ClusterWarmup is how long a new cluster is exercised before its first measurement.
+	ClusterWarmup time.Duration
+	// JVMWarmup replaces ClusterWarmup for ZooKeeper, whose hot paths must be compiled first.
+	JVMWarmup time.Duration
 	// Settle is how long servers are idle before their memory is measured.
 	Settle time.Duration
 	// Callers, if not empty, replaces the sizes of all workloads that have callers or watches.
@@ -29,9 +32,10 @@ type Scale struct {
 	Rate int
 	// RescaleSizes lists the partition counts of the tables to rescale, in increasing order.
 	RescaleSizes []int
-	// Partitions is the number of partitions in the million workload, and SnapshotEvery is the
-	// number of writes between two of its snapshots.
-	Partitions, SnapshotEvery int
+	// Partitions is the number of partitions in the million workload.
+	Partitions int
+	// SnapshotEvery is the number of writes between two snapshots in the million workload.
+	SnapshotEvery int
 }
 
 // Full returns the scale of the published results.
@@ -114,10 +118,10 @@ func slow(name string, sizes ...int) Workload {
 }
 
 var fast = []Workload{
-	{Name: report.Floor, Summary: "one fdatasync and two loopback round trips", systems: noSystem, run: floor},
+	{Name: report.Floor, Summary: "one fdatasync and two loopback round trips", systems: noSystem, run: measureFloor},
 	{
 		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
-		sizes: []int{1, 16, 256, 1024}, topologies: true, run: write,
+		sizes: []int{1, 16, 256, 1024}, topologies: true, run: measureWrites,
 	},
 	{
 		Name: report.WriteRPC, Summary: "durable writes, one RPC each", systems: onlyStave,
@@ -135,7 +139,7 @@ var fast = []Workload{
 		Name: report.StaleRead, Summary: "reads from a server's local state", systems: stores,
 		sizes: []int{256}, topologies: true, run: calls(getStale, false),
 	},
-	{Name: report.Latency, Summary: "write latency at a fixed rate", systems: servers, run: latency},
+	{Name: report.Latency, Summary: "write latency at a fixed rate", systems: servers, run: measureLatency},
 	{
 		Name: report.WatchClients, Summary: "watch deliveries to clients with one watch each", systems: servers,
 		sizes: []int{100, 1000}, run: fanOut(false),
@@ -178,9 +182,9 @@ var fast = []Workload{
 	},
 	{
 		Name: report.Rush, Summary: "many routers need the same new partition", stage: alone, systems: onlyStave,
-		sizes: []int{1000}, once: true, run: rush,
+		sizes: []int{1000}, once: true, run: measureRush,
 	},
-	{Name: report.Idle, Summary: "memory of an empty node", stage: alone, systems: servers, once: true, run: idle},
+	{Name: report.Idle, Summary: "memory of an empty node", stage: alone, systems: servers, once: true, run: measureIdle},
 	{
 		Name: report.Rescale, Summary: "atomic rescale with default limits", stage: alone, systems: servers,
 		once: true, run: rescale(false),
@@ -191,7 +195,7 @@ var fast = []Workload{
 	},
 	{
 		Name: report.Million, Summary: "memory, snapshot latency and restart with a million partitions", stage: alone,
-		systems: servers, once: true, run: million,
+		systems: servers, once: true, run: measureMillion,
 	},
 }
 
@@ -244,7 +248,7 @@ func (r *Runner) rehearse(ctx context.Context) {
 		for _, k := range r.keys(w) {
 			if w.stage != alone && k.System == string(cluster.ZooKeeper) && ctx.Err() == nil {
 				t := &trial{Runner: r, key: k, rep: r.Reps}
-				_ = t.do(ctx, w) // the measured repetitions report a persistent error
+				_ = t.run(ctx, w) // the measured repetitions report a persistent error
 			}
 		}
 	}
@@ -255,7 +259,8 @@ func (r *Runner) rehearse(ctx context.Context) {
 func (r *Runner) runStage(ctx context.Context, s stage) {
 	for rep := range r.Reps {
 		for _, w := range r.Workloads {
-			if w.stage != s || w.once && rep > 0 {
+			finished := w.once && rep > 0
+			if w.stage != s || finished {
 				continue
 			}
 
@@ -269,7 +274,8 @@ func (r *Runner) runStage(ctx context.Context, s stage) {
 					return
 				}
 				t := &trial{Runner: r, key: k, rep: rep}
-				if err := t.do(ctx, w); ctx.Err() == nil {
+				err := t.run(ctx, w)
+				if ctx.Err() == nil { // an interrupted trial is not a measurement
 					r.Done(k, t.results, err)
 				}
 			}
@@ -280,19 +286,16 @@ func (r *Runner) runStage(ctx context.Context, s stage) {
 // keys returns the measurements of a workload.
 func (r *Runner) keys(w Workload) []report.Key {
 	sizes := w.sizes
-	defaults := len(r.Scale.Callers) == 0
 	if sizes == nil {
 		sizes = []int{0}
-	} else if !defaults {
+	} else if len(r.Scale.Callers) > 0 {
 		sizes = r.Scale.Callers
 	}
 
 	var out []report.Key
 	for _, size := range sizes {
 		for _, system := range w.systems {
-			if system != report.NoSystem && !slices.Contains(r.Systems, system) ||
-				system == cluster.Bare && size != 1 ||
-				system == cluster.Listener && defaults && !slices.Contains(listenerSizes, size) {
+			if !r.isMeasured(system, size) {
 				continue
 			}
 
@@ -304,7 +307,7 @@ func (r *Runner) keys(w Workload) []report.Key {
 			for _, topology := range topologies {
 				k := report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology}
 				out = append(out, k)
-				if r.Baseline != "" && !w.inProcess && (system == cluster.Stave || system == cluster.Listener) {
+				if r.Baseline != "" && !w.inProcess && system.IsStave() {
 					k.System += report.Baseline
 					out = append(out, k)
 				}
@@ -312,6 +315,22 @@ func (r *Runner) keys(w Workload) []report.Key {
 		}
 	}
 	return out
+}
+
+// isMeasured reports whether this run includes a system at the given size.
+func (r *Runner) isMeasured(system cluster.Kind, size int) bool {
+	defaultSizes := len(r.Scale.Callers) == 0
+	switch {
+	case system == report.NoSystem:
+		return true
+	case !slices.Contains(r.Systems, system):
+		return false
+	case system == cluster.Bare:
+		return size == 1
+	case system == cluster.Listener && defaultSizes:
+		return slices.Contains(listenerSizes, size)
+	}
+	return true
 }
 
 // resolve returns the kind and the binaries for the system of a report.Key.
@@ -327,7 +346,8 @@ func (r *Runner) resolve(system string) (cluster.Kind, cluster.Programs) {
 // sharedCluster returns the warm cluster of a system, and starts it on first use.
 func (r *Runner) sharedCluster(ctx context.Context, system string) (*cluster.Cluster, error) {
 	if c, ok := r.shared[system]; ok {
-		return c, c.Run(ctx)
+		err := c.Run(ctx) // restarts the nodes that have exited
+		return c, err
 	}
 
 	k, programs := r.resolve(system)
@@ -337,7 +357,7 @@ func (r *Runner) sharedCluster(ctx context.Context, system string) (*cluster.Clu
 	}
 
 	t := trial{Runner: r, cluster: c}
-	if err := t.warmUp(ctx, r.warmup(k)); err != nil {
+	if err := t.warmUp(ctx, r.warmupDuration(k)); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 
@@ -345,8 +365,8 @@ func (r *Runner) sharedCluster(ctx context.Context, system string) (*cluster.Clu
 	return c, nil
 }
 
-// warmup returns the warm-up time of a new cluster.
-func (r *Runner) warmup(k cluster.Kind) time.Duration {
+// warmupDuration returns the warm-up time of a new cluster.
+func (r *Runner) warmupDuration(k cluster.Kind) time.Duration {
 	if k == cluster.ZooKeeper {
 		return r.Scale.JVMWarmup
 	}
@@ -355,8 +375,9 @@ func (r *Runner) warmup(k cluster.Kind) time.Duration {
 
 // The shared clusters are quiet if they use at most quietCPU during quietPeriod.
 const (
-	quietPeriod, quietCPU = 25 * time.Millisecond, 5 * time.Millisecond
-	quietTimeout          = 2 * time.Second
+	quietPeriod  = 25 * time.Millisecond
+	quietCPU     = 5 * time.Millisecond
+	quietTimeout = 2 * time.Second
 )
 
 // awaitQuiet waits for background work, such as a snapshot or a garbage collection, so that the
@@ -373,7 +394,11 @@ func (r *Runner) awaitQuiet(ctx context.Context) {
 	}
 
 	for range quietTimeout / quietPeriod {
-		if before := used(); load.Sleep(ctx, quietPeriod) != nil || used()-before <= quietCPU {
+		before := used()
+		if err := platform.Sleep(ctx, quietPeriod); err != nil {
+			return
+		}
+		if used()-before <= quietCPU {
 			return
 		}
 	}

@@ -27,7 +27,7 @@ func TestAcks(t *testing.T) {
 		write(time.Second)
 		write(3 * time.Second)
 		write(time.Second)
-		if got := a.gap(failed); got != 3*time.Second {
+		if got := a.longestGap(failed); got != 3*time.Second {
 			t.Errorf("gap is %s, want 3s", got)
 		}
 
@@ -53,15 +53,15 @@ func TestClientAcks(t *testing.T) {
 		write(1, 0, 1, 2)
 		failed := time.Now()
 		write(steadyWrites, 0, 2)
-		if c.steadySince(failed) {
+		if c.isSteadySince(failed) {
 			t.Error("writes are steady although one client has not recovered")
 		}
 
 		write(steadyWrites, 0, 1, 2)
-		if !c.steadySince(failed) {
+		if !c.isSteadySince(failed) {
 			t.Error("writes are not steady although all clients have recovered")
 		}
-		if got, want := c.gap(failed), (steadyWrites+1)*writeEvery; got != want {
+		if got, want := c.longestGap(failed), (steadyWrites+1)*writeEvery; got != want {
 			t.Errorf("gap is %s, want %s", got, want)
 		}
 	})
@@ -71,13 +71,13 @@ func TestClientAcks(t *testing.T) {
 func TestCountdown(t *testing.T) {
 	var c countdown
 	all := c.expect(2)
-	c.seen()
+	c.countDelivery()
 	select {
 	case <-all:
 		t.Fatal("the countdown completed after one of two watchers")
 	default:
 	}
-	c.seen()
+	c.countDelivery()
 	<-all
 }
 
