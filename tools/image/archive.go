@@ -21,7 +21,8 @@ type entry struct {
 }
 
 func file(name string, mode int64, data []byte) entry {
-	return entry{tar.Header{Typeflag: tar.TypeReg, Name: name, Mode: mode, Size: int64(len(data))}, data}
+	header := tar.Header{Typeflag: tar.TypeReg, Name: name, Mode: mode, Size: int64(len(data))}
+	return entry{Header: header, data: data}
 }
 
 func directory(name string, mode int64) entry {
@@ -45,15 +46,17 @@ func writeTar(out io.Writer, entries []entry, modified time.Time) error {
 // An archive is an OCI image layout with one multi-platform image. It also has the manifest.json that
 // Docker reads unless it uses the containerd image store.
 type archive struct {
-	name, tag string
+	name      string
+	tag       string
 	blobs     []entry
 	manifests []v1.Descriptor
 	docker    []dockerImage
 }
 
 type dockerImage struct {
-	Config           string
-	RepoTags, Layers []string
+	Config   string
+	RepoTags []string
+	Layers   []string
 }
 
 // add adds the image for one architecture.
@@ -85,7 +88,11 @@ func (a *archive) add(arch string, created time.Time, settings v1.Config, files 
 		reference += "-" + arch
 	}
 
-	a.docker = append(a.docker, dockerImage{blobPath(config), []string{reference}, []string{blobPath(layer)}})
+	a.docker = append(a.docker, dockerImage{
+		Config:   blobPath(config),
+		RepoTags: []string{reference},
+		Layers:   []string{blobPath(layer)},
+	})
 	return nil
 }
 

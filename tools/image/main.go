@@ -16,6 +16,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -67,7 +68,8 @@ func run(reference, out, licensesPath string, binaries []string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(a.finish(f), f.Close())
+	err = a.finish(f)
+	return errors.Join(err, f.Close())
 }
 
 func addBinary(a *archive, arch, path string, licenses []byte) error {
@@ -87,9 +89,13 @@ func addBinary(a *archive, arch, path string, licenses []byte) error {
 	}
 
 	// The image has no C library.
-	for _, want := range [][2]string{{"GOOS", "linux"}, {"GOARCH", arch}, {"CGO_ENABLED", "0"}} {
-		if got := build[want[0]]; got != want[1] {
-			return fmt.Errorf("it was built with %s=%s, want %s", want[0], got, want[1])
+	for _, want := range []debug.BuildSetting{
+		{Key: "GOOS", Value: "linux"},
+		{Key: "GOARCH", Value: arch},
+		{Key: "CGO_ENABLED", Value: "0"},
+	} {
+		if got := build[want.Key]; got != want.Value {
+			return fmt.Errorf("it was built with %s=%s, want %s", want.Key, got, want.Value)
 		}
 	}
 

@@ -98,8 +98,8 @@ func readMethods(name string) (methods []protoreflect.MethodDescriptor, err erro
 	}
 
 	for file := range files.RangeFiles {
-		for _, service := range all(file.Services()) {
-			for _, m := range all(service.Methods()) {
+		for _, service := range toSlice(file.Services()) {
+			for _, m := range toSlice(service.Methods()) {
 				if proto.HasExtension(m.Options(), annotations.E_Http) {
 					methods = append(methods, m)
 				}
@@ -109,12 +109,14 @@ func readMethods(name string) (methods []protoreflect.MethodDescriptor, err erro
 	return methods, nil
 }
 
-// The all function converts a list of descriptors to a slice.
-func all[T any](list interface {
+// descriptorList is what the list types of protoreflect have in common.
+type descriptorList[T any] interface {
 	Len() int
 	Get(int) T
-},
-) (out []T) {
+}
+
+func toSlice[T any](list descriptorList[T]) []T {
+	var out []T
 	for i := range list.Len() {
 		out = append(out, list.Get(i))
 	}
@@ -133,8 +135,8 @@ func comment(d protoreflect.Descriptor) string {
 	return strings.Join(strings.Fields(d.ParentFile().SourceLocations().ByDescriptor(d).LeadingComments), " ")
 }
 
-// described sets the description of o to the comment on d, if d has a comment. It returns o.
-func described(o object, d protoreflect.Descriptor) object {
+// addDescription sets the description of o to the comment on d, if d has a comment. It returns o.
+func addDescription(o object, d protoreflect.Descriptor) object {
 	if text := comment(d); text != "" {
 		o["description"] = text
 	}
@@ -151,7 +153,7 @@ var (
 func (g *generator) operation(m protoreflect.MethodDescriptor, verb, template string) object {
 	service := string(m.Parent().Name())
 	summary, _, _ := strings.Cut(comment(m), ". ")
-	op := described(object{
+	op := addDescription(object{
 		"operationId": service + "_" + string(m.Name()), "tags": []string{service},
 		"summary": strings.TrimSuffix(summary, "."), "responses": g.responses(m),
 	}, m)
@@ -182,7 +184,7 @@ func (g *generator) operation(m protoreflect.MethodDescriptor, verb, template st
 // parameters returns the fields of m as path and query parameters. The fields of a nested message have dotted
 // names, and a map is passed as NAME[KEY]=VALUE.
 func (g *generator) parameters(m protoreflect.MessageDescriptor, prefix string, inPath []string) (out []object) {
-	for _, f := range all(m.Fields()) {
+	for _, f := range toSlice(m.Fields()) {
 		name := prefix + string(f.Name())
 		if f.Message() != nil && !f.IsMap() {
 			if !f.IsList() {
@@ -193,14 +195,17 @@ func (g *generator) parameters(m protoreflect.MessageDescriptor, prefix string, 
 
 		schema := g.field(f, request)
 		delete(schema, "description")
-		p := described(object{"name": name, "in": "query", "schema": schema}, f)
+		p := addDescription(object{"name": name, "in": "query", "schema": schema}, f)
 		if slices.Contains(inPath, name) {
-			p["name"], p["in"], p["required"] = string(f.Name()), "path", true
+			p["name"] = string(f.Name())
+			p["in"] = "path"
+			p["required"] = true
 			if example, ok := examples[name]; ok {
 				p["example"] = example
 			}
 		} else if f.IsMap() {
-			p["style"], p["explode"] = "deepObject", true
+			p["style"] = "deepObject"
+			p["explode"] = true
 		}
 		out = append(out, p)
 	}

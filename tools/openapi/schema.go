@@ -41,7 +41,7 @@ func (g *generator) markResponse(m protoreflect.MessageDescriptor) {
 		return
 	}
 	g.inResponse[m.FullName()] = true
-	for _, f := range all(m.Fields()) {
+	for _, f := range toSlice(m.Fields()) {
 		g.markResponse(f.Message())
 	}
 }
@@ -67,18 +67,18 @@ func (g *generator) messageRef(m protoreflect.MessageDescriptor, d direction) ob
 func (g *generator) message(m protoreflect.MessageDescriptor, d direction, omitted []string) object {
 	properties := object{}
 	var required []string
-	for _, f := range all(m.Fields()) {
+	for _, f := range toSlice(m.Fields()) {
 		name := string(f.Name())
 		if slices.Contains(omitted, name) {
 			continue
 		}
 		properties[name] = g.field(f, d)
-		if d == response && f.ContainingOneof() == nil || d == request && slices.Contains(requiredFields[m.Name()], name) {
+		if isRequired(f, d) {
 			required = append(required, name)
 		}
 	}
 
-	schema := described(object{"type": "object", "properties": properties}, m)
+	schema := addDescription(object{"type": "object", "properties": properties}, m)
 	if d == request { // responses may gain fields in later versions
 		schema["additionalProperties"] = false
 	}
@@ -88,6 +88,19 @@ func (g *generator) message(m protoreflect.MessageDescriptor, d direction, omitt
 	return schema
 }
 
+func isRequired(f protoreflect.FieldDescriptor, d direction) bool {
+	if d == response {
+		return f.ContainingOneof() == nil
+	}
+	return slices.Contains(requiredFields[f.ContainingMessage().Name()], string(f.Name()))
+}
+
+// isNullable reports whether a singular field is encoded as null when it is unset. A response's
+// header is always set.
+func isNullable(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && f.ContainingOneof() == nil && f.Message().Name() != "ResponseHeader"
+}
+
 func (g *generator) field(f protoreflect.FieldDescriptor, d direction) object {
 	var schema object
 	switch {
@@ -95,12 +108,12 @@ func (g *generator) field(f protoreflect.FieldDescriptor, d direction) object {
 		schema = object{"type": "object", "additionalProperties": g.value(f.MapValue(), d)}
 	case f.IsList():
 		schema = object{"type": "array", "items": g.value(f, d)}
-	case f.Message() != nil && f.ContainingOneof() == nil && f.Message().Name() != "ResponseHeader":
+	case isNullable(f):
 		schema = object{"anyOf": []object{g.value(f, d), {"type": "null"}}}
 	default:
 		schema = g.value(f, d)
 	}
-	return described(schema, f)
+	return addDescription(schema, f)
 }
 
 // value returns the schema of a single value of field f. The JSON mapping is specified in
@@ -118,10 +131,10 @@ func (g *generator) value(f protoreflect.FieldDescriptor, d direction) object {
 		return g.messageRef(f.Message(), d)
 	case protoreflect.EnumKind:
 		var names []string
-		for _, v := range all(f.Enum().Values()) {
+		for _, v := range toSlice(f.Enum().Values()) {
 			names = append(names, string(v.Name()))
 		}
-		g.schemas[string(f.Enum().Name())] = described(object{"type": "string", "enum": names}, f.Enum())
+		g.schemas[string(f.Enum().Name())] = addDescription(object{"type": "string", "enum": names}, f.Enum())
 		return ref(string(f.Enum().Name()))
 	case protoreflect.BoolKind:
 		return object{"type": "boolean"}
