@@ -25,6 +25,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
@@ -164,9 +165,11 @@ func (a *attacker) commands(ctx context.Context, client uint64, n int, command f
 		}
 
 		for _, o := range res.GetOutcomes() {
-			if code := catalog.Code(o.GetResult().GetRejection().GetDetail().GetCode()); o.GetError() != nil {
+			var err error
+			code := catalog.Code(o.GetResult().GetRejection().GetDetail().GetCode())
+			if o.GetError() != nil {
 				err = api.ErrorFromProto(o.GetError())
-			} else if err = nil; code != catalog.Done {
+			} else if code != catalog.Done {
 				err = code
 			}
 			n--
@@ -240,7 +243,8 @@ func adjustISR(ctx context.Context, a *attacker, i int) error {
 
 // overwrite writes a 50 KB key 600 times, then deletes it.
 func overwrite(ctx context.Context, a *attacker, i int) (err error) {
-	if kv := pb.NewKVClient(a.conn(i)); i%601 == 600 {
+	kv := pb.NewKVClient(a.conn(i))
+	if i%601 == 600 {
 		_, err = kv.Delete(ctx, &pb.DeleteRequest{Key: "overwritten", IfExists: true})
 	} else {
 		_, err = kv.Put(ctx, &pb.PutRequest{Key: "overwritten", Value: bytes.Repeat([]byte{byte(i)}, 50_000)})
@@ -260,7 +264,7 @@ func pinStates(ctx context.Context, a *attacker, i int) error {
 	}
 
 	stream, err := kv.List(ctx, &pb.ListRequest{Prefix: "blob/"})
-	for err == nil && sleep(ctx, 3*time.Second) {
+	for err == nil && platform.Sleep(ctx, 3*time.Second) == nil {
 		if _, err = stream.Recv(); err == io.EOF {
 			return nil
 		}
@@ -352,7 +356,7 @@ func holdConnection(protocol string) attempt {
 		}
 		defer conn.Close()
 
-		for _, err = io.WriteString(conn, hello+ping); err == nil && sleep(ctx, 9*time.Second); {
+		for _, err = io.WriteString(conn, hello+ping); err == nil && platform.Sleep(ctx, 9*time.Second) == nil; {
 			_, err = io.WriteString(conn, ping)
 		}
 		return cmp.Or[error](err, held)

@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testproc"
 )
@@ -161,7 +162,7 @@ func (p *principal) get(ctx context.Context, n *node, path string, w io.Writer) 
 // memory usage has grown by 256 MiB. It calls the abort callback before the node can exhaust the
 // host's memory.
 func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
-	for next := 512 << 20; sleep(ctx, 250*time.Millisecond); {
+	for next := 512 << 20; platform.Sleep(ctx, 250*time.Millisecond) == nil; {
 		if peak := peakBytes(n.pid); peak > 3*nodeBytes {
 			c.t.Errorf("run aborted: %s uses %d MiB", n.id, peak>>20)
 			abort()

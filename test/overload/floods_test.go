@@ -74,7 +74,8 @@ func floodFrames(next func(stream uint32) []byte) attempt {
 
 		context.AfterFunc(ctx, func() { conn.Close() })
 		go io.Copy(io.Discard, conn)
-		for b, stream := []byte(preface), uint32(1); err == nil; stream += 2 {
+		b := []byte(preface)
+		for stream := uint32(1); err == nil; stream += 2 {
 			b = append(b, next(stream)...)
 			if len(b) > 15<<10 {
 				_, err = conn.Write(b)

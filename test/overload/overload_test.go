@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -35,10 +36,11 @@ var (
 )
 
 const (
-	maxP99           = 500 * time.Millisecond
-	victimTimeout    = 5 * time.Second
-	leaseTTL         = 10 * time.Second
-	blobs, blobBytes = 128, 256 << 10
+	maxP99        = 500 * time.Millisecond
+	victimTimeout = 5 * time.Second
+	leaseTTL      = 10 * time.Second
+	blobs         = 128
+	blobBytes     = 256 << 10
 )
 
 // The run type holds a cluster, its attackers and its well-behaved callers (victims).
@@ -144,7 +146,8 @@ func partitionNames() []string { return strings.Split("abcdefghijklmnop", "") }
 // prepare creates the principals, the victims' request loops and the test data. It sets no quota, so an
 // attack may fill the state.
 func (r *run) prepare(selected []attack) plan {
-	t, ctx := r.t, r.t.Context()
+	t := r.t
+	ctx := r.t.Context()
 	own := r.addVictims()
 	r.addZooKeeperVictims()
 	r.addTablet(r.principal("spare", everywhere(catalog.Tablet)), 2, &tally{})
@@ -208,7 +211,7 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 	var wg sync.WaitGroup
 	r.t.Cleanup(wg.Wait)
 	wg.Go(func() { // start renewing now, because the lease could expire during the setup
-		for ctx := r.t.Context(); sleep(ctx, leaseTTL/3); {
+		for ctx := r.t.Context(); platform.Sleep(ctx, leaseTTL/3) == nil; {
 			sent := time.Now()
 			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
 			if len(res.GetLost()) > 0 {
@@ -224,10 +227,11 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 // affects proportionally more calls.
 func (r *run) addVictim(name string, every time.Duration, f func(context.Context) error) {
 	v := &tally{}
-	r.victims[name], r.loops = v, append(r.loops, func(ctx context.Context) {
+	r.victims[name] = v
+	r.loops = append(r.loops, func(ctx context.Context) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
-		for sleep(ctx, every) {
+		for platform.Sleep(ctx, every) == nil {
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(r.t.Context(), victimTimeout)
 				defer cancel()
@@ -289,15 +293,6 @@ func (r *run) addVictims() catalog.Lease {
 		return err
 	})
 	return lease
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }
 
 // outcome is an error whose message is used as its key in a tally.

@@ -45,7 +45,8 @@ func (r *run) attack(ctx context.Context, names string, p plan) {
 	cmd.Env = append(os.Environ(), attackerEnv+"="+string(testkit.Must(json.Marshal(p))(r.t)))
 	cmd.Cancel = testkit.Must(cmd.StdinPipe())(r.t).Close
 	cmd.Stderr = r.t.Output()
-	if out, err := cmd.Output(); cmd.ProcessState == nil || !cmd.ProcessState.Success() {
+	out, err := cmd.Output()
+	if cmd.ProcessState == nil || !cmd.ProcessState.Success() {
 		r.t.Errorf("the attackers failed: %v\n%s", err, out)
 	}
 }

@@ -63,7 +63,8 @@ func exchange(c *testzk.Conn, requests ...testzk.Request) (err error) {
 		if lost != nil {
 			return lost
 		}
-		if op := int32(0); r.Op == testzk.Multi().Op && f.Code == 0 {
+		if r.Op == testzk.Multi().Op && f.Code == 0 {
+			var op int32
 			testzk.Decode(f.Body, &op)
 			if op == -1 {
 				err = cmp.Or[error](err, outcome("multi_failed"))

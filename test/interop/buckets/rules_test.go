@@ -36,7 +36,8 @@ func (t *table) tableRules() (s ruleSet) {
 	for _, i := range t.bucket {
 		root := t.types[i].Root().String()
 		s.add(slices.Contains(unsupportedTypes[t.format], root), "type "+root)
-		s.add(t.hasLake() && t.storage == "indexed" && (root == "CHAR" || root == "BINARY"), "indexed CHAR or BINARY")
+		fixedLength := root == "CHAR" || root == "BINARY"
+		s.add(t.hasLake() && t.storage == "indexed" && fixedLength, "indexed CHAR or BINARY")
 	}
 	return s
 }

@@ -160,7 +160,9 @@ func (s *server) describe(op int32, body []byte) (text string, rest []byte) {
 	if slices.Contains([]int32{3, 4, 5, 6, 7, 12, 15, 19, 21}, op) {
 		var st zk.Stat
 		body = zk.Decode(body, &st)
-		st.Czxid, st.Mzxid, st.Pzxid = s.number(st.Czxid), s.number(st.Mzxid), s.number(st.Pzxid)
+		st.Czxid = s.number(st.Czxid)
+		st.Mzxid = s.number(st.Mzxid)
+		st.Pzxid = s.number(st.Pzxid)
 		st.Ctime = min(st.Ctime, 1)
 		st.Mtime = min(st.Mtime, 1)
 		st.Owner = int64(s.owners[st.Owner])

@@ -35,8 +35,8 @@ func TestRescale_KeepsEveryKeyInOneBucket(t *testing.T) {
 	for _, p := range partitions {
 		fmt.Fprintf(&report, "\n%+v", p)
 		counts[p.Name] = p.StaveCount
-		scanned = scanned + p.Scanned
-		queried = queried + p.Queried
+		scanned += p.Scanned
+		queried += p.Queried
 	}
 
 	t.Logf("%d input rows:%s", s.Orders.Rows(), &report)
@@ -179,7 +179,8 @@ func (s *scenario) interruptRescale() error {
 	}))
 	defer proxy.Close()
 
-	if err := s.Exec(ctx, "rescale", "--buckets", "5", "--stave", proxy.URL); ctx.Err() == nil {
+	err := s.Exec(ctx, "rescale", "--buckets", "5", "--stave", proxy.URL)
+	if ctx.Err() == nil {
 		return errors.Join(errors.New("the rescale exited before its commit"), err)
 	}
 	return s.checkTableCounts(5, 6)

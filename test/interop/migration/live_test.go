@@ -142,7 +142,8 @@ func (l *live) startApplication() *application {
 			testkit.Must(c.Create("/app", nil, 0, zk.WorldACL(zk.PermAll)))(t)
 		}
 		testkit.Must(c.Create(fmt.Sprint("/app/member-", i), nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll)))(t)
-		a.conns, a.ids = append(a.conns, c), append(a.ids, c.SessionID())
+		a.conns = append(a.conns, c)
+		a.ids = append(a.ids, c.SessionID())
 	}
 
 	for _, c := range a.conns[1:] {
@@ -209,7 +210,9 @@ func (a *application) check(e *ensemble.Ensemble) {
 	slices.Sort(testkit.Must(children, err)(t))
 	slices.Sort(a.acknowledged)
 	for i, path := range a.acknowledged {
-		if _, ok := slices.BinarySearch(children, path[len("/app/"):]); !ok || i > 0 && path == a.acknowledged[i-1] {
+		_, exists := slices.BinarySearch(children, path[len("/app/"):])
+		duplicate := i > 0 && path == a.acknowledged[i-1]
+		if !exists || duplicate {
 			t.Errorf("the acknowledged znode %s is missing, or was created twice", path)
 		}
 	}

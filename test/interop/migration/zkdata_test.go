@@ -390,7 +390,8 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 				if err != nil {
 					// A server that received a snapshot from its leader lacks some transactions before it.
 					gap := c.nodes > 1 && strings.Contains(err.Error(), "are missing")
-					if loads < 5 || !gap && !strings.Contains(err.Error(), "no ZooKeeper snapshot") {
+					expected := gap || strings.Contains(err.Error(), "no ZooKeeper snapshot")
+					if loads < 5 || !expected {
 						t.Fatalf("after %d snapshots: %v", loads, err)
 					}
 					t.Logf("%d snapshots lead to the same %d znodes and %d sessions", loads, len(view), len(sessions))

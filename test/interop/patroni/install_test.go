@@ -9,18 +9,18 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
-	"github.com/stavedb/stave/test/interop/internal/failover"
 )
 
 // findPostgreSQL returns the directory of PostgreSQL's binaries. Debian does not put it on PATH.
 func findPostgreSQL(t *testing.T) string {
 	debian, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	for _, name := range append([]string{"initdb"}, debian...) {
 		if path, err := exec.LookPath(name); err == nil {
 			path, err = filepath.EvalSymlinks(path)
-			failover.Must(t, err)
+			testkit.NoError(t, err)
 			return filepath.Dir(path)
 		}
 	}
@@ -32,9 +32,9 @@ func findPostgreSQL(t *testing.T) string {
 func installPatroni(t *testing.T) string {
 	const requirements = "testdata/requirements.txt"
 	content, err := os.ReadFile(requirements)
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	var venv string
-	failover.Must(t, checkout.Locked("patroni", func(cache string) error {
+	testkit.NoError(t, checkout.Locked("patroni", func(cache string) error {
 		venv = filepath.Join(cache, fmt.Sprintf("%.8x.venv", sha256.Sum256(content)))
 		installed := filepath.Join(venv, "installed")
 		if _, err := os.Stat(installed); err == nil {
@@ -65,7 +65,7 @@ func unprivileged(t *testing.T) []string {
 		t.Fatalf("%v; run the test as another user than root, or on Debian, run: apt-get install util-linux", err)
 	}
 	nobody, err := user.Lookup("nobody")
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	return []string{
 		"setpriv", "--reuid", nobody.Uid, "--regid", nobody.Gid, "--clear-groups", "--pdeathsig", "KILL",
 		"--inh-caps", "+dac_override", "--ambient-caps", "+dac_override",

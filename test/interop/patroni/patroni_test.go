@@ -27,7 +27,7 @@ func TestFailover(t *testing.T) {
 	summary.Verdict(t, "Patroni survives failovers")
 	c := &cluster{t: t, bin: findPostgreSQL(t), prefix: unprivileged(t), patroni: installPatroni(t)}
 	ports, err := testkit.Reserve(2 * failover.Servers)
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 
 	c.sqlAddrs = ports.Addrs[:failover.Servers]
@@ -40,7 +40,7 @@ func TestFailover(t *testing.T) {
 
 	failover.Await(t, c.Healthy)
 	version, err := c.query(t.Context(), 0, "CREATE TABLE records (id int PRIMARY KEY); SHOW server_version")
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	t.Log("PostgreSQL", version)
 	summary.Add(t, "Patroni during failovers", c.store.Run(c), "")
 }
@@ -74,7 +74,7 @@ func (c *cluster) Start(i int) {
 		"PATRONI_POSTGRESQL_PGPASS="+c.dir(i)+".pgpass", "PYTHONDONTWRITEBYTECODE=1",
 	)
 	p, err := testproc.Start(cmd, c.dir(i)+".log")
-	failover.Must(c.t, err)
+	testkit.NoError(c.t, err)
 	c.kill[i] = func() {
 		p.Kill()
 		// PostgreSQL outlives Patroni. An immediate shutdown writes no checkpoint, like a crash.

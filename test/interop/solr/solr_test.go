@@ -36,11 +36,11 @@ func TestFailover(t *testing.T) {
 	}
 
 	jars, err := maven.Resolve(t.Context(), "testdata/pom.xml")
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	classPath, err := maven.Compile(t.Context(), jars, "testdata/Node.java")
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	ports, err := testkit.Reserve(failover.Servers)
-	failover.Must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 
 	c := &cluster{t: t, store: failover.Start(t), classPath: classPath, addrs: ports.Addrs}
@@ -73,14 +73,14 @@ func (c *cluster) home(i int) string { return filepath.Join(c.t.ArtifactDir(), f
 
 func (c *cluster) Start(i int) {
 	host, port, err := net.SplitHostPort(c.addrs[i])
-	failover.Must(c.t, err)
+	testkit.NoError(c.t, err)
 	config := fmt.Appendf(nil, solrXML, host, port, c.store.ConnectString(), failover.SessionTimeout.Milliseconds())
-	failover.Must(c.t, os.MkdirAll(c.home(i), 0o755))
-	failover.Must(c.t, os.WriteFile(filepath.Join(c.home(i), "solr.xml"), config, 0o644))
+	testkit.NoError(c.t, os.MkdirAll(c.home(i), 0o755))
+	testkit.NoError(c.t, os.WriteFile(filepath.Join(c.home(i), "solr.xml"), config, 0o644))
 	args := append(testproc.SmallJVM("384m"), "-Dlog4j2.level=INFO", "-cp", c.classPath.String(),
 		"Node", c.home(i), port)
 	c.nodes[i], err = testproc.Start(exec.Command("java", args...), c.home(i)+".log")
-	failover.Must(c.t, err)
+	testkit.NoError(c.t, err)
 	c.t.Cleanup(c.nodes[i].Kill)
 	failover.AwaitProcess(c.t, c.nodes[i], func(ctx context.Context) error {
 		_, err := c.request(ctx, i, "admin/info/health", "", nil)
@@ -91,14 +91,14 @@ func (c *cluster) Start(i int) {
 func (c *cluster) createCollection() {
 	var config bytes.Buffer
 	archive := zip.NewWriter(&config)
-	failover.Must(c.t, archive.AddFS(os.DirFS("testdata/conf")))
-	failover.Must(c.t, archive.Close())
+	testkit.NoError(c.t, archive.AddFS(os.DirFS("testdata/conf")))
+	testkit.NoError(c.t, archive.Close())
 	ctx := c.t.Context()
 	_, err := c.request(ctx, 0, "admin/configs?action=UPLOAD&name=records", "application/octet-stream", config.Bytes())
-	failover.Must(c.t, err)
+	testkit.NoError(c.t, err)
 	const create = "admin/collections?action=CREATE&name=records&collection.configName=records&numShards=1"
 	_, err = c.request(ctx, 0, fmt.Sprint(create, "&replicationFactor=", failover.Servers), "", nil)
-	failover.Must(c.t, err)
+	testkit.NoError(c.t, err)
 }
 
 func (c *cluster) Kill(i int) { c.nodes[i].Kill() }

@@ -66,7 +66,7 @@ func TestRunJobs_RerunsOnlyRacyTestsMoreThanOnce(t *testing.T) {
 		j := &job{class: class{suite: "curator-recipes", name: "TestTreeCache", command: command}}
 		t.Cleanup(func() { _ = os.RemoveAll(logDir(system, j)) })
 
-		runJobs(t, nil, system, []*job{j}, func(j *job) []string { return j.got.with(failed) })
+		runJobs(t, nil, system, []*job{j}, func(j *job) []string { return j.got.testsWithStatus(failed) })
 		if got := j.got.Tests[tc.test]; got != tc.want || runs != tc.runs {
 			t.Errorf("%s with %d failures: got %s after %d runs, want %s after %d", tc.test, tc.failures, got, runs,
 				tc.want, tc.runs)

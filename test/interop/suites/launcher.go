@@ -1,7 +1,6 @@
 package suites
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,28 +82,34 @@ func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	body, err := io.ReadAll(r.Body)
-	s := parseSettings(string(body))
-	switch {
-	case err != nil:
-	case r.URL.Path == "/reserve":
-		var addrs []string
-		addrs, err = l.reserve(fmt.Sprint("client ", len(l.reservations)), 1)
-		if err == nil {
-			_, port, _ := net.SplitHostPort(addrs[0])
-			_, err = io.WriteString(w, port)
-		}
-	case r.URL.Path == "/start":
-		err = l.start(r.Context(), s, r.URL.Query().Has("async"))
-	case r.URL.Path == "/stop":
-		l.stop(s["clientPort"])
-	default:
-		err = errors.New("unknown action " + r.URL.Path)
-	}
-
-	if err != nil {
+	if err := l.handle(w, r); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
+}
+
+func (l *launcher) handle(w io.Writer, r *http.Request) error {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return err
+	}
+	s := parseSettings(string(body))
+
+	switch r.URL.Path {
+	case "/reserve":
+		addrs, err := l.reserve(fmt.Sprint("client ", len(l.reservations)), 1)
+		if err != nil {
+			return err
+		}
+		_, port, _ := net.SplitHostPort(addrs[0])
+		_, err = io.WriteString(w, port)
+		return err
+	case "/start":
+		return l.start(r.Context(), s, r.URL.Query().Has("async"))
+	case "/stop":
+		l.stop(s["clientPort"])
+		return nil
+	}
+	return errors.New("unknown action " + r.URL.Path)
 }
 
 // reserve returns n addresses. Calls with the same key return the same addresses.
@@ -170,6 +175,9 @@ func awaitServing(ctx context.Context, server *testproc.Process, addr string) er
 		if strings.Contains(response, "Mode: ") {
 			return nil
 		}
-		return cmp.Or(err, fmt.Errorf("srvr response from %s has no mode: %q", addr, response))
+		if err != nil {
+			return err
+		}
+		return fmt.Errorf("srvr response from %s has no mode: %q", addr, response)
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -31,7 +30,10 @@ func unpack(jar, library, shadedPrefix string) (dir string, err error) {
 		defer archive.Close() //nolint:errcheck // the file is only read
 
 		partial := dir + ".tmp"
-		if err := errors.Join(os.RemoveAll(partial), os.CopyFS(partial, archive)); err != nil {
+		if err := os.RemoveAll(partial); err != nil {
+			return err
+		}
+		if err := os.CopyFS(partial, archive); err != nil {
 			return err
 		}
 		if err := filepath.WalkDir(partial, func(path string, _ fs.DirEntry, err error) error {
@@ -63,12 +65,14 @@ func replaceConstants(class []byte, old, replacement string) []byte {
 		case 1: // Utf8
 			size = 3 + int(binary.BigEndian.Uint16(rest[1:]))
 			value := bytes.ReplaceAll(rest[3:size], []byte(old), []byte(replacement))
-			out = append(binary.BigEndian.AppendUint16(append(out, 1), uint16(len(value))), value...)
+			out = append(out, rest[0])
+			out = binary.BigEndian.AppendUint16(out, uint16(len(value)))
+			out = append(out, value...)
 			rest = rest[size:]
 			continue
 		case 5, 6: // Long and Double occupy two slots
 			size = 9
-			slots = slots - 1
+			slots--
 		case 7, 8, 16, 19, 20: // Class, String, MethodType, Module, Package
 			size = 3
 		case 15: // MethodHandle

@@ -1,7 +1,6 @@
 package suites
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -43,8 +42,8 @@ type result struct {
 	failures map[string]string // the message of each failed test
 }
 
-// The with method returns the sorted names of the tests that have status s.
-func (r result) with(s status) []string {
+// testsWithStatus returns the sorted names of the tests that have status s.
+func (r result) testsWithStatus(s status) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.Tests)), func(name string) bool { return r.Tests[name] != s })
 }
 
@@ -64,11 +63,17 @@ func (r *result) merge(retry result) {
 func parseReport(report string) result {
 	r := result{Tests: map[string]status{}, failures: map[string]string{}}
 	for line := range strings.Lines(report) {
-		// pytest reports a test a second time if its teardown fails.
-		if fields := strings.SplitN(line, "\t", 3); len(fields) == 3 && r.Tests[fields[1]] != failed {
-			r.Tests[fields[1]] = status(fields[0])
-			r.failures[fields[1]] = strings.TrimSpace(fields[2])
+		fields := strings.SplitN(line, "\t", 3)
+		if len(fields) != 3 {
+			continue
 		}
+
+		name := fields[1]
+		if r.Tests[name] == failed {
+			continue // pytest reports a test a second time if its teardown fails
+		}
+		r.Tests[name] = status(fields[0])
+		r.failures[name] = strings.TrimSpace(fields[2])
 	}
 	return r
 }
@@ -77,7 +82,10 @@ func parseReport(report string) result {
 // tests and the servers is written to the log directory, which is emptied first. A failed test is
 // reported in the result and does not cause an error.
 func (c class) run(ctx context.Context, target target, logs string, tests []string) (_ result, err error) {
-	if err := errors.Join(os.RemoveAll(logs), os.MkdirAll(logs, 0o755)); err != nil {
+	if err := os.RemoveAll(logs); err != nil {
+		return result{}, err
+	}
+	if err := os.MkdirAll(logs, 0o755); err != nil {
 		return result{}, err
 	}
 
@@ -118,10 +126,13 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 	}
 
 	r := parseReport(string(report))
-	r.Launches, r.Seconds = launches, int(time.Since(start).Seconds())
+	r.Launches = launches
+	r.Seconds = int(time.Since(start).Seconds())
 	// pytest exits with status 1 if a test has failed.
-	if exit != nil && (cmd.ProcessState.ExitCode() != 1 || len(r.with(failed)) == 0) {
-		r.Tests[wholeClass], r.failures[wholeClass] = failed, exit.Error()
+	explainedByTests := cmd.ProcessState.ExitCode() == 1 && len(r.testsWithStatus(failed)) > 0
+	if exit != nil && !explainedByTests {
+		r.Tests[wholeClass] = failed
+		r.failures[wholeClass] = exit.Error()
 	}
 	return r, ctx.Err()
 }
@@ -135,7 +146,10 @@ func readBaseline(suite string) (baseline, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return b, nil
 	}
-	if err := cmp.Or(err, json.Unmarshal(content, &b)); err != nil {
+	if err != nil {
+		return nil, fmt.Errorf("read the baseline of %s: %w", suite, err)
+	}
+	if err := json.Unmarshal(content, &b); err != nil {
 		return nil, fmt.Errorf("read the baseline of %s: %w", suite, err)
 	}
 	return b, nil

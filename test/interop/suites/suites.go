@@ -24,7 +24,8 @@ import (
 
 // A class is a JUnit class or a Python module. Each class runs in its own process.
 type class struct {
-	suite, name string
+	suite string
+	name  string
 	// embedded is true if the baseline is recorded with the server that the class runs in its own JVM, so
 	// that it has no launches. On Stave, such a class must launch a server.
 	embedded bool
@@ -45,7 +46,7 @@ type suite struct {
 }
 
 var suites = []suite{
-	{"fluss", junit{
+	{name: "fluss", load: junit{
 		project: "fluss", artifact: "fluss-server", names: `(Test|ITCase)$`,
 		uses:    `/((ZooKeeper|FlussCluster)Extension|(Replica|RemoteLog|Server)TestBase|ServerITCaseBase)`,
 		library: "org/apache/commons/cli/", shadedPrefix: "org/apache/fluss/shaded/",
@@ -53,14 +54,14 @@ var suites = []suite{
 		// restart call has returned.
 		options: []string{"-Dinterop.asyncRestart=true", "-Djunit.jupiter.extensions.autodetection.enabled=true"},
 	}.load},
-	{"curator-client", curator("curator-client").load},
-	{"curator-framework", curator("curator-framework").load},
-	{"curator-recipes", curator("curator-recipes").load},
-	{"flink", junit{
+	{name: "curator-client", load: curator("curator-client").load},
+	{name: "curator-framework", load: curator("curator-framework").load},
+	{name: "curator-recipes", load: curator("curator-recipes").load},
+	{name: "flink", load: junit{
 		project: "flink", artifact: "flink-runtime", names: `^((ZooKeeper|ZK).*(Test|ITCase)|LeaderElectionTest)$`,
 	}.load},
-	{"kazoo", loadKazoo},
-	{"zookeeper", junit{
+	{name: "kazoo", load: loadKazoo},
+	{name: "zookeeper", load: junit{
 		project: "zookeeper", artifact: "zookeeper", names: "^(" + strings.Join(zooKeeperClasses, "|") + ")Test$",
 		embedded: true,
 		// ZooKeeper's build also sets this superuser, whose password is "test".
@@ -100,7 +101,8 @@ type junit struct {
 	embedded bool
 	// library is the name of a Java package that the main jar has relocated under shadedPrefix. It
 	// is empty if there is no such package.
-	library, shadedPrefix string
+	library      string
+	shadedPrefix string
 }
 
 func curator(artifact string) junit {
@@ -155,18 +157,20 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 		return nil, err
 	}
 	if j.library != "" {
-		classPath[slices.Index(classPath, jars[i])], err = unpack(jars[i], j.library, j.shadedPrefix)
+		relocated, err := unpack(jars[i], j.library, j.shadedPrefix)
 		if err != nil {
 			return nil, fmt.Errorf("unpack %s: %w", jars[i], err)
 		}
+		classPath[slices.Index(classPath, jars[i])] = relocated
 	}
 
 	var classes []class
 	for _, name := range names {
-		classes = append(classes, class{suite, name, j.embedded, func(report, tmp string, tests []string) *exec.Cmd {
+		command := func(report, tmp string, tests []string) *exec.Cmd {
 			run := []string{"-Djava.io.tmpdir=" + tmp, "-cp", classPath.String(), "Runner", report, name}
 			return exec.Command("java", slices.Concat(javaOptions(), j.options, run, tests)...)
-		}})
+		}
+		classes = append(classes, class{suite: suite, name: name, embedded: j.embedded, command: command})
 	}
 	return classes, nil
 }
@@ -219,7 +223,7 @@ func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, e
 			continue
 		}
 
-		classes = append(classes, class{suite, name, false, func(report, tmp string, tests []string) *exec.Cmd {
+		command := func(report, tmp string, tests []string) *exec.Cmd {
 			args := []string{"-m", "pytest", "-v", "--timeout=120", "-p", "interop_plugin", "-p", "no:cacheprovider"}
 			for _, test := range tests {
 				args = append(args, file+"::"+test)
@@ -238,7 +242,8 @@ func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, e
 				"CI=", // otherwise, the tests trust ZOOKEEPER_VERSION instead of querying the server
 			)
 			return cmd
-		}})
+		}
+		classes = append(classes, class{suite: suite, name: name, command: command})
 	}
 	return classes, nil
 }

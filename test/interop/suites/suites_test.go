@@ -85,7 +85,10 @@ func TestSuites(t *testing.T) {
 
 // differences returns the tests that passed on ZooKeeper but not on Stave.
 func (j *job) differences() []string {
-	return slices.DeleteFunc(j.zooKeeper.with(passed), func(test string) bool { return j.got.Tests[test] == passed })
+	return slices.DeleteFunc(
+		j.zooKeeper.testsWithStatus(passed),
+		func(test string) bool { return j.got.Tests[test] == passed },
+	)
 }
 
 // problems returns the reasons why the class fails the comparison.
@@ -98,7 +101,7 @@ func (j *job) problems(reasons map[string]string) []string {
 		problems = append(problems, j.id()+" launched no Stave server")
 	}
 
-	for _, test := range j.zooKeeper.with(passed) {
+	for _, test := range j.zooKeeper.testsWithStatus(passed) {
 		name := j.id() + "/" + test
 		ok := j.got.Tests[test] == passed
 		switch listed := reasons[name] != ""; {
@@ -125,7 +128,8 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 	baselines := map[string]baseline{}
 	for _, s := range suites {
 		short := slices.ContainsFunc(shortClasses, func(id string) bool { return strings.HasPrefix(id, s.name+"/") })
-		if !suitePattern.MatchString(s.name) || testing.Short() && !short {
+		tooSlow := testing.Short() && !short
+		if tooSlow || !suitePattern.MatchString(s.name) {
 			continue
 		}
 
@@ -140,7 +144,8 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 		}
 
 		for _, c := range classes {
-			if !classPattern.MatchString(c.id()) || testing.Short() && !slices.Contains(shortClasses, c.id()) {
+			tooSlow := testing.Short() && !slices.Contains(shortClasses, c.id())
+			if tooSlow || !classPattern.MatchString(c.id()) {
 				continue
 			}
 			zooKeeper, ok := baselines[s.name][c.name]
@@ -168,8 +173,8 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 		if err != nil {
 			t.Errorf("run %s: %v", j.id(), err)
 		}
-		t.Logf("%s: %d passed, %d failed, %d launches, %d s",
-			filepath.Join(j.id(), attempt), len(r.with(passed)), len(r.with(failed)), r.Launches, r.Seconds)
+		t.Logf("%s: %d passed, %d failed, %d launches, %d s", filepath.Join(j.id(), attempt),
+			len(r.testsWithStatus(passed)), len(r.testsWithStatus(failed)), r.Launches, r.Seconds)
 		return r
 	}
 
@@ -221,12 +226,12 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 		t.Fatal(err)
 	}
 
-	runJobs(t, zooKeeper, "zookeeper", jobs, func(j *job) []string { return j.got.with(failed) })
+	runJobs(t, zooKeeper, "zookeeper", jobs, func(j *job) []string { return j.got.testsWithStatus(failed) })
 	for _, j := range jobs {
 		if j.zooKeeper.Launches > 0 && j.got.Launches == 0 {
 			t.Fatalf("%s no longer launches a server; see %s", j.id(), logDir("zookeeper", j))
 		}
-		for _, test := range j.got.with(failed) {
+		for _, test := range j.got.testsWithStatus(failed) {
 			t.Logf("fails on ZooKeeper: %s/%s: %.300s", j.id(), test, j.got.failures[test])
 		}
 		baselines[j.suite][j.name] = j.got
@@ -269,7 +274,7 @@ func printTable(t *testing.T, jobs []*job) {
 	type row struct{ zooKeeper, stave, launches int }
 	rows := map[string]row{}
 	for _, j := range jobs {
-		n := len(j.zooKeeper.with(passed))
+		n := len(j.zooKeeper.testsWithStatus(passed))
 		for _, name := range []string{j.suite, "total"} {
 			r := rows[name]
 			rows[name] = row{r.zooKeeper + n, r.stave + n - len(j.differences()), r.launches + j.got.Launches}

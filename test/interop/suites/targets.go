@@ -28,14 +28,12 @@ func staveTarget(ctx context.Context) (target, error) {
 	}
 
 	return func(l *launcher, s settings) ([]*exec.Cmd, error) {
-		args, err := staveArgs(l, s, s["clientPort"])
+		plain, err := staveCommand(binary, l, s, s["clientPort"])
 		if err != nil {
 			return nil, err
 		}
-
-		cmds := []*exec.Cmd{exec.Command(binary, args...)}
 		if s["-Dinterop.ca"] == "" {
-			return cmds, nil
+			return []*exec.Cmd{plain}, nil
 		}
 
 		// ZooKeeper serves plaintext and TLS on two ports, but a Stave node has only one ZooKeeper
@@ -46,27 +44,47 @@ func staveTarget(ctx context.Context) (target, error) {
 			return nil, err
 		}
 
-		args, err = staveArgs(l, s, s["secureClientPort"])
-		return append(cmds, exec.Command(binary, append(args, "--certs-dir", dir)...)), err
+		secure, err := staveCommand(binary, l, s, s["secureClientPort"], "--certs-dir", dir)
+		if err != nil {
+			return nil, err
+		}
+		return []*exec.Cmd{plain, secure}, nil
 	}, nil
 }
 
-// staveArgs returns the arguments for a node that serves the ZooKeeper protocol on the given port.
-func staveArgs(l *launcher, s settings, port string) ([]string, error) {
-	tick, err := strconv.Atoi(s["tickTime"])
+// staveCommand returns the command of a node that serves the ZooKeeper protocol on the given port.
+func staveCommand(binary string, l *launcher, s settings, port string, extraFlags ...string) (*exec.Cmd, error) {
+	flags, err := translateSettings(s)
 	if err != nil {
-		return nil, fmt.Errorf("parse tickTime: %w", err)
+		return nil, err
 	}
-
 	addrs, err := l.reserve("node "+port, 3)
 	if err != nil {
 		return nil, err
 	}
 
+	args := testproc.Server{
+		Binary:         binary,
+		ID:             "n1",
+		DataDir:        filepath.Join(s["dataDir"], "stave-"+port),
+		RaftAddr:       addrs[0],
+		APIAddr:        addrs[1],
+		HTTPAddr:       addrs[2],
+		InitialCluster: []string{"n1=" + addrs[0]},
+		ZooKeeperAddr:  "127.0.0.1:" + port,
+		Flags:          append(flags, extraFlags...),
+	}.CommandLine()
+	return exec.Command(args[0], args[1:]...), nil
+}
+
+// translateSettings returns the flags of "stave server" that correspond to ZooKeeper's settings.
+func translateSettings(s settings) ([]string, error) {
+	tick, err := strconv.Atoi(s["tickTime"])
+	if err != nil {
+		return nil, fmt.Errorf("parse tickTime: %w", err)
+	}
+
 	args := []string{
-		"server", "--id", "n1", "--data-dir", filepath.Join(s["dataDir"], "stave-"+port),
-		"--initial-cluster", "n1=" + addrs[0], "--raft-addr", addrs[0],
-		"--api-addr", addrs[1], "--http-addr", addrs[2], "--zookeeper-addr", "127.0.0.1:" + port,
 		// ZooKeeper's default limits are 2 and 20 ticks.
 		"--zookeeper-min-session-timeout", cmp.Or(s["minSessionTimeout"], strconv.Itoa(2*tick)) + "ms",
 		"--zookeeper-max-session-timeout", cmp.Or(s["maxSessionTimeout"], strconv.Itoa(20*tick)) + "ms",
@@ -133,7 +151,10 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 
 		file := filepath.Join(dir, "zoo-"+s["clientPort"]+".cfg")
 		args = append(args, "org.apache.zookeeper.server.ZooKeeperServerMain", file)
-		return exec.Command("java", args...), os.WriteFile(file, []byte(config), 0o644)
+		if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
+			return nil, err
+		}
+		return exec.Command("java", args...), nil
 	}
 
 	ports, err := testkit.Reserve(1)
@@ -158,9 +179,13 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 	if err := awaitServing(ctx, server, ports.Addrs[0]); err != nil {
 		return nil, err
 	}
+	// The JVM writes the archive when it exits.
+	if err := server.Stop(ctx, syscall.SIGTERM); err != nil {
+		return nil, err
+	}
 
 	return func(l *launcher, s settings) ([]*exec.Cmd, error) {
 		cmd, err := command(l.dir, s, "-XX:SharedArchiveFile="+archive)
 		return []*exec.Cmd{cmd}, err
-	}, server.Stop(ctx, syscall.SIGTERM)
+	}, nil
 }

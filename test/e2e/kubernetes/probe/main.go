@@ -8,7 +8,6 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -39,7 +38,11 @@ func main() {
 	commands := map[string]func([]string) error{
 		"write": write, "s3": s3, "scrape": scrape, "znode": znode, "login": login,
 	}
-	if err := commands[os.Args[1]](os.Args[2:]); err != nil {
+	command, ok := commands[os.Args[1]]
+	if !ok {
+		log.Fatalf("unknown subcommand %q", os.Args[1])
+	}
+	if err := command(os.Args[2:]); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -81,11 +84,18 @@ func s3(args []string) error {
 
 func tlsConfig(dir, serverName string) (*tls.Config, error) {
 	cert, err := tls.LoadX509KeyPair(dir+"/tls.crt", dir+"/tls.key")
-	ca, caErr := os.ReadFile(dir + "/ca.crt")
+	if err != nil {
+		return nil, err
+	}
+	ca, err := os.ReadFile(dir + "/ca.crt")
+	if err != nil {
+		return nil, err
+	}
+
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	cfg := &tls.Config{Certificates: []tls.Certificate{cert}, RootCAs: roots, ServerName: serverName}
-	return cfg, errors.Join(err, caErr)
+	return cfg, nil
 }
 
 // scrape IP SERVER-NAME prints a pod's certificate, encoded as in a Secret, and its metrics.
@@ -136,8 +146,10 @@ func login(args []string) error {
 	defer cancel()
 	user := &sasl.Login{User: args[1], Password: args[2]}
 	c, err := zkmigrate.DialZooKeeper(ctx, args[:1], zkmigrate.Credentials{SASL: user})
-	if err == nil {
-		c.Close()
+	if err != nil {
+		return err
 	}
-	return err
+
+	c.Close()
+	return nil
 }

@@ -132,6 +132,22 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 		return nil, err
 	}
 
+	columns, err := formatCutOver(started, steps, clients.Pauses(started), logf)
+	if err != nil {
+		return nil, err
+	}
+	row = append([]string{strconv.Itoa(znodes), seconds(mirror)}, columns...)
+
+	if err := clients.Finish(ctx); err != nil {
+		return nil, err
+	}
+	return row, nil
+}
+
+// formatCutOver returns the columns from "Before the fence" on, and logs each client's pause.
+func formatCutOver(
+	started time.Time, steps []cutover.Step, pauses []cutover.Pause, logf func(string, ...any),
+) ([]string, error) {
 	var times []time.Time
 	for _, prefix := range milestones {
 		i := slices.IndexFunc(steps, func(s cutover.Step) bool { return strings.HasPrefix(s.Text, prefix) })
@@ -141,12 +157,11 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 		times = append(times, steps[i].Time)
 	}
 
-	row = []string{strconv.Itoa(znodes), seconds(mirror), seconds(times[0].Sub(started))}
+	row := []string{seconds(times[0].Sub(started))}
 	for _, t := range times[1:] {
 		row = append(row, seconds(t.Sub(times[0])))
 	}
 
-	pauses := clients.Pauses(started)
 	for _, p := range pauses {
 		logf("    %-20s paused from %s to %s after the fence was requested", p.Client,
 			seconds(p.Start.Sub(times[0])), seconds(p.Start.Add(p.Length).Sub(times[0])))
@@ -164,7 +179,7 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 
 	content, _ := os.ReadFile("/proc/loadavg") // only on Linux
 	load, _, _ := strings.Cut(string(content), " ")
-	return append(row, load), clients.Finish(ctx)
+	return append(row, load), nil
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
@@ -224,9 +239,10 @@ func writeTree(dir string, znodes int) error {
 
 	for _, node := range []string{"n1", "n2", "n3"} {
 		data := filepath.Join(dir, node, "version-2")
-		if err := errors.Join(
-			os.MkdirAll(data, 0o755), os.WriteFile(filepath.Join(data, "snapshot.1"), file.Bytes(), 0o644),
-		); err != nil {
+		if err := os.MkdirAll(data, 0o755); err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(data, "snapshot.1"), file.Bytes(), 0o644); err != nil {
 			return err
 		}
 	}

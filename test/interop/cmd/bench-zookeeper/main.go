@@ -22,9 +22,12 @@ import (
 const nodes = 3
 
 type config struct {
-	dir, jvmOptions          string
-	znodes, sessions, rounds int
-	duration                 time.Duration
+	dir        string
+	jvmOptions string
+	znodes     int
+	sessions   int
+	rounds     int
+	duration   time.Duration
 }
 
 func main() {
@@ -93,7 +96,7 @@ func compare(ctx context.Context, cfg config, dir string) (err error) {
 	// Round 0 is not recorded. It lets the JVM compile the code of every workload.
 	for round := range cfg.rounds + 1 {
 		for _, t := range order {
-			if err := t.round(ctx, cfg, round); err != nil {
+			if err := t.runRound(ctx, cfg, round); err != nil {
 				return fmt.Errorf("%s: %w", t.system, err)
 			}
 		}
@@ -108,7 +111,7 @@ func compare(ctx context.Context, cfg config, dir string) (err error) {
 	return nil
 }
 
-func (t *target) round(ctx context.Context, cfg config, round int) error {
+func (t *target) runRound(ctx context.Context, cfg config, round int) error {
 	progress := fmt.Sprintf("round %d of %d, %s:", round, cfg.rounds, t.system)
 	for _, w := range workloads {
 		rate, err := t.measure(ctx, w, cfg.duration)

@@ -30,29 +30,34 @@ type session struct {
 	conn   *zk.Conn
 	id     int64
 	parent string
-	// children is the current number of children. The base field is the number of children before
-	// the create workload runs.
-	children, base int
-	random         *rand.Rand
+	// children is the current number of children.
+	children int
+	// base is the number of children before the create workload runs.
+	base   int
+	random *rand.Rand
 }
 
 type workload struct {
 	name    string
 	request func(*session) error
-	// The more function reports whether a session should send another request. The timeUp argument
+	// hasMore reports whether a session should send another request. The timeUp argument
 	// is true once the workload's duration has elapsed.
-	more func(s *session, timeUp bool) bool
+	hasMore func(s *session, timeUp bool) bool
 }
 
 // workloads lists the workloads in execution order. The delete workload removes the znodes that the
 // create workload added. The create workload stops early if the tree reaches 1.5 times its base
 // size, so that a faster system is not measured with a much larger tree.
 var workloads = []workload{
-	{"create", (*session).create, func(s *session, timeUp bool) bool { return !timeUp && 2*s.children < 3*s.base }},
-	{"delete", (*session).delete, func(s *session, _ bool) bool { return s.children > s.base }},
-	{"setData", (*session).setData, untilTimeUp},
-	{"getData", (*session).getData, untilTimeUp},
-	{"90% getData and 10% setData", (*session).mix, untilTimeUp},
+	{
+		name:    "create",
+		request: (*session).create,
+		hasMore: func(s *session, timeUp bool) bool { return !timeUp && 2*s.children < 3*s.base },
+	},
+	{name: "delete", request: (*session).delete, hasMore: func(s *session, _ bool) bool { return s.children > s.base }},
+	{name: "setData", request: (*session).setData, hasMore: untilTimeUp},
+	{name: "getData", request: (*session).getData, hasMore: untilTimeUp},
+	{name: "90% getData and 10% setData", request: (*session).mix, hasMore: untilTimeUp},
 }
 
 func untilTimeUp(_ *session, timeUp bool) bool { return !timeUp }
@@ -118,7 +123,7 @@ func (t *target) populate(ctx context.Context, cfg config) error {
 		return err
 	}
 
-	fill := workload{request: (*session).create, more: func(s *session, _ bool) bool { return s.children < s.base }}
+	fill := workload{request: (*session).create, hasMore: func(s *session, _ bool) bool { return s.children < s.base }}
 	if _, err := t.measure(ctx, fill, 0); err != nil {
 		return err
 	}
@@ -136,7 +141,7 @@ func (t *target) measure(ctx context.Context, w workload, duration time.Duration
 	start := time.Now()
 	for _, s := range t.sessions {
 		group.Go(func() error {
-			for ctx.Err() == nil && w.more(s, time.Since(start) >= duration) {
+			for ctx.Err() == nil && w.hasMore(s, time.Since(start) >= duration) {
 				if err := w.request(s); err != nil {
 					return fmt.Errorf("request under %s: %w", s.parent, err)
 				}

@@ -121,7 +121,8 @@ func failOver(
 	}
 
 	for i, session := range after {
-		node, effect := "a surviving node", "its connection stayed open"
+		node := "a surviving node"
+		effect := "its connection stayed open"
 		if before[i].Addr == stave.Addrs()[killed] {
 			node = "the killed node"
 		}

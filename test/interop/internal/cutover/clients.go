@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
@@ -76,9 +77,11 @@ func (c *Clients) record(name string) {
 func (c *Clients) Repeat(ctx context.Context, name string, interval time.Duration, op func() (bool, error)) {
 	c.start([]string{name}, func() error {
 		for {
-			if acknowledged, err := op(); err != nil {
+			acknowledged, err := op()
+			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
-			} else if acknowledged {
+			}
+			if acknowledged {
 				c.record(name)
 			}
 			select {
@@ -132,7 +135,9 @@ func (c *Clients) StartCurator(ctx context.Context, m *Migration) error {
 			_ = in.Close() // fails only if the JVM has exited
 		case <-p.Exited():
 		}
-		if err := errors.Join(p.Wait(), stdout.Close()); err != nil {
+		exitErr := p.Wait()
+		closeErr := stdout.Close()
+		if err := errors.Join(exitErr, closeErr); err != nil {
 			return p.Explain(fmt.Errorf("Curator clients: %w", err))
 		}
 		return nil
@@ -159,14 +164,16 @@ func (c *Clients) AwaitProgress(ctx context.Context, operations int) error {
 func await(ctx context.Context, condition func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
 	defer cancel()
-	for err := condition(); err != nil; err = condition() {
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
-			return errors.Join(context.Cause(ctx), err)
+
+	for {
+		err := condition()
+		if err == nil {
+			return nil
+		}
+		if cause := platform.Sleep(ctx, 100*time.Millisecond); cause != nil {
+			return errors.Join(cause, err)
 		}
 	}
-	return nil
 }
 
 // Pause is the longest gap between two acknowledged operations of a client.

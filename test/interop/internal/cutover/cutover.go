@@ -41,7 +41,8 @@ const ZooKeeperDir = "zookeeper"
 
 // Migration is a ZooKeeper ensemble and the Stave cluster that replaces it, with three nodes each.
 type Migration struct {
-	ZooKeeper, Stave *ensemble.Ensemble
+	ZooKeeper *ensemble.Ensemble
+	Stave     *ensemble.Ensemble
 
 	cfg    Config
 	relays *relay.Relays // nil unless cfg.Manual is set
@@ -80,7 +81,10 @@ func Start(ctx context.Context, cfg Config) (_ *Migration, err error) {
 			return nil, err
 		}
 	}
-	return m, os.WriteFile(filepath.Join(cfg.Dir, "superuser"), []byte("super:password"), 0o600)
+	if err := os.WriteFile(filepath.Join(cfg.Dir, "superuser"), []byte("super:password"), 0o600); err != nil {
+		return nil, err
+	}
+	return m, nil
 }
 
 // Close kills all servers.
@@ -144,10 +148,13 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 	var last string
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		last = lines.Text()
-		steps = append(steps, Step{time.Now(), last})
+		steps = append(steps, Step{Time: time.Now(), Text: last})
 		m.cfg.Logf("    %5.2f s  %s", time.Since(started).Seconds(), last)
+		if !strings.HasPrefix(last, "step ") {
+			continue // not an instruction to the operator
+		}
+
 		switch {
-		case !strings.HasPrefix(last, "step "):
 		case m.relays == nil:
 			_ = cmd.Process.Kill() // the error below quotes the unexpected instruction
 		case strings.HasPrefix(last, "step 1 of 2"):

@@ -1,7 +1,6 @@
 package cutover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,13 +103,16 @@ func Run(ctx context.Context, cfg Config) (err error) {
 
 // fluss is a Fluss cluster with clients that write rows, read them, and create databases and tables.
 type fluss struct {
-	logf               func(format string, args ...any)
-	cluster            *flusscluster.Cluster
-	sql, reader, admin *flusscluster.Client
+	logf    func(format string, args ...any)
+	cluster *flusscluster.Cluster
+	sql     *flusscluster.Client
+	reader  *flusscluster.Client
+	admin   *flusscluster.Client
 
 	// The DDL client owns these fields.
-	requests          int
-	databases, tables []string
+	requests  int
+	databases []string
+	tables    []string
 }
 
 func startFluss(ctx context.Context, m *Migration) (_ *fluss, err error) {
@@ -122,21 +124,28 @@ func startFluss(ctx context.Context, m *Migration) (_ *fluss, err error) {
 		return nil, err
 	}
 
-	f.admin, err = f.cluster.StartAdmin(ctx, "ddl")
-	if err == nil {
-		f.reader, err = f.cluster.StartAdmin(ctx, "reader")
-	}
-	if err == nil {
-		f.sql, err = f.cluster.StartSQL(ctx)
-	}
-	if err == nil {
-		err = f.sql.Exec(ctx, createTable("events"))
-	}
-	if err != nil {
+	if err := f.startClients(ctx); err != nil {
 		f.close()
 		return nil, err
 	}
 	return f, nil
+}
+
+// startClients starts the three clients, and creates the table for the rows.
+func (f *fluss) startClients(ctx context.Context) (err error) {
+	f.admin, err = f.cluster.StartAdmin(ctx, "ddl")
+	if err != nil {
+		return err
+	}
+	f.reader, err = f.cluster.StartAdmin(ctx, "reader")
+	if err != nil {
+		return err
+	}
+	f.sql, err = f.cluster.StartSQL(ctx)
+	if err != nil {
+		return err
+	}
+	return f.sql.Exec(ctx, createTable("events"))
 }
 
 func createTable(name string) string {
@@ -158,7 +167,10 @@ func (f *fluss) writeRows(ctx context.Context, committed func()) error {
 	group, ctx := errgroup.WithContext(ctx)
 	reading, stop := context.WithCancel(ctx)
 	group.Go(func() error {
-		err := f.reader.Scan(reading, "tailTable fluss events", func([]string) bool { committed(); return true })
+		err := f.reader.Scan(reading, "tailTable fluss events", func([]string) bool {
+			committed()
+			return true
+		})
 		if reading.Err() != nil {
 			return nil
 		}
@@ -220,10 +232,11 @@ func (f *fluss) checkData(ctx context.Context) error {
 		missing[strconv.Itoa(id)] = true
 	}
 
-	if err := f.sql.Scan(ctx, "SELECT id FROM events", func(row []string) bool {
+	err := f.sql.Scan(ctx, "SELECT id FROM events", func(row []string) bool {
 		delete(missing, row[0])
 		return len(missing) > 0
-	}); err != nil || len(missing) > 0 {
+	})
+	if err != nil || len(missing) > 0 {
 		return errors.Join(fmt.Errorf("%d acknowledged rows were not read back", len(missing)), err)
 	}
 
@@ -236,14 +249,20 @@ func (f *fluss) checkData(ctx context.Context) error {
 func (f *fluss) checkSessions(ctx context.Context, before [flusscluster.Servers]flusscluster.Session) error {
 	return await(ctx, func() error {
 		after, err := f.cluster.Sessions()
+		if err != nil {
+			return err
+		}
+
 		for i, s := range after {
-			if !s.Connected || s.Suspended == before[i].Suspended || s.Lost > 0 || s.ID != before[i].ID {
-				return cmp.Or(err, fmt.Errorf("%s had the session %+v, and has %+v", flusscluster.ServerName(i), before[i], s))
+			reconnected := s.Connected && s.Suspended != before[i].Suspended
+			sameSession := s.Lost == 0 && s.ID == before[i].ID
+			if !reconnected || !sameSession {
+				return fmt.Errorf("%s had the session %+v, and has %+v", flusscluster.ServerName(i), before[i], s)
 			}
 		}
 		for i, s := range after {
 			f.logf("    %-15s kept session %s, and is connected to %s.", flusscluster.ServerName(i), s.ID, s.Addr)
 		}
-		return err
+		return nil
 	})
 }

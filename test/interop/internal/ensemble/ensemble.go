@@ -73,11 +73,15 @@ type Ensemble struct {
 }
 
 type node struct {
-	name, dir                         string
-	addr, peerAddr, apiAddr, httpAddr string
-	tlsAddr                           string
-	command                           []string
-	process                           *testproc.Process // nil while the node is down
+	name     string
+	dir      string
+	addr     string
+	peerAddr string
+	apiAddr  string
+	httpAddr string
+	tlsAddr  string
+	command  []string
+	process  *testproc.Process // nil while the node is down
 }
 
 // Start starts an ensemble and waits until every node serves requests. The caller must call Close.

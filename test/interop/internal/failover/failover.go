@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testproc"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 )
@@ -64,19 +65,21 @@ func Start(t *testing.T) *Store {
 	e, err := ensemble.Start(t.Context(), ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(t.ArtifactDir(), "store"), Nodes: 3,
 	})
-	Must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(e.Close)
 	conn, _, err := zk.Connect(e.Addrs(), SessionTimeout, zk.WithLogger(log.New(io.Discard, "", 0)))
-	Must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(conn.Close)
 	return &Store{Ensemble: e, t: t, conn: conn}
 }
 
 // Get returns the latest data and metadata of a znode.
 func (s *Store) Get(path string) (data []byte, stat *zk.Stat, err error) {
-	if _, err = s.conn.Sync(path); err == nil {
-		data, stat, err = s.conn.Get(path)
+	if _, err := s.conn.Sync(path); err != nil {
+		return nil, nil, fmt.Errorf("get %s: %w", path, err)
 	}
+
+	data, stat, err = s.conn.Get(path)
 	if err != nil {
 		return nil, nil, fmt.Errorf("get %s: %w", path, err)
 	}
@@ -98,7 +101,7 @@ func (s *Store) Run(app Application) string {
 	}
 
 	w := startWriters(t, app)
-	w.await(0)
+	w.awaitWrites(0)
 
 	// The third kill hits the remaining node, so that every session has to move.
 	start := time.Now()
@@ -110,11 +113,11 @@ func (s *Store) Run(app Application) string {
 		}
 		remaining = slices.DeleteFunc(remaining, func(n int) bool { return n == node })
 		s.Kill(node)
-		w.await(downtime)
-		Must(t, s.Restart(t.Context()))
+		w.awaitWrites(downtime)
+		testkit.NoError(t, s.Restart(t.Context()))
 	}
 
-	w.await(observation)
+	w.awaitWrites(observation)
 	storeGap := w.longestGap(start)
 	check("after Stave's nodes were killed")
 
@@ -123,11 +126,11 @@ func (s *Store) Run(app Application) string {
 	start = time.Now()
 	app.Kill(old)
 	s.Kill(s.leader())
-	w.await(0)
-	Must(t, s.Restart(t.Context()))
+	w.awaitWrites(0)
+	testkit.NoError(t, s.Restart(t.Context()))
 	app.Start(old)
 	Await(t, app.Healthy)
-	w.await(0)
+	w.awaitWrites(0)
 	primaryGap := w.longestGap(start)
 
 	got := s.observe(app)
@@ -150,7 +153,7 @@ func (s *Store) Run(app Application) string {
 
 func (s *Store) leader() int {
 	node, err := s.Leader(s.t.Context())
-	Must(s.t, err)
+	testkit.NoError(s.t, err)
 	return node
 }
 
@@ -171,7 +174,8 @@ func (s *Store) observe(app Application) (st state) {
 			if err != nil {
 				return err
 			}
-			st.sessions[i], st.promotions[i] = member.EphemeralOwner, app.Promotions(i)
+			st.sessions[i] = member.EphemeralOwner
+			st.promotions[i] = app.Promotions(i)
 		}
 
 		_, lock, err := s.Get(app.Lock())
@@ -196,7 +200,8 @@ func Await(t *testing.T, ready func(context.Context) error) {
 	defer cancel()
 
 	var last error
-	for tick := time.Tick(250 * time.Millisecond); ; <-tick {
+	tick := time.Tick(250 * time.Millisecond)
+	for {
 		err := ready(ctx)
 		if err == nil {
 			return
@@ -205,6 +210,7 @@ func Await(t *testing.T, ready func(context.Context) error) {
 			t.Fatalf("not ready after %v: %v (previously: %v); -artifacts keeps the logs", awaitTimeout, err, last)
 		}
 		last = err
+		<-tick
 	}
 }
 
@@ -213,21 +219,13 @@ func AwaitProcess(t *testing.T, p *testproc.Process, ready func(context.Context)
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), awaitTimeout)
 	defer cancel()
-	Must(t, p.Await(ctx, func() error { return ready(ctx) }))
+	testkit.NoError(t, p.Await(ctx, func() error { return ready(ctx) }))
 }
 
 // Count returns how often a message occurs in a log file.
 func Count(t *testing.T, file, message string) int {
 	t.Helper()
 	content, err := os.ReadFile(file)
-	Must(t, err)
+	testkit.NoError(t, err)
 	return strings.Count(string(content), message)
-}
-
-// Must fails the test if err is not nil.
-func Must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

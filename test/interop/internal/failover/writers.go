@@ -25,14 +25,18 @@ type writers struct {
 }
 
 type ack struct {
-	id         int
-	start, end time.Time
+	id    int
+	start time.Time
+	end   time.Time
 }
 
 func startWriters(t *testing.T, app Application) *writers {
 	ctx, cancel := context.WithCancel(t.Context())
 	var group sync.WaitGroup
-	w := &writers{t: t, app: app, stop: func() { cancel(); group.Wait() }}
+	w := &writers{t: t, app: app, stop: func() {
+		cancel()
+		group.Wait()
+	}}
 	t.Cleanup(w.stop)
 
 	for server := range Servers {
@@ -44,7 +48,7 @@ func startWriters(t *testing.T, app Application) *writers {
 				w.mu.Lock()
 				w.errors[server] = err
 				if err == nil {
-					w.acks = append(w.acks, ack{id, start, time.Now()})
+					w.acks = append(w.acks, ack{id: id, start: start, end: time.Now()})
 				}
 				w.mu.Unlock()
 			}
@@ -53,8 +57,8 @@ func startWriters(t *testing.T, app Application) *writers {
 	return w
 }
 
-// await waits until 20 writes that started at least the given time after the call are acknowledged.
-func (w *writers) await(delay time.Duration) {
+// awaitWrites waits until 20 writes that started at least the given time after the call are acknowledged.
+func (w *writers) awaitWrites(delay time.Duration) {
 	w.t.Helper()
 	const want = 20
 	after := time.Now().Add(delay)

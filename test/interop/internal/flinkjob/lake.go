@@ -61,9 +61,10 @@ type Partition struct {
 	// counts recorded in the partition's Paimon files.
 	StaveCount int
 	LakeCounts []int
-	// Scanned and Queried count the keys that the scan and the point queries, respectively, found
-	// exactly once with the correct value.
-	Scanned, Queried int
+	// Scanned counts the keys that the scan found exactly once with the correct value.
+	Scanned int
+	// Queried is like Scanned, for the point queries.
+	Queried int
 }
 
 // Read scans the table. It runs no point queries.
@@ -80,8 +81,11 @@ func (e *Example) Await(ctx context.Context, job *testproc.Process) error {
 		if err != nil {
 			return err
 		}
-		if err := checkWriters(lake.Files); err != nil || lake.Rows() >= e.Orders.rows {
+		if err := checkWriters(lake.Files); err != nil {
 			return err
+		}
+		if lake.Rows() >= e.Orders.rows {
+			return nil
 		}
 
 		progress := fmt.Errorf("%d of %d rows are committed", lake.Rows(), e.Orders.rows)
@@ -131,7 +135,13 @@ func (e *Example) Check(ctx context.Context, job *testproc.Process) ([]Partition
 			violations = append(violations,
 				fmt.Errorf("%w: partition %s has %v instead of %d", ErrCount, name, counts[name], routed.Count))
 		}
-		partitions = append(partitions, Partition{name, routed.Count, counts[name], scanned[name], queried[name]})
+		partitions = append(partitions, Partition{
+			Name:       name,
+			StaveCount: routed.Count,
+			LakeCounts: counts[name],
+			Scanned:    scanned[name],
+			Queried:    queried[name],
+		})
 	}
 	return partitions, errors.Join(violations...)
 }
@@ -154,7 +164,7 @@ func checkRows(rows []order, want map[key]order, violation error) (map[string]in
 		if slices.Equal(found, []order{want[k]}) {
 			correct[k.Partition]++
 		} else {
-			wrong = wrong + 1
+			wrong++
 			example = fmt.Sprintf("got %v, want %v", found, want[k])
 		}
 	}
@@ -179,7 +189,7 @@ func checkWriters(files []file) error {
 	last := map[bucket]file{}
 	replaced := map[string]bool{}
 	for _, f := range files {
-		b := bucket{f.Partition, f.Bucket}
+		b := bucket{partition: f.Partition, id: f.Bucket}
 		if previous, ok := last[b]; ok && writer(previous) != writer(f) {
 			if previous.Snapshot == f.Snapshot || replaced[writer(f)] {
 				return fmt.Errorf("%w: bucket %d of partition %s has %s in snapshot %d and %s in snapshot %d",
@@ -233,13 +243,20 @@ func (e *Example) startReader(ctx context.Context) (*reader, error) {
 }
 
 // read scans the table, and runs a point query for each key.
-func (r *reader) read(ctx context.Context, keys []key) (lake Lake, err error) {
-	defer context.AfterFunc(ctx, r.process.Kill)()
-	if err = json.NewEncoder(r.in).Encode(keys); err == nil {
-		err = r.out.Decode(&lake)
+func (r *reader) read(ctx context.Context, keys []key) (Lake, error) {
+	detach := context.AfterFunc(ctx, r.process.Kill)
+	defer detach()
+
+	explain := func(err error) error {
+		return r.process.Explain(fmt.Errorf("read the Paimon table: %w", errors.Join(err, context.Cause(ctx))))
 	}
-	if err != nil {
-		return lake, r.process.Explain(fmt.Errorf("read the Paimon table: %w", errors.Join(err, context.Cause(ctx))))
+	if err := json.NewEncoder(r.in).Encode(keys); err != nil {
+		return Lake{}, explain(err)
+	}
+
+	var lake Lake
+	if err := r.out.Decode(&lake); err != nil {
+		return Lake{}, explain(err)
 	}
 	return lake, nil
 }

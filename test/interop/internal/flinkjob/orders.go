@@ -70,7 +70,8 @@ func (o *Orders) WriteDuring(ctx context.Context, action func() error, partition
 
 	err := action()
 	stop()
-	if err := errors.Join(err, <-written); err != nil {
+	writeErr := <-written
+	if err := errors.Join(err, writeErr); err != nil {
 		return err
 	}
 	return o.Write(partitions...)
@@ -78,14 +79,19 @@ func (o *Orders) WriteDuring(ctx context.Context, action func() error, partition
 
 // Clear deletes the input files, so that a job that starts without a savepoint does not process
 // them again.
-func (o *Orders) Clear() error { return errors.Join(os.RemoveAll(o.dir), os.Mkdir(o.dir, 0o755)) }
+func (o *Orders) Clear() error {
+	if err := os.RemoveAll(o.dir); err != nil {
+		return err
+	}
+	return os.Mkdir(o.dir, 0o755)
+}
 
 func (o *Orders) writeFile(partitions []string) error {
 	o.files++
 	var content []byte
 	for _, partition := range partitions {
 		for id := o.files % filesPerRound; id < Keys; id += filesPerRound {
-			k := key{partition, id}
+			k := key{Partition: partition, ID: id}
 			row := order{key: k, Version: o.files, Status: fmt.Sprint("status-", o.files), Paid: o.latest[k].Paid + 1}
 			o.latest[k] = row
 			o.rows++

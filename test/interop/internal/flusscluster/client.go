@@ -109,23 +109,40 @@ func (c *Client) List(ctx context.Context, request string) (values []string, err
 // table never finishes, so the callback must return false to cancel it. Values must not contain
 // tabs or line breaks.
 func (c *Client) Scan(ctx context.Context, request string, visit func(row []string) bool) error {
-	defer context.AfterFunc(ctx, c.process.Kill)()
+	detach := context.AfterFunc(ctx, c.process.Kill)
+	defer detach()
+
 	request = strings.ReplaceAll(request, "\n", " ")
-	_, err := fmt.Fprintln(c.in, request)
-	for canceled := false; err == nil && c.out.Scan(); {
-		switch kind, rest, _ := strings.Cut(c.out.Text(), "\t"); {
+	explainExit := func(err error) error {
+		exited := fmt.Errorf("%s: %w", request, ErrClientExited)
+		return c.process.Explain(errors.Join(exited, context.Cause(ctx), err, c.out.Err()))
+	}
+	if _, err := fmt.Fprintln(c.in, request); err != nil {
+		return explainExit(err)
+	}
+
+	canceled := false
+	for c.out.Scan() {
+		kind, rest, _ := strings.Cut(c.out.Text(), "\t")
+		switch {
 		case kind == "error" && !canceled:
 			return fmt.Errorf("%s: %s", request, rest)
 		case kind == "ok", kind == "error":
 			return nil
-		case kind == "row" && !canceled && !visit(strings.Split(rest, "\t")):
+		case kind == "row" && !canceled:
+			wantsMore := visit(strings.Split(rest, "\t"))
+			if wantsMore {
+				continue
+			}
+
+			// An empty line cancels the request. The rest of its response must still be read.
 			canceled = true
-			_, err = fmt.Fprintln(c.in)
+			if _, err := fmt.Fprintln(c.in); err != nil {
+				return explainExit(err)
+			}
 		}
 	}
-
-	return c.process.Explain(errors.Join(
-		fmt.Errorf("%s: %w", request, ErrClientExited), context.Cause(ctx), err, c.out.Err()))
+	return explainExit(nil)
 }
 
 // ErrClientExited reports that a client's JVM has exited, so all later requests will also fail.

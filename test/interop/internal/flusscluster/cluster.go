@@ -83,10 +83,11 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	}
 
 	c.probe, err = c.StartAdmin(ctx, "probe")
-	if err == nil {
-		err = c.Resume(ctx, cfg.ZooKeeperAddress)
-	}
 	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	if err := c.Resume(ctx, cfg.ZooKeeperAddress); err != nil {
 		c.Close()
 		return nil, err
 	}
@@ -176,13 +177,16 @@ func (c *Cluster) Close() {
 
 // Session describes the ZooKeeper session of a Fluss server, as reported in the server's log.
 type Session struct {
-	// Addr is the address of the node that the server connected to most recently, and ID is the session
-	// ID of that connection. Connected reports whether the connection is still open.
-	Addr, ID  string
+	// Addr is the address of the node that the server connected to most recently.
+	Addr string
+	// ID is the session ID of that connection.
+	ID string
+	// Connected reports whether the connection is still open.
 	Connected bool
-	// Suspended is the number of lost connections, and Lost is the number of expired sessions. Both
-	// are totals across all restarts of the server.
-	Suspended, Lost int
+	// Suspended is the number of lost connections, across all restarts of the server.
+	Suspended int
+	// Lost is the number of expired sessions, across all restarts of the server.
+	Lost int
 }
 
 // sessionEvent matches log messages of the ZooKeeper client and of Curator.
@@ -201,30 +205,8 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 			return sessions, err
 		}
 
-		s := &sessions[i]
-		for line := range strings.Lines(string(log)) {
-			// Filter the lines first, because matching every line with the regular expression would
-			// use enough CPU time to disturb a measurement.
-			if !strings.Contains(line, "Session establishment") && !strings.Contains(line, "State change") {
-				continue
-			}
-
-			switch match := sessionEvent.FindStringSubmatch(line); {
-			case match == nil:
-			case match[3] == "SUSPENDED":
-				s.Suspended = s.Suspended + 1
-				s.Connected = false
-			case match[3] == "LOST":
-				s.Lost = s.Lost + 1
-				s.Connected = false
-			default:
-				s.Addr = match[1]
-				s.ID = match[2]
-				s.Connected = true
-			}
-		}
-
-		if s.Addr == "" {
+		sessions[i] = parseSession(string(log))
+		if sessions[i].Addr == "" {
 			return sessions, fmt.Errorf("%s does not mention a ZooKeeper session", c.logFile(i))
 		}
 	}
@@ -235,12 +217,40 @@ func (c *Cluster) checkRunning(i int) error {
 	if c.servers[i] == nil {
 		return fmt.Errorf("%s is stopped", ServerName(i))
 	}
-	select {
-	case <-c.servers[i].Exited():
+	if !c.servers[i].IsRunning() {
 		return c.servers[i].Explain(fmt.Errorf("%s exited unexpectedly", ServerName(i)))
-	default:
-		return nil
 	}
+	return nil
+}
+
+// parseSession replays the session events in a server's log.
+func parseSession(log string) Session {
+	var s Session
+	for line := range strings.Lines(log) {
+		// Filter the lines first, because matching every line with the regular expression would
+		// use enough CPU time to disturb a measurement.
+		if !strings.Contains(line, "Session establishment") && !strings.Contains(line, "State change") {
+			continue
+		}
+		match := sessionEvent.FindStringSubmatch(line)
+		if match == nil {
+			continue
+		}
+
+		switch state := match[3]; state {
+		case "SUSPENDED":
+			s.Suspended++
+			s.Connected = false
+		case "LOST":
+			s.Lost++
+			s.Connected = false
+		default:
+			s.Addr = match[1]
+			s.ID = match[2]
+			s.Connected = true
+		}
+	}
+	return s
 }
 
 func (c *Cluster) start(i int) (err error) {

@@ -5,7 +5,6 @@ package maven
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -136,12 +135,7 @@ func Package(ctx context.Context, dir string) (string, error) {
 		}
 
 		project := filepath.Join(cache, "project")
-		content, err := os.ReadFile(pom)
-		if err := errors.Join(err,
-			os.RemoveAll(project),
-			os.CopyFS(filepath.Join(project, "src"), os.DirFS(src)),
-			os.WriteFile(filepath.Join(project, "pom.xml"), content, 0o644),
-		); err != nil {
+		if err := copyProject(project, src, pom); err != nil {
 			return err
 		}
 
@@ -154,6 +148,22 @@ func Package(ctx context.Context, dir string) (string, error) {
 		return "", fmt.Errorf("package %s: %w", dir, err)
 	}
 	return target, nil
+}
+
+// copyProject replaces the directory project with a copy of a source directory and a POM file.
+func copyProject(project, src, pom string) error {
+	content, err := os.ReadFile(pom)
+	if err != nil {
+		return err
+	}
+
+	if err := os.RemoveAll(project); err != nil {
+		return err
+	}
+	if err := os.CopyFS(filepath.Join(project, "src"), os.DirFS(src)); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(project, "pom.xml"), content, 0o644)
 }
 
 func javaFiles(sources ...string) (files []string, err error) {

@@ -29,13 +29,20 @@ func Start(targets []string) (*Relays, error) {
 			return nil, err
 		}
 		r.listeners = append(r.listeners, l)
-		go func() {
-			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-				go r.forward(conn, i)
-			}
-		}()
+		go r.accept(l, i)
 	}
 	return r, nil
+}
+
+// accept serves relay i until its listener is closed.
+func (r *Relays) accept(l net.Listener, i int) {
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		go r.forward(conn, i)
+	}
 }
 
 func (r *Relays) forward(client net.Conn, i int) {

@@ -20,10 +20,13 @@ func Add(t testing.TB, check string, stave, reference any) {
 	}
 
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
-	if err == nil {
-		_, err = fmt.Fprintf(f, "| %s | %v | %v |\n", check, stave, reference)
-		err = errors.Join(err, f.Close())
+	if err != nil {
+		t.Errorf("record the result: %v", err)
+		return
 	}
+
+	_, err = fmt.Fprintf(f, "| %s | %v | %v |\n", check, stave, reference)
+	err = errors.Join(err, f.Close())
 	if err != nil {
 		t.Errorf("record the result: %v", err)
 	}
