@@ -358,7 +358,8 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 		}
 
 		res := testkit.Must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
-		if text := testkit.Must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
+		text := testkit.Must(io.ReadAll(res.Body))(t)
+		if res.StatusCode != tt.want {
 			t.Errorf("%s: status = %d (%s), want %d", name, res.StatusCode, text, tt.want)
 		}
 		_ = res.Body.Close()

@@ -21,14 +21,14 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/stavetest"
 )
 
 // cluster is a three-node test cluster. It exposes the nodes' network, metrics and directories.
 type cluster struct {
-	*stavetest.Cluster
+	*testcluster.Cluster
 	t       *testing.T
 	net     *memnet.Network
 	metrics *prometheus.Registry
@@ -77,15 +77,11 @@ func (c *cluster) certify() {
 func (c *cluster) start(configure ...func(*stave.Config)) *cluster {
 	c.t.Helper()
 	c.metrics = prometheus.NewRegistry()
-	c.Cluster = stavetest.NewCluster(c.t, 3, append(configure, func(cfg *stave.Config) {
+	c.Cluster = testcluster.Start(c.t, testcluster.Options{Size: 3}, append(configure, func(cfg *stave.Config) {
 		c.dirs = append(c.dirs, cfg.Dir)
 		cfg.Registerer = c.metrics
 	})...)
-	var err error
-	c.net, err = memnet.Of(c.t.Context(), c.Dial, c.Endpoints()[0])
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	c.net = c.Network
 	return c
 }
 

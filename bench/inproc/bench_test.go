@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -17,7 +16,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
@@ -61,37 +60,18 @@ func (c countingConn) Write(p []byte) (int, error) {
 
 const anyPort = "127.0.0.1:0"
 
-// start starts a cluster whose nodes have the ports in cfg.
-func start(b *testing.B, cfg stave.Config) *cluster {
+// start starts a cluster whose nodes have the client ports in ports.
+func start(b *testing.B, ports stave.Config) *cluster {
 	c := &cluster{}
-	listeners := map[string]net.Listener{}
-	cfg.Peers = map[string]string{}
-	for _, id := range []string{"a", "b", "c"} {
-		l, err := net.Listen("tcp", anyPort)
-		testkit.NoError(b, err)
-		cfg.Peers[id] = l.Addr().String()
-		listeners[id] = countingListener{l, &c.messages}
-	}
+	options := testcluster.Options{Size: 3, Loopback: true, Faults: testdisk.AfterWrite(c.countSync)}
+	nodes := testcluster.Start(b, options, func(cfg *stave.Config) {
+		cfg.RaftListener = countingListener{cfg.RaftListener, &c.messages}
+		cfg.APIAddr = ports.APIAddr
+		cfg.ZooKeeper = ports.ZooKeeper
+	})
 
-	var servers []*stave.Server
-	for id, l := range listeners {
-		cfg.ID = id
-		cfg.Dir = filepath.Join(b.TempDir(), id)
-		cfg.RaftListener = l
-		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: testdisk.AfterWrite(c.countSync)}), cfg)
-		testkit.NoError(b, err)
-		b.Cleanup(func() { testkit.NoError(b, s.Close()) })
-		servers = append(servers, s)
-	}
-
-	for _, s := range servers {
-		testkit.NoError(b, s.Ready(b.Context()))
-		if s.Node().Leads() {
-			c.leader = s
-		} else {
-			c.follower = s
-		}
-	}
+	c.leader = nodes.Server(nodes.Leader())
+	c.follower = nodes.Server(nodes.Followers()[0])
 	return c
 }
 

@@ -76,14 +76,14 @@ func embedStave(ctx context.Context, dir string, peers map[string]string, f func
 		}
 	}()
 
-	for _, m := range members {
-		if err == nil {
-			err = m.Ready(ctx)
-		}
-	}
-
 	if err != nil {
 		return err
+	}
+
+	for _, m := range members {
+		if err := m.Ready(ctx); err != nil {
+			return err
+		}
 	}
 
 	for _, m := range members {

@@ -12,15 +12,15 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
-	"github.com/stavedb/stave/stavetest"
 )
 
 const timeout = 12 * time.Second
 
 // cluster is an in-memory cluster in which every node serves the ZooKeeper protocol.
 type cluster struct {
-	*stavetest.Cluster
+	*testcluster.Cluster
 	t       *testing.T
 	network *memnet.Network
 }
@@ -30,14 +30,10 @@ func inCluster(t *testing.T, size int, test func(*cluster), configure ...func(*s
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{t: t}
-		c.Cluster = stavetest.NewCluster(t, size, append(configure, func(cfg *stave.Config) {
+		c.Cluster = testcluster.Start(t, testcluster.Options{Size: size}, append(configure, func(cfg *stave.Config) {
 			cfg.ZooKeeper.Addr = cfg.ID + ":2181"
 		})...)
-		var err error
-		c.network, err = memnet.Of(t.Context(), c.Dial, c.Endpoints()[0])
-		if err != nil {
-			t.Fatal(err)
-		}
+		c.network = c.Network
 		test(c)
 	})
 }

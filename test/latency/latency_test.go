@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -19,8 +18,8 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
@@ -43,43 +42,21 @@ var slowDisk = testdisk.AfterWrite(func(op raftlog.Op) {
 	}
 })
 
-// startCluster starts three nodes, and returns the IDs of the leader and of a follower. All hosts,
-// including the host "client", are one round trip apart.
-func startCluster(t *testing.T, network *memnet.Network, roundTrip time.Duration) (leader, follower string) {
-	peers := map[string]string{"a": "a:7601", "b": "b:7601", "c": "c:7601"}
-	servers := map[string]*stave.Server{}
-	for id := range peers {
-		for _, other := range []string{"a", "b", "c", "client"} {
-			network.Delay(id, other, roundTrip/2)
-			network.Delay(other, id, roundTrip/2)
-		}
-
-		ctx := seams.With(t.Context(), seams.Set{Network: network.Host(id), Faults: slowDisk})
-		s, err := stave.Start(ctx, stave.Config{
-			ID: id, Dir: filepath.Join(t.TempDir(), id), Peers: peers, APIAddr: id + ":7401",
-			ZooKeeper: stave.ZooKeeperConfig{Addr: id + ":2181"},
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = s.Close() })
-		servers[id] = s
-	}
-
-	for _, s := range servers {
-		if err := s.Ready(t.Context()); err != nil {
-			t.Fatal(err)
+// startCluster starts three nodes. All hosts, including the host "client", are one round trip apart.
+func startCluster(t *testing.T, roundTrip time.Duration) *testcluster.Cluster {
+	c := testcluster.New(t, testcluster.Options{Size: 3, Faults: slowDisk}, func(cfg *stave.Config) {
+		cfg.ZooKeeper.Addr = cfg.ID + ":2181"
+	})
+	for _, id := range c.IDs() {
+		for _, other := range append(c.IDs(), "client") {
+			c.Network.Delay(id, other, roundTrip/2)
+			c.Network.Delay(other, id, roundTrip/2)
 		}
 	}
 
-	for id, s := range servers {
-		if s.Node().Leads() {
-			leader = id
-		} else {
-			follower = id
-		}
-	}
-	return leader, follower
+	c.StartNodes(c.IDs()...)
+	c.WaitReady()
+	return c
 }
 
 // A writer performs one write. Only one goroutine uses it at a time.
@@ -268,8 +245,9 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 					}
 
 					synctest.Test(t, func(t *testing.T) {
-						network := memnet.New()
-						node, follower := startCluster(t, network, roundTrip)
+						c := startCluster(t, roundTrip)
+						node := c.Leader()
+						follower := c.Followers()[0]
 						floor := syncTime + 2*roundTrip
 						if through == "follower" {
 							node = follower
@@ -277,7 +255,7 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 						}
 
 						var writers []writer
-						switch host := network.Host("client"); clients {
+						switch host := c.Network.Host("client"); clients {
 						case "one gRPC client":
 							writers = grpcWriters(t, host, node, 1)
 						case "16 gRPC clients":

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -25,15 +24,14 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // site is a cluster in virtual time. Node X has the name X.test, and its IP address is the host X.
 type site struct {
-	t       *testing.T
-	network *memnet.Network
-	configs map[string]stave.Config
-	nodes   map[string]*stave.Server
+	*testcluster.Cluster
+	t *testing.T
 	// lookupTime is how long DNS takes. If it is negative, lookups fail.
 	lookupTime atomic.Int64
 }
@@ -41,16 +39,13 @@ type site struct {
 func inSite(t *testing.T, test func(*testing.T, *site)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, network: memnet.New(), configs: map[string]stave.Config{}, nodes: map[string]*stave.Server{}}
+		s := &site{t: t}
 		peers := map[string]string{"a": "a.test:7601", "b": "b.test:7601", "c": "c.test:7601"}
-		for id := range peers {
-			s.configs[id] = stave.Config{ID: id, Dir: t.TempDir(), Peers: peers, RaftAddr: id + ":7601", APIAddr: id + ":7401"}
-		}
-		defer func() {
-			for id := range s.nodes {
-				s.stop(id)
-			}
-		}()
+		options := testcluster.Options{IDs: []string{"a", "b", "c"}, LookupHost: s.lookup}
+		s.Cluster = testcluster.New(t, options, func(cfg *stave.Config) {
+			cfg.Peers = peers
+			cfg.RaftAddr = cfg.ID + ":7601"
+		})
 		test(t, s)
 	})
 }
@@ -69,28 +64,17 @@ func (s *site) lookup(ctx context.Context, host string) ([]string, error) {
 
 func (s *site) start(ids ...string) {
 	s.t.Helper()
-	for _, id := range ids {
-		n, err := stave.Start(seams.With(s.t.Context(), seams.Set{Network: s.network.Host(id), LookupHost: s.lookup}),
-			s.configs[id])
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		s.nodes[id] = n
-	}
+	s.StartNodes(ids...)
 	time.Sleep(3 * time.Second)
-}
-
-func (s *site) stop(id string) {
-	if err := s.nodes[id].Close(); err != nil {
-		s.t.Error(err)
-	}
-	delete(s.nodes, id)
 }
 
 // roles returns the leader and the followers.
 func (s *site) roles() (leader string, followers []string) {
-	for _, id := range slices.Sorted(maps.Keys(s.nodes)) {
-		if n := s.nodes[id].Node(); n != nil && n.Leads() {
+	for _, id := range s.IDs() {
+		if s.Server(id) == nil {
+			continue
+		}
+		if n := s.Server(id).Node(); n != nil && n.Leads() {
 			leader = id
 		} else {
 			followers = append(followers, id)
@@ -113,7 +97,7 @@ func (s *site) through(id, stdin string, code int, text string, args ...string) 
 			if addr != "forward:1" {
 				return nil, syscall.EHOSTUNREACH
 			}
-			return s.network.Host("operator").Dial(ctx, id+":7401")
+			return s.Network.Host("operator").Dial(ctx, id+":7401")
 		},
 	}, append(args, "--endpoints", "forward:1"))
 
@@ -137,9 +121,9 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 				time.Sleep(25 * time.Second)
 				leader, followers := s.roles()
 				s.through(followers[0], "", command.ExitFailure, "DNS", "health")
-				s.network.Crash(leader)
-				s.network.Reset(followers[0], followers[1])
-				s.stop(leader)
+				s.Network.Crash(leader)
+				s.Network.Reset(followers[0], followers[1])
+				s.Stop(leader)
 				start := time.Now()
 				s.through(followers[0], "", command.ExitOK, "", "kv", "put", "k", "v")
 				if time.Since(start) > 2*time.Second {
@@ -157,7 +141,7 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 		via, lost := followers[0], followers[1]
 		readyz := func(id string) string {
 			w := httptest.NewRecorder()
-			s.nodes[id].Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1/readyz?verbose", nil))
+			s.Server(id).Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1/readyz?verbose", nil))
 			return w.Body.String()
 		}
 
@@ -170,12 +154,12 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 			s.through(via, "", command.ExitFailure, "found node "+leader, "cluster", "add", id+"="+leader+":7601")
 		}
 
-		s.stop(lost)
+		s.Stop(lost)
 		s.through(via, "", command.ExitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
 		s.through(via, "", command.ExitOK, "", "cluster", "remove", lost)
-		cfg := s.configs[lost]
+		cfg := s.Configs[lost]
 		cfg.Dir = t.TempDir()
-		s.configs[lost] = cfg
+		s.Configs[lost] = cfg
 		s.start(lost)
 		s.through(via, "", command.ExitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
 		time.Sleep(3 * time.Second)
@@ -207,7 +191,7 @@ func TestSite_PromotesMemberThatIsAddedBack(t *testing.T) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()
 		back := followers[0]
-		s.stop(back)
+		s.Stop(back)
 		s.through(leader, "", command.ExitOK, "", "cluster", "remove", back)
 		s.start(back)
 		s.through(leader, "", command.ExitOK, "non_voter", "cluster", "add", back+"="+back+".test:7601")
@@ -238,14 +222,14 @@ func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
-		s.stop("c")
+		s.Stop("c")
 		var log syncBuffer
-		cfg := s.configs["c"]
+		cfg := s.Configs["c"]
 		cfg.Peers = nil
 		cfg.Join = []string{"a:7401"}
 		cfg.NonVoter = true
 		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		s.configs["c"] = cfg
+		s.Configs["c"] = cfg
 		s.start("c")
 		if !strings.Contains(log.String(), "already a voter") {
 			t.Errorf("the log has no warning:\n%s", log.String())
@@ -260,14 +244,14 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 
 func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
-		three := s.configs["a"]
+		three := s.Configs["a"]
 		alone := three
 		alone.Peers = map[string]string{"a": three.Peers["a"]}
-		s.configs["a"] = alone
+		s.Configs["a"] = alone
 		s.start("a")
 		s.through("a", "", command.ExitOK, "tolerates 0 more failures", "health")
-		s.stop("a")
-		s.configs["a"] = three
+		s.Stop("a")
+		s.Configs["a"] = three
 		s.start("a", "b", "c")
 		s.through("a", "", command.ExitFailure, "stave cluster add", "health")
 		for _, id := range []string{"b", "c"} { // follow the advice
@@ -281,9 +265,9 @@ func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 
 func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
-		cfg := s.configs["c"]
+		cfg := s.Configs["c"]
 		cfg.Backup = stave.BackupConfig{Dir: filepath.Join(t.TempDir(), "backups"), Interval: time.Minute}
-		s.configs["c"] = cfg
+		s.Configs["c"] = cfg
 		s.start("a", "b", "c")
 		if err := errors.Join(os.RemoveAll(cfg.Backup.Dir), os.WriteFile(cfg.Backup.Dir, nil, 0o600)); err != nil {
 			t.Fatal(err)
@@ -292,7 +276,7 @@ func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 		s.through("a", "", command.ExitOK, "", "kv", "put", "k", "v")
 		time.Sleep(10 * time.Second)
 		s.through("a", "", command.ExitFailure, "BACKUP_FAILED", "health")
-		s.stop("c")
+		s.Stop("c")
 		if _, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), Backup: cfg.Backup}); err == nil ||
 			!strings.Contains(err.Error(), "Backup.Dir cannot be written") {
 			t.Errorf("Start returned %v, want an error about the backup directory", err)
@@ -312,10 +296,10 @@ func (hungStore) List(context.Context) (map[string]int64, error) {
 
 func TestSite_StopsWhileBackupHangs(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
-		s.configs["a"] = stave.Config{Dir: t.TempDir(), Backup: stave.BackupConfig{Store: hungStore{}}}
+		s.Configs["a"] = stave.Config{Dir: t.TempDir(), Backup: stave.BackupConfig{Store: hungStore{}}}
 		s.start("a")
 		start := time.Now()
-		s.stop("a")
+		s.Stop("a")
 		if time.Since(start) > 10*time.Second {
 			t.Errorf("Close took %s", time.Since(start))
 		}
@@ -328,9 +312,9 @@ func TestSite_RenewsShortestTTLInTime(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()
-		s.network.Delay(followers[0], leader, 25*time.Millisecond)
-		s.network.Delay(leader, followers[0], 25*time.Millisecond)
-		session, err := s.nodes[followers[0]].Client().OpenSession(t.Context(), time.Second)
+		s.Network.Delay(followers[0], leader, 25*time.Millisecond)
+		s.Network.Delay(leader, followers[0], 25*time.Millisecond)
+		session, err := s.Server(followers[0]).Client().OpenSession(t.Context(), time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -217,16 +217,6 @@ type Host struct {
 	name string
 }
 
-// Of returns the network that a dial function connects to, such as that of a stavetest.Cluster. A
-// listener must exist at addr.
-func Of(ctx context.Context, dial func(context.Context, string) (net.Conn, error), addr string) (*Network, error) {
-	c, err := dial(ctx, addr)
-	if err != nil {
-		return nil, err
-	}
-	return c.(*conn).n, c.Close()
-}
-
 // Listen starts accepting connections on addr, which can be any string that is not already in use.
 // An address that ends in ":0" is assigned a free port.
 func (h *Host) Listen(addr string) (net.Listener, error) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"log/slog"
 	"net"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -41,36 +41,25 @@ type node struct {
 	tlsAddr string
 }
 
-// newNodes starts two clusters. It starts them concurrently, because each takes two seconds to
-// start. The configure functions apply to the clusters in order.
+// newNodes starts two clusters. The configure functions apply to the clusters in order.
 func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to *node) {
 	t.Helper()
-	var servers [2]*stave.Server
-	var errs [2]error
-	var group sync.WaitGroup
-	for i := range servers {
-		addrs := testkit.Addrs(t, 3)
-		cfg := stave.Config{
-			Dir: t.TempDir(), RaftAddr: addrs[0], APIAddr: addrs[1], ZooKeeper: stave.ZooKeeperConfig{Addr: addrs[2]},
-			Logger: slog.New(slog.DiscardHandler),
-		}
-		if i < len(configure) {
-			configure[i](&cfg.ZooKeeper)
-		}
-		group.Go(func() { servers[i], errs[i] = stave.Start(t.Context(), cfg) })
-	}
-
-	group.Wait()
-	started := func(i int) *node {
-		s := testkit.Must(servers[i], errs[i])(t)
-		t.Cleanup(func() {
-			if err := s.Close(); err != nil {
-				t.Error(err)
+	start := func(i int) *node {
+		c := testcluster.Start(t, testcluster.Options{Size: 1, Loopback: true}, func(cfg *stave.Config) {
+			cfg.APIAddr = "127.0.0.1:0"
+			cfg.ZooKeeper.Addr = testkit.Addrs(t, 1)[0]
+			if i < len(configure) {
+				configure[i](&cfg.ZooKeeper)
 			}
 		})
-		return &node{t, &Stave{Client: s.Client()}, s.ZooKeeperAddr(), s.ZooKeeperTLSAddr()}
+
+		s := c.Server("n1")
+		return &node{t: t, stave: &Stave{Client: s.Client()}, addr: s.ZooKeeperAddr(), tlsAddr: s.ZooKeeperTLSAddr()}
 	}
-	return started(0), started(1)
+
+	from = start(0)
+	to = start(1)
+	return from, to
 }
 
 // dial opens a session with the test's credentials.

@@ -16,7 +16,6 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -165,9 +164,8 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		tree.PutSession(lost, 12_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: id, Czxid: 5 << 32, Mzxid: 5 << 32})
 		tree.Put("/lost", &zkdata.Node{ACL: openACL, Owner: lost})
-		network := testkit.Must(memnet.Of(t.Context(), c.Dial, c.Endpoints()[0]))(t)
 		resume := func(id int64, password []byte) (*testzk.Conn, error) {
-			conn := testkit.Must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
+			conn := testkit.Must(c.Dial(t.Context(), "n1:2181"))(t)
 			z, err := testzk.Connect(conn, testzk.Session{ID: id, Password: password, Timeout: 12 * time.Second})
 			if err == nil {
 				t.Cleanup(z.Close)
