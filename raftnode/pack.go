@@ -187,7 +187,7 @@ func (p *packer) resume() {
 	p.proposeLocked()
 }
 
-// tags returns the encoded forwardTags of an entry.
+// tags returns the encoded forwardTag of each forwarded segment of an entry.
 func (b *batch) tags() (tags []byte) {
 	inEntry := 0
 	for _, s := range b.segments {

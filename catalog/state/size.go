@@ -10,7 +10,7 @@ import (
 //
 // The size of a row is an estimate of the heap memory that the row occupies, including its index
 // entries. The size depends only on the row's content, so that all nodes agree on it. The constants
-// were measured on a 64-bit platform, and TestSize compares them with the heap. They determine which
+// were measured on a 64-bit platform, and size_test.go compares them with the heap. They determine which
 // commands are rejected, so they are part of feature level 1 and must not change.
 const (
 	stringBytes = 16

@@ -104,7 +104,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	})
 
 	opened := false
-	defer func() { // also runs if this goroutine is terminated while the disk is hung (see raftlog.Stores.Log)
+	defer func() { // also runs if this goroutine is terminated while the disk is hung (see raftlog.exitIfClosed)
 		if !opened {
 			err = errors.Join(err, i.trans.Close())
 		}

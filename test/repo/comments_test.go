@@ -163,10 +163,38 @@ func (x *nameIndex) checkComments(file sourceFile, report func(c *ast.Comment, n
 			for _, name := range dottedName.FindAllString(prose, -1) {
 				if x.isMissing(file.dir(), name) {
 					report(c, name)
-				}
-			}
-		}
-	}
+}
+}
+}
+}
+
+// After a rename, the old name may still exist elsewhere.
+for n := range ast.Preorder(file.syntax) {
+doc, declared := docOf(n)
+subject := dottedName.FindString(doc.Text())
+if lowerCamel.MatchString(subject) && subject != declared {
+report(doc.List[0], subject)
+}
+}
+}
+
+// docOf returns the doc comment and the name of a function, a single field or a single type.
+func docOf(n ast.Node) (*ast.CommentGroup, string) {
+switch n := n.(type) {
+case *ast.FuncDecl:
+if !testName.MatchString(n.Name.Name) { // the comment of a test starts with its subject
+return n.Doc, n.Name.Name
+}
+case *ast.Field:
+if len(n.Names) == 1 {
+return n.Doc, n.Names[0].Name
+}
+case *ast.GenDecl:
+if n.Tok == token.TYPE && len(n.Specs) == 1 {
+return n.Doc, n.Specs[0].(*ast.TypeSpec).Name.Name
+}
+}
+return nil, ""
 }
 
 // isMissing reports whether a word in a comment looks like one of Stave's Go names, but is none.
@@ -212,6 +240,7 @@ type Cart struct {
 	total int
 }
 
+// addItem is the wrong name.
 type row struct{ id int }
 
 func (c *Cart) addItem(price int) {}
@@ -224,7 +253,7 @@ func (c *Cart) addItem(price int) {}
 		got = append(got, name)
 	})
 
-	want := []string{"shop.Basket", "shop.Cart.Pay", "Cart.price", "removeItem", "basket.go", "TestCart"}
+	want := []string{"shop.Basket", "shop.Cart.Pay", "Cart.price", "removeItem", "basket.go", "TestCart", "addItem"}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("missing names (-want +got):\n%s", diff)
 	}

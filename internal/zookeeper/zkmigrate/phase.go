@@ -35,7 +35,7 @@ type recordedState struct {
 	stoppedFor time.Duration
 	// sameSource is true if the record has the ZooKeeper addresses that this command was given.
 	sameSource bool
-	// isFenced is true if an unfinished migration may have fenced ZooKeeper.
+	// fenced is true if an unfinished migration may have fenced ZooKeeper.
 	fenced bool
 }
 
