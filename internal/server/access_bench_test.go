@@ -3,15 +3,10 @@ package server_test
 import (
 	"fmt"
 	"testing"
-	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
@@ -19,38 +14,10 @@ import (
 // BenchmarkCommands_AccessControl is like BenchmarkCommands, but uses TLS. It runs once before the
 // first grant, and once afterward as a principal with the Writer role.
 func BenchmarkCommands_AccessControl(b *testing.B) {
-	ca := certs.Issue{Dir: b.TempDir(), ValidFor: time.Hour}
-	creds := map[string]*certs.Credentials{}
-	err := ca.CA()
-	for _, name := range []string{"n1", "ann", "bob"} {
-		dir := ""
-		if err == nil && name == "n1" {
-			dir, err = ca.Node(name, nil)
-		} else if err == nil {
-			dir, err = ca.Client(name)
-		}
-		if err == nil {
-			creds[name], err = certs.Open(certs.InDir(dir))
-		}
-	}
-
-	if err != nil {
-		b.Fatal(err)
-	}
-
-	node, _ := testserver.LoopbackNodeWith(b, creds["n1"])
-	dial := func(name string) *grpc.ClientConn {
-		conn, err := grpc.NewClient(node.Addr, grpc.WithTransportCredentials(credentials.NewTLS(creds[name].Client())))
-		if err != nil {
-			b.Fatal(err)
-		}
-		b.Cleanup(func() { _ = conn.Close() }) // the test is over
-		return conn
-	}
-
-	bob := dial("bob")
+	s := testserver.Start(b, testserver.Options{TLS: true, Loopback: true})
+	bob := s.Conn(s.Nodes[0], "bob")
 	b.Run("open", func(b *testing.B) { benchCommands(b, bob) })
-	access := pb.NewAccessClient(dial("ann"))
+	access := s.At(s.Nodes[0], "ann").Access
 	for _, g := range []*pb.GrantRequest{
 		{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: catalog.AllDatabases}},
 		{Principal: "bob", Permission: &pb.Permission{Role: pb.Role_ROLE_WRITER, Database: catalog.AllDatabases}},
@@ -72,8 +39,7 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 
 // BenchmarkAuthorize measures the permission check for one command on a stream.
 func BenchmarkAuthorize(b *testing.B) {
-	node, _ := testserver.LoopbackNodeWith(b, nil)
-	s := node.Srv.Handlers
+	s := testserver.NewNode(b, nil).Srv.Handlers
 	st := state.New().Begin()
 	st.Apply(1, state.Envelope{}, catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},

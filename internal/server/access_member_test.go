@@ -11,7 +11,7 @@ import (
 
 func TestAccess_RemovedMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		id := nodes[2].Srv.ID
 		ann := s.At(nodes[0], "ann")

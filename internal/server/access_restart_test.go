@@ -20,7 +20,7 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := testserver.NewTLSCluster(t, 3)
+				s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 				nodes := s.Sorted()
 				ann := s.At(nodes[0], "ann")
 				n := nodes[2].Node

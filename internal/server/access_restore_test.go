@@ -13,15 +13,15 @@ import (
 // Until a new cluster is restored, it accepts no writes or grants, and only a caller that has a
 // node certificate may upload a snapshot. Afterward, the permissions in the snapshot apply.
 func TestAccess_AwaitRestore(t *testing.T) {
-	old := testserver.NewTLSCluster(t, 1)
+	old := testserver.Start(t, testserver.Options{TLS: true})
 	alice := old.At(old.Nodes[0], "alice")
 	old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
 	backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
 
-	s := testserver.NewTLSCluster(t, 1)
-	waitTracker := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
-	mallory := s.At(waitTracker, "mallory")
-	node := s.At(waitTracker, "n1")
+	s := testserver.Start(t, testserver.Options{TLS: true})
+	awaiting := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
+	mallory := s.At(awaiting, "mallory")
+	node := s.At(awaiting, "n1")
 	wantCode(t, mallory.Grant("mallory operator"), catalog.ErrUnavailable)
 	wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
 	_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)
@@ -34,5 +34,5 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	_, err = restoreSnapshot(&testserver.Node{T: t, Cluster: node.Cluster}, backup, true)
 	s.OK(err)
 	wantCode(t, mallory.CreateDatabase("late"), catalog.ErrAuthorization)
-	s.OK(s.At(waitTracker, "alice").CreateDatabase("late"))
+	s.OK(s.At(awaiting, "alice").CreateDatabase("late"))
 }

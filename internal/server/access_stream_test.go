@@ -18,7 +18,7 @@ import (
 // revoked, even if no event follows.
 func TestAccess_Watch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
@@ -96,7 +96,7 @@ func TestAccess_Watch(t *testing.T) {
 // applied the revocation yet.
 func TestAccess_WatchBehindRevocation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		bob := s.At(nodes[1], "bob")
@@ -127,7 +127,7 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 // principal's client record to write.
 func TestAccess_Streams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
@@ -179,7 +179,7 @@ func TestAccess_Streams(t *testing.T) {
 // executed after the caller's permission is revoked.
 func TestAccess_QueuedCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))

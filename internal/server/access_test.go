@@ -75,7 +75,7 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 // do only what its permissions allow, and learns nothing about other objects.
 func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")
@@ -154,7 +154,7 @@ func TestAccess(t *testing.T) {
 // An import that sets database limits requires the operator role.
 func TestAccess_Import(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"))
@@ -174,7 +174,7 @@ func TestAccess_Import(t *testing.T) {
 // A transaction does not lend its permission to the command in it.
 func TestAccess_Transaction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"))
@@ -200,7 +200,7 @@ func TestAccess_Transaction(t *testing.T) {
 // has neither a token nor a certificate can only send probes.
 func TestAccess_Tokens(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
@@ -240,7 +240,11 @@ func TestAccess_Tokens(t *testing.T) {
 		_, err = anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "other"})
 		wantCode(t, err, catalog.ErrAuthorization)
-		w := testkit.Must(ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
+		w := testkit.Must(
+			ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}),
+		)(
+			t,
+		)
 		for {
 			if b := testkit.Must(w.Recv())(t).GetBatch(); b != nil {
 				if b.GetActor() != "bob" {
@@ -270,7 +274,7 @@ func TestAccess_Tokens(t *testing.T) {
 // caller's writes.
 func TestAccess_Followers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
@@ -296,7 +300,7 @@ func TestAccess_Followers(t *testing.T) {
 // accept the call.
 func TestAccess_GrantUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		away := nodes[1]
@@ -327,7 +331,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 // disabled, whether or not it knows a leader.
 func TestAccess_Restarted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
 		id := nodes[2].Srv.ID
@@ -397,7 +401,7 @@ func TestAccess_Restarted(t *testing.T) {
 // messages of other nodes, which can contain table names.
 func TestAccess_RestartedConditions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
@@ -434,7 +438,7 @@ func TestAccess_RestartedConditions(t *testing.T) {
 // A tablet server can be changed only by an operator or by the principal that registered it.
 func TestAccess_Tablets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		one := s.At(s.Nodes[0], "one")
 		two := s.At(s.Nodes[0], "two")
@@ -522,7 +526,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 // another principal's limit, even by sending an invalid token in that principal's name.
 func TestLimits_RequestRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		srv := s.Nodes[0].Srv
 		srv.Handlers.SetMaxRequests(10)
 		ann := s.At(s.Nodes[0], "ann")

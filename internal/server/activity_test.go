@@ -14,7 +14,8 @@ import (
 // writes do not count as reads.
 func TestCluster_Activity(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		time.Sleep(2 * raftnode.ActivityInterval)
 		f := followers[0]
 		for range 3 {

@@ -21,7 +21,7 @@ import (
 // method, objects and outcome. A failure to write the log is reported as a condition.
 func TestAudit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.CreateDatabase("shop"), ann.Grant("ann operator"))
@@ -138,7 +138,7 @@ func TestAudit(t *testing.T) {
 // operator may elect, even if the caller owns the server. A routine shutdown is not audited.
 func TestAudit_DataLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		owner := s.At(s.Nodes[0], "owner")
 		s.OK(ann.Grant("ann operator"), ann.Grant("owner tablet"), ann.CreateDatabase("d"))

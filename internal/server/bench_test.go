@@ -15,7 +15,7 @@ import (
 // BenchmarkUnary measures one call to a single-node cluster over the loopback interface. The node's
 // log is on a real disk.
 func BenchmarkUnary(b *testing.B) {
-	_, conn := testserver.LoopbackNode(b)
+	conn := testserver.Start(b, testserver.Options{Loopback: true}).Nodes[0].Conn
 	kv := pb.NewKVClient(conn)
 	if _, err := kv.Put(b.Context(), &pb.PutRequest{Key: "k", Value: make([]byte, 100)}); err != nil {
 		b.Fatal(err)
@@ -77,7 +77,7 @@ func one(b *testing.B, kv pb.KVClient, name string) {
 // BenchmarkCommands measures a command stream with 1,024 puts in flight. Commands that arrive
 // during a batch are submitted with the next one.
 func BenchmarkCommands(b *testing.B) {
-	_, conn := testserver.LoopbackNode(b)
+	conn := testserver.Start(b, testserver.Options{Loopback: true}).Nodes[0].Conn
 	benchCommands(b, conn)
 }
 
@@ -132,7 +132,7 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 // BenchmarkList reads 100,000 partitions from one state, and decodes the messages.
 func BenchmarkList(b *testing.B) {
 	const rows, perCommand = 100_000, 1000
-	_, conn := testserver.LoopbackNode(b)
+	conn := testserver.Start(b, testserver.Options{Loopback: true}).Nodes[0].Conn
 	c := pb.NewCatalogClient(conn)
 	count := int32(4)
 	_, err := c.CreateDatabase(b.Context(), &pb.CreateDatabaseRequest{Name: "shop"})

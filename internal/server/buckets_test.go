@@ -33,7 +33,7 @@ func bucketsOf(p *testserver.Principal, r *pb.ListBucketsRequest, limit uint64) 
 // An expired tablet server shows in the status and the bucket list, but the node stays ready.
 func TestListBuckets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")

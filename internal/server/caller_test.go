@@ -6,7 +6,10 @@ import (
 
 func TestCaller_IPv6NetworkIsOneAccount(t *testing.T) {
 	account := func(remote string) string { return (&Caller{Remote: remote}).Account() }
-	if a, b, c := account("[2001:db8::1]:1"), account("[2001:db8::2]:2"), account("[2001:db8:1::1]:1"); a != b || a == c {
+	a := account("[2001:db8::1]:1")
+	b := account("[2001:db8::2]:2")
+	c := account("[2001:db8:1::1]:1")
+	if a != b || a == c {
 		t.Errorf("accounts = %s, %s and %s, want only the first two to be equal", a, b, c)
 	}
 }

@@ -20,7 +20,8 @@ import (
 // includes the write, and contains the leader's address.
 func TestCluster_WriteAtFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		for _, f := range followers {
 			r := testkit.Must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
 			if r.GetDatabase().GetName() != "db_"+f.ID {
@@ -38,7 +39,11 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 					Incarnation: r.GetHeader().GetIncarnation(),
 				},
 			} {
-				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}))(t)
+				testkit.Must(
+					leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}),
+				)(
+					t,
+				)
 			}
 
 			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
@@ -49,7 +54,8 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 
 func TestCluster_Status(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		f := followers[0]
 		f.Await(5*time.Second, "status", func() error {
 			_, err := f.Cluster.Status(f.Ctx(), &pb.StatusRequest{
@@ -149,7 +155,11 @@ func TestCluster_InvalidRequests(t *testing.T) {
 			t.Log(tt.name)
 			before := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 			wantCode(t, tt.call(), tt.code)
-			if after := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
+			if after := testkit.Must(
+				s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}),
+			)(
+				t,
+			).GetCounts(); after.String() != before.String() {
 				t.Errorf("rejected request %s changed the counts from %v to %v", tt.name, before, after)
 			}
 		}

@@ -42,7 +42,7 @@ func outcomes(t *testing.T, s pb.Cluster_CommandsClient, n int) []*pb.CommandOut
 // command does not close the stream, and a retry gets the same result.
 func TestCommands_OrderAndOutcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := testserver.NewCluster(t, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
 		for i, s := range nodes {
 			id := testkit.Must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 			list := []*pb.SequencedCommand{
@@ -114,8 +114,11 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 // executed.
 func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t,
-			testserver.NewCluster(t, 3, func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }))
+		cluster := testserver.Start(
+			t,
+			testserver.Options{Size: 3, Tune: func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }},
+		)
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		stream := testkit.Must(leader.Cluster.Commands(leader.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{putCommand(7, "a")}}); err != nil {
 			t.Fatal(err)

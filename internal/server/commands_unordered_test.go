@@ -18,7 +18,8 @@ const commitTime = 100 * time.Millisecond
 // distantLeader returns a leader that needs commitTime to commit an entry.
 func distantLeader(t *testing.T, tune func(*testserver.Config)) *testserver.Node {
 	net := memnet.New()
-	leader, followers := testserver.LeaderOf(t, testserver.NewClusterOn(t, net, 3, tune))
+	cluster := testserver.Start(t, testserver.Options{Size: 3, Network: net, Tune: tune})
+	leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 	time.Sleep(5 * time.Second) // until the leader's own commands are done
 	for _, f := range followers {
 		net.Delay(leader.ID, f.ID, commitTime)

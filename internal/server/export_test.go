@@ -33,7 +33,10 @@ func (s *Server) AuthorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 
 func (s *Server) RecordFloor(st *state.State) { s.floor.record(st) }
 
-func (s *Server) SetMaxRequests(n int) { s.cfg.MaxRequests, s.requests = n, newRateLimiter(n) }
+func (s *Server) SetMaxRequests(n int) {
+	s.cfg.MaxRequests = n
+	s.requests = newRateLimiter(n)
+}
 
 // EmptyResponse returns the response to a write in an empty state.
 func EmptyResponse(req wire.Request) proto.Message {

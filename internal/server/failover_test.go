@@ -64,7 +64,8 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 				for first := true; len(led) < failoverBuckets; first = false {
 					m := nextStep(t, stream)
 					for _, a := range m.GetActivations() {
-						switch ref := wire.BucketRefFromProto(a.GetBucket()); {
+						ref := wire.BucketRefFromProto(a.GetBucket())
+						switch {
 						case a.GetState().Leader == nil:
 							hidden++
 						case a.GetState().GetLeader() == 1:

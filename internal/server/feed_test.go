@@ -254,7 +254,8 @@ func TestFeed_SlowReader(t *testing.T) {
 func TestFeed_ReplacedDuringStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
-		leader, followers := testserver.LeaderOf(t, testserver.NewClusterOn(t, net, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3, Network: net})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		register := func() uint64 {
 			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
 			return testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()

@@ -51,7 +51,10 @@ func FuzzHandlers(f *testing.F) {
 		}
 	}
 
-	n, conn := testserver.LoopbackNode(f)
+	shortTimeout := func(c *testserver.Config) { c.RequestTimeout = 5 * time.Second }
+	s := testserver.Start(f, testserver.Options{Loopback: true, Tune: shortTimeout}).Nodes[0]
+	n := s.Node
+	conn := s.Conn
 	f.Fuzz(func(t *testing.T, method uint8, seed uint64, data []byte) {
 		m := list[int(method)%len(list)]
 		req := randomMessage(t, m.Input(), rand.New(rand.NewPCG(seed, 1)), 4)
@@ -59,8 +62,8 @@ func FuzzHandlers(f *testing.F) {
 		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(data, req)
 		err := invoke(t, conn, m, req)
 		st := status.Convert(err)
-		if st.Code() == codes.Internal ||
-			st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
+		lacksHandler := st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import")
+		if st.Code() == codes.Internal || lacksHandler {
 			t.Fatalf("%s(%v) returned an unexpected status: %v", m.FullName(), req, err)
 		}
 		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError ||
@@ -122,7 +125,8 @@ func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 	context.AfterFunc(short, cancel) // a watch never finishes on its own
 	for range 100 {
 		if err := s.RecvMsg(res); err != nil {
-			if errors.Is(err, io.EOF) || short.Err() != nil && status.Code(err) == codes.Canceled {
+			canceledByTest := short.Err() != nil && status.Code(err) == codes.Canceled
+			if errors.Is(err, io.EOF) || canceledByTest {
 				return nil
 			}
 			return err
@@ -156,7 +160,8 @@ func randomMessage(t *testing.T, d protoreflect.MessageDescriptor, r *rand.Rand,
 	fields := d.Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
-		if r.IntN(4) == 0 || depth == 0 && fd.Message() != nil {
+		tooDeep := depth == 0 && fd.Message() != nil
+		if r.IntN(4) == 0 || tooDeep {
 			continue
 		}
 		if fd.ContainingOneof() != nil && !fd.HasOptionalKeyword() && r.IntN(fd.ContainingOneof().Fields().Len()) != 0 {

@@ -12,7 +12,7 @@ import (
 
 func TestReady_ExpiredCertificate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		renew := func(d time.Duration) {
 			testkit.Must(certs.Issue{Dir: s.CA.Dir, ValidFor: d, Overwrite: true}.Node("n1", nil))(t)

@@ -15,7 +15,7 @@ var (
 	wantCode = testserver.WantCode
 )
 
-func all[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
+func all[M any](t testing.TB, s grpc.ServerStreamingClient[M], err error) []*M {
 	t.Helper()
 	return testserver.All(t, s, err)
 }

@@ -53,7 +53,11 @@ func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code 
 func diverge(s *testserver.Node, key string) *testserver.Node {
 	s.T.Helper()
 	s.Close()
-	stores := testkit.Must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.T)
+	stores := testkit.Must(
+		raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}),
+	)(
+		s.T,
+	)
 	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
 		l = &raft.Log{
@@ -76,7 +80,8 @@ func diverge(s *testserver.Node, key string) *testserver.Node {
 		stores.Close()); err != nil {
 		s.T.Fatal(err)
 	}
-	return testserver.ServeNode(s.T, s.ID, testkit.Must(raftnode.Open(s.Ctx(), s.Cfg))(s.T), nil)
+	n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfg))(s.T)
+	return testserver.ServeNode(s.T, n, nil)
 }
 
 // A node that is partitioned, removed or fenced no longer receives new entries. It closes its
@@ -107,7 +112,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				net := memnet.New()
-				nodes := testserver.NewClusterOn(t, net, 3, nil)
+				nodes := testserver.Start(t, testserver.Options{Size: 3, Network: net}).Nodes
 				leader, followers := testserver.LeaderOf(t, nodes)
 				node := followers[0]
 				node.Await(30*time.Second, "joining", func() error { time.Sleep(time.Second); return nil })
@@ -170,7 +175,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 func TestServer_ReadWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
-		nodes := testserver.NewClusterOn(t, net, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3, Network: net}).Nodes
 		for _, a := range nodes {
 			for _, b := range nodes {
 				if a != b {

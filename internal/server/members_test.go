@@ -19,7 +19,8 @@ import (
 // again with a different address.
 func TestMembers_NoOpChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		f := followers[0]
 		for name, call := range map[string]func() (*pb.StatusResponse, error){
 			"add": func() (*pb.StatusResponse, error) {
@@ -48,7 +49,12 @@ func TestMembers_NoOpChange(t *testing.T) {
 			}
 		}
 
-		if r := testkit.Must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
+		if r := testkit.Must(
+			leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}),
+		)(
+			t,
+		); r.Changed != nil ||
+			len(r.GetMembers()) != 3 {
 			t.Errorf("unexpected status: %v", r)
 		}
 
@@ -64,7 +70,7 @@ func TestMembers_NoOpChange(t *testing.T) {
 // the leader hints.
 func TestMembers_RemoveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := testserver.NewCluster(t, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
 		leader, followers := testserver.LeaderOf(t, nodes)
 		_, err := leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
 		wantCode(t, err, catalog.ErrNotLeader)

@@ -40,7 +40,7 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 // read does not close the stream, and a batch sees all earlier writes.
 func TestReads_Outcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := testserver.NewCluster(t, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
 		buckets := int32(4)
 		testkit.Must(nodes[0].Catalog.CreateDatabase(nodes[0].Ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
 		testkit.Must(nodes[0].Catalog.CreateTable(nodes[0].Ctx(), &pb.CreateTableRequest{
@@ -125,7 +125,7 @@ func TestReads_Outcomes(t *testing.T) {
 // order and come from a single state, even while the values are being changed.
 func TestReads_LargeResponses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewCluster(t, 1, nil)[0]
+		s := testserver.NewNode(t, nil)
 		const size, n = 200 << 10, 40
 		var reads []*pb.Read
 		for i := range n {
@@ -162,7 +162,8 @@ func TestReads_LargeResponses(t *testing.T) {
 // that the client switches to another node.
 func TestReads_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		stream := testkit.Must(leader.Cluster.Reads(leader.Ctx()))(t)
 		for _, f := range followers {
 			if err := f.Node.Close(); err != nil {
@@ -200,7 +201,8 @@ func staleRead(key string, maxAgeMs uint64) *pb.Read {
 // linearizable read in the batch is never served from the stale state.
 func TestReads_Stale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
 		s := followers[0]
 		testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		if err := errors.Join(leader.Node.Close(), followers[1].Node.Close()); err != nil {
@@ -236,11 +238,12 @@ func TestReads_Stale(t *testing.T) {
 // A node denies a stale read only after it has confirmed the denial with the leader.
 func TestReads_StaleAfterGrant(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
-		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
-		leader, followers := nodes[i], slices.Concat(nodes[:i], nodes[i+1:])
+		i := slices.IndexFunc(nodes, func(n *testserver.Node) bool { return n.Node.Leads() })
+		leader := nodes[i]
+		followers := slices.Concat(nodes[:i], nodes[i+1:])
 		ann := s.At(leader, "ann")
 		bob := s.At(followers[0], "bob")
 		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("other"), ann.Grant("bob reader other"))
@@ -283,10 +286,10 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 // not be served from the state that the node had before that attempt.
 func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 3)
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
-		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
+		i := slices.IndexFunc(nodes, func(n *testserver.Node) bool { return n.Node.Leads() })
 		leader := nodes[i]
 		follower := nodes[(i+1)%3]
 		ann := s.At(leader, "ann")
@@ -333,7 +336,7 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 // from that client. Otherwise, a single stream could exhaust the node's memory.
 func TestReads_Backpressure(t *testing.T) {
 	testkit.FullOnly(t)
-	_, conn := testserver.LoopbackNode(t)
+	conn := testserver.Start(t, testserver.Options{Loopback: true}).Nodes[0].Conn
 	s := testkit.Must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
 	small := &pb.ReadsRequest{}
 	for range server.MaxReadsPerMessage {

@@ -14,7 +14,7 @@ import (
 
 func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		s.OK(s.At(n, "ann").Grant("ann operator"))
 		for typ := range server.Requirements {

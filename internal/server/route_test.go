@@ -62,11 +62,16 @@ func TestCatalog_Route(t *testing.T) {
 
 		for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
 			v := o.GetRoute()
-			e := o.GetRoute().GetExplanation()
-			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" ||
-				v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
-				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() ||
-				!strings.Contains(e.GetBucketCountSource(), v.GetPartition())) {
+			if v == nil {
+				continue
+			}
+
+			e := v.GetExplanation()
+			validLeader := v.GetLeader().GetServerId() == 1 && v.GetLeader().GetListeners()[0] == "t1:9123"
+			validLayout := v.GetLayoutEpoch() == 1 && v.PartitionId != nil
+			wantBucket := max(e.GetHash(), -e.GetHash()) % v.GetBucketCount()
+			namesPartition := strings.Contains(e.GetBucketCountSource(), v.GetPartition())
+			if !validLeader || !validLayout || v.GetBucket() != wantBucket || !namesPartition {
 				t.Errorf("%v", v)
 			}
 		}
@@ -129,7 +134,7 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 // Routing rows requires the Reader role. Creating partitions requires the Writer role.
 func TestCatalog_Route_Permissions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))

@@ -18,7 +18,7 @@ import (
 // distinguishable from the expiration of the caller's own client record.
 func TestAccess_Sessions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		cid := s.At(s.Nodes[0], "cid")

@@ -50,7 +50,7 @@ func restoreSnapshot(s *testserver.Node, data []byte, last bool) (*pb.SnapshotRe
 // with RESTORED, and earlier revisions are compacted.
 func TestSnapshot_SaveAndRestore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := testserver.NewCluster(t, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
 		leader, followers := testserver.LeaderOf(t, nodes)
 		value := make([]byte, 50<<10)
 		for _, k := range []string{"a", "b", "c", "d", "e", "f", "g"} {

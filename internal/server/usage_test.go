@@ -15,7 +15,7 @@ import (
 
 func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.CreateDatabase("secret"),
 			ann.Grant("bob reader shop"))

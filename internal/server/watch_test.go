@@ -75,7 +75,7 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 // node, from any revision that it has reported.
 func TestWatch_Resume(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := testserver.NewCluster(t, 3, nil)
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
 		var revs []uint64
 		for i := range 6 {
 			revs = append(revs, nodes[i%3].Put(fmt.Sprintf("k%d", i)))

@@ -38,12 +38,22 @@ func TestListZnodes_Pages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		znodes := pb.NewZnodesClient(s.Conn)
-		if got := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
+		if got := all(
+			t,
+			testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t),
+			nil,
+		); len(
+			got[0].GetZnodes(),
+		) != 0 {
 			t.Errorf("znodes in a new cluster = %v, want none", got)
 		}
 
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
-		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
+		testkit.Must(
+			znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)),
+		)(
+			t,
+		)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
 			for limit := range uint64(len(below)) {
 				var got []string
@@ -99,7 +109,7 @@ func TestGetZnode_DataLimit(t *testing.T) {
 // appear in that principal's status, watches or exports.
 func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")
@@ -177,7 +187,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 	})
 }
 
-// The encoded function returns the concatenated encodings of all messages of a stream.
+// encoded returns the concatenated encodings of all messages of a stream.
 func encoded[M any](t *testing.T, stream grpc.ServerStreamingClient[M]) (out string) {
 	t.Helper()
 	for {

@@ -85,7 +85,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 		Network: network.Host("n1"), APIAddr: "n1:7401",
 	}))(t)
 	reg := prometheus.NewRegistry()
-	s := testserver.ServeNode(t, "n1", n, func(c *testserver.Config) {
+	s := testserver.ServeNode(t, n, func(c *testserver.Config) {
 		c.Front = front
 		c.Registerer = reg
 		c.HTTP.Gatherer = reg
@@ -237,7 +237,7 @@ func squeeze(s string) string {
 	return strings.NewReplacer(`": "`, `":"`, `":  `, `":`, `": `, `":`, `, "`, `,"`).Replace(s)
 }
 
-// The listed method reads one page of a list and returns the given field of each row. It fails the
+// listed reads one page of a list and returns the given field of each row. It fails the
 // test unless the page is a single JSON document.
 func (w web) listed(path, rows, field string) (values []string, next string) {
 	w.t.Helper()

@@ -55,7 +55,7 @@ func TestLimits_DecodedJSON(t *testing.T) {
 // An HTTP connection that has no credentials is closed after one response.
 func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)

@@ -27,7 +27,7 @@ import (
 )
 
 var (
-	schemaMu       sync.Mutex // guards schemaCompiler
+	schemaMu       sync.Mutex // protects schemaCompiler
 	schemaCompiler *jsonschema.Compiler
 )
 
@@ -194,7 +194,9 @@ func TestOpenAPI_EveryResponseField(t *testing.T) {
 func fill(m protoreflect.Message, depth, choice int) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
-		if o := f.ContainingOneof(); o != nil && o.Fields().Get(choice%o.Fields().Len()) != f || f.IsMap() {
+		o := f.ContainingOneof()
+		notChosen := o != nil && o.Fields().Get(choice%o.Fields().Len()) != f
+		if notChosen || f.IsMap() {
 			continue
 		}
 

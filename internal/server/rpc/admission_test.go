@@ -54,7 +54,7 @@ func liveMemory() int64 {
 // newHostile type is a misbehaving HTTP/2 client. It grants the server no flow control window, so
 // the server can never send it a response.
 type hostile struct {
-	t      *testing.T
+	t      testing.TB
 	framer *http2.Framer
 	next   uint32
 	// credit is the flow control credit that the server has granted for the connection.
@@ -62,7 +62,7 @@ type hostile struct {
 }
 
 func newHostile(s *testserver.Node) *hostile {
-	c := testkit.Must(s.Listener.Dial())(s.T)
+	c := testkit.Must(s.Dial(s.T.Context()))(s.T)
 	s.T.Cleanup(func() { _ = c.Close() })
 	h := &hostile{t: s.T, framer: http2.NewFramer(c, nil), next: 1}
 	go func() {
@@ -186,8 +186,8 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 
 // newBudgetedCluster returns a node with a small budget, and the principals op, tablets, ann and
 // bob.
-func newBudgetedCluster(t *testing.T) (*testserver.TLSCluster, *testserver.TLSNode) {
-	s := testserver.NewTLSCluster(t, 1, smallBudget)
+func newBudgetedCluster(t *testing.T) (*testserver.Cluster, *testserver.Node) {
+	s := testserver.Start(t, testserver.Options{TLS: true, Tune: smallBudget})
 	op := s.At(s.Nodes[0], "op")
 	s.OK(op.Grant("op operator"), op.Grant("tablets tablet"), op.Grant("ann writer"), op.Grant("bob writer"))
 	return s, s.Nodes[0]
@@ -195,14 +195,22 @@ func newBudgetedCluster(t *testing.T) (*testserver.TLSCluster, *testserver.TLSNo
 
 // checkOthersAreServed checks that every kind of principal can still make calls over a new
 // connection.
-func checkOthersAreServed(t *testing.T, s *testserver.TLSCluster, n *testserver.TLSNode) {
+func checkOthersAreServed(t *testing.T, s *testserver.Cluster, n *testserver.Node) {
 	t.Helper()
 	testkit.Must(s.At(n, "bob").KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
 	tablets := s.At(n, "tablets")
 	row := testkit.Must(tablets.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 		ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
 	}))(t).GetServer()
-	testkit.Must(testkit.Must(tablets.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}))(t).Recv())(t)
+	testkit.Must(
+		testkit.Must(
+			tablets.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}),
+		)(
+			t,
+		).Recv(),
+	)(
+		t,
+	)
 	testkit.Must(healthpb.NewHealthClient(s.Conn(n, "")).Check(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
 	testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
 }
@@ -236,7 +244,9 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 		checkOthersAreServed(t, s, n)
 		testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k"}))(t)
 		conditions := func() string {
-			return testserver.ConditionsText(testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
+			return testserver.ConditionsText(
+				testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions(),
+			)
 		}
 		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
 			t.Errorf("unexpected conditions: %s", c)
@@ -270,7 +280,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 				}
 
 				for range rpc.MaxPending() + 10 { // connections that never start a handshake
-					c := testkit.Must(n.Listener.Dial())(t)
+					c := testkit.Must(n.Dial(t.Context()))(t)
 					t.Cleanup(func() { _ = c.Close() })
 				}
 				checkOthersAreServed(t, s, n)
@@ -289,7 +299,11 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 		})
 		conn := s.Conn(n, "")
 		for range 1000 { // health checks whose request never arrives
-			testkit.Must(conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName))(t)
+			testkit.Must(
+				conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName),
+			)(
+				t,
+			)
 		}
 		synctest.Wait()
 		checkOthersAreServed(t, s, n)
@@ -409,7 +423,11 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
 		}
 
-		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil))(t)
+		memory := testkit.Must(
+			s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil),
+		)(
+			t,
+		)
 		defer memory.Release()
 
 		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {
@@ -483,8 +501,9 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 			for err == nil {
 				_, err = lists[i].Recv()
 			}
-			// GRPC returns io.EOF itself.
-			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy {
+			complete := err == io.EOF // gRPC returns io.EOF itself
+			wrongError := !complete && codeOf(err) != catalog.ErrBusy
+			if complete != want || wrongError {
 				t.Errorf("list %d finished with unexpected result %v", i, err)
 			}
 		}
@@ -531,7 +550,7 @@ func TestAdmission_HTTP(t *testing.T) {
 // BenchmarkFootprint measures the memory that idle connections and streams use, and compares it
 // with the estimates in admission.go. The measurement includes both the client and the server.
 func BenchmarkFootprint(b *testing.B) {
-	_, conn := testserver.LoopbackNode(b)
+	conn := testserver.Start(b, testserver.Options{Loopback: true}).Nodes[0].Conn
 	const n = 1000
 	for name, open := range map[string]func(context.Context) error{
 		"watch": func(ctx context.Context) error {

@@ -92,6 +92,8 @@ func callOnce(s *testserver.Node, method string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, _ = stream.SendMsg(raw(data)), stream.CloseSend() // RecvMsg returns their errors
+	// RecvMsg returns the errors of these two calls.
+	_ = stream.SendMsg(raw(data))
+	_ = stream.CloseSend()
 	return stream.RecvMsg(new(rpc.Undecoded))
 }

@@ -16,7 +16,7 @@ import (
 // before authenticating the caller.
 func TestAuthenticate_BeforeDecoding(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		for service, info := range s.Nodes[0].Srv.API.ServiceInfo() {
 			if strings.HasPrefix(service, "grpc.health.") {
 				continue

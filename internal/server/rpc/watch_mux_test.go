@@ -225,7 +225,7 @@ func TestWatches_ShareMessages(t *testing.T) {
 
 func TestWatches_AuthorizeIndividually(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewTLSCluster(t, 1)
+		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -28,28 +27,30 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Node bundles a node, its server and an in-memory client connection.
+// Node bundles a node, its server and a client connection.
 type Node struct {
-	T        *testing.T
-	ID       string
-	Cfg      raftnode.Config
-	Node     *raftnode.Node
-	Srv      *Server
-	Conn     *grpc.ClientConn
-	Listener *bufconn.Listener
+	T    testing.TB
+	ID   string
+	Cfg  raftnode.Config
+	Node *raftnode.Node
+	Srv  *Server
 
+	// The connection and its clients are nil if the node uses TLS; see Cluster.At.
+	Conn      *grpc.ClientConn
 	Catalog   pb.CatalogClient
 	Placement pb.PlacementClient
 	KV        pb.KVClient
 	Watch     pb.WatchClient
 	Cluster   pb.ClusterClient
-	ended     chan error
-	closing   sync.Once
+
+	listener net.Listener
+	ownsNode bool       // Close also closes Node
+	ended    chan error // receives the result of serving listener
+	closing  sync.Once
 }
 
 // InBubble runs a test in a synctest bubble (virtual time), in parallel with other tests.
@@ -59,71 +60,8 @@ func InBubble(t *testing.T, f func(t *testing.T)) {
 	synctest.Test(t, f)
 }
 
-// NewCluster opens a cluster of the given size in this process, and starts a Server for each node.
-func NewCluster(t *testing.T, size int, tune func(*Config)) []*Node {
-	t.Helper()
-	return NewClusterOn(t, memnet.New(), size, tune)
-}
-
-// NewClusterOn is like NewCluster, on the given network.
-func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config)) []*Node {
-	t.Helper()
-	peers := map[string]string{}
-	for i := range size {
-		id := fmt.Sprintf("n%d", i+1)
-		peers[id] = raftAddr(id, size)
-	}
-
-	dir := t.TempDir()
-	type opened struct {
-		cfg raftnode.Config
-		n   *raftnode.Node
-		err error
-	}
-
-	ch := make(chan opened, size)
-	for id := range peers {
-		go func() {
-			cfg := raftnode.Config{
-				ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: net.Host(id),
-				APIAddr: id + ":7401",
-				Logger:  testLog(),
-			}
-			n, err := raftnode.Open(Timeout(t, time.Minute), cfg)
-			ch <- opened{cfg, n, err}
-		}()
-	}
-
-	var out []*Node
-	for range size {
-		o := <-ch
-		if o.err != nil {
-			t.Fatalf("open %s: %v", o.cfg.ID, o.err)
-		}
-		s := ServeNode(t, o.cfg.ID, o.n, tune)
-		s.Cfg = o.cfg
-		out = append(out, s)
-	}
-
-	for _, n := range out {
-		n.Await(30*time.Second, "ready", func() error { return n.Srv.Ready(t.Context()) })
-		n.Await(30*time.Second, "announcements", n.announced)
-	}
-	return out
-}
-
-// raftAddr returns the Raft address for a node in a cluster of the given size. A single-node
-// cluster does not use a fixed port, because a node on a fixed port first waits to be contacted by
-// an existing cluster.
-func raftAddr(id string, size int) string {
-	if size == 1 {
-		return id + ":0"
-	}
-	return id + ":7001"
-}
-
-// The announced method returns an error until the node's state has the API address of every member.
-func (s *Node) announced() error {
+// checkAnnounced returns an error until the node's state has the API address of every member.
+func (s *Node) checkAnnounced() error {
 	for _, m := range s.Node.Status().Members {
 		if row, ok := s.Node.State().Member(m.ID); !ok || row.APIAddr == "" {
 			return fmt.Errorf("member %s has not advertised its API address", m.ID)
@@ -139,37 +77,71 @@ func testLog() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// ServeNode starts the API servers of a running node.
-func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *Node {
-	t.Helper()
-	srv := start(t, server.Config{Node: n}, tune)
-	l := bufconn.Listen(1 << 20)
-	s := &Node{T: t, ID: id, Node: n, Srv: srv, Listener: l, ended: make(chan error, 1)}
-	go func() { s.ended <- srv.API.Serve(l) }()
-	var err error
-	s.Conn, err = grpc.NewClient("passthrough:///"+id,
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
-	if err != nil {
-		t.Fatalf("create client: %v", err)
+// ServeNode starts the servers of a node that the test has opened, and takes ownership of that node.
+func ServeNode(tb testing.TB, n *raftnode.Node, tune func(*Config)) *Node {
+	tb.Helper()
+	s := serve(tb, server.Config{Node: n}, Options{Tune: tune})
+	s.ownsNode = true
+	return s
+}
+
+// serve starts the servers of cfg.Node, and closes them when the test has finished.
+func serve(tb testing.TB, cfg server.Config, opts Options) *Node {
+	tb.Helper()
+	srv := newServer(tb, cfg, opts.Tune)
+	s := &Node{T: tb, ID: srv.ID, Node: cfg.Node, Srv: srv, ended: make(chan error, 1)}
+	if opts.Loopback {
+		s.listener = testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(tb)
+	} else {
+		s.listener = bufconn.Listen(1 << 20)
 	}
 
+	go func() { s.ended <- srv.API.Serve(s.listener) }()
+	tb.Cleanup(s.Close)
+
+	if cfg.Node.TLS() == nil {
+		s.connect()
+	}
+	return s
+}
+
+// Dial opens a raw connection to the node's gRPC server.
+func (s *Node) Dial(ctx context.Context) (net.Conn, error) {
+	if l, ok := s.listener.(*bufconn.Listener); ok {
+		return l.DialContext(ctx)
+	}
+	var dialer net.Dialer
+	return dialer.DialContext(ctx, "tcp", s.listener.Addr().String())
+}
+
+func (s *Node) dialOption() grpc.DialOption {
+	return grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.Dial(ctx) })
+}
+
+// connect creates the connection and the clients of a node without TLS.
+func (s *Node) connect() {
+	s.T.Helper()
+	conn, err := grpc.NewClient("passthrough:///"+s.ID, s.dialOption(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
+	testkit.NoError(s.T, err)
+
+	s.Conn = conn
 	s.Catalog = pb.NewCatalogClient(s.Conn)
 	s.Placement = pb.NewPlacementClient(s.Conn)
 	s.KV = pb.NewKVClient(s.Conn)
 	s.Watch = pb.NewWatchClient(s.Conn)
 	s.Cluster = pb.NewClusterClient(s.Conn)
-	t.Cleanup(s.Close)
-	return s
 }
 
 // Close stops the node. It is idempotent.
 func (s *Node) Close() { s.closing.Do(s.closeAll) }
 
 func (s *Node) closeAll() {
-	if err := s.Conn.Close(); err != nil {
-		s.T.Errorf("close client of %s: %v", s.ID, err)
+	if s.Conn != nil {
+		if err := s.Conn.Close(); err != nil {
+			s.T.Errorf("close client of %s: %v", s.ID, err)
+		}
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -188,15 +160,13 @@ func (s *Node) closeAll() {
 	if n := s.Srv.API.Scans(); n != 0 {
 		s.T.Errorf("%s: %d scan slots are held after Close, want 0", s.ID, n)
 	}
+
+	if !s.ownsNode {
+		return
+	}
 	if err := s.Node.Close(); err != nil {
 		s.T.Errorf("close node %s: %v", s.ID, err)
 	}
-}
-
-// NewNode opens a single-node cluster.
-func NewNode(t *testing.T, tune func(*Config)) *Node {
-	t.Helper()
-	return NewCluster(t, 1, tune)[0]
 }
 
 // Timeout returns a context that ends after d, or with the test.
@@ -212,15 +182,13 @@ func (s *Node) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
 // Await calls f until it returns no error.
 func (s *Node) Await(d time.Duration, what string, f func() error) {
 	s.T.Helper()
-	deadline := time.Now().Add(d)
-	var err error
-	for time.Now().Before(deadline) {
-		if err = f(); err == nil {
-			return
+	poller := testkit.Poller{Timeout: d, Interval: 10 * time.Millisecond}
+	poller.AwaitNoError(s.T, what+" on node "+s.ID, func() error {
+		if err := f(); err != nil {
+			return fmt.Errorf("%w; status: %+v", err, s.Node.Status())
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
-	s.T.Fatalf("timed out waiting for %s on node %s: %v; status: %+v", what, s.ID, err, s.Node.Status())
+		return nil
+	})
 }
 
 // LeaderOf returns the leader of a cluster and its followers.
@@ -246,7 +214,7 @@ func LeaderOf(t *testing.T, nodes []*Node) (leader *Node, followers []*Node) {
 }
 
 // WantCode checks that err has the given code, and returns the error as clients see it.
-func WantCode(t *testing.T, err error, code catalog.Code) error {
+func WantCode(t testing.TB, err error, code catalog.Code) error {
 	t.Helper()
 	out := api.ErrorFromStatus(status.Convert(err))
 	if api.CodeOf(out) != code {
@@ -293,11 +261,11 @@ func (s *Node) Put(key string) uint64 {
 // follower.
 func SlowCluster(t *testing.T) (leader, follower *Node) {
 	t.Helper()
-	network := memnet.New()
-	leader, followers := LeaderOf(t, NewClusterOn(t, network, 3, nil))
+	cluster := Start(t, Options{Size: 3})
+	leader, followers := LeaderOf(t, cluster.Nodes)
 	leader.OrdersTable(2)
 	for _, f := range followers {
-		network.Delay(leader.ID, f.ID, 150*time.Millisecond)
+		cluster.Net.Delay(leader.ID, f.ID, 150*time.Millisecond)
 	}
 	return leader, followers[0]
 }
@@ -321,7 +289,7 @@ func ConditionsText(conditions []*pb.Condition) string {
 }
 
 // All reads a stream to its end and returns its messages.
-func All[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
+func All[M any](t testing.TB, s grpc.ServerStreamingClient[M], err error) []*M {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -363,7 +331,11 @@ func (s *Node) ServiceNames() (names []string) {
 // buffer the whole response, and the server would never block.
 func (s *Node) DialFixed() *grpc.ClientConn {
 	s.T.Helper()
-	conn := testkit.Must(s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)))(s.T)
+	conn := testkit.Must(
+		s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)),
+	)(
+		s.T,
+	)
 	s.T.Cleanup(func() { _ = conn.Close() }) // the test is over
 	return conn
 }

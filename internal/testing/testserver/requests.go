@@ -34,15 +34,14 @@ func AllRPCs(t *testing.T, st *state.State) (out []RPC) {
 		"table": testinflate.WideTable, "database": testinflate.Database, "key": testinflate.Key, "name": "a",
 	}
 	for _, s := range server.Services {
-		methods := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
+		service := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName)))(t)
+		methods := service.(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
-			r := RPC{
-				"/" + s.ServiceName + "/" + string(m.Name()),
-				testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface(),
-			}
+			input := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t)
+			r := RPC{Method: "/" + s.ServiceName + "/" + string(m.Name()), Base: input.New().Interface()}
 			if w, ok := writes[reflect.TypeOf(r.Base)]; ok {
-				out = append(out, RPC{r.Method, w})
+				out = append(out, RPC{Method: r.Method, Base: w})
 				continue
 			}
 

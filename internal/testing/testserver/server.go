@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Config configures the servers of one node.
@@ -30,29 +31,22 @@ type Server struct {
 	Front    *gateway.Front
 }
 
-// start starts the servers after it has applied each function in tune that is not nil.
-func start(tb testing.TB, handlers server.Config, tune ...func(*Config)) *Server {
+// newServer creates the servers of a node. The tune function may be nil.
+func newServer(tb testing.TB, handlers server.Config, tune func(*Config)) *Server {
 	tb.Helper()
-	handlers.Logger, handlers.SpoolDir = testLog(), tb.TempDir()
+	handlers.Logger = testLog()
+	handlers.SpoolDir = tb.TempDir()
 	cfg := Config{
 		Config: rpc.Config{Config: handlers},
 		HTTP:   gateway.Config{Gatherer: handlers.Gatherer, PProf: http.HandlerFunc(pprof.Index)},
 		Front:  gateway.NewFront(func() gateway.Waiting { return gateway.Waiting{} }, handlers.Node.TLS()),
 	}
-
-	for _, f := range tune {
-		if f != nil {
-			f(&cfg)
-		}
+	if tune != nil {
+		tune(&cfg)
 	}
 
-	s, err := rpc.New(cfg.Config)
-	if err == nil {
-		err = cfg.Front.Open(s, cfg.HTTP)
-	}
-	if err != nil {
-		tb.Fatalf("new server: %v", err)
-	}
+	s := testkit.Must(rpc.New(cfg.Config))(tb)
+	testkit.NoError(tb, cfg.Front.Open(s, cfg.HTTP))
 	return &Server{ID: cfg.Node.Status().ID, Handlers: s.Handlers(), API: s, Front: cfg.Front}
 }
 
@@ -64,5 +58,7 @@ func (s *Server) Ready(ctx context.Context) error {
 
 // Close closes the servers, but not the node.
 func (s *Server) Close(ctx context.Context) error {
-	return errors.Join(s.Front.Close(ctx), s.API.Close(ctx))
+	frontErr := s.Front.Close(ctx) // first, because it forwards requests to the gRPC server
+	apiErr := s.API.Close(ctx)
+	return errors.Join(frontErr, apiErr)
 }

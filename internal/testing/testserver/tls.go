@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -25,28 +24,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/raftnode"
 )
-
-// TLSCluster is a test cluster with TLS enabled.
-type TLSCluster struct {
-	T     *testing.T
-	CA    certs.Issue
-	Nodes []*TLSNode
-	Log   *AuditLines
-	Net   *memnet.Network
-	Cfgs  map[string]raftnode.Config
-}
-
-// TLSNode is a member of a TLSCluster.
-type TLSNode struct {
-	Node     *raftnode.Node
-	Srv      *Server
-	Listener *bufconn.Listener
-}
 
 // AuditLines is an in-memory audit log.
 type AuditLines struct {
@@ -86,86 +65,11 @@ func (a *AuditLines) Lines(t *testing.T) (out []map[string]string) {
 	return out
 }
 
-// NewTLSCluster starts a cluster with certificates.
-func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
-	t.Helper()
-	s := &TLSCluster{
-		T: t, CA: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, Log: &AuditLines{}, Net: memnet.New(),
-		Cfgs: map[string]raftnode.Config{},
-	}
-	if err := s.CA.CA(); err != nil {
-		t.Fatal(err)
-	}
-
-	peers := map[string]string{}
-	ids := []string{"n1", "n2", "n3"}[:size]
-	for _, id := range ids {
-		peers[id] = raftAddr(id, size)
-		testkit.Must(s.CA.Node(id, []string{id}))(t)
-	}
-
-	opened := make(chan *raftnode.Node, size)
-	dir := t.TempDir()
-	for _, id := range ids {
-		own := testkit.Must(certs.Open(certs.InDir(filepath.Join(s.CA.Dir, id))))(t)
-		cfg := raftnode.Config{
-			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.Net.Host(id),
-			APIAddr: id + ":7401", TLS: own, Logger: testLog(),
-		}
-		s.Cfgs[id] = cfg
-		go func() {
-			n, err := raftnode.Open(Timeout(t, time.Minute), cfg)
-			if err != nil {
-				t.Error(err)
-			}
-			opened <- n
-		}()
-	}
-
-	for range ids {
-		n := <-opened
-		t.Cleanup(func() {
-			if err := n.Close(); err != nil {
-				t.Error(err)
-			}
-		})
-		s.Nodes = append(s.Nodes, s.Serve(server.Config{Node: n, AuditLog: slog.NewJSONHandler(s.Log, nil)}, tune...))
-	}
-
-	deadline := time.Now().Add(30 * time.Second)
-	for _, n := range s.Nodes {
-		for n.Srv.Ready(t.Context()) != nil {
-			if time.Now().After(deadline) {
-				t.Fatalf("the node did not become ready; status: %+v", n.Node.Status())
-			}
-			time.Sleep(10 * time.Millisecond)
-		}
-	}
-	return s
-}
-
-// Serve starts the API servers of a member.
-func (s *TLSCluster) Serve(cfg server.Config, tune ...func(*Config)) *TLSNode {
-	s.T.Helper()
-	srv := start(s.T, cfg, tune...)
-	l := bufconn.Listen(1 << 20)
-	ended := make(chan error, 1)
-	go func() { ended <- srv.API.Serve(l) }()
-	s.T.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		defer cancel()
-		if err := errors.Join(srv.Close(ctx), <-ended); err != nil {
-			s.T.Error(err)
-		}
-	})
-	return &TLSNode{cfg.Node, srv, l}
-}
-
 // Sorted returns the nodes, starting with the leader.
-func (s *TLSCluster) Sorted() []*TLSNode {
+func (s *Cluster) Sorted() []*Node {
 	out := slices.Clone(s.Nodes)
-	slices.SortFunc(out, func(a, b *TLSNode) int { return strings.Compare(b.Node.Status().Role, a.Node.Status().Role) })
-	if i := slices.IndexFunc(out, func(n *TLSNode) bool { return n.Node.Status().Role == "leader" }); i > 0 {
+	slices.SortFunc(out, func(a, b *Node) int { return strings.Compare(b.Node.Status().Role, a.Node.Status().Role) })
+	if i := slices.IndexFunc(out, func(n *Node) bool { return n.Node.Status().Role == "leader" }); i > 0 {
 		out[0], out[i] = out[i], out[0]
 	}
 	return out
@@ -173,7 +77,7 @@ func (s *TLSCluster) Sorted() []*TLSNode {
 
 // Principal is a client that is connected to one node as one principal.
 type Principal struct {
-	*TLSCluster
+	T       testing.TB
 	Catalog pb.CatalogClient
 	KV      pb.KVClient
 	Servers pb.PlacementClient
@@ -184,17 +88,22 @@ type Principal struct {
 
 // At connects to a node. If name is not empty, the connection presents the client or
 // node certificate that was issued for that name.
-func (s *TLSCluster) At(n *TLSNode, name string, opts ...grpc.DialOption) *Principal {
+func (s *Cluster) At(n *Node, name string, opts ...grpc.DialOption) *Principal {
 	s.T.Helper()
 	conn := s.Conn(n, name, opts...)
 	return &Principal{
-		s, pb.NewCatalogClient(conn), pb.NewKVClient(conn), pb.NewPlacementClient(conn), pb.NewWatchClient(conn),
-		pb.NewClusterClient(conn), pb.NewAccessClient(conn),
+		T:       s.T,
+		Catalog: pb.NewCatalogClient(conn),
+		KV:      pb.NewKVClient(conn),
+		Servers: pb.NewPlacementClient(conn),
+		Watch:   pb.NewWatchClient(conn),
+		Cluster: pb.NewClusterClient(conn),
+		Access:  pb.NewAccessClient(conn),
 	}
 }
 
 // clientTLS returns a configuration that presents the certificate of name, unless name is empty.
-func (s *TLSCluster) clientTLS(name string) *tls.Config {
+func (s *Cluster) clientTLS(name string) *tls.Config {
 	s.T.Helper()
 	files := certs.InDir(filepath.Join(s.CA.Dir, name))
 	if name == "" {
@@ -208,7 +117,7 @@ func (s *TLSCluster) clientTLS(name string) *tls.Config {
 }
 
 // Get sends an HTTP request with the certificate of name or with a token, and returns the response.
-func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body string) {
+func (s *Cluster) Get(n *Node, name, token, path string) (status int, body string) {
 	s.T.Helper()
 	l := bufconn.Listen(1 << 20)
 	go n.Srv.Front.Serve(l) //nolint:errcheck // returns when the server closes
@@ -228,19 +137,20 @@ func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body
 }
 
 // Conn connects to a member as the named principal.
-func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
+func (s *Cluster) Conn(n *Node, name string, opts ...grpc.DialOption) *grpc.ClientConn {
 	s.T.Helper()
-	conn := testkit.Must(grpc.NewClient("passthrough:///localhost",
-		append(opts, grpc.WithTransportCredentials(credentials.NewTLS(s.clientTLS(name))),
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-				return n.Listener.DialContext(ctx)
-			}))...))(s.T)
+	creds := credentials.NewTLS(s.clientTLS(name))
+	opts = append(opts, grpc.WithTransportCredentials(creds), n.dialOption())
+	conn := testkit.Must(grpc.NewClient("passthrough:///localhost", opts...))(s.T)
 	s.T.Cleanup(func() { _ = conn.Close() }) // the test is over
 	return conn
 }
 
 // Ctx returns a context for one call.
-func (s *TLSCluster) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
+func (s *Cluster) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
+
+// Ctx returns a context for one call.
+func (p *Principal) Ctx() context.Context { return Timeout(p.T, 20*time.Second) }
 
 // Grant grants a permission of the form "NAME ROLE [DATABASE]".
 func (p *Principal) Grant(text string) error {
@@ -262,7 +172,7 @@ func parsePermission(text string) (string, *pb.Permission) {
 }
 
 // OK fails the test if any error is not nil.
-func (s *TLSCluster) OK(errs ...error) {
+func (s *Cluster) OK(errs ...error) {
 	s.T.Helper()
 	if err := errors.Join(errs...); err != nil {
 		s.T.Fatal(err)
