@@ -19,7 +19,8 @@ func CheckCreate(t *catalog.Table, spec catalog.PartitionSpec, wall catalog.Mill
 
 func checkSpecs(t *catalog.Table, specs []catalog.PartitionSpec, wall catalog.Millis) error {
 	format, _ := catalog.PropertyValue(t.Properties, catalog.PropAutoFormat)
-	if !t.Partitioned() || !t.AutoPartitioned() && format == "" {
+	hasTimeFormat := t.AutoPartitioned() || format != ""
+	if !t.Partitioned() || !hasTimeFormat {
 		return nil
 	}
 
@@ -87,7 +88,10 @@ func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 		return checkZones(c.Set)
 	case catalog.CreatePartitions:
 		t, ok := st.Table(c.Table)
-		if !ok || c.TableID.Set && c.TableID.V != t.ID {
+		if !ok {
+			return nil
+		}
+		if c.TableID.Set && c.TableID.V != t.ID { // the command is for another table with the same path
 			return nil
 		}
 		return checkSpecs(t, c.Specs, wall)

@@ -14,15 +14,16 @@ type Strategy struct {
 	// Enabled reports whether the table is auto partitioned. A disabled strategy can still parse
 	// and format values.
 	Enabled bool
-	// Key is the partition key that contains the time. KeyIndex is its index among the partition
-	// keys.
-	Key      string
+	// Key is the partition key that contains the time.
+	Key string
+	// KeyIndex is the index of Key among the partition keys.
 	KeyIndex int
 	Pattern  datatype.TimePattern
 	Zone     *time.Location
 	// Precreate is the number of partitions to create in advance, including the current one.
+	Precreate int
 	// Retention is the number of past partitions to keep; a negative value keeps all of them.
-	Precreate, Retention int
+	Retention int
 	// Delay is how long partition creation is postponed. It is zero for most tables.
 	Delay time.Duration
 }
@@ -70,7 +71,9 @@ const delayMinutes = 23 * 60
 // only on the ID, so every leader computes the same delay.
 func delayOf(id catalog.TableID) time.Duration {
 	mixed := (uint64(id) + 1) * 0x9E3779B97F4A7C15 // 2^64 divided by the golden ratio
-	return time.Duration(mixed>>32*delayMinutes>>32) * time.Minute
+	fraction := mixed >> 32                        // in units of 2^-32
+	minutes := (fraction * delayMinutes) >> 32
+	return time.Duration(minutes) * time.Minute
 }
 
 // maxOffset is the largest period offset that Value uses for each time unit. Each entry is large
@@ -118,8 +121,8 @@ func addMonths(at time.Time, n int) (year, month int) {
 	year = total / 12
 	month = total % 12
 	if month < 0 {
-		year = year - 1
-		month = month + 12
+		year--
+		month += 12
 	}
 	return year, month + 1
 }

@@ -63,10 +63,11 @@ func loadZone(name string) (*time.Location, bool) {
 	}
 
 	loc, err := time.LoadLocation(name)
-	if err == nil {
-		regions.Store(name, loc)
+	if err != nil {
+		return nil, false
 	}
-	return loc, err == nil
+	regions.Store(name, loc)
+	return loc, true
 }
 
 // isRegion reports whether name is a portable region ID. It excludes names that are specific to Go
@@ -82,18 +83,24 @@ func isRegion(name string) bool {
 // offsetZone parses a zone of the form GMT±h[h][[:]mm], with hours up to 23 and minutes up to 59.
 func offsetZone(name string) (*time.Location, bool) {
 	rest, ok := strings.CutPrefix(name, "GMT")
-	if !ok || rest == "" || rest[0] != '+' && rest[0] != '-' {
+	if !ok || rest == "" {
 		return nil, false
 	}
 
-	sign := 1
-	if rest[0] == '-' {
+	var sign int
+	switch rest[0] {
+	case '+':
+		sign = 1
+	case '-':
 		sign = -1
+	default:
+		return nil, false
 	}
 
 	hours, minutes, colon := strings.Cut(rest[1:], ":")
 	if n := len(hours); !colon && n > 2 {
-		hours, minutes = hours[:n-2], hours[n-2:]
+		minutes = hours[n-2:]
+		hours = hours[:n-2]
 	}
 
 	h, ok := number(hours, 1, 2, 23)

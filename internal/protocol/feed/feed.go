@@ -195,7 +195,7 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 			f.tableChange(&step, before, after)
 		case *catalog.Partition:
 			before, _ := c.Before.(*catalog.Partition)
-			if !after.Placement.HostsAny(f.server) && (before == nil || !before.Placement.HostsAny(f.server)) {
+			if !f.hostsPartition(after) && !f.hostsPartition(before) {
 				continue
 			}
 			t, ok := tables[after.Table]
@@ -244,7 +244,9 @@ func (f *Feed) dropChange(step *Step, st State, before, after *catalog.DroppedOb
 	if !f.deletes(before) {
 		f.addDeletion(step, after)
 	}
-	if before != nil || !after.Partition.Set || after.Bucket.Set {
+
+	dropsPartition := before == nil && after.Partition.Set && !after.Bucket.Set
+	if !dropsPartition {
 		return
 	}
 	if n, kept := st.PastCount(after.Table, after.Name); kept && f.hostsHistorical(st, after.Table) {
@@ -260,8 +262,13 @@ func addPast(step *Step, st State, id catalog.TableID) {
 
 func addEpoch(step *Step, t *catalog.Table) {
 	if n := len(step.Epochs); n == 0 || step.Epochs[n-1].Table != t.ID {
-		step.Epochs = append(step.Epochs, TableEpoch{t.ID, t.Epoch, len(t.BucketKeys) == 0})
+		step.Epochs = append(step.Epochs, TableEpoch{Table: t.ID, Epoch: t.Epoch, Keyless: len(t.BucketKeys) == 0})
 	}
+}
+
+// hostsPartition reports whether the server has a replica of any bucket of p, which may be nil.
+func (f *Feed) hostsPartition(p *catalog.Partition) bool {
+	return p != nil && p.Placement.HostsAny(f.server)
 }
 
 func (f *Feed) hostsHistorical(st State, id catalog.TableID) bool {
@@ -281,7 +288,9 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 		if err != nil {
 			return // a partition without a count is never activated
 		}
-		count, name, ref.Partition = c, p.Name, catalog.Some(p.ID)
+		count = c
+		name = p.Name
+		ref.Partition = catalog.Some(p.ID)
 	}
 
 	for b := range max(before.Len(), after.Len()) {
@@ -289,9 +298,11 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 		old := f.at(before, b)
 		now := f.at(after, b)
 		switch {
-		case now == nil && old != nil:
-			step.Removed = append(step.Removed, ref)
-		case now != nil && (old == nil || changed(old, now)):
+		case now == nil:
+			if old != nil {
+				step.Removed = append(step.Removed, ref)
+			}
+		case old == nil || changed(old, now):
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
@@ -302,7 +313,7 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 
 func (f *Feed) addDeletion(step *Step, d *catalog.DroppedObject) {
 	if f.deletes(d) {
-		step.Deletions = append(step.Deletions, Deletion{d.Table, d.Partition, d.Bucket})
+		step.Deletions = append(step.Deletions, Deletion{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 	}
 }
 
@@ -311,7 +322,7 @@ func (f *Feed) deletes(d *catalog.DroppedObject) bool {
 	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 
-// The at method returns bucket b of the placement, or nil if the server has no replica of that
+// at returns bucket b of the placement, or nil if the server has no replica of that
 // bucket.
 func (f *Feed) at(p *catalog.Placement, b int) *catalog.Bucket {
 	if b >= p.Len() || !p.Hosts(b, f.server) {

@@ -52,8 +52,9 @@ func (k *serverState) take(t *testing.T, s Step) {
 	for _, d := range s.Deletions {
 		k.Deletions[fmt.Sprint(d)] = true
 		for key, a := range k.Buckets {
-			if a.Bucket.Table == d.Table && (!d.Partition.Set || a.Bucket.Partition == d.Partition) &&
-				(!d.Bucket.Set || a.Bucket.Bucket == d.Bucket.V) {
+			coversPartition := !d.Partition.Set || a.Bucket.Partition == d.Partition
+			coversBucket := !d.Bucket.Set || a.Bucket.Bucket == d.Bucket.V
+			if a.Bucket.Table == d.Table && coversPartition && coversBucket {
 				delete(k.Buckets, key)
 			}
 		}

@@ -42,6 +42,7 @@ func (s *Step) GuardUpdate(server catalog.ServerID) guard.Update {
 	for _, d := range s.Deletions {
 		switch {
 		case d.Bucket.Set:
+			continue // a moved bucket is not a drop
 		case d.Partition.Set:
 			if u.DroppedPartitions == nil {
 				u.DroppedPartitions = map[catalog.TableID][]catalog.PartitionID{}

@@ -98,8 +98,8 @@ func isCorrectCode(st *state.State, ref catalog.BucketRef, server catalog.Server
 	state, replicas, ok := st.Bucket(ref)
 	switch {
 	case !ok: // a server without a replica is not notified of the drop
-		return got == catalog.ErrUnknownTableOrBucket || got == catalog.ErrTableNotExist ||
-			got == catalog.ErrPartitionNotExists && ref.Partition.Set
+		partitionDropped := got == catalog.ErrPartitionNotExists && ref.Partition.Set
+		return got == catalog.ErrUnknownTableOrBucket || got == catalog.ErrTableNotExist || partitionDropped
 	case !slices.Contains(replicas, server):
 		return got == catalog.ErrUnknownTableOrBucket
 	case state.Leader != server:

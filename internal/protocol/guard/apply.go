@@ -29,15 +29,10 @@ func (g *Guard) Apply(u Update) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	other := !u.Incarnation.IsZero() && u.Incarnation != g.incarnation
-	switch {
-	case other && !u.Reset && !g.incarnation.IsZero():
-		return fmt.Errorf("%w: incarnation %s after %s without a snapshot", ErrOrder, u.Incarnation, g.incarnation)
-	case other && u.Incarnation.Compare(g.incarnation) < 0:
-		return fmt.Errorf("%w: incarnation %s after %s", ErrOrder, u.Incarnation, g.incarnation)
-	case !other && u.Revision != 0 && u.Revision < g.revision:
-		return fmt.Errorf("%w: revision %d after %d", ErrOrder, u.Revision, g.revision)
-	case other && !g.incarnation.IsZero():
+	if err := g.checkOrder(&u); err != nil {
+		return err
+	}
+	if g.changesIncarnation(&u) && !g.incarnation.IsZero() {
 		g.guardState = New().guardState // IDs are only meaningful within an incarnation
 	}
 
@@ -52,29 +47,27 @@ func (g *Guard) Apply(u Update) error {
 	}
 
 	for id, e := range u.Epochs {
-		if was := before.tables[id]; !g.droppedTables.has(id) {
-			g.tables[id] = guardTable{max(e, was.epoch), u.Keyless[id] || was.keyless}
+		if g.droppedTables.has(id) {
+			continue
 		}
+		was := before.tables[id]
+		g.tables[id] = guardTable{epoch: max(e, was.epoch), keyless: u.Keyless[id] || was.keyless}
 	}
 
 	var errs []error
 	for i := range u.Activations {
-		errs = append(errs, g.activate(&u.Activations[i], u.Revision, before.partitions))
+		if err := g.activate(&u.Activations[i], u.Revision, before.partitions); err != nil {
+			errs = append(errs, err)
+		}
 	}
 
 	for _, b := range u.Removed {
-		if p := g.partitions[guardKey{b.Table, b.Partition}]; p != nil && b.Bucket >= 0 && b.Bucket < p.count {
-			r := &p.buckets[b.Bucket]
-			r.here = false
-			r.leading = false
-			r.isr = nil
-			r.removed = max(u.Revision, 1)
-		}
+		g.remove(b, u.Revision)
 	}
 
 	for _, p := range u.Past {
 		if p.Buckets > 0 && !g.droppedTables.has(p.Table) {
-			g.past[pastKey{p.Table, p.Name}] = p.Buckets
+			g.past[pastKey{table: p.Table, name: p.Name}] = p.Buckets
 		}
 	}
 
@@ -82,11 +75,48 @@ func (g *Guard) Apply(u Update) error {
 	return errors.Join(errs...)
 }
 
+func (s *guardState) changesIncarnation(u *Update) bool {
+	return !u.Incarnation.IsZero() && u.Incarnation != s.incarnation
+}
+
+// checkOrder returns ErrOrder unless u may follow the updates that were applied so far.
+func (s *guardState) checkOrder(u *Update) error {
+	if !s.changesIncarnation(u) {
+		if u.Revision != 0 && u.Revision < s.revision {
+			return fmt.Errorf("%w: revision %d after %d", ErrOrder, u.Revision, s.revision)
+		}
+		return nil
+	}
+
+	if !u.Reset && !s.incarnation.IsZero() {
+		return fmt.Errorf("%w: incarnation %s after %s without a snapshot", ErrOrder, u.Incarnation, s.incarnation)
+	}
+	if u.Incarnation.Compare(s.incarnation) < 0 {
+		return fmt.Errorf("%w: incarnation %s after %s", ErrOrder, u.Incarnation, s.incarnation)
+	}
+	return nil
+}
+
+// remove records that the server no longer hosts a bucket. It keeps the bucket's epochs, so that a late
+// activation can be recognized.
+func (s *guardState) remove(bucket routing.TableBucket, rev catalog.Revision) {
+	p := s.partitions[keyOf(bucket)]
+	if p == nil || bucket.Bucket < 0 || bucket.Bucket >= p.count {
+		return
+	}
+
+	b := &p.buckets[bucket.Bucket]
+	b.here = false
+	b.leading = false
+	b.isr = nil
+	b.removed = max(rev, 1)
+}
+
 // activate applies an activation. The "before" map contains the partitions that were known before
 // the update.
 func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
-	k := guardKey{a.Bucket.Table, a.Bucket.Partition}
-	if s.droppedTables.has(k.table) || k.partition != routing.NoPartition && s.droppedPartitions.has(k.partition) {
+	k := keyOf(a.Bucket)
+	if s.droppedTables.has(k.table) || s.isPartitionDropped(k.partition) {
 		return nil
 	}
 
@@ -112,12 +142,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	}
 
 	b := &p.buckets[a.Bucket.Bucket]
-	c := cmp.Or(cmp.Compare(a.LeaderEpoch, b.leaderEpoch), cmp.Compare(a.BucketEpoch, b.bucketEpoch))
-	late := b.activated && c < 0
-	if b.activated && !b.here && c == 0 {
-		late = rev <= b.removed // if the epochs are unchanged, the activation is only valid if it is newer than the removal
-	}
-	if late {
+	if b.supersedes(a, rev) {
 		return nil
 	}
 
@@ -129,10 +154,28 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	return nil
 }
 
+// supersedes reports whether the bucket's state is newer than an activation at revision rev.
+func (b *guardBucket) supersedes(a *Activation, rev catalog.Revision) bool {
+	switch {
+	case !b.activated:
+		return false
+	case a.LeaderEpoch != b.leaderEpoch:
+		return a.LeaderEpoch < b.leaderEpoch
+	case a.BucketEpoch != b.bucketEpoch:
+		return a.BucketEpoch < b.bucketEpoch
+	}
+	// The epochs are unchanged, so only the revision can order the activation and a removal.
+	return !b.here && rev <= b.removed
+}
+
+func (s *guardState) isPartitionDropped(id catalog.PartitionID) bool {
+	return id != routing.NoPartition && s.droppedPartitions.has(id)
+}
+
 func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.TableID][]catalog.PartitionID) {
 	for table, list := range partitions {
 		for _, id := range list {
-			delete(s.partitions, guardKey{table, id})
+			delete(s.partitions, guardKey{table: table, partition: id})
 			s.droppedPartitions.add(id)
 		}
 	}

@@ -34,7 +34,7 @@ type guardCursor struct {
 }
 
 func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
-	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialized || c.key != k {
+	if k := keyOf(r.Bucket); !c.initialized || c.key != k {
 		if !c.initialized || c.key.table != k.table {
 			t, known := s.tables[k.table]
 			c.uncounted = known && t.epoch == 0
@@ -68,7 +68,7 @@ func (s *guardState) absent(k guardKey) catalog.Code {
 	switch {
 	case s.droppedTables.has(k.table):
 		return catalog.ErrTableNotExist
-	case k.partition != routing.NoPartition && s.droppedPartitions.has(k.partition):
+	case s.isPartitionDropped(k.partition):
 		return catalog.ErrPartitionNotExists
 	default:
 		return catalog.ErrUnknownTableOrBucket
@@ -100,7 +100,7 @@ func (s *guardState) rejection(r *routing.Request, c catalog.Code) error {
 		e := &routing.StaleError{
 			Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch,
 		}
-		if p := s.partitions[guardKey{id, r.Bucket.Partition}]; p != nil {
+		if p := s.partitions[keyOf(r.Bucket)]; p != nil {
 			e.Count = p.count
 			e.Table = p.path
 			e.Partition = p.name
@@ -133,12 +133,14 @@ func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) cata
 		return code
 	}
 
-	known := g.past[pastKey{r.Bucket.Table, past.Partition}]
+	known := g.past[pastKey{table: r.Bucket.Table, name: past.Partition}]
+	inRange := past.Bucket >= 0 && past.Bucket < past.Count
+	mapsToThisBucket := past.Bucket%c.found.count == r.Bucket.Bucket
+	wrongCount := known != 0 && known != past.Count
 	switch {
 	case past.Count == 0 && c.uncounted:
 		return catalog.Done
-	case past.Bucket < 0, past.Bucket >= past.Count, past.Bucket%c.found.count != r.Bucket.Bucket,
-		known != 0 && known != past.Count:
+	case !inRange || !mapsToThisBucket || wrongCount:
 		return catalog.ErrStaleMetadata
 	case known == 0 && !c.uncounted:
 		return catalog.ErrUnknownTableOrBucket

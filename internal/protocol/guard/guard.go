@@ -15,13 +15,14 @@ import (
 // count, so that a leader can validate requests as soon as it is activated.
 type Activation struct {
 	Bucket routing.TableBucket
-	// Table is the table path and Partition is the partition name. They are only used in errors and
-	// may be empty.
-	Table, Partition string
-	Count            int32
-	Leading          bool // set if this server leads the bucket
-	LeaderEpoch      catalog.LeaderEpoch
-	BucketEpoch      catalog.BucketEpoch
+	// Table is the table path. It is only used in errors and may be empty.
+	Table string
+	// Partition is the partition name. It is only used in errors and may be empty.
+	Partition   string
+	Count       int32
+	Leading     bool // set if this server leads the bucket
+	LeaderEpoch catalog.LeaderEpoch
+	BucketEpoch catalog.BucketEpoch
 	// ISR is retained by the guard and must not be modified.
 	ISR []catalog.ServerID
 }
@@ -58,9 +59,10 @@ var ErrOrder = errors.New("guard: update out of order")
 // indicates a bug in the replica feed.
 type CountError struct {
 	Bucket routing.TableBucket
-	// Given is the count in the activation. Known is the partition's known count, or 0 if there is
-	// none.
-	Given, Known int32
+	// Given is the count in the activation.
+	Given int32
+	// Known is the partition's known count, or 0 if there is none.
+	Known int32
 }
 
 // Error implements the error interface.
@@ -78,7 +80,7 @@ type Guard struct {
 	guardState
 }
 
-// guardState is the state of a guard. Guarded by Guard.mu.
+// guardState is the state of a guard. Protected by Guard.mu.
 type guardState struct {
 	incarnation       catalog.Incarnation
 	revision          catalog.Revision
@@ -101,7 +103,8 @@ func (g *droppedIDs[T]) has(id T) bool { return g.young[id] || g.old[id] }
 
 func (g *droppedIDs[T]) add(id T) {
 	if g.young == nil || len(g.young) >= droppedLimit {
-		g.young, g.old = map[T]bool{}, g.young
+		g.old = g.young
+		g.young = map[T]bool{}
 	}
 	g.young[id] = true
 }
@@ -111,6 +114,8 @@ type guardKey struct {
 	table     catalog.TableID
 	partition catalog.PartitionID
 }
+
+func keyOf(b routing.TableBucket) guardKey { return guardKey{table: b.Table, partition: b.Partition} }
 
 // pastKey identifies a dropped partition by name.
 type pastKey struct {
@@ -133,13 +138,12 @@ type guardPartition struct {
 }
 
 type guardBucket struct {
-	here, leading bool
-	// The activated field is true once the bucket has been activated. The removed field is the
-	// revision at which the replica was last removed from this server.
-	activated   bool
+	here        bool // this server has a replica
+	leading     bool // this server is the leader
+	activated   bool // the bucket was activated at least once, so the epochs are valid
 	leaderEpoch catalog.LeaderEpoch
 	bucketEpoch catalog.BucketEpoch
-	removed     catalog.Revision
+	removed     catalog.Revision // when the replica was last removed from this server
 	isr         []catalog.ServerID
 }
 
@@ -152,7 +156,9 @@ func New() *Guard {
 
 // reset forgets all replicas.
 func (s *guardState) reset() {
-	s.tables, s.partitions, s.past = map[catalog.TableID]guardTable{}, map[guardKey]*guardPartition{}, map[pastKey]int32{}
+	s.tables = map[catalog.TableID]guardTable{}
+	s.partitions = map[guardKey]*guardPartition{}
+	s.past = map[pastKey]int32{}
 }
 
 // Replica returns the latest activation of a bucket, and reports whether this server hosts the
@@ -160,7 +166,7 @@ func (s *guardState) reset() {
 func (g *Guard) Replica(b routing.TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	p := g.partitions[guardKey{b.Table, b.Partition}]
+	p := g.partitions[keyOf(b)]
 	if p == nil || b.Bucket < 0 || b.Bucket >= p.count || !p.buckets[b.Bucket].here {
 		return Activation{}, false
 	}

@@ -101,7 +101,8 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 	var s routing.Scratch
 	accepted, rejected := 0, 0
 	for range 400 {
-		switch name := names[r.IntN(3)]; r.IntN(6) {
+		name := names[r.IntN(3)]
+		switch r.IntN(6) {
 		case 0, 1:
 			w.Do(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}})
 		case 2:

@@ -8,12 +8,13 @@ import "github.com/stavedb/stave/catalog"
 // results (Raft dissertation, section 6.3). The zero value is ready for a newly registered client.
 // It is not safe for concurrent use.
 type Window struct {
-	// The field named last is the highest sequence number that Next has returned. The ack field is
-	// the watermark: each command up to it either has a known outcome or was never sent. The
+	// last is the highest sequence number that Next has returned.
+	last uint64
+	// ack is the watermark: each command up to it either has a known outcome or was never sent. The
 	// invariant is:
 	//
 	//	ack <= last <= ack + catalog.ClientWindow
-	last, ack uint64
+	ack uint64
 	// complete[s % catalog.ClientWindow] is valid for s in (ack, last].
 	complete [catalog.ClientWindow]bool
 }

@@ -61,7 +61,9 @@ func partitionValue(v *structpb.Value) (string, error) {
 	case *structpb.Value_BoolValue:
 		return strconv.FormatBool(k.BoolValue), nil
 	case *structpb.Value_NumberValue:
-		if n := int64(k.NumberValue); float64(n) == k.NumberValue && -maxExact <= n && n <= maxExact {
+		n := int64(k.NumberValue)
+		isInteger := float64(n) == k.NumberValue
+		if isInteger && -maxExact <= n && n <= maxExact {
 			return strconv.FormatInt(n, 10), nil
 		}
 	}

@@ -66,7 +66,7 @@ func numbers[To, From integer](in []From) []To {
 	return out
 }
 
-// The each function converts a list by applying f to every element. An empty list becomes nil.
+// each converts a list by applying f to every element. An empty list becomes nil.
 func each[To, From any](in []From, f func(From) To) []To {
 	if len(in) == 0 {
 		return nil

@@ -87,7 +87,8 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 			return nil, err
 		}
 	}
-	if c.Before != nil && (before || c.After == nil) {
+	includeBefore := before || c.After == nil // a deletion has no other version to identify the row
+	if c.Before != nil && includeBefore {
 		out.Before, err = ObjectToProto(c.Before, tables)
 		if err != nil {
 			return nil, err

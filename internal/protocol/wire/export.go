@@ -31,10 +31,11 @@ type Exported interface {
 func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		c := st.Cluster()
-		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: &pb.ExportCluster{
+		cluster := &pb.ExportCluster{
 			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
 			Counters: importCountersTo(catalog.ImportCounters{NextTable: c.NextTable, NextPartition: c.NextPartition}),
-		}}}) {
+		}
+		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: cluster}}) {
 			return
 		}
 
@@ -75,16 +76,22 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 			}
 
 			for p := range st.PastPartitions(t.ID) {
-				if p.Buckets != 0 &&
-					!yield(partitionRow(catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true})) {
+				if p.Buckets == 0 {
+					continue
+				}
+				row := catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true}
+				if !yield(partitionRow(row)) {
 					return
 				}
 			}
 		}
 
 		for k := range st.KeyValues("") {
+			if k.Session != 0 {
+				continue
+			}
 			row := catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}
-			if k.Session == 0 && !yield(&pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(row)}}) {
+			if !yield(&pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(row)}}) {
 				return
 			}
 		}

@@ -54,12 +54,20 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 		}
 
 		row, err := parseExportLine(in.Bytes())
-		switch {
-		case err != nil && !json.Valid(in.Bytes()) && !in.Scan():
-			return fail(fmt.Errorf("%w; the file may be truncated", err))
-		case err != nil:
+		if err != nil {
+			if !json.Valid(in.Bytes()) {
+				hasNextLine := in.Scan()
+				if !hasNextLine {
+					err = fmt.Errorf("%w; the file may be truncated", err)
+				}
+			}
 			return fail(err)
-		case (row.GetCluster() != nil) != (line == 1):
+		}
+
+		isClusterRow := row.GetCluster() != nil
+		isFirstLine := line == 1
+		switch {
+		case isClusterRow != isFirstLine:
 			return fail(invalidf("the cluster row must be on the first line, and only once"))
 		case row.GetEnd() == nil:
 			rows = append(rows, row)

@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -95,7 +96,8 @@ func TestReadExport(t *testing.T) {
 func TestReadExport_RejectsEveryTruncation(t *testing.T) {
 	for n := range len(completeFile) {
 		_, err := ReadExport("f", strings.NewReader(completeFile[:n]))
-		if !errors.Is(err, catalog.ErrInvalidArgument) || n > 0 && !strings.Contains(err.Error(), "truncated") {
+		explained := n == 0 || strings.Contains(fmt.Sprint(err), "truncated")
+		if !errors.Is(err, catalog.ErrInvalidArgument) || !explained {
 			t.Errorf("ReadExport(first %d bytes): error = %v, want INVALID_ARGUMENT that mentions truncation", n, err)
 		}
 	}

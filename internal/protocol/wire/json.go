@@ -44,15 +44,15 @@ func WriteJSON(w io.Writer, v any) error {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
-	err := e.Encode(value)
-	if err == nil {
-		text := b.Bytes()
-		if bytes.IndexByte(text, 0xC2) >= 0 { // the first byte of every C1 control in UTF-8
-			text = c1Controls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, c[1]) })
-		}
-		_, err = w.Write(text)
+	if err := e.Encode(value); err != nil {
+		return fmt.Errorf("write %T as JSON: %w", v, err)
 	}
-	if err != nil {
+
+	text := b.Bytes()
+	if bytes.IndexByte(text, 0xC2) >= 0 { // the first byte of every C1 control in UTF-8
+		text = c1Controls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, c[1]) })
+	}
+	if _, err := w.Write(text); err != nil {
 		return fmt.Errorf("write %T as JSON: %w", v, err)
 	}
 	return nil

@@ -105,8 +105,9 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 
 // Ref identifies a write for deduplication. A write with the zero Ref is not deduplicated.
 type Ref struct {
-	Client        catalog.ClientID
-	Sequence, Ack uint64
+	Client   catalog.ClientID
+	Sequence uint64
+	Ack      uint64
 }
 
 // refFromProto validates and converts p. Sequence numbers start at 1. The sequence and ack fields

@@ -168,10 +168,15 @@ func BucketToProto(s Placements, t *catalog.Table, p *catalog.Partition, bucket 
 	placement := t.Placement
 	ref := catalog.BucketRef{Table: t.ID, Bucket: catalog.BucketID(bucket)}
 	if p != nil {
-		out.Partition, out.PartitionId, placement, ref.Partition = p.Name, new(uint64(p.ID)), p.Placement, catalog.Some(p.ID)
+		out.Partition = p.Name
+		out.PartitionId = new(uint64(p.ID))
+		placement = p.Placement
+		ref.Partition = catalog.Some(p.ID)
 	}
 	health, cause := s.BucketHealth(ref)
-	out.Health, out.Cause, out.State = bucketHealths[health], cause, BucketStateToProto(placement.Bucket(bucket))
+	out.Health = bucketHealths[health]
+	out.Cause = cause
+	out.State = BucketStateToProto(placement.Bucket(bucket))
 	return out
 }
 

@@ -14,7 +14,8 @@ func Nested(req any) (list []Request) {
 		return nil
 	}
 	for _, n := range []Request{
-		r.GetCreateTable(), r.GetAlterTable(), r.GetRescaleTable(), r.GetDropTable(), r.GetCreatePartitions(), r.GetDropPartitions(), r.GetCommitLakeSnapshot(),
+		r.GetCreateTable(), r.GetAlterTable(), r.GetRescaleTable(), r.GetDropTable(),
+		r.GetCreatePartitions(), r.GetDropPartitions(), r.GetCommitLakeSnapshot(),
 	} {
 		if n.ProtoReflect().IsValid() {
 			list = append(list, n)
