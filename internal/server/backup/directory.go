@@ -2,20 +2,17 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
-// The name of a file that is still being written contains tempMarker. Such a file is considered
-// abandoned after tempMaxAge.
-const (
-	tempMarker = ".tmp-"
-	tempMaxAge = 24 * time.Hour
-)
+// tempMaxAge is the age at which the temporary file of a backup is considered abandoned.
+const tempMaxAge = 24 * time.Hour
 
 // Directory is a Store backed by a local or network file system.
 type Directory string
@@ -40,46 +37,38 @@ func (d Directory) List(context.Context) (map[string]int64, error) {
 }
 
 // Put implements Store.
-func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) (err error) {
+func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
+	if err := d.removeAbandoned(); err != nil {
+		return err
+	}
 
-	left, err := os.ReadDir(string(d))
+	file := platform.AtomicFile{Path: filepath.Join(string(d), name)}
+	return file.ReplaceFunc(func(w io.Writer) error {
+		_, err := io.Copy(w, from)
+		return err
+	})
+}
+
+// removeAbandoned removes the temporary files that killed processes have left behind.
+func (d Directory) removeAbandoned() error {
+	entries, err := os.ReadDir(string(d))
 	if err != nil {
 		return err
 	}
 
-	for _, f := range left { // remove temporary files left by killed processes
-		info, err := f.Info()
-		if err == nil && strings.Contains(f.Name(), extension+tempMarker) && time.Since(info.ModTime()) > tempMaxAge {
-			_ = os.Remove(filepath.Join(string(d), f.Name())) // the next call tries again
+	for _, e := range entries {
+		isTemporary := strings.Contains(e.Name(), extension+platform.TempMarker+"-")
+		if !isTemporary {
+			continue
+		}
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > tempMaxAge {
+			_ = os.Remove(filepath.Join(string(d), e.Name())) // the next call tries again
 		}
 	}
-
-	tmp, err := os.CreateTemp(string(d), name+tempMarker+"*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(tmp.Name()))
-		}
-	}()
-
-	_, err = io.Copy(tmp, from)
-	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp.Name(), filepath.Join(string(d), name)); err != nil {
-		return err
-	}
-
-	parent, err := os.Open(string(d))
-	if err != nil {
-		return err
-	}
-	return errors.Join(parent.Sync(), parent.Close())
+	return nil
 }
 
 // Get implements Store.

@@ -65,13 +65,18 @@ func fileName(cluster string, at time.Time, revision uint64) string {
 func parseName(name string) (f File, ok bool) {
 	rest, ok := strings.CutSuffix(name, extension)
 	parts := strings.Split(rest, "-")
-	if n := len(parts); !ok || n < 3 {
-		return f, false
+	n := len(parts)
+	if !ok || n < 3 {
+		return File{}, false
 	}
-	revision, err1 := strconv.ParseUint(parts[len(parts)-1], 10, 64)
-	at, err2 := time.Parse(timeLayout, parts[len(parts)-2])
-	f = File{Name: name, Cluster: strings.Join(parts[:len(parts)-2], "-"), At: at, Revision: revision}
-	return f, err1 == nil && err2 == nil && f.Cluster != ""
+
+	cluster := strings.Join(parts[:n-2], "-")
+	at, timeErr := time.Parse(timeLayout, parts[n-2])
+	revision, revisionErr := strconv.ParseUint(parts[n-1], 10, 64)
+	if cluster == "" || timeErr != nil || revisionErr != nil {
+		return File{}, false
+	}
+	return File{Name: name, Cluster: cluster, At: at, Revision: revision}, true
 }
 
 // List returns the backups, newest first. It ignores other files.
@@ -131,25 +136,34 @@ func (repo *Repository) Save(
 		return File{}, fmt.Errorf("write %s to %s: %w", b.Name, repo, err)
 	}
 
-	read := sha256.New()
-	err = repo.Fetch(ctx, b.Name, read)
-	if err == nil && !slices.Equal(read.Sum(nil), wrote.Sum(nil)) {
-		err = fmt.Errorf("verify %s in %s: checksum mismatch", b.Name, repo)
-	}
-	if err != nil {
+	if err := repo.verify(ctx, b.Name, wrote.Sum(nil)); err != nil {
 		return File{}, errors.Join(err, repo.store.Remove(ctx, b.Name))
 	}
 	return b, nil
 }
 
+// verify reads the named backup, and checks that it has the given SHA-256 checksum.
+func (repo *Repository) verify(ctx context.Context, name string, checksum []byte) error {
+	read := sha256.New()
+	if err := repo.Fetch(ctx, name, read); err != nil {
+		return err
+	}
+	if !slices.Equal(read.Sum(nil), checksum) {
+		return fmt.Errorf("verify %s in %s: checksum mismatch", name, repo)
+	}
+	return nil
+}
+
 // Fetch copies the named backup to w.
 func (repo *Repository) Fetch(ctx context.Context, name string, w io.Writer) error {
 	r, err := repo.store.Get(ctx, name)
-	if err == nil {
-		_, err = io.Copy(w, r)
-		err = errors.Join(err, r.Close())
-	}
 	if err != nil {
+		return fmt.Errorf("read %s from %s: %w", name, repo, err)
+	}
+
+	_, copyErr := io.Copy(w, r)
+	closeErr := r.Close()
+	if err := errors.Join(copyErr, closeErr); err != nil {
 		return fmt.Errorf("read %s from %s: %w", name, repo, err)
 	}
 	return nil

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Scheduler creates a backup whenever the newest backup is older than Interval, and deletes old
@@ -18,11 +20,14 @@ import (
 // coordination, because the files in the repository show whether a backup is due.
 type Scheduler struct {
 	Repository *Repository
-	// Interval is the time between backups. Retention is how long backups are kept; zero keeps all of
-	// them. See prune.
-	Interval, Retention time.Duration
-	// Cluster is the cluster ID. TempDir is a directory with enough space for a snapshot.
-	Cluster, TempDir string
+	// Interval is the time between backups.
+	Interval time.Duration
+	// Retention is how long backups are kept; zero keeps all of them. See prune.
+	Retention time.Duration
+	// Cluster is the cluster ID.
+	Cluster string
+	// TempDir is a directory with enough space for a snapshot.
+	TempDir string
 	// Rank returns this node's rank, starting at 0. When a backup is due, nodes try to create it in
 	// rank order: the higher the rank, the longer the node waits. For example, followers try before
 	// the leader.
@@ -35,7 +40,7 @@ type Scheduler struct {
 	listing atomic.Pointer[time.Time] // when the List call in flight started, or nil
 
 	firstDue time.Time  // when the first backup is due
-	mu       sync.Mutex // guards the fields below
+	mu       sync.Mutex // protects the fields below
 	newest   time.Time  // time of the newest backup, or firstDue if there is none
 	err      error      // result of the last check or attempt
 }
@@ -57,9 +62,7 @@ func (s *Scheduler) Run(ctx context.Context) {
 			s.Logger.Warn("backup failed, retrying", slog.Any("error", err), slog.Int64("wait_ms", next.Milliseconds()))
 		}
 
-		select {
-		case <-time.After(next):
-		case <-ctx.Done():
+		if err := platform.Sleep(ctx, next); err != nil {
 			return
 		}
 	}
@@ -124,18 +127,25 @@ func (s *Scheduler) prune(ctx context.Context, all []File) {
 		return
 	}
 
-	for _, f := range all[min(len(all), max(1, int(s.Retention/s.Interval))):] {
+	alwaysKept := max(1, int(s.Retention/s.Interval))
+	if len(all) <= alwaysKept {
+		return
+	}
+
+	for _, f := range all[alwaysKept:] {
 		age := time.Since(f.At)
 		if age <= s.Retention {
 			continue
 		}
 		err := s.Repository.store.Remove(ctx, f.Name)
-		if err == nil {
-			s.Logger.Info("expired backup deleted", slog.String("file", f.Name), slog.Duration("age", age.Round(time.Second)))
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) { // another node has deleted it
+			continue
+		}
+		if err != nil {
 			s.Logger.Warn("cannot delete expired backups", slog.String("file", f.Name), slog.Any("error", err))
 			return
 		}
+		s.Logger.Info("expired backup deleted", slog.String("file", f.Name), slog.Duration("age", age.Round(time.Second)))
 	}
 }
 
