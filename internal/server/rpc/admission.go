@@ -80,14 +80,18 @@ func (s *Server) admit(
 	c *Call, conn *admission.Conn, anonymous *admission.Budget, size int64, priority admission.Priority,
 ) (err error) {
 	p, err := s.principal(&c.Caller)
-	known := err == nil
-	if anonymous != nil && (!known || c.Method == healthpb.Health_Check_FullMethodName) {
+	authenticated := err == nil
+	prefersAnonymous := !authenticated || c.Method == healthpb.Health_Check_FullMethodName
+	if anonymous != nil && prefersAnonymous {
 		c.anonymous = true
 		c.memory, err = anonymous.Reserve(admission.Principal{}, size, priority, nil)
-		if err == nil || !known {
+		if err == nil {
+			return nil
+		}
+		if !authenticated {
 			return c.overloaded(err)
 		}
-		c.anonymous = false
+		c.anonymous = false // an authenticated health check falls back to its principal's budget
 	}
 
 	if err := s.admitConnection(conn, p); err != nil {
@@ -103,7 +107,7 @@ func (s *Server) admit(
 	return s.overloaded(err)
 }
 
-// This method is like Server.overloaded, except that an anonymous call always fails with BUSY. Such
+// overloaded is like Server.rejectOverBudget, except that an anonymous call always fails with BUSY. Such
 // a call may carry a new token that this node does not know yet, so a retry can succeed.
 func (c *Call) overloaded(err error) error {
 	if err == nil || !c.anonymous {
@@ -149,7 +153,7 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 		e.Used, s.id, e.Limit)
 }
 
-// The overloaded method converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot
+// overloaded converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot
 // help.
 func (s *Server) overloaded(err error) error {
 	if err == nil {
@@ -175,7 +179,7 @@ func (s *Server) overloaded(err error) error {
 		size, s.id, e.Limit)}
 }
 
-// The conditions method returns a function that reports the conditions of others, which may be nil.
+// conditions returns a function that reports the conditions of others, which may be nil.
 // It adds OVERLOADED if a client of any port was rejected or delayed within the last minute.
 func (s *Server) conditions(others func() []raftnode.HealthIssue) func() []raftnode.HealthIssue {
 	return func() (out []raftnode.HealthIssue) {
@@ -206,16 +210,22 @@ func (c *Call) Release(n int64) { c.memory.Shrink(n) }
 
 // charge adds n bytes to the call's reservation, or returns BUSY or TOO_LARGE.
 func (c *Call) charge(n int64, priority admission.Priority) error {
-	return c.overloaded(c.memory.Grow(n, priority))
+	err := c.memory.Grow(n, priority)
+	return c.overloaded(err)
+}
+
+// tryCharge is like charge, for callers that have a fallback. A failure is not counted as a rejection.
+func (c *Call) tryCharge(n int64, priority admission.Priority) bool {
+	return c.memory.Grow(n, priority) == nil
 }
 
 // await is like charge, but waits for the memory until ctx is done.
 func (c *Call) await(ctx context.Context, n int64, priority admission.Priority) error {
-	return c.overloaded(c.memory.Wait(ctx, n, priority))
+	err := c.memory.Wait(ctx, n, priority)
+	return c.overloaded(err)
 }
 
-// responsePriority returns the admission priority for the call's response. The priority is high if
-// the call has already had an effect or has sent part of its response.
+// responsePriority returns the admission priority for the call's response; see Call.mustFinish.
 func (c *Call) responsePriority() admission.Priority {
 	if c.started {
 		return admission.High

@@ -27,13 +27,14 @@ type Call struct {
 	// If anonymous is true, the call is charged to the connection's budget instead of a principal's
 	// budget.
 	anonymous bool
-	// The started flag is set if the call may have changed the state, has sent a message, or is
-	// shared by several callers. Its responses then get a higher priority.
+	// started gives the call's responses a high admission priority. It is set when rejecting a
+	// response would cost more than a retry: a write would lose its outcome, a list would be cut
+	// off, or a shared stream would fail all of its callers.
 	started bool
-	// The scanning flag is set while the call holds a slot; see startScan. The work field counts the
-	// work since the call took the slot or was last idle.
+	// scanning is true while the call holds a scan slot; see startScan.
 	scanning bool
-	work     int
+	// work is the work done since the call took its slot or was last idle.
+	work int
 
 	// The fields below are for gRPC calls.
 	info grpc.MethodInfo
@@ -43,10 +44,11 @@ type Call struct {
 	holders atomic.Int32
 	in      inbound
 	out     outbound
-	// The receives field tracks how long the call has been waiting for the peer to send a message.
-	// The sends field tracks how long the call has been waiting for the peer to read a message.
-	receives, sends waitTracker
-	// The pinned field is non-nil while the stream keeps a catalog state in memory in order to send
+	// receives tracks how long the call has been waiting for the peer to send a message.
+	receives waitTracker
+	// sends tracks how long the call has been waiting for the peer to read a message.
+	sends waitTracker
+	// pinned is non-nil while the stream keeps a catalog state in memory in order to send
 	// it.
 	pinned atomic.Pointer[pin]
 }
@@ -90,20 +92,25 @@ const pollInterval = 500 * time.Millisecond
 type waitTracker struct {
 	// count is incremented at the start and at the end of each wait, so it is odd during a wait.
 	count atomic.Uint64
-	// The seen field is the value that w.count had at the last poll. The polls field is the number
-	// of consecutive polls that observed the same wait.
-	seen  uint64
+	// seen is the value of count at the last poll.
+	seen uint64
+	// polls is the number of consecutive polls that observed the same wait.
 	polls int
 }
+
+func (w *waitTracker) startWait() { w.count.Add(1) }
+
+func (w *waitTracker) endWait() { w.count.Add(1) }
 
 // poll returns how long the current wait has lasted. Only pollCalls calls it.
 func (w *waitTracker) poll() time.Duration {
 	now := w.count.Load()
-	if now != w.seen || now%2 == 0 {
+	waiting := now%2 == 1
+	if waiting && now == w.seen {
+		w.polls++
+	} else {
 		w.seen = now
 		w.polls = 0
-	} else {
-		w.polls++
 	}
 	return time.Duration(w.polls) * pollInterval
 }
@@ -111,7 +118,7 @@ func (w *waitTracker) poll() time.Duration {
 // calls is the set of open streams.
 type calls struct {
 	mu  sync.Mutex
-	set map[*Call]struct{} // guarded by mu
+	set map[*Call]struct{} // protected by mu
 }
 
 func (l *calls) add(c *Call) {
@@ -168,13 +175,14 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 // tapHosted admits a call to a service registered by the embedding application.
 func (s *Server) tapHosted(ctx context.Context, c *Call) (context.Context, error) {
 	p, err := s.principal(&c.Caller)
-	if err == nil {
-		err = s.admitConnection(c.conn.socket, p)
-	}
 	if err != nil {
 		return ctx, s.handlers.StatusError(err)
 	}
+	if err := s.admitConnection(c.conn.socket, p); err != nil {
+		return ctx, s.handlers.StatusError(err)
+	}
 
+	// Count the call before checking the flag, so that DrainHosted cannot miss it.
 	s.hostedCalls.Add(1)
 	if s.draining.Load() {
 		s.hostedCalls.Add(-1)
@@ -229,15 +237,29 @@ func (s *Server) pollCalls() {
 	calls := s.calls.all()
 	s.limitPinned(calls)
 	for _, c := range calls {
-		received := c.receives.poll()
-		sent := c.sends.poll()
-		if err := s.handlers.CheckStillAuthorized(&c.Call); err != nil {
-			c.Abort(err)
-		} else if err := c.checkStalled(sent); err != nil && c.Abort(err) {
+		s.pollCall(c)
+	}
+}
+
+func (s *Server) pollCall(c *Call) {
+	receiveWait := c.receives.poll()
+	sendWait := c.sends.poll()
+
+	if err := s.handlers.CheckStillAuthorized(&c.Call); err != nil {
+		c.Abort(err)
+		return
+	}
+
+	if err := c.checkStalled(sendWait); err != nil {
+		if c.Abort(err) {
 			s.metrics.abortedStreams.Inc()
-		} else if received >= StallTimeout && c.Method == pb.Cluster_SnapshotRestore_FullMethodName {
-			c.Abort(server.Reject(catalog.ErrRequestTimeOut, "snapshot upload stalled for %.0f s", StallTimeout.Seconds()))
+			return
 		}
+	}
+
+	// Other client streams may be idle for any length of time.
+	if receiveWait >= StallTimeout && c.Method == pb.Cluster_SnapshotRestore_FullMethodName {
+		c.Abort(server.Reject(catalog.ErrRequestTimeOut, "snapshot upload stalled for %.0f s", StallTimeout.Seconds()))
 	}
 }
 

@@ -152,13 +152,16 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 		case f.Message() != nil:
 			cost = fieldShape{perElement: emptyBytes(f.Message()), message: newShape(f.Message(), seen)}
 		case !f.IsList():
+			cost = fieldShape{} // the cost of the enclosing message covers a scalar
 		case f.Kind() == protoreflect.StringKind, f.Kind() == protoreflect.BytesKind:
 			cost.perElement = 4 * numberBytes
 		default:
 			cost.perByte = numberBytes
 		}
 
-		s.fields = append(s.fields, make([]fieldShape, max(0, int(f.Number())+1-len(s.fields)))...)
+		for len(s.fields) <= int(f.Number()) {
+			s.fields = append(s.fields, fieldShape{})
+		}
 		s.fields[f.Number()] = cost
 	}
 	return s
@@ -169,8 +172,9 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	fields := m.Fields().Len()
 	for i := range m.Fields().Len() {
-		if f := m.Fields().Get(i); f.Message() != nil && f.Cardinality() != protoreflect.Repeated &&
-			f.ContainingOneof() == nil {
+		f := m.Fields().Get(i)
+		singular := f.Cardinality() != protoreflect.Repeated && f.ContainingOneof() == nil
+		if f.Message() != nil && singular {
 			fields += f.Message().Fields().Len()
 		}
 	}
@@ -225,11 +229,13 @@ func (c *Call) decode(b []byte, into proto.Message, priority admission.Priority)
 			return 0, err
 		}
 	}
-	return f.bytes, unmarshal(b, into)
+	err := unmarshal(b, into)
+	return f.bytes, err
 }
 
 func unmarshal(b []byte, into proto.Message) error {
-	if err := (proto.UnmarshalOptions{RecursionLimit: messageDepth, DiscardUnknown: true}).Unmarshal(b, into); err != nil {
+	options := proto.UnmarshalOptions{RecursionLimit: messageDepth, DiscardUnknown: true}
+	if err := options.Unmarshal(b, into); err != nil {
 		return server.Reject(catalog.ErrInvalidArgument, "invalid %s: %s", into.ProtoReflect().Descriptor().Name(), err)
 	}
 	return nil
@@ -237,21 +243,11 @@ func unmarshal(b []byte, into proto.Message) error {
 
 // decodeBatch is like decode, but for a batch. An error closes the stream.
 func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) error {
-	m := into.Message.ProtoReflect()
-	field := m.Descriptor().Fields().ByName(into.Items)
-	n := 0
-	for rest := b; len(rest) > 0; {
-		number, _, whole, _ := firstField(rest)
-		if whole == nil {
-			return server.Reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d",
-				m.Descriptor().Name(), len(b)-len(rest))
-		}
-		rest = rest[len(whole):]
-		if number == field.Number() {
-			n++
-		}
+	field := into.Message.ProtoReflect().Descriptor().Fields().ByName(into.Items)
+	n, err := countItems(b, field)
+	if err != nil {
+		return err
 	}
-
 	if n > into.Limit {
 		return server.TooLarge(into.Limit, n, "a message has %d %s, above the limit of %d", n, into.Items, into.Limit)
 	}
@@ -260,7 +256,7 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 	}
 
 	into.Charged = int64(n) * server.ItemBytes
-	if c.memory.Grow(into.Charged, admission.High) != nil {
+	if !c.tryCharge(into.Charged, admission.High) {
 		// Limit the wait, because the principal's streams may be waiting for each other's memory.
 		ctx, cancel := context.WithTimeout(ctx, sharedWait)
 		defer cancel()
@@ -269,19 +265,58 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 		}
 	}
 
-	if f := measure(m.Descriptor(), b); f.check() == nil && c.memory.Grow(f.bytes, admission.High) == nil {
-		if unmarshal(b, into.Message) == nil {
-			into.Charged += f.bytes
-			return nil
-		}
-		c.memory.Shrink(f.bytes)
+	if c.tryDecodeWhole(b, into) {
+		return nil
 	}
+	return c.decodeEachItem(b, field, into)
+}
+
+// countItems returns the number of elements of a repeated field in an encoded message.
+func countItems(b []byte, field protoreflect.FieldDescriptor) (int, error) {
+	n := 0
+	for rest := b; len(rest) > 0; {
+		number, _, whole, _ := firstField(rest)
+		if whole == nil {
+			return 0, server.Reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d",
+				field.ContainingMessage().Name(), len(b)-len(rest))
+		}
+		rest = rest[len(whole):]
+		if number == field.Number() {
+			n++
+		}
+	}
+	return n, nil
+}
+
+// tryDecodeWhole charges for a batch and decodes it in one step. If the batch is invalid or does not
+// fit in the budget, it returns false and leaves nothing charged.
+func (c *Call) tryDecodeWhole(b []byte, into *server.Batch) bool {
+	f := measure(into.Message.ProtoReflect().Descriptor(), b)
+	if err := f.check(); err != nil {
+		return false
+	}
+	if !c.tryCharge(f.bytes, admission.High) {
+		return false
+	}
+
+	if err := unmarshal(b, into.Message); err != nil {
+		c.memory.Shrink(f.bytes)
+		return false
+	}
+	into.Charged += f.bytes
+	return true
+}
+
+// decodeEachItem charges for and decodes the items of a batch separately, so that one item cannot fail
+// the others. countItems must have accepted b.
+func (c *Call) decodeEachItem(b []byte, field protoreflect.FieldDescriptor, into *server.Batch) error {
 	if err := unmarshal(numericFields(b), into.Message); err != nil {
 		return err
 	}
 
 	into.Failed = map[int]error{}
-	for list := m.Mutable(field).List(); len(b) > 0; {
+	list := into.Message.ProtoReflect().Mutable(field).List()
+	for len(b) > 0 {
 		number, _, whole, value := firstField(b)
 		b = b[len(whole):]
 		if number != field.Number() {
@@ -321,12 +356,14 @@ func (c *Call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 		return 0, err
 	}
 	if !c.unary() { // the memory of a unary call is released all at once
-		defer c.memory.Shrink(c.in.delivered(len(raw)))
+		encodedBytes := c.in.delivered(len(raw))
+		defer c.memory.Shrink(encodedBytes)
 	}
 
 	switch m := m.(type) {
 	case *server.Batch:
-		return 0, c.decodeBatch(ctx, raw, m)
+		err := c.decodeBatch(ctx, raw, m)
+		return 0, err
 	case proto.Message:
 		return c.decode(raw, m, admission.Normal)
 	}

@@ -30,7 +30,10 @@ const sharedWait = 3 * time.Second
 // A connection processes turnFrames frames before other goroutines get to run; see admission.Conn.Read.
 // A frame that starts a call counts as callFrames. After its first turn, an unauthenticated connection
 // gets one frame per turn.
-const turnFrames, callFrames = 64, 16
+const (
+	turnFrames = 64
+	callFrames = 16
+)
 
 // meteredConn wraps a gRPC connection above the TLS layer. It tracks the HTTP/2 frames in both
 // directions, so that each call can be charged for the bytes that gRPC buffers for that call.
@@ -71,7 +74,7 @@ type meteredConn struct {
 	unwritten int // payload bytes of the current frame that have not been written yet
 
 	mu    sync.Mutex
-	calls map[uint32]*Call // open streams by ID (guarded by mu, and nil after Close)
+	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)
 }
 
 func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
@@ -178,8 +181,11 @@ func (m *meteredConn) inspect() error {
 		if err != nil {
 			return err
 		}
-		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
-			discard(b)
+		if c := m.call(h.stream); c != nil {
+			accepted := c.accept(h, b[frameHeaderBytes:])
+			if !accepted {
+				discard(b)
+			}
 		}
 	}
 
@@ -203,16 +209,22 @@ func discard(frame []byte) { binary.BigEndian.PutUint32(frame[5:], 2) }
 // Write implements net.Conn.
 func (m *meteredConn) Write(p []byte) (int, error) {
 	n, err := m.Conn.Write(p)
-	for p = p[:n]; len(p) > 0; {
+	m.trackWritten(p[:n])
+	return n, err
+}
+
+// trackWritten finds the frame headers in bytes that were written. A header may span several writes.
+func (m *meteredConn) trackWritten(p []byte) {
+	for len(p) > 0 {
 		if m.unwritten > 0 {
 			skip := min(m.unwritten, len(p))
-			m.unwritten = m.unwritten - skip
+			m.unwritten -= skip
 			p = p[skip:]
 			continue
 		}
 
 		copied := copy(m.writing[m.have:], p)
-		m.have = m.have + copied
+		m.have += copied
 		p = p[copied:]
 		if m.have == frameHeaderBytes {
 			h := parseFrameHeader(m.writing[:])
@@ -221,16 +233,18 @@ func (m *meteredConn) Write(p []byte) (int, error) {
 			m.wrote(h)
 		}
 	}
-	return n, err
 }
 
+// wrote releases the memory that was charged for an outgoing frame, or for the stream that
+// the frame closes.
 func (m *meteredConn) wrote(h frameHeader) {
 	switch {
 	case h.kind == http2.FrameRSTStream, h.kind == http2.FrameHeaders && h.endsStream():
 		m.closeStream(h.stream)
 	case h.kind == http2.FrameData:
 		if c := m.call(h.stream); c != nil && !c.unary() {
-			c.memory.Shrink(c.out.written(int64(h.length)))
+			charge := c.out.written(int64(h.length))
+			c.memory.Shrink(charge)
 		}
 	}
 }
@@ -249,18 +263,20 @@ func (m *meteredConn) Close() error {
 
 // inbound tracks the message boundaries in the DATA frames of a call.
 type inbound struct {
-	// The complete channel is closed when all of the call's messages have been admitted and have
+	// complete is closed when all of the call's messages have been admitted and have
 	// fully arrived.
 	complete chan struct{}
-	// The charged field is the memory charged for messages that gRPC has not delivered yet. The
-	// slack field is the memory charged for the padding and the additional frames of those messages.
-	charged, slack atomic.Int64
+	// charged is the memory charged for messages that gRPC has not delivered yet.
+	charged atomic.Int64
+	// slack is the memory charged for the padding and the additional frames of those messages.
+	slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
-	finished, rejected bool
-	prefix             [prefixBytes]byte
-	have               int   // number of prefix bytes received so far
-	missing            int64 // bytes of the current message that have not arrived yet
+	finished bool // complete is closed
+	rejected bool // a frame was not admitted, so all later frames are discarded
+	prefix   [prefixBytes]byte
+	have     int   // number of prefix bytes received so far
+	missing  int64 // bytes of the current message that have not arrived yet
 }
 
 func (in *inbound) finish() {
@@ -270,7 +286,7 @@ func (in *inbound) finish() {
 	}
 }
 
-// The delivered method returns the number of charged bytes to release after gRPC has delivered a
+// delivered returns the number of charged bytes to release after gRPC has delivered a
 // message. The result can be less than size, because a compressed message is charged at its
 // compressed size.
 func (in *inbound) delivered(size int) int64 {
@@ -298,18 +314,32 @@ func (c *Call) accept(h frameHeader, data []byte) bool {
 		return false
 	}
 
-	err := c.admitMessages(data)
-	split := (in.missing > 0 || in.have > 0) && len(data) < maxFrameBytes
-	if padding := h.length - len(data); err == nil && (split || padding > 0) {
-		err = c.chargeSlack(frameOverhead + int64(padding))
-	}
-	if err != nil {
+	padding := h.length - len(data)
+	if err := c.chargeFrame(data, padding); err != nil {
 		in.rejected = true
 		c.Abort(err)
-	} else if h.endsStream() {
+		return false
+	}
+
+	if h.endsStream() {
 		c.conn.ended = in
 	}
-	return err == nil
+	return true
+}
+
+// chargeFrame charges for the messages that start in a frame's payload, and for the frame itself if it
+// wastes memory.
+func (c *Call) chargeFrame(data []byte, padding int) error {
+	if err := c.admitMessages(data); err != nil {
+		return err
+	}
+
+	endsMidMessage := c.in.missing > 0 || c.in.have > 0
+	splitsEarly := endsMidMessage && len(data) < maxFrameBytes
+	if splitsEarly || padding > 0 {
+		return c.chargeSlack(frameOverhead + int64(padding))
+	}
+	return nil
 }
 
 // frameOverhead is the memory that gRPC may use for a buffered frame in addition to the frame's
@@ -336,16 +366,17 @@ func (c *Call) chargeSlack(n int64) error {
 
 // admitMessages charges the messages that start in the payload of a frame.
 func (c *Call) admitMessages(data []byte) error {
-	for in := &c.in; len(data) > 0; {
+	in := &c.in
+	for len(data) > 0 {
 		if in.missing > 0 {
 			skip := min(in.missing, int64(len(data)))
-			in.missing = in.missing - skip
+			in.missing -= skip
 			data = data[skip:]
 			continue
 		}
 
 		copied := copy(in.prefix[in.have:], data)
-		in.have = in.have + copied
+		in.have += copied
 		data = data[copied:]
 		if in.have < prefixBytes {
 			break
@@ -377,8 +408,12 @@ func (c *Call) admitMessage(size int64) error {
 
 	// Other callers share this stream, so pause the connection instead of failing. Small messages
 	// get a higher priority, so that they do not wait behind the principal's large messages.
-	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil ||
-		c.memory.Grow(size, admission.Normal) == nil {
+	if size <= maxFrameBytes {
+		if c.tryCharge(size, admission.High) {
+			return nil
+		}
+	}
+	if c.tryCharge(size, admission.Normal) {
 		return nil
 	}
 
@@ -393,7 +428,7 @@ func (c *Call) admitMessage(size int64) error {
 	return c.await(ctx, size, admission.Normal)
 }
 
-// The receiving method reports whether any admitted message on the connection has only partly
+// receiving reports whether any admitted message on the connection has only partly
 // arrived. Only the reading goroutine may call it.
 func (m *meteredConn) receiving() bool {
 	m.mu.Lock()
@@ -408,8 +443,9 @@ func (m *meteredConn) receiving() bool {
 
 // outbound tracks the messages of a stream that gRPC has not written yet.
 type outbound struct {
-	mu             sync.Mutex
-	bytes, charged int64 // guarded by mu
+	mu      sync.Mutex // protects the fields below
+	bytes   int64      // the size of the messages on the wire
+	charged int64      // the memory charged for them
 }
 
 // queuedCost returns the charge for a message that has not been written yet.
@@ -423,7 +459,7 @@ func (o *outbound) add(size int) {
 	o.charged += queuedCost(size)
 }
 
-// The written method records that n bytes were written, and returns how much charged memory can now
+// written records that n bytes were written, and returns how much charged memory can now
 // be released.
 func (o *outbound) written(n int64) int64 {
 	o.mu.Lock()
@@ -433,7 +469,7 @@ func (o *outbound) written(n int64) int64 {
 		return 0
 	}
 	part := o.charged * n / o.bytes
-	o.bytes = o.bytes - n
-	o.charged = o.charged - part
+	o.bytes -= n
+	o.charged -= part
 	return part
 }

@@ -34,7 +34,8 @@ func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (server.Call
 		c := newCaller(nil, header(tokenHeader), header(remoteHeader))
 		c.HTTP = c.Remote != ""
 		if c.Token == nil {
-			c.Name, c.Nodes = header(callerHeader), strings.Fields(header(nodeHeader))
+			c.Name = header(callerHeader)
+			c.Nodes = strings.Fields(header(nodeHeader))
 		}
 		return c, info.conn
 	case info.local:
@@ -50,7 +51,7 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) server.Call
 	c := server.Caller{Remote: remote}
 	switch {
 	case authorization != "":
-		c.Token = []byte{}
+		c.Token = []byte{} // not nil, so that a malformed token fails authentication
 		if scheme, text, ok := strings.Cut(authorization, " "); ok && strings.EqualFold(scheme, "Bearer") {
 			if name, hash, err := api.ParseToken(text); err == nil {
 				c.Name = name
@@ -58,7 +59,8 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) server.Call
 			}
 		}
 	case t != nil:
-		c.Name, c.Nodes = certs.Caller(*t), certs.CallerNodes(*t)
+		c.Name = certs.Caller(*t)
+		c.Nodes = certs.CallerNodes(*t)
 	}
 	return c
 }
@@ -104,7 +106,7 @@ func (l memoryListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return memoryConn{c, l.gateway}, nil
+	return memoryConn{Conn: c, gateway: l.gateway}, nil
 }
 
 // portCredentials uses TLS for network connections if the node has certificates. In-memory
@@ -118,10 +120,10 @@ type portCredentials struct {
 func (s *Server) portCredentials() credentials.TransportCredentials {
 	c := s.node.TLS()
 	if c == nil {
-		return portCredentials{insecure.NewCredentials(), nil, s}
+		return portCredentials{TransportCredentials: insecure.NewCredentials(), server: s}
 	}
 	conf := c.Server(tls.VerifyClientCertIfGiven, "h2") // a caller that has no certificate may still have a token
-	return portCredentials{credentials.NewTLS(conf), conf, s}
+	return portCredentials{TransportCredentials: credentials.NewTLS(conf), tls: conf, server: s}
 }
 
 // ServerHandshake implements credentials.TransportCredentials. Unlike gRPC's own handshake, it
@@ -129,7 +131,8 @@ func (s *Server) portCredentials() credentials.TransportCredentials {
 func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	info := connInfo{remote: raw.RemoteAddr().String()}
 	memory, inMemory := raw.(memoryConn)
-	info.gateway, info.local = memory.gateway, inMemory && !memory.gateway
+	info.gateway = memory.gateway
+	info.local = inMemory && !memory.gateway
 	socket := admission.ConnOf(raw)
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
@@ -140,7 +143,9 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 			_ = raw.Close()
 			return nil, nil, err
 		}
-		raw, info.tls, info.SecurityLevel = c, new(c.ConnectionState()), credentials.PrivacyAndIntegrity
+		raw = c
+		info.tls = new(c.ConnectionState())
+		info.SecurityLevel = credentials.PrivacyAndIntegrity
 		p.server.AdmitCertificate(socket, info.tls)
 	}
 

@@ -39,8 +39,8 @@ func (s *Server) NewHTTPCall(r *http.Request) *Call {
 // AdmitHTTP charges the principal of c for the request r and its connection, which may be nil. The
 // caller must call release when it has sent the response.
 func (s *Server) AdmitHTTP(c *Call, r *http.Request, conn *admission.Conn) (release func(), err error) {
-	if err := s.admit(c, conn, nil, streamBytes+int64(len(r.RequestURI))+headerSize(r.Header),
-		admission.Normal); err != nil {
+	size := streamBytes + int64(len(r.RequestURI)) + headerSize(r.Header)
+	if err := s.admit(c, conn, nil, size, admission.Normal); err != nil {
 		return nil, err
 	}
 	return c.memory.Release, nil
@@ -65,7 +65,10 @@ func (c *Call) DecodeResponse(req any, raw Undecoded, into any) error {
 	if !ok {
 		return fmt.Errorf("unsupported message type %T", into)
 	}
-	c.started = c.started || wire.Mutates(req)
+
+	if wire.Mutates(req) {
+		c.started = true
+	}
 	if len(raw) > smallResponse {
 		if err := c.ChargeResponse(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
 			return responseError(req, err)

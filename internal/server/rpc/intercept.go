@@ -20,8 +20,9 @@ import (
 // call's message is decoded. Server.tap cannot do this check, because tap must not block and
 // checking a new token may require contacting the leader.
 func (s *Server) authenticate(ctx context.Context, c *Call) error {
-	if _, err := s.handlers.Authenticate(&c.Caller); err == nil ||
-		c.Method == healthpb.Health_Watch_FullMethodName || c.Method == healthpb.Health_Check_FullMethodName {
+	_, err := s.handlers.Authenticate(&c.Caller)
+	isHealthCall := c.Method == healthpb.Health_Watch_FullMethodName || c.Method == healthpb.Health_Check_FullMethodName
+	if err == nil || isHealthCall {
 		return nil
 	}
 	return s.handlers.Authorize(ctx, &c.Call, nil)
@@ -141,21 +142,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	ended := make(chan error, 1)
 	s.group.Go(func() {
 		defer c.release()
-		ended <- s.handlers.Recovering(info.FullMethod, func() error {
-			defer c.stopScan()
-			if err := s.authenticate(ss.Context(), c); err != nil {
-				return err
-			}
-			if c.Method == pb.Watch_Watch_FullMethodName {
-				defer c.conn.watches.Add(-1)
-				if c.conn.watches.Add(1) > maxStreams {
-					s.handlers.Rejected("connection_watches")()
-					return server.Busy(maxStreams,
-						"this connection has reached the limit of %d watches: close some, or use another client", maxStreams)
-				}
-			}
-			return handler(srv, p)
-		})
+		ended <- s.handlers.Recovering(info.FullMethod, func() error { return s.serveStream(srv, p, handler) })
 	})
 
 	var err error
@@ -174,6 +161,27 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return err
 }
 
+// serveStream authenticates the caller, enforces the connection's limit on watches, and runs the handler.
+func (s *Server) serveStream(srv any, stream *authorizedStream, handler grpc.StreamHandler) error {
+	c := stream.c
+	defer c.stopScan()
+
+	if err := s.authenticate(stream.Context(), c); err != nil {
+		return err
+	}
+
+	if c.Method == pb.Watch_Watch_FullMethodName {
+		watches := c.conn.watches.Add(1)
+		defer c.conn.watches.Add(-1)
+		if watches > maxStreams {
+			s.handlers.Rejected("connection_watches")()
+			return server.Busy(maxStreams,
+				"this connection has reached the limit of %d watches: close some, or use another client", maxStreams)
+		}
+	}
+	return handler(srv, stream)
+}
+
 // authorizedStream authorizes each received message. Before each send, it checks that the caller is
 // still authorized.
 type authorizedStream struct {
@@ -181,20 +189,21 @@ type authorizedStream struct {
 	s    *Server
 	c    *Call
 	many bool // true if the client can send multiple requests
-	// The field named first holds the stream's first request, which is recorded in the audit log.
+	// first holds the stream's first request, which is recorded in the audit log.
 	first atomic.Value
-	// The decoded field is the memory charged for the last request. The objects field is the memory
-	// charged for the Go objects of the largest response.
-	decoded, objects int64
+	// decoded is the memory charged for the last request.
+	decoded int64
+	// objects is the memory charged for the Go objects of the largest response.
+	objects int64
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (p *authorizedStream) RecvMsg(m any) error {
 	p.c.memory.Shrink(p.decoded)
-	p.c.receives.count.Add(1)
+	p.c.receives.startWait()
 	var err error
 	p.decoded, err = p.c.receive(p.Context(), p.ServerStream.RecvMsg, m)
-	p.c.receives.count.Add(1)
+	p.c.receives.endWait()
 	if err != nil {
 		return err
 	}
@@ -233,8 +242,9 @@ func (p *authorizedStream) SendMsg(m any) error {
 // send charges for a message and sends it. A scan keeps its slot until the message is charged, so the
 // slots also limit the memory that has not been charged yet.
 func (p *authorizedStream) send(m any) error {
-	p.c.sends.count.Add(1)
-	defer p.c.sends.count.Add(1)
+	p.c.sends.startWait()
+	defer p.c.sends.endWait()
+
 	f, err := p.charge(m)
 	p.c.stopScan()
 	if err != nil {
@@ -256,7 +266,8 @@ func (p *authorizedStream) await(size int) error {
 // without charging for it.
 func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	if f, ok := m.(server.SharedFrame); ok {
-		return server.Frame(f), p.await(server.Frame(f).Size())
+		err := p.await(server.Frame(f).Size())
+		return server.Frame(f), err
 	}
 
 	f, err := encode(m)
@@ -265,7 +276,8 @@ func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	}
 
 	size := f.Size()
-	switch _, encoded := m.(server.Frame); {
+	_, encoded := m.(server.Frame)
+	switch {
 	case p.many: // the charge for the request's items already covers the response
 		p.c.memory.Force(queuedCost(size))
 	case size <= smallResponse:
@@ -273,17 +285,23 @@ func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	case encoded:
 		err = p.c.charge(queuedCost(size), admission.High)
 	default:
-		// The handler keeps the response objects in memory while the send blocks. A list stream
-		// keeps this charge between messages. As a result, a list that runs out of memory usually
-		// fails at its first message.
-		more := max(0, server.ObjectFactor*int64(size)-p.objects)
-		if more > 0 {
-			err = p.c.charge(more, p.c.responsePriority())
-		}
-		if err == nil {
-			p.objects += more
-			p.c.memory.Force(queuedCost(size))
-		}
+		err = p.chargeWithObjects(size)
 	}
 	return f, err
+}
+
+// chargeWithObjects charges for a response of the given encoded size and for its Go objects, which the
+// handler keeps in memory while the send blocks. A list stream keeps the charge for the objects between
+// messages. As a result, a list that runs out of memory usually fails at its first message.
+func (p *authorizedStream) chargeWithObjects(size int) error {
+	uncharged := server.ObjectFactor*int64(size) - p.objects
+	if uncharged > 0 {
+		if err := p.c.charge(uncharged, p.c.responsePriority()); err != nil {
+			return err
+		}
+		p.objects += uncharged
+	}
+
+	p.c.memory.Force(queuedCost(size))
+	return nil
 }

@@ -53,9 +53,11 @@ func newMetrics(memory *admission.Budget) *metrics {
 
 func (m *metrics) register(reg prometheus.Registerer, cluster, node string) error {
 	m.reg = prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": cluster, "node": node}, reg)
-	if err := m.reg.Register(m.all); errors.As(err, &prometheus.AlreadyRegisteredError{}) {
+	err := m.reg.Register(m.all)
+	if errors.As(err, &prometheus.AlreadyRegisteredError{}) {
 		return fmt.Errorf("server metrics for node %s are already registered: %w", node, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("register metrics: %w", err)
 	}
 	return nil

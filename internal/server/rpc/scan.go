@@ -20,7 +20,7 @@ type scanSlots struct{ feeds, reads, streams chan struct{} }
 
 func newScanSlots() scanSlots {
 	n := max(2, runtime.GOMAXPROCS(0))
-	return scanSlots{make(chan struct{}, n), make(chan struct{}, n), make(chan struct{}, n)}
+	return scanSlots{feeds: make(chan struct{}, n), reads: make(chan struct{}, n), streams: make(chan struct{}, n)}
 }
 
 func (c *Call) slots() chan struct{} {
@@ -65,7 +65,8 @@ func (c *Call) stopScan() {
 // Pace implements server.Meter. A turn is the time for which a call holds a slot.
 func (c *Call) Pace(ctx context.Context, work int) error {
 	c.work += work
-	if c.work < server.FreeWork || c.scanning && c.work < server.TurnWork {
+	withinTurn := c.scanning && c.work < server.TurnWork
+	if c.work < server.FreeWork || withinTurn {
 		return nil
 	}
 	return c.startScan(ctx)

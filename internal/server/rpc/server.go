@@ -81,23 +81,29 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.metrics = newMetrics(s.budgets.memory)
 	inner := cfg.Config
-	inner.Registerer, inner.Conditions = s.metrics.all, s.conditions(cfg.Conditions)
+	inner.Registerer = s.metrics.all
+	inner.Conditions = s.conditions(cfg.Conditions)
 	s.handlers, err = server.New(inner)
 	if err != nil {
 		return nil, err
 	}
 
 	s.grpc = grpc.NewServer(s.options(cfg.TracerProvider)...)
-	if err = s.register(cfg.RegisterServices); err == nil {
-		err = s.metrics.register(cfg.Registerer, st.ClusterID, s.id)
-	}
-	if err != nil {
+	stop := func() {
 		s.grpc.Stop()
 		s.handlers.Close()
+	}
+	if err := s.register(cfg.RegisterServices); err != nil {
+		stop()
+		return nil, err
+	}
+	if err := s.metrics.register(cfg.Registerer, st.ClusterID, s.id); err != nil {
+		stop()
 		return nil, err
 	}
 
-	s.gateway, s.local = s.serveMemory(true), s.serveMemory(false)
+	s.gateway = s.serveMemory(true)
+	s.local = s.serveMemory(false)
 	s.group.Go(s.monitorCalls)
 	return s, nil
 }
@@ -109,7 +115,7 @@ func (s *Server) Handlers() *server.Server { return s.handlers }
 func (s *Server) register(hosted func(grpc.ServiceRegistrar)) error {
 	s.handlers.Register(func(d *grpc.ServiceDesc, impl any) {
 		if d == &pb.Watch_ServiceDesc {
-			impl = &watchService{impl.(pb.WatchServer), s}
+			impl = &watchService{WatchServer: impl.(pb.WatchServer), Server: s}
 		}
 		s.grpc.RegisterService(s.withAdmission(*d), impl)
 	})
@@ -177,7 +183,8 @@ func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return localConn{c, s.handlers.NewDirect()}, nil
+	direct := s.handlers.NewDirect()
+	return localConn{Conn: c, Direct: direct}, nil
 }
 
 type localConn struct {
@@ -248,7 +255,8 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) serveMemory(gateway bool) *bufconn.Listener {
 	l := bufconn.Listen(memoryBuffer)
 	s.group.Go(func() {
-		if err := s.grpc.Serve(memoryListener{l, gateway}); err != nil && s.handlers.Stopping().Err() == nil {
+		err := s.grpc.Serve(memoryListener{Listener: l, gateway: gateway})
+		if err != nil && s.handlers.Stopping().Err() == nil {
 			s.handlers.Logger().Error("in-memory listener failed", "error", err)
 		}
 	})

@@ -37,7 +37,7 @@ type watchMux struct {
 	call   *Call
 	wake   chan struct{} // signals the sender that the queue is not empty
 
-	mu      sync.Mutex             // guards the fields below, and the flow control of each watch
+	mu      sync.Mutex             // protects the fields below, and the flow control of each watch
 	watches map[uint64]*muxedWatch // the open watches
 	// The queue holds at most one response per watch, followed by the watch's last output. Each
 	// output is charged to the memory budget until it has been passed to gRPC. From then on, the
@@ -52,8 +52,9 @@ type watchOutput struct {
 	id uint64
 	// body is the encoded WatchResponse. If last is true, it contains the other fields of the
 	// pb.WatchOutput instead.
-	body            server.Frame
-	last, exhausted bool
+	body      server.Frame
+	last      bool // the output closes the watch
+	exhausted bool // the response has used up the watch's credit
 	// done is called once the output has been sent or discarded.
 	done func(size int)
 }
@@ -96,9 +97,11 @@ func (m *watchMux) receive() error {
 	for {
 		r := &pb.WatchesRequest{}
 		in := server.Batch{Message: r, Items: "controls", Limit: maxWatchControls}
-		if err := m.stream.RecvMsg(&in); errors.Is(err, io.EOF) {
+		err := m.stream.RecvMsg(&in)
+		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 
@@ -124,22 +127,22 @@ func (m *watchMux) control(c *pb.WatchControl, failed error, rejections *sync.Wa
 	w := m.watches[c.GetId()]
 	m.mu.Unlock()
 
-	switch start := c.GetStart() != nil || failed != nil; {
-	case start && w != nil:
+	// A control that could not be decoded is treated as the start of a watch, and rejected.
+	starts := c.GetStart() != nil || failed != nil
+	switch {
+	case starts && w != nil:
 		return server.Reject(catalog.ErrInvalidArgument, "watch ID %d is already in use on this stream", c.GetId())
-	case start:
-		if failed == nil {
-			w, failed = m.start(c.GetId(), c.GetStart())
+	case failed != nil:
+		m.reject(c.GetId(), failed, rejections)
+		return nil
+	case starts:
+		var err error
+		w, err = m.start(c.GetId(), c.GetStart())
+		if err != nil {
+			m.reject(c.GetId(), err, rejections)
+			return nil
 		}
-		if failed != nil {
-			failed = m.s.handlers.StatusError(failed)
-			m.s.metrics.count(pb.Watch_Watch_FullMethodName, failed)
-			rejections.Add(1)
-			m.close(c.GetId(), failed, func(int) { rejections.Done() })
-		}
-	}
-
-	if w == nil {
+	case w == nil: // the watch may have closed while the control was in flight
 		return nil
 	}
 	if c.GetCancel() {
@@ -152,6 +155,14 @@ func (m *watchMux) control(c *pb.WatchControl, failed error, rejections *sync.Wa
 	w.credit = min(w.credit+int64(c.GetCredit()), maxWatchCredit)
 	w.resume()
 	return nil
+}
+
+// reject closes a watch that has not started. It adds to rejections until the error has left the queue.
+func (m *watchMux) reject(id uint64, cause error, rejections *sync.WaitGroup) {
+	err := m.s.handlers.StatusError(cause)
+	m.s.metrics.count(pb.Watch_Watch_FullMethodName, err)
+	rejections.Add(1)
+	m.close(id, err, func(int) { rejections.Done() })
 }
 
 // start admits a watch as Server.tap would, and starts serving it.
@@ -247,7 +258,7 @@ func (m *watchMux) flush() (err error) {
 func (m *watchMux) send(outputs []watchOutput) (err error) {
 	for len(outputs) > 0 {
 		message, n := coalesce(outputs)
-		if err == nil {
+		if err == nil { // after a failure, the remaining outputs are only released
 			err = m.stream.SendMsg(message)
 		}
 		for _, o := range outputs[:n] {
@@ -284,8 +295,10 @@ func (m *watchMux) stop() {
 
 // Field numbers of WatchesResponse and WatchOutput.
 const (
-	outputsField                           = 1
-	idField, exhaustedField, responseField = 1, 2, 3
+	outputsField   = 1
+	idField        = 1
+	exhaustedField = 2
+	responseField  = 3
 )
 
 // coalesce encodes as many leading outputs as fit in one WatchesResponse, and returns their number.
@@ -297,8 +310,8 @@ func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 	for total := 0; n < len(outputs) && total < coalescedBytes; n++ {
 		size := outputs[n].body.Size()
 		headSize := len(outputs[n].appendHead(head[:0]))
-		total = total + headSize + size
-		copied = copied + headSize
+		total += headSize + size
+		copied += headSize
 		if size <= smallResponse {
 			copied += size
 		}
@@ -308,7 +321,8 @@ func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 	for _, o := range outputs[:n] {
 		buf = o.appendHead(buf)
 		if o.body.Size() > smallResponse {
-			message = append(append(message, mem.SliceBuffer(buf)), o.body...)
+			message = append(message, mem.SliceBuffer(buf))
+			message = append(message, o.body...)
 			buf = buf[len(buf):]
 			continue
 		}
@@ -351,9 +365,9 @@ type muxedWatch struct {
 	cancel            context.CancelFunc
 	request           []byte        // the encoded WatchRequest, until it is received
 	ready             chan struct{} // signals SendMsg that credit or queued has changed
-	onSent            func(int)     // the sent method, bound once
+	onSent            func(int)     // releaseSent, bound once
 
-	// These fields are guarded by m.mu.
+	// These fields are protected by m.mu.
 	credit  int64
 	queued  bool // true while a response is in the queue
 	waiting bool // true while SendMsg is blocked
@@ -364,7 +378,8 @@ func (w *muxedWatch) Context() context.Context { return w.ctx }
 
 // RecvMsg implements grpc.ServerStream. Its argument must be an *Undecoded.
 func (w *muxedWatch) RecvMsg(into any) error {
-	*into.(*Undecoded), w.request = w.request, nil
+	*into.(*Undecoded) = w.request
+	w.request = nil
 	return nil
 }
 
@@ -381,14 +396,15 @@ func (w *muxedWatch) SendMsg(message any) error {
 			m.mu.Unlock()
 			return context.Canceled
 		case w.credit > 0 && !w.queued:
-			w.credit = w.credit - int64(body.Size())
+			w.credit -= int64(body.Size())
 			w.queued = true
 			o := watchOutput{id: w.id, body: body, exhausted: w.credit <= 0, done: w.onSent}
 
 			// If there is nothing to coalesce, send directly to avoid the handoff to the sending
 			// goroutine. Canceling the watch cannot interrupt a direct send, so a watch that pins a
 			// state in memory must use the queue.
-			if len(m.watches) == 1 && len(m.queue) == 0 && !m.sending && w.call.pinned.Load() == nil {
+			nothingToCoalesce := len(m.watches) == 1 && len(m.queue) == 0 && !m.sending
+			if nothingToCoalesce && w.call.pinned.Load() == nil {
 				m.sending = true
 				m.mu.Unlock()
 				return m.send([]watchOutput{o})
@@ -412,7 +428,9 @@ func (w *muxedWatch) SendMsg(message any) error {
 
 // sent releases the charge for a response that has left the queue.
 func (w *muxedWatch) sent(size int) {
-	w.call.memory.Shrink(w.call.out.written(int64(size) + prefixBytes))
+	charge := w.call.out.written(int64(size) + prefixBytes)
+	w.call.memory.Shrink(charge)
+
 	w.m.mu.Lock()
 	defer w.m.mu.Unlock()
 	w.queued = false
