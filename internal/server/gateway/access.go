@@ -25,7 +25,7 @@ type callKey struct{}
 
 func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
 
-// The authenticated method is HTTP middleware. It authenticates and admits a request, and stores
+// authenticated is HTTP middleware. It authenticates and admits a request, and stores
 // the resulting call in the request context. If TLS is on, it rejects requests that have neither a
 // certificate nor a token. It also rejects requests that exceed the memory budget.
 func (g *gateway) authenticated(h http.Handler) http.Handler {
@@ -53,7 +53,7 @@ func (g *gateway) authenticated(h http.Handler) http.Handler {
 		}
 
 		setReadTimeout(w, timeout)
-		ctx := context.WithValue(server.WithCall(r.Context(), &c.Call), callKey{}, &call{c, r})
+		ctx := context.WithValue(server.WithCall(r.Context(), &c.Call), callKey{}, &call{Call: c, request: r})
 		h.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
@@ -76,7 +76,7 @@ func (g *gateway) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	hidden := func(l *dto.LabelPair) bool {
 		return l.GetName() == "database" && !perms.Allows(catalog.Reader, l.GetValue())
 	}
-	promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+	visible := prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 		families, err := g.cfg.Gatherer.Gather()
 		for _, f := range families {
 			if strings.HasPrefix(f.GetName(), "stave_") { // the registry may belong to the embedding application
@@ -86,5 +86,6 @@ func (g *gateway) serveMetrics(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 		return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool { return len(f.GetMetric()) == 0 }), err
-	}), promhttp.HandlerOpts{}).ServeHTTP(w, r)
+	})
+	promhttp.HandlerFor(visible, promhttp.HandlerOpts{}).ServeHTTP(w, r)
 }

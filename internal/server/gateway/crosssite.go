@@ -80,21 +80,18 @@ func (g *gateway) isAllowedHost(name string) bool {
 		return true
 	}
 
+	matches := func(host string) bool { return strings.EqualFold(host, name) }
 	own, _ := os.Hostname() // an unknown host name is skipped
-	if strings.EqualFold(name, own) || slices.ContainsFunc(g.cfg.HTTPHosts, func(h string) bool {
-		return strings.EqualFold(h, name)
-	}) {
+	if matches(own) || slices.ContainsFunc(g.cfg.HTTPHosts, matches) {
 		return true
 	}
 
-	known := false
 	for m := range g.node.State().Members() {
 		for _, addr := range []string{m.HTTPAddr, m.APIAddr, m.RaftAddr} {
-			known = known || strings.EqualFold(name, server.HostOf(addr))
-		}
-		if known {
-			break
+			if matches(server.HostOf(addr)) {
+				return true
+			}
 		}
 	}
-	return known
+	return false
 }

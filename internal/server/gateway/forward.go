@@ -121,7 +121,8 @@ func (g *gateway) unary(
 	if err := invoke(ctx, method, req, &raw, c, opts...); err != nil {
 		return server.WriteStatus(req, err)
 	}
-	return g.handlers.StatusError(callOf(ctx).DecodeResponse(req, raw, reply))
+	err = callOf(ctx).DecodeResponse(req, raw, reply)
+	return g.handlers.StatusError(err)
 }
 
 // chargedStream is a gateway stream that charges received messages to its HTTP call.
@@ -150,7 +151,8 @@ func (s *chargedStream) RecvMsg(into any) error {
 	if err := s.ClientStream.RecvMsg(&raw); err != nil {
 		return err
 	}
-	return s.g.handlers.StatusError(s.c.DecodeResponse(s.req, raw, into))
+	err := s.c.DecodeResponse(s.req, raw, into)
+	return s.g.handlers.StatusError(err)
 }
 
 // stream is the interceptor for forwarded streams.
@@ -215,10 +217,11 @@ func (p *listPage) RecvMsg(into any) error {
 	m := page.ProtoReflect()
 	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
 		chunk := m.New()
-		//nolint:errorlint // gRPC returns io.EOF unwrapped
-		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF {
+		err := p.chargedStream.RecvMsg(chunk.Interface())
+		if err == io.EOF { //nolint:errorlint // gRPC returns io.EOF unwrapped
 			return nil // the row limit was reached; "next" identifies the first omitted row
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		size += proto.Size(chunk.Interface())

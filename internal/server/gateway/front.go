@@ -112,7 +112,9 @@ func (f *Front) setHandler(h http.Handler, rejected func()) {
 func (f *Front) Mounted(insecure bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-		if f.tls == nil && !insecure && local != nil && !local.IP.IsLoopback() {
+		loopbackOnly := f.tls == nil && !insecure
+		fromNetwork := local != nil && !local.IP.IsLoopback()
+		if loopbackOnly && fromNetwork {
 			writeError(w, http.StatusForbidden, server.Reject(catalog.ErrAuthorization,
 				"this node has no certificates and only serves loopback addresses: "+
 					"set Config.TLS, or Config.Insecure on a trusted network"))
@@ -137,16 +139,19 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 
 // Serve serves requests on l. It returns nil after Close.
 func (f *Front) Serve(l net.Listener) error {
-	serve := f.http.Serve
+	countRejected := func() { (*f.rejected.Load())() }
+	l = rpc.Listen(idleTimeoutListener{l}, countRejected)
+
+	var err error
 	if f.http.TLSConfig != nil {
-		serve = func(l net.Listener) error { return f.http.ServeTLS(admission.LimitHandshakes(l), "", "") }
+		err = f.http.ServeTLS(admission.LimitHandshakes(l), "", "")
+	} else {
+		err = f.http.Serve(l)
 	}
-	if err := serve(rpc.Listen(idleTimeoutListener{l}, func() {
-		(*f.rejected.Load())()
-	})); !errors.Is(err, http.ErrServerClosed) {
-		return err
+	if errors.Is(err, http.ErrServerClosed) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // Close closes the listeners, stops the handlers so that streams terminate, and waits for in-flight
@@ -178,8 +183,8 @@ func startupHandler(reason func() Waiting) http.Handler {
 	return readOnly(map[string]http.Handler{
 		"/livez": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok") }),
 		"/readyz": readyHandler(func(context.Context) (bool, error) {
-			err := reason()
-			return err.Peers, errors.New("node is not open yet: " + err.Reason)
+			waiting := reason()
+			return waiting.Peers, errors.New("node is not open yet: " + waiting.Reason)
 		}, nil),
 	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusServiceUnavailable,

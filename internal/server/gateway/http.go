@@ -11,7 +11,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -90,7 +89,8 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 		}
 	}
 
-	g.conn, f.gateway = conn, g
+	g.conn = conn
+	f.gateway = g
 	f.setHandler(g.routes(mux), g.handlers.Rejected("pending_connections"))
 	return nil
 }
@@ -129,51 +129,67 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 		own["/metrics"] = http.HandlerFunc(g.serveMetrics)
 	}
 
-	return readOnly(public,
-		g.rejectCrossSite(g.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if g.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
-				g.requireOperator(g.cfg.PProf).ServeHTTP(w, r) // profiles expose process memory
-				return
-			}
-			if !checkMethod(w, r) {
-				return
-			}
+	// A request passes through these handlers from the last to the first.
+	private := readOnly(own, g.apiHandler(mux))
+	private = g.authenticated(private)
+	private = g.rejectCrossSite(private)
+	return readOnly(public, private)
+}
 
-			body, err := readBody(w, r)
-			if errors.Is(err, catalog.ErrTooLarge) {
-				writeError(w, http.StatusRequestEntityTooLarge, err)
-				return
-			} else if err != nil {
-				httpError(r.Context(), nil, nil, w, r, g.handlers.StatusError(err))
-				return
-			}
+// apiHandler serves profiles, and passes other requests to mux after it has read and validated them.
+// The requests must have been authenticated.
+func (g *gateway) apiHandler(mux http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if g.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
+			g.requireOperator(g.cfg.PProf).ServeHTTP(w, r) // profiles expose process memory
+			return
+		}
+		if !checkMethod(w, r) {
+			return
+		}
 
-			query, _ := url.QueryUnescape(r.URL.RawQuery) // the gateway rejects a malformed query
-			if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
-				writeError(w, http.StatusBadRequest,
-					server.Reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
-				return
-			}
+		body, err := readBody(w, r)
+		if errors.Is(err, catalog.ErrTooLarge) {
+			writeError(w, http.StatusRequestEntityTooLarge, err)
+			return
+		}
+		if err != nil {
+			httpError(r.Context(), nil, nil, w, r, g.handlers.StatusError(err))
+			return
+		}
 
-			// The gateway would ignore the body, so any condition in the body would not be applied
-			// to the delete.
-			if r.Method == http.MethodDelete && !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(body))) {
-				writeError(w, http.StatusBadRequest,
-					server.Reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
-				return
-			}
+		query, _ := url.QueryUnescape(r.URL.RawQuery) // the gateway rejects a malformed query
+		if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
+			writeError(w, http.StatusBadRequest,
+				server.Reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
+			return
+		}
 
-			setReadTimeout(w, 0)
-			r.Body = io.NopCloser(bytes.NewReader(body))
-			r.Header = r.Header.Clone()
-			r.Header.Del("Accept") // the gateway selects the marshaler from this header
-			if callOf(r.Context()).acceptsNDJSON() {
-				r.Header.Set("Accept", ndjsonType)
-			}
+		// The gateway would ignore the body, so any condition in the body would not be applied
+		// to the delete.
+		if r.Method == http.MethodDelete && !isEmptyBody(body) {
+			writeError(w, http.StatusBadRequest,
+				server.Reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
+			return
+		}
 
-			w.Header().Set("X-Accel-Buffering", "no") // otherwise, nginx holds back the messages of a stream
-			mux.ServeHTTP(w, r)
-		})))))
+		setReadTimeout(w, 0)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.Header = r.Header.Clone()
+		r.Header.Del("Accept") // the gateway selects the marshaler from this header
+		if callOf(r.Context()).acceptsNDJSON() {
+			r.Header.Set("Accept", ndjsonType)
+		}
+
+		w.Header().Set("X-Accel-Buffering", "no") // otherwise, nginx holds back the messages of a stream
+		mux.ServeHTTP(w, r)
+	})
+}
+
+// isEmptyBody reports whether a request body sets no fields.
+func isEmptyBody(body []byte) bool {
+	text := strings.TrimSpace(string(body))
+	return text == "" || text == "{}" || text == "null"
 }
 
 // Fixed limits on request bodies.
@@ -198,14 +214,15 @@ const drainBytes = 16 * bodyBytes
 // processed. It charges the call for the memory needed to hold and decode the body.
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	c := callOf(r.Context())
-	body, err := io.ReadAll(&chargedReader{io.LimitReader(r.Body, bodyBytes+1), c})
-	switch {
-	case err == nil && len(body) > bodyBytes:
+	body, err := io.ReadAll(&chargedReader{Reader: io.LimitReader(r.Body, bodyBytes+1), c: c})
+	if err == nil && len(body) > bodyBytes {
 		err = &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: bodyBytes,
 			Message: fmt.Sprintf("request body exceeds the limit of %d bytes", bodyBytes),
 		}
-		fallthrough
+	}
+
+	switch {
 	case errors.Is(err, catalog.ErrBusy), errors.Is(err, catalog.ErrTooLarge):
 		c.Release(2 * int64(len(body)))
 		// Draining the body is best effort.
@@ -226,7 +243,11 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 
 	// In JSON, scalar fields also count as values, so each value is charged less than in a protobuf
 	// message.
-	return body, c.Charge(server.Copies*int64(len(body)) + server.ValueBytes/2*int64(n))
+	decodedBytes := server.Copies*int64(len(body)) + server.ValueBytes/2*int64(n)
+	if err := c.Charge(decodedBytes); err != nil {
+		return nil, err
+	}
+	return body, nil
 }
 
 // chargedReader charges a call for twice the number of bytes read, to cover the spare capacity in
@@ -255,9 +276,10 @@ func measureJSON(text []byte) (n, depth int) {
 		switch c := text[i]; {
 		case c == '"':
 			quoted = !quoted
-		case quoted && c == '\\':
-			i++
 		case quoted:
+			if c == '\\' {
+				i++ // the escaped character may be a quote
+			}
 		case c == '{' || c == '[':
 			n++
 			level++
@@ -354,12 +376,20 @@ func fieldNames(m protoreflect.MessageDescriptor, nested bool) string {
 		switch {
 		case f.Kind() == protoreflect.BytesKind:
 			names[i] += " (base64)"
-		case nested && f.Message() != nil && !f.IsMap() && f.Name() != "client" &&
-			f.Message().FullName().Parent() == m.FullName().Parent():
+		case nested && hasUsefulFields(m, f):
 			names[i] += " {" + fieldNames(f.Message(), false) + "}"
 		}
 	}
 	return strings.Join(names, ", ")
+}
+
+// hasUsefulFields reports whether f, a field of m, is a message whose own fields are worth listing in an
+// error. That excludes maps, well-known types and the client reference.
+func hasUsefulFields(m protoreflect.MessageDescriptor, f protoreflect.FieldDescriptor) bool {
+	if f.Message() == nil || f.IsMap() || f.Name() == "client" {
+		return false
+	}
+	return f.Message().FullName().Parent() == m.FullName().Parent()
 }
 
 // quoteRows converts each element of the body's "rows" field to a JSON string that contains the
@@ -367,9 +397,13 @@ func fieldNames(m protoreflect.MessageDescriptor, nested bool) string {
 // large numbers.
 func quoteRows(r io.Reader) ([]byte, error) {
 	body, err := io.ReadAll(r)
+	if err != nil {
+		return nil, err
+	}
+
 	fields := map[string]json.RawMessage{}
-	if err != nil || json.Unmarshal(body, &fields) != nil || fields["rows"] == nil {
-		return body, err // the decoder reports the problem
+	if err := json.Unmarshal(body, &fields); err != nil || fields["rows"] == nil {
+		return body, nil //nolint:nilerr // the decoder reports the problem
 	}
 
 	var rows []json.RawMessage

@@ -29,25 +29,25 @@ var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
 	segments := regexp.MustCompile(`\{[^}]*=\*\*\}`)
 	segment := regexp.MustCompile(`\{[^}]*\}`)
 	byTemplate := map[string]*apiPath{}
-	for file := range func(yield func(protoreflect.FileDescriptor) bool) {
-		protoregistry.GlobalFiles.RangeFilesByPackage("stave.v1", yield)
-	} {
-		for i := range file.Services().Len() {
-			rpcs := file.Services().Get(i).Methods()
-			for j := range rpcs.Len() {
-				method, template := httpRule(rpcs.Get(j))
-				if method == "" {
-					continue
-				}
-				if byTemplate[template] == nil {
-					pattern := segment.ReplaceAllString(segments.ReplaceAllString(template, ".*"), "[^/]+")
-					p := &apiPath{template, regexp.MustCompile("(?s)^" + pattern + "$"), map[string]protoreflect.MethodDescriptor{}}
-					byTemplate[template] = p
-					paths = append(paths, p)
-				}
-				byTemplate[template].methods[method] = rpcs.Get(j)
-			}
+	for _, rpc := range listRPCs() {
+		method, template := httpRule(rpc)
+		if method == "" {
+			continue
 		}
+
+		p := byTemplate[template]
+		if p == nil {
+			pattern := segments.ReplaceAllString(template, ".*")
+			pattern = segment.ReplaceAllString(pattern, "[^/]+")
+			p = &apiPath{
+				template: template,
+				pattern:  regexp.MustCompile("(?s)^" + pattern + "$"),
+				methods:  map[string]protoreflect.MethodDescriptor{},
+			}
+			byTemplate[template] = p
+			paths = append(paths, p)
+		}
+		p.methods[method] = rpc
 	}
 
 	slices.SortFunc(paths, func(a, b *apiPath) int {
@@ -55,6 +55,20 @@ var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
 	})
 	return paths
 })
+
+// listRPCs returns the methods of all services of the API.
+func listRPCs() (rpcs []protoreflect.MethodDescriptor) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("stave.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			methods := file.Services().Get(i).Methods()
+			for j := range methods.Len() {
+				rpcs = append(rpcs, methods.Get(j))
+			}
+		}
+		return true
+	})
+	return rpcs
+}
 
 // httpRule returns the HTTP method and the path template of an RPC, or empty strings if it has none.
 func httpRule(rpc protoreflect.MethodDescriptor) (method, template string) {
