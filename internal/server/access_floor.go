@@ -7,6 +7,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // accessFloor is the minimum revision at which this server may use its state to authorize clients.
@@ -27,7 +28,10 @@ func (f *accessFloor) reached(st *state.State) bool {
 func (f *accessFloor) record(st *state.State) {
 	for {
 		old := f.revision.Load()
-		if old != nil && *old <= st.Revision() || f.revision.CompareAndSwap(old, new(st.Revision())) {
+		if old != nil && *old <= st.Revision() {
+			return
+		}
+		if f.revision.CompareAndSwap(old, new(st.Revision())) {
 			return
 		}
 	}
@@ -42,10 +46,8 @@ func (s *Server) findAccessFloor() {
 		if _, err := s.latestAccessState(s.closing); err == nil {
 			return
 		}
-		select {
-		case <-s.closing.Done():
+		if err := platform.Sleep(s.closing, accessFloorRetry); err != nil {
 			return
-		case <-time.After(accessFloorRetry):
 		}
 	}
 }

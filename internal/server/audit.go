@@ -28,7 +28,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	if err != nil {
 		code = api.CodeOf(s.clientError(err))
 	}
-	if hidden := (*hiddenError)(nil); errors.As(err, &hidden) {
+	if _, hidden := errors.AsType[*hiddenError](err); hidden {
 		code = catalog.ErrAuthorization
 	}
 
@@ -43,8 +43,10 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	}
 
 	changedNothing := rejected || code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
-	if changedNothing && !s.rejections.allow(name, time.Now()) {
-		return
+	if changedNothing {
+		if !s.rejections.allow(name, time.Now()) {
+			return
+		}
 	}
 	s.record(c.Name, c.Remote, c.Method, subjects(req), code.String())
 }
@@ -52,10 +54,17 @@ func (s *Server) Audit(c *Call, req any, err error) {
 // AuditZooKeeper writes an audit record for an action of a ZooKeeper client. The subject is a path, or
 // an identity that the client claimed.
 func (s *Server) AuditZooKeeper(principal, remote, action, subject string, code znode.Code) {
-	failed := code != 0 && code != znode.ConnectionLoss
-	if s.cfg.AuditLog == nil || failed && !s.rejections.allow(state.ZooKeeperActor, time.Now()) {
+	if s.cfg.AuditLog == nil {
 		return
 	}
+
+	failed := code != 0 && code != znode.ConnectionLoss
+	if failed {
+		if !s.rejections.allow(state.ZooKeeperActor, time.Now()) {
+			return
+		}
+	}
+
 	var attrs []slog.Attr
 	subject = subject[:min(len(subject), maxSubject)]
 	if strings.HasPrefix(subject, "/") {
@@ -72,11 +81,16 @@ func (s *Server) record(principal, remote, method string, subjects []slog.Attr, 
 		slog.String("method", method[:min(len(method), maxSubject)]))
 	r.AddAttrs(subjects...)
 	r.AddAttrs(slog.String("code", code))
-	ferr := s.cfg.AuditLog.Handle(context.Background(), r)
-	if ferr == nil {
+
+	err := s.cfg.AuditLog.Handle(context.Background(), r)
+	if err == nil {
 		s.auditErr.Store(nil)
-	} else if s.auditErr.Swap(&ferr) == nil { // log only the first of consecutive failures
-		s.cfg.Logger.Error("failed to write audit log", "error", ferr)
+		return
+	}
+
+	previous := s.auditErr.Swap(&err)
+	if previous == nil { // log only the first of consecutive failures
+		s.cfg.Logger.Error("failed to write audit log", "error", err)
 	}
 }
 

@@ -39,11 +39,14 @@ var (
 // permissions returns the caller's permissions in st. It returns an error if the caller cannot be
 // authenticated.
 func (s *Server) permissions(st *state.State, c *Caller) (*catalog.Principal, error) {
-	p, ok := st.Principal(c.Name)
-	switch {
-	case s.node.TLS() == nil:
+	if s.node.TLS() == nil {
 		return allowAll, nil
-	case c.Token != nil && (!ok || !hasToken(p, c.Token)):
+	}
+
+	p, ok := st.Principal(c.Name)
+	validToken := c.Token != nil && ok && hasToken(p, c.Token)
+	switch {
+	case c.Token != nil && !validToken:
 		return nil, Reject(catalog.ErrAuthenticate,
 			"token is unknown, revoked or expired: an operator can create a new one with 'stave access token'")
 	case c.Name == "":
@@ -122,18 +125,35 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 		return p, nil
 	}
 
-	sc := n.scope(st, c, req)
-	switch {
-	case sc.denied != nil:
-		return nil, sc.denied
-	case sc.database == "" && len(p.Permissions) > 0, sc.database != "" && p.Allows(n.role, sc.database):
-		return p, nil
-	case sc.hidden != nil && len(p.Permissions) > 0:
-		return nil, &hiddenError{sc.hidden}
-	case sc.hidden != nil:
-		sc.database = ""
+	if err := n.check(n.scope(st, c, req), c, p); err != nil {
+		return nil, err
 	}
-	return nil, n.denied(c, sc.database)
+	return p, nil
+}
+
+// check returns an error unless p, the principal of a caller that is not an operator, has the
+// required role in the given scope.
+func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
+	if sc.denied != nil {
+		return sc.denied
+	}
+
+	hasAnyPermission := len(p.Permissions) > 0
+	allowed := hasAnyPermission
+	if sc.database != "" {
+		allowed = p.Allows(n.role, sc.database)
+	}
+
+	switch {
+	case allowed:
+		return nil
+	case sc.hidden == nil:
+		return n.denied(c, sc.database)
+	case hasAnyPermission:
+		return &hiddenError{sc.hidden}
+	default: // naming the database would reveal that the object exists
+		return n.denied(c, "")
+	}
 }
 
 // checkAwaitRestore returns an error if the cluster is still waiting for a restore and req is not
@@ -225,21 +245,33 @@ func (s *Server) unconfirmed(denial error) error {
 // state, it returns an error that sends the client to another node.
 func (s *Server) Authorize(ctx context.Context, c *Call, req any) error {
 	p, err := s.authorizeAt(s.node.State(), &c.Caller, req)
-	if _, write := req.(wire.Request); c.Name != "" && (err != nil || write) {
-		newest, nerr := s.latestAccessState(ctx)
-		switch {
-		case nerr == nil:
-			p, err = s.authorizeAt(newest, &c.Caller, req)
-		case err == nil:
-			err = nerr
-		default:
-			err = s.unconfirmed(err)
+
+	_, isWrite := req.(wire.Request)
+	needsConfirmation := err != nil || isWrite
+	if c.Name != "" && needsConfirmation {
+		p, err = s.authorizeAtLatest(ctx, &c.Caller, req, err)
+	}
+	if err != nil {
+		return err
+	}
+
+	c.authorized.Store(&authorization{req: req, principal: p})
+	return nil
+}
+
+// authorizeAtLatest repeats a check against the cluster's latest state. localDenial is the result of
+// the check against this node's state, and may be nil.
+func (s *Server) authorizeAtLatest(
+	ctx context.Context, c *Caller, req any, localDenial error,
+) (*catalog.Principal, error) {
+	latest, err := s.latestAccessState(ctx)
+	if err != nil {
+		if localDenial != nil {
+			return nil, s.unconfirmed(localDenial)
 		}
+		return nil, err
 	}
-	if err == nil {
-		c.authorized.Store(&authorization{req, p})
-	}
-	return err
+	return s.authorizeAt(latest, c, req)
 }
 
 // AuthorizeMessage checks the rate limit and the permissions for a message that arrived on a
@@ -250,11 +282,14 @@ func (s *Server) AuthorizeMessage(ctx context.Context, c *Call, m any, many bool
 			return err
 		}
 	}
-	err := s.Authorize(ctx, c, m)
-	if err == nil && many {
-		c.authorized.Store(&authorization{nil, c.authorized.Load().principal})
+
+	if err := s.Authorize(ctx, c, m); err != nil {
+		return err
 	}
-	return err
+	if many { // the stream outlives this message, so later checks only authenticate the caller
+		c.authorized.Store(&authorization{principal: c.authorized.Load().principal})
+	}
+	return nil
 }
 
 // authorizeItem checks the rate limit and the permissions in st for one command or read of a batch.
@@ -288,14 +323,16 @@ func (s *Server) latestAccessState(ctx context.Context) (st *state.State, err er
 	case s.node.TLS() == nil, s.node.Leads():
 		st = s.node.State()
 	case s.node.Leader() == "":
-		err = &catalog.NotLeaderError{}
+		return nil, &catalog.NotLeaderError{}
 	default:
 		st, err = s.readLatest(ctx)
+		if err != nil {
+			return nil, err
+		}
 	}
-	if err == nil {
-		s.floor.record(st)
-	}
-	return st, err
+
+	s.floor.record(st)
+	return st, nil
 }
 
 // reauthorize authorizes the request again, this time against the state that is used to build the
@@ -305,12 +342,14 @@ func (s *Server) reauthorize(ctx context.Context, st *state.State) error {
 	if c == nil || c.authorized.Load() == nil {
 		return nil
 	}
+
 	req := c.authorized.Load().req
 	p, err := s.authorizeAt(st, &c.Caller, req)
-	if err == nil {
-		c.authorized.Store(&authorization{req, p})
+	if err != nil {
+		return err
 	}
-	return err
+	c.authorized.Store(&authorization{req: req, principal: p})
+	return nil
 }
 
 // CallerPermissions returns the caller's permissions, for use in filtering the response.
@@ -332,16 +371,31 @@ func (s *Server) CheckStillAuthorized(c *Call) error {
 	}
 
 	now, err := s.authorizeAt(s.node.State(), &c.Caller, was.req)
-	if err != nil || now == was.principal {
+	if err != nil {
 		return err
 	}
-	if r, ok := was.req.(*pb.WatchRequest); ok && r.GetFilter().GetDatabase() == "" && r.GetFilter().GetTable() == "" &&
-		!selectsOnlyKeys(r.GetFilter()) && !now.Includes(was.principal) {
+	if now == was.principal {
+		return nil
+	}
+
+	if watchesAllReadable(was.req) && !now.Includes(was.principal) {
 		return Reject(catalog.ErrAuthorization,
 			"watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions",
 			c.Name)
 	}
 	return nil
+}
+
+// watchesAllReadable reports whether req is a watch of everything that the caller could read when the
+// watch started. Any permission authorizes such a request, so authorizeAt does not notice that
+// one of several was revoked.
+func watchesAllReadable(req any) bool {
+	r, ok := req.(*pb.WatchRequest)
+	if !ok {
+		return false
+	}
+	f := r.GetFilter()
+	return f.GetDatabase() == "" && f.GetTable() == "" && !selectsOnlyKeys(f)
 }
 
 // ListPrincipals implements pb.AccessServer.
@@ -356,10 +410,14 @@ func (s *service) ListPrincipals(
 	list := chunker[*pb.Principal]{limit: r.GetLimit(), send: func(rows []*pb.Principal, next string) error {
 		return out.Send(&pb.ListPrincipalsResponse{Header: v.header, Principals: rows, Next: next})
 	}}
-	all := CallerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases)
+	isOperator := CallerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases)
 	own := CallOf(out.Context()).Name
 	for p := range v.Principals() {
-		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, wire.PrincipalToProto(p)) {
+		visible := isOperator || p.Name == own
+		if p.Name < r.GetFrom() || !visible {
+			continue
+		}
+		if !list.add(p.Name, wire.PrincipalToProto(p)) {
 			break
 		}
 	}

@@ -48,7 +48,11 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 			return err
 		}
 		// The counts omit the buckets that a failover has not reached yet.
-		if (v.FailingOver() || filter.matchesAny(v.UnhealthyBuckets(t))) && !addBuckets(&list, v.State, t, filter, start) {
+		mayMatch := v.FailingOver() || filter.matchesAny(v.UnhealthyBuckets(t))
+		if !mayMatch {
+			continue
+		}
+		if !addBuckets(&list, v.State, t, filter, start) {
 			break
 		}
 	}
@@ -57,7 +61,9 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 
 // selectedTables returns the tables that a request selects, in path order.
 func selectedTables(st *state.State, r *pb.ListBucketsRequest) (iter.Seq[*catalog.Table], error) {
-	switch database, path := r.GetDatabase(), r.GetTable(); {
+	database := r.GetDatabase()
+	path := r.GetTable()
+	switch {
 	case database != "" && path != "":
 		return nil, Reject(catalog.ErrInvalidArgument, "database and table are both set: specify at most one of them")
 	case path != "":
@@ -86,7 +92,8 @@ func addBuckets(
 		at := bucketPosition{table: t.Path}
 		ref := catalog.BucketRef{Table: t.ID}
 		if p != nil {
-			at.partition, ref.Partition = p.Name, catalog.Some(p.ID)
+			at.partition = p.Name
+			ref.Partition = catalog.Some(p.ID)
 		}
 		if at.partition == from.partition {
 			at.bucket = from.bucket
@@ -95,7 +102,10 @@ func addBuckets(
 		for ; at.bucket < placement.Len(); at.bucket++ {
 			ref.Bucket = catalog.BucketID(at.bucket)
 			health, _ := st.BucketHealth(ref)
-			if filter.matches(health) && !list.add(at.String(), wire.BucketToProto(st, t, p, at.bucket)) {
+			if !filter.matches(health) {
+				continue
+			}
+			if !list.add(at.String(), wire.BucketToProto(st, t, p, at.bucket)) {
 				return false
 			}
 		}
@@ -115,14 +125,25 @@ func addBuckets(
 type bucketFilter struct{ leaderless, underReplicated bool }
 
 func (f bucketFilter) matches(h catalog.BucketHealth) bool {
-	return f == bucketFilter{} || f.leaderless && h == catalog.BucketLeaderless ||
-		f.underReplicated && (h == catalog.BucketUnderReplicated || h == catalog.BucketBelowMinISR)
+	switch {
+	case f.selectsAll():
+		return true
+	case h == catalog.BucketLeaderless:
+		return f.leaderless
+	case h == catalog.BucketUnderReplicated, h == catalog.BucketBelowMinISR:
+		return f.underReplicated
+	}
+	return false
 }
+
+func (f bucketFilter) selectsAll() bool { return f == bucketFilter{} }
 
 // matchesAny reports whether a table can have a matching bucket, given its counts of unhealthy
 // buckets.
 func (f bucketFilter) matchesAny(n state.UnhealthyBuckets) bool {
-	return f == bucketFilter{} || f.leaderless && n.Leaderless > 0 || f.underReplicated && n.UnderReplicated > 0
+	matchesLeaderless := f.leaderless && n.Leaderless > 0
+	matchesUnderReplicated := f.underReplicated && n.UnderReplicated > 0
+	return f.selectsAll() || matchesLeaderless || matchesUnderReplicated
 }
 
 // bucketPosition is a position in a list of buckets. The partition is empty in an unpartitioned table.
@@ -158,7 +179,9 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 	first := strings.IndexByte(text, '/')
 	last := strings.LastIndexByte(text, '/')
 	bucket, err := strconv.Atoi(text[last+1:])
-	if first == last || err != nil || bucket < 0 || !strings.Contains(text[:first], ".") {
+	validBucket := err == nil && bucket >= 0
+	hasThreeParts := first != last
+	if !hasThreeParts || !validBucket || !strings.Contains(text[:first], ".") {
 		return bucketPosition{}, Reject(catalog.ErrInvalidArgument,
 			"from is %.64q, must have the form DATABASE.TABLE/PARTITION/BUCKET", text)
 	}

@@ -16,7 +16,7 @@ const chunkBytes = 64 << 10
 type chunker[R proto.Message] struct {
 	// limit is the maximum number of rows. Zero means no limit.
 	limit uint64
-	// The send callback sends one chunk. Its "next" argument is the key of the first row after the
+	// send sends one chunk. Its "next" argument is the key of the first row after the
 	// chunk, or "" if there are no more rows. The next page starts at that key.
 	send  func(rows []R, next string) error
 	rows  []R
@@ -44,13 +44,18 @@ func (c *chunker[R]) add(key string, row R) bool {
 
 func (c *chunker[R]) flush(next string) {
 	rows := c.rows
-	c.rows, c.bytes, c.sent = nil, 0, true // do not retain the rows while the send blocks
+	c.rows = nil // do not retain the rows while the send blocks
+	c.bytes = 0
+	c.sent = true
 	c.err = c.send(rows, next)
 }
 
 // finish sends the remaining rows.
 func (c *chunker[R]) finish() error {
-	if c.err == nil && (len(c.rows) > 0 || !c.sent) {
+	if c.err != nil {
+		return c.err
+	}
+	if len(c.rows) > 0 || !c.sent {
 		c.flush("")
 	}
 	return c.err

@@ -57,9 +57,12 @@ func reachesMajority(r *pb.StatusResponse) bool {
 			continue
 		}
 		voters++
-		if m.GetReachable() {
-			reached++
-			leader = leader || m.GetLeader()
+		if !m.GetReachable() {
+			continue
+		}
+		reached++
+		if m.GetLeader() {
+			leader = true
 		}
 	}
 	return leader && reached > voters/2
@@ -187,7 +190,8 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	}
 
 	out.ZookeeperListening = s.cfg.ZooKeeper
-	out.Conditions, out.ZookeeperImporting = conditionsToProto(st.Health), v.Cluster().Import.Active()
+	out.Conditions = conditionsToProto(st.Health)
+	out.ZookeeperImporting = v.Cluster().Import.Active()
 	for _, m := range st.Members {
 		out.Members = append(out.Members, memberStatus(v, st, m))
 	}
@@ -249,7 +253,10 @@ func (s *service) UnregisterClient(
 		st = v
 	}
 
-	if c, ok := st.Client(id); r.GetZookeeper() != (ok && c.ZooKeeper()) {
+	// The request's flag determined the required permission, so it must match the kind of the session.
+	c, ok := st.Client(id)
+	isZooKeeperSession := ok && c.ZooKeeper()
+	if r.GetZookeeper() != isZooKeeperSession {
 		return nil, catalog.SessionExpired(id)
 	}
 
@@ -263,13 +270,19 @@ func (s *service) UnregisterClient(
 // AddMember implements pb.ClusterServer.
 func (s *service) AddMember(ctx context.Context, r *pb.AddMemberRequest) (*pb.StatusResponse, error) {
 	was := s.suffrage(ctx, r.GetNodeId())
-	return s.membershipResponse(ctx, was == "", s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()))
+	if err := s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()); err != nil {
+		return nil, err
+	}
+	return s.membershipResponse(ctx, was == ""), nil
 }
 
 // PromoteMember implements pb.ClusterServer.
 func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest) (*pb.StatusResponse, error) {
 	was := s.suffrage(ctx, r.GetNodeId())
-	return s.membershipResponse(ctx, was != "voter", s.node.PromoteMember(ctx, r.GetNodeId()))
+	if err := s.node.PromoteMember(ctx, r.GetNodeId()); err != nil {
+		return nil, err
+	}
+	return s.membershipResponse(ctx, was != "voter"), nil
 }
 
 // suffrage returns the given node's suffrage in the local Raft configuration, or "" if that node is
@@ -288,19 +301,25 @@ func (s *service) suffrage(ctx context.Context, id string) string {
 
 // RemoveMember implements pb.ClusterServer.
 func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (*pb.StatusResponse, error) {
-	out, err := s.membershipResponse(ctx, true, s.node.RemoveMember(ctx, r.GetNodeId()))
-	if err == nil { // a node does not receive its own removal
-		out.Members = slices.DeleteFunc(out.Members, func(m *pb.MemberStatus) bool {
-			return m.GetMember().GetNodeId() == r.GetNodeId()
-		})
+	if err := s.node.RemoveMember(ctx, r.GetNodeId()); err != nil {
+		return nil, err
 	}
-	return out, err
+
+	out := s.membershipResponse(ctx, true)
+	// A node does not receive its own removal, so it may still list itself.
+	out.Members = slices.DeleteFunc(out.Members, func(m *pb.MemberStatus) bool {
+		return m.GetMember().GetNodeId() == r.GetNodeId()
+	})
+	return out, nil
 }
 
 // TransferLeadership implements pb.ClusterServer.
 func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadershipRequest) (*pb.StatusResponse, error) {
 	changed := r.GetNodeId() != s.node.Leader()
-	return s.membershipResponse(ctx, changed, s.node.TransferLeadership(ctx, r.GetNodeId()))
+	if err := s.node.TransferLeadership(ctx, r.GetNodeId()); err != nil {
+		return nil, err
+	}
+	return s.membershipResponse(ctx, changed), nil
 }
 
 // FinalizeUpgrade implements pb.ClusterServer.
@@ -309,22 +328,23 @@ func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequ
 	if err != nil {
 		return nil, err
 	}
-	err = s.node.FinalizeUpgrade(ctx)
-	return s.membershipResponse(ctx, s.node.State().Cluster().Level > before.Cluster().Level, err)
+	if err := s.node.FinalizeUpgrade(ctx); err != nil {
+		return nil, err
+	}
+
+	changed := s.node.State().Cluster().Level > before.Cluster().Level
+	return s.membershipResponse(ctx, changed), nil
 }
 
 // membershipResponse returns the cluster status after a membership change. The changed argument
 // specifies whether the change had an effect. The status is read from the local state, because this
 // node may have lost leadership.
-func (s *service) membershipResponse(ctx context.Context, changed bool, err error) (*pb.StatusResponse, error) {
-	if err != nil {
-		return nil, err
-	}
+func (s *service) membershipResponse(ctx context.Context, changed bool) *pb.StatusResponse {
 	st := s.node.State()
 	out := s.clusterStatus(ctx, view{State: st, header: s.header(st)})
 	out.Changed = &changed
 	s.queryMembers(ctx, out)
-	return out, nil
+	return out
 }
 
 // Activity implements pb.ClusterServer.

@@ -41,9 +41,9 @@ type queuedCommand struct {
 	size     int
 	err      error
 	req      wire.Request
-	// The unordered flag is that of the enclosing message.
+	// unordered is copied from the enclosing message.
 	unordered bool
-	// The charged field is the memory charged for the enclosing message. It is set only on the
+	// charged is the memory charged for the enclosing message. It is set only on the
 	// message's last command.
 	charged int64
 }
@@ -56,7 +56,7 @@ type commandStream struct {
 	call *Call
 	// client is the client ID in the first message. Only the receive method uses it.
 	client catalog.Opt[uint64]
-	// The running field holds the batches that have no response yet, oldest first.
+	// running holds the batches that have no response yet, oldest first.
 	running      []*commandBatch
 	runningBytes int
 }
@@ -80,7 +80,8 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 	defer cancel()
 	end := b.serve(ctx, in)
 	for len(b.running) > 0 {
-		if err := b.respond(); end == nil {
+		err := b.respond()
+		if end == nil {
 			end = err
 		}
 	}
@@ -105,7 +106,7 @@ func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedComman
 		}
 
 		waiting := in.waiting
-		if n := len(b.running); len(list) > 0 || n == maxStreamBatches || n > 0 && !b.running[0].unordered {
+		if len(list) > 0 || !b.hasRoomForBatch() {
 			waiting = nil // the queue merges what arrives meanwhile
 		}
 
@@ -125,24 +126,38 @@ func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedComman
 	}
 }
 
+// hasRoomForBatch reports whether the batches in flight allow another one to start. An ordered batch
+// always runs alone.
+func (b *commandStream) hasRoomForBatch() bool {
+	if len(b.running) == 0 {
+		return true
+	}
+	return b.running[0].unordered && len(b.running) < maxStreamBatches
+}
+
 // start executes a batch in the background. It returns false if the batch has to wait for an earlier one.
 func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
-	batch := &commandBatch{unordered: !slices.ContainsFunc(list, func(c queuedCommand) bool { return !c.unordered })}
+	hasOrdered := slices.ContainsFunc(list, func(c queuedCommand) bool { return !c.unordered })
+	batch := &commandBatch{unordered: !hasOrdered}
 	for i := range list {
 		batch.bytes += list[i].size
 		batch.charged += list[i].charged
 	}
 
-	if n := len(b.running); n > 0 {
-		if n == maxStreamBatches || !batch.unordered || !b.running[0].unordered ||
-			b.runningBytes+batch.bytes > maxStreamBytes || b.call.Meter.Charge(goroutineBytes) != nil {
+	if len(b.running) > 0 {
+		mayOverlap := batch.unordered && b.hasRoomForBatch()
+		if !mayOverlap || b.runningBytes+batch.bytes > maxStreamBytes {
+			return false
+		}
+		if err := b.call.Meter.Charge(goroutineBytes); err != nil {
 			return false
 		}
 		batch.charged += goroutineBytes
 	}
 
 	b.runningBytes += batch.bytes
-	batch.done, b.running = make(chan struct{}), append(b.running, batch)
+	batch.done = make(chan struct{})
+	b.running = append(b.running, batch)
 	// Set the flag before authorizing, because a permission may be revoked before the batch is
 	// submitted.
 	b.call.writing.Store(true)
@@ -212,14 +227,9 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
 			unordered: m.GetUnordered(),
 		}
-		var ref wire.Ref
 		item.err = in.Failed[i]
 		if item.err == nil {
-			ref, item.err = wire.StreamRef(m, c)
-		}
-		if item.err == nil {
-			item.sub.Envelope = b.call.envelope(ref)
-			item.sub.Command, item.err = wire.CommandOf(item.req)
+			item.sub, item.err = b.newSubmission(m, c, item.req)
 		}
 
 		out = append(out, item)
@@ -232,20 +242,38 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	return out, size, nil
 }
 
+// newSubmission validates and converts req, which is the request of command c in message m.
+func (b *commandStream) newSubmission(
+	m *pb.CommandsRequest, c *pb.SequencedCommand, req wire.Request,
+) (raftnode.Submission, error) {
+	ref, err := wire.StreamRef(m, c)
+	if err != nil {
+		return raftnode.Submission{}, err
+	}
+	cmd, err := wire.CommandOf(req)
+	if err != nil {
+		return raftnode.Submission{}, err
+	}
+	return raftnode.Submission{Envelope: b.call.envelope(ref), Command: cmd}, nil
+}
+
 // execute submits the authorized commands of a batch, and returns what buildResponse returns.
 // Permissions are checked here rather than on receipt, because a client that does not read its
 // responses can keep commands queued for minutes.
 func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
 	subs := make([]raftnode.Submission, 0, len(list))
-	st, unknown := b.s.latestAccessState(ctx)
+	st, stateErr := b.s.latestAccessState(ctx)
 	for i := range list {
 		c := &list[i]
-		if c.err == nil {
-			c.err = unknown
+		if c.err != nil {
+			continue
 		}
-		if c.err == nil {
-			c.err = b.s.authorizeItem(st, &b.call.Caller, c.req)
+		if stateErr != nil {
+			c.err = stateErr
+			continue
 		}
+
+		c.err = b.s.authorizeItem(st, &b.call.Caller, c.req)
 		if c.err == nil {
 			subs = append(subs, c.sub)
 		}
@@ -269,7 +297,7 @@ func (b *commandStream) buildResponse(
 		c := &list[i]
 		err := c.err
 		var result *catalog.Result
-		if err == nil {
+		if err == nil { // only submitted commands have an outcome
 			o := &outcomes[0]
 			outcomes = outcomes[1:]
 			if executed(o) {
@@ -299,7 +327,7 @@ func (b *commandStream) buildResponse(
 	return msg, end
 }
 
-// The executed function reports whether a command has a result, even if that result is a rejection.
+// executed reports whether a command has a result, even if that result is a rejection.
 // A command was not executed if its result has no revision, or if the command was rejected because
 // of its client record.
 func executed(o *raftnode.Outcome) bool {

@@ -48,7 +48,10 @@ func (s *service) ListDatabases(
 	}}
 	perms := CallerPermissions(out.Context())
 	for d := range v.Databases() {
-		if d.Name >= r.GetFrom() && perms.Allows(catalog.Reader, d.Name) && !list.add(d.Name, wire.DatabaseToProto(d)) {
+		if d.Name < r.GetFrom() || !perms.Allows(catalog.Reader, d.Name) {
+			continue
+		}
+		if !list.add(d.Name, wire.DatabaseToProto(d)) {
 			break
 		}
 	}

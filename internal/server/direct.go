@@ -71,7 +71,8 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	s := d.s
 	defer func() {
 		if p := recover(); p != nil {
-			out = wire.OutcomeToProto(ref.Sequence, nil, OutcomeUnknown(s.Panicked("a direct command", p)))
+			err := s.Panicked("a direct command", p)
+			out = wire.OutcomeToProto(ref.Sequence, nil, OutcomeUnknown(err))
 		}
 	}()
 
@@ -81,7 +82,10 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	}
 
 	cmd, err := wire.CommandOf(req)
-	if err != nil || s.authorizeItem(s.node.State(), &d.commands.Caller, req) != nil {
+	if err != nil {
+		return nil
+	}
+	if err := s.authorizeItem(s.node.State(), &d.commands.Caller, req); err != nil {
 		return nil
 	}
 
@@ -117,7 +121,10 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 	} else {
 		v.State, h = d.current(ctx, read.want)
 	}
-	if v.State == nil || s.admitRead(v, h.AgeMs, &read) != nil {
+	if v.State == nil {
+		return nil, nil
+	}
+	if err := s.admitRead(v, h.AgeMs, &read); err != nil {
 		return nil, nil
 	}
 
@@ -139,9 +146,15 @@ func (d *Direct) current(ctx context.Context, want wire.Consistency) (*state.Sta
 		age = d.s.age(ctx, 0)
 	}
 	st, err := d.s.readState(ctx, raftnode.Stale)
-	if err != nil || st.Revision() < want.Revision || d.s.node.Behind() || d.s.checkAge(age, want.MaxAge) != nil {
+	if err != nil {
 		return nil, nil
 	}
+
+	lagging := st.Revision() < want.Revision || d.s.node.Behind()
+	if lagging || d.s.checkAge(age, want.MaxAge) != nil {
+		return nil, nil
+	}
+
 	h := d.s.header(st)
 	h.AgeMs = age
 	return st, h
@@ -150,7 +163,8 @@ func (d *Direct) current(ctx context.Context, want wire.Consistency) (*state.Sta
 // latest returns the result of a round that starts after the call, or nil.
 func (d *Direct) latest(ctx context.Context) (*state.State, *pb.ResponseHeader) {
 	r := d.next.Load()
-	if r.readers.Add(1) == 1 {
+	readers := r.readers.Add(1)
+	if readers == 1 { // the first reader starts the round
 		select {
 		case d.wake <- struct{}{}:
 		default:

@@ -50,7 +50,7 @@ type feeder struct {
 	snap *state.State
 	// progressInterval is the time between position reports.
 	progressInterval time.Duration
-	// The sent field is the revision of the last feed.Step that was sent.
+	// sent is the revision of the last feed.Step that was sent.
 	sent catalog.Revision
 }
 
@@ -146,8 +146,12 @@ func (f *feeder) sendProgress(ctx context.Context) error {
 	if ok {
 		err = f.sendBatch(ctx, b)
 	}
-	if err != nil || f.sub.Last() <= f.sent {
+	if err != nil {
 		return err
+	}
+
+	if f.sub.Last() <= f.sent {
+		return nil
 	}
 	return f.sendBatch(ctx, watch.Batch{Revision: f.sub.Last()})
 }
@@ -237,7 +241,8 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
 		n := min(len(step.Activations), feedChunk)
 		past := min(len(step.Past), pastChunk)
-		msg.Activations, step.Activations = activations(step.Activations[:n]), step.Activations[n:]
+		msg.Activations = activations(step.Activations[:n])
+		step.Activations = step.Activations[n:]
 		msg.PastPartitions = pastPartitions(step.Past[:past])
 		step.Past = step.Past[past:]
 		msg.More = true

@@ -28,11 +28,14 @@ func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, ru
 		return err
 	}
 	defer w.sub.Close()
+
 	s.metrics.watches.Inc()
 	defer s.metrics.watches.Dec()
+
 	c := CallOf(out.Context())
 	c.sub.Store(w.sub)
-	defer context.AfterFunc(s.closing, func() { c.Abort(ClosingError()) })()
+	cancelAbort := context.AfterFunc(s.closing, func() { c.Abort(ClosingError()) })
+	defer cancelAbort()
 	return run(out.Context())
 }
 

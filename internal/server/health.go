@@ -31,7 +31,7 @@ func (s *Server) Ready(ctx context.Context) (peers bool, err error) {
 
 func (s *Server) certificateInvalid() bool { return s.node.TLS() != nil && !s.node.TLS().Valid() }
 
-// The ready method returns nil if the node can serve requests. Otherwise, it returns the reason. If
+// ready returns nil if the node can serve requests. Otherwise, it returns the reason. If
 // a health condition explains why the node is not ready, the reason includes that condition.
 func (s *Server) ready(ctx context.Context) error {
 	if s.isClosing() {

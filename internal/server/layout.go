@@ -48,8 +48,8 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	var size int64
 	rows := t.Placement.Len()
 	for _, p := range partitions {
-		size = size + partitionBytes(p)
-		rows = rows + 1 + p.Placement.Len()
+		size += partitionBytes(p)
+		rows += 1 + p.Placement.Len()
 	}
 
 	if err := v.call.ChargeResponse(size); err != nil {

@@ -102,11 +102,11 @@ func (c *Call) ChargeResponse(n int64) error {
 	if c.Meter == nil {
 		return nil
 	}
-	err := c.Meter.Charge(n)
-	if err == nil {
-		c.responseBytes += n
+	if err := c.Meter.Charge(n); err != nil {
+		return err
 	}
-	return err
+	c.responseBytes += n
+	return nil
 }
 
 // ReleaseResponse releases everything that ChargeResponse has charged.

@@ -21,10 +21,15 @@ func OutcomeUnknown(cause error) error {
 // WriteStatus returns OUTCOME_UNKNOWN for a write that was interrupted by a deadline, a
 // cancellation, a closed connection or a panic. It returns other statuses unchanged.
 func WriteStatus(req any, err error) error {
-	var rpc *api.RPCError
-	if err == nil || !wire.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {
+	if err == nil || !wire.Mutates(req) {
 		return err
 	}
+
+	rpc, ok := errors.AsType[*api.RPCError](api.ErrorFromStatus(status.Convert(err)))
+	if !ok { // an error with a Stave code already states the outcome
+		return err
+	}
+
 	switch rpc.Status {
 	// the write was rejected rather than interrupted
 	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.Unimplemented:

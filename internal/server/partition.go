@@ -39,7 +39,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 			if !ok || p.Table != t.ID {
 				continue
 			}
-			if w.call.ChargeResponse(partitionBytes(p)) != nil {
+			if err := w.call.ChargeResponse(partitionBytes(p)); err != nil {
 				return out // the result still lists all IDs
 			}
 
@@ -177,7 +177,10 @@ func (s *service) ListPartitions(
 		if err := v.call.Meter.Pace(out.Context(), 1); err != nil {
 			return err
 		}
-		if matchesSpec(t, p, filter) && !list.add(p.Name, partitionRow(r, t, p)) {
+		if !matchesSpec(t, p, filter) {
+			continue
+		}
+		if !list.add(p.Name, partitionRow(r, t, p)) {
 			break
 		}
 	}

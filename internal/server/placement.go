@@ -113,7 +113,10 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 		})
 	}}
 	for row := range v.Servers() {
-		if int64(row.ID) >= from && !list.add(strconv.Itoa(int(row.ID)), wire.ServerToProto(row)) {
+		if int64(row.ID) < from {
+			continue
+		}
+		if !list.add(strconv.Itoa(int(row.ID)), wire.ServerToProto(row)) {
 			break
 		}
 	}

@@ -9,10 +9,10 @@ import (
 // requestQueue buffers the items that arrive on a stream while earlier ones are being processed. It
 // has one producer and one consumer goroutine.
 type requestQueue[T any] struct {
-	// The waiting channel holds the received items, as a single slice, until the consumer takes
+	// waiting holds the received items, as a single slice, until the consumer takes
 	// them.
 	waiting chan []T
-	// The end field is the error that terminated the stream, or nil if the client closed the
+	// end is the error that terminated the stream, or nil if the client closed the
 	// stream. It is set before q.waiting is closed.
 	end error
 }
@@ -38,14 +38,18 @@ func (q *requestQueue[T]) fill(ctx context.Context, limit int, next func() ([]T,
 		items, size, err := next()
 		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
+
+		// Take back the waiting list and extend it. A list above the limit stays in the channel, so
+		// that the send below blocks.
 		if last <= limit {
 			select {
 			case list := <-q.waiting:
 				items = append(list, items...)
-				size = last + size
+				size += last
 			default:
 			}
 		}

@@ -46,7 +46,7 @@ func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
 type rateLimiter struct {
 	limit int
 	mu    sync.Mutex
-	of    map[string]*rate.Limiter // guarded by mu
+	of    map[string]*rate.Limiter // protected by mu
 }
 
 func newRateLimiter(limit int) *rateLimiter {

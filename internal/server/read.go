@@ -17,9 +17,9 @@ import (
 type view struct {
 	*state.State
 	header *pb.ResponseHeader
-	// The call field identifies the call that is charged for a large response.
+	// call identifies the call that is charged for a large response.
 	call *Call
-	// The ctx field limits how long a read waits for a turn; see paceRead.
+	// ctx limits how long a read waits for a turn; see paceRead.
 	ctx context.Context // a view does not outlive its call
 }
 
@@ -52,7 +52,8 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	if err := s.checkAge(age, c.MaxAge); err != nil {
 		return v, err
 	}
-	return v, s.reauthorize(ctx, st)
+	err = s.reauthorize(ctx, st)
+	return v, err
 }
 
 // readState is like Node.Read, but fails if the node has not received any state yet.
@@ -69,11 +70,13 @@ func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*state.
 // Server.age. A maxAge of 0 accepts any age.
 func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 	switch {
-	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):
+	case maxAge == 0:
 		return nil
 	case age == nil:
 		return Reject(catalog.ErrUnavailable,
 			"node %s has not caught up with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
+	case *age <= uint64(maxAge.Milliseconds()):
+		return nil
 	default:
 		return Reject(catalog.ErrUnavailable,
 			"node %s was last known to be up to date %d ms ago, and consistency.max_age_ms is %d", s.id, *age,
@@ -105,7 +108,8 @@ func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	if !ok {
 		return ctx, func() {}
 	}
-	return context.WithDeadline(ctx, d.Add(-min(time.Until(d)/10, 200*time.Millisecond)))
+	margin := min(time.Until(d)/10, 200*time.Millisecond)
+	return context.WithDeadline(ctx, d.Add(-margin))
 }
 
 // readForStream is like Server.read, but is used at the start of a stream. It applies the request
@@ -114,10 +118,11 @@ func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view,
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	v, err := s.read(ctx, want)
-	if err == nil {
-		v.call.Meter.Pin(v.State)
+	if err != nil {
+		return v, err
 	}
-	return v, err
+	v.call.Meter.Pin(v.State)
+	return v, nil
 }
 
 // readForList is like readForStream, but also waits for a turn; see Meter.Pace.
@@ -126,17 +131,19 @@ func (s *Server) readForList(ctx context.Context, want *pb.Consistency) (view, e
 	if err != nil {
 		return v, err
 	}
-	return v, v.call.Meter.Pace(ctx, TurnWork)
+	err = v.call.Meter.Pace(ctx, TurnWork)
+	return v, err
 }
 
 func level(c wire.Consistency) raftnode.Consistency {
-	l := raftnode.Linearizable
+	var l raftnode.Consistency
 	switch c.Level {
 	case wire.AtLeast:
 		l = raftnode.AtLeast(c.Revision)
 	case wire.Stale:
 		l = raftnode.Stale
-	case wire.Linearizable:
+	default:
+		l = raftnode.Linearizable
 	}
 	if !c.Incarnation.IsZero() {
 		l = l.In(c.Incarnation)

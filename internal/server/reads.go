@@ -37,14 +37,14 @@ type queuedRead struct {
 	req  wire.Read
 	want wire.Consistency
 	err  error
-	// The charged field is the memory charged for the enclosing message. It is set only on the
+	// charged is the memory charged for the enclosing message. It is set only on the
 	// message's last read.
 	charged int64
 }
 
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
-	r := &readStream{stream, s.Server, CallOf(stream.Context())}
+	r := &readStream{BidiStreamingServer: stream, s: s.Server, call: CallOf(stream.Context())}
 	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
@@ -60,8 +60,11 @@ func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.Read
 func (r *readStream) receive() ([]queuedRead, int, error) {
 	m := &pb.ReadsRequest{}
 	in := Batch{Message: m, Items: "reads", Limit: maxReadsPerMessage}
-	if err := r.RecvMsg(&in); err != nil || len(m.GetReads()) == 0 {
+	if err := r.RecvMsg(&in); err != nil {
 		return nil, 0, err
+	}
+	if len(m.GetReads()) == 0 {
+		return nil, 0, nil
 	}
 
 	out := make([]queuedRead, len(m.GetReads()))
@@ -102,12 +105,15 @@ func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
 		return c, Reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
 	c, err = wire.ConsistencyFromProto(req.GetConsistency())
-	if err == nil && c.Level == wire.AtLeast {
-		err = Reject(catalog.ErrInvalidArgument,
+	if err != nil {
+		return c, err
+	}
+	if c.Level == wire.AtLeast {
+		return c, Reject(catalog.ErrInvalidArgument,
 			"consistency.level is %s, but a read stream supports only linearizable and stale reads",
 			req.GetConsistency().GetLevel())
 	}
-	return c, err
+	return c, nil
 }
 
 // state returns the state that serves a batch. If any read is linearizable, the state includes
@@ -129,15 +135,21 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.Stat
 		if q.err != nil {
 			continue
 		}
-		if _, denied := r.s.authorizeAt(st, &r.call.Caller, q.req); denied != nil {
-			newest, err := latest()
-			if err == nil {
-				return newest, nil
-			}
-			q.err = r.s.unconfirmed(denied)
+		_, denial := r.s.authorizeAt(st, &r.call.Caller, q.req)
+		if denial == nil {
+			continue
 		}
+
+		newest, err := latest()
+		if err != nil {
+			q.err = r.s.unconfirmed(denial)
+			continue
+		}
+		return newest, nil // admitRead checks every read again in this state
 	}
-	return r.s.node.State(), nil // not st, which has aged if this node waited for the leader
+
+	// A failed attempt to reach the leader can take seconds, so st may be out of date by now.
+	return r.s.node.State(), nil
 }
 
 // age returns the age to report for a batch, or nil if the batch has no stale read.
@@ -146,8 +158,11 @@ func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
 	limit := time.Duration(0)
 	for i := range batch {
 		want := &batch[i].want
-		stale = stale || want.Level == wire.Stale
-		if want.MaxAge > 0 && (limit == 0 || want.MaxAge < limit) {
+		if want.Level == wire.Stale {
+			stale = true
+		}
+		stricter := limit == 0 || want.MaxAge < limit
+		if want.MaxAge > 0 && stricter {
 			limit = want.MaxAge
 		}
 	}
@@ -197,22 +212,25 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 // execute returns the outcome of a read and the outcome's size. If the fixed ItemBytes charge does
 // not cover the outcome, execute charges the call for more memory.
 func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
-	err := read.err
-	if err == nil {
-		err = r.s.admitRead(v, ageMs, read)
+	if read.err != nil {
+		return r.s.errorOutcome(read.err), outcomeOverhead
 	}
-	if err == nil {
-		before := r.call.responseBytes // the handler may charge part of the response itself
-		out := r.s.outcome(v, read.req)
-		size := outcomeSize(out)
-		if more := ObjectFactor*int64(size) - (r.call.responseBytes - before); size > ItemBytes/2 && more > 0 {
-			err = r.call.ChargeResponse(more)
-		}
-		if err == nil {
-			return out, size
+	if err := r.s.admitRead(v, ageMs, read); err != nil {
+		return r.s.errorOutcome(err), outcomeOverhead
+	}
+
+	chargedBefore := r.call.responseBytes
+	out := r.s.outcome(v, read.req)
+	chargedByHandler := r.call.responseBytes - chargedBefore
+
+	size := outcomeSize(out)
+	uncharged := ObjectFactor*int64(size) - chargedByHandler
+	if size > ItemBytes/2 && uncharged > 0 {
+		if err := r.call.ChargeResponse(uncharged); err != nil {
+			return r.s.errorOutcome(err), outcomeOverhead
 		}
 	}
-	return r.s.errorOutcome(err), outcomeOverhead
+	return out, size
 }
 
 // admitRead checks that the caller may send a read, and that the view has the requested consistency.

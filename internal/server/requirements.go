@@ -28,96 +28,96 @@ const unauthenticated catalog.Role = 0xff
 // requirements has an entry for every message that starts a call, and for every command and read on
 // a stream. Messages without an entry are rejected.
 var requirements = map[reflect.Type]requirement{
-	typeOf[pb.CreateDatabaseRequest]():   {catalog.Admin, nameScope},
-	typeOf[pb.AlterDatabaseRequest]():    {catalog.Admin, nameScope},
-	typeOf[pb.DropDatabaseRequest]():     {catalog.Admin, nameScope},
-	typeOf[pb.GetDatabaseRequest]():      {catalog.Reader, nameScope},
-	typeOf[pb.ListDatabasesRequest]():    {catalog.Reader, anyDatabase},
-	typeOf[pb.CreateTableRequest]():      {catalog.Admin, tableScope},
-	typeOf[pb.AlterTableRequest]():       {catalog.Admin, tableScope},
-	typeOf[pb.RescaleTableRequest]():     {catalog.Admin, tableScope},
-	typeOf[pb.DropTableRequest]():        {catalog.Admin, tableScope},
-	typeOf[pb.GetTableRequest]():         {catalog.Reader, tableScope},
-	typeOf[pb.ListTablesRequest]():       {catalog.Reader, databaseScope},
-	typeOf[pb.CreatePartitionsRequest](): {catalog.Writer, tableScope},
-	typeOf[pb.DropPartitionsRequest]():   {catalog.Writer, tableScope},
-	typeOf[pb.GetPartitionRequest]():     {catalog.Reader, tableScope},
-	typeOf[pb.ListPartitionsRequest]():   {catalog.Reader, tableScope},
-	typeOf[pb.GetLayoutRequest]():        {catalog.Reader, tableScope},
+	typeOf[pb.CreateDatabaseRequest]():   {role: catalog.Admin, scope: nameScope},
+	typeOf[pb.AlterDatabaseRequest]():    {role: catalog.Admin, scope: nameScope},
+	typeOf[pb.DropDatabaseRequest]():     {role: catalog.Admin, scope: nameScope},
+	typeOf[pb.GetDatabaseRequest]():      {role: catalog.Reader, scope: nameScope},
+	typeOf[pb.ListDatabasesRequest]():    {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.CreateTableRequest]():      {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.AlterTableRequest]():       {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.RescaleTableRequest]():     {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.DropTableRequest]():        {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.GetTableRequest]():         {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.ListTablesRequest]():       {role: catalog.Reader, scope: databaseScope},
+	typeOf[pb.CreatePartitionsRequest](): {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.DropPartitionsRequest]():   {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.GetPartitionRequest]():     {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.ListPartitionsRequest]():   {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.GetLayoutRequest]():        {role: catalog.Reader, scope: tableScope},
 	// If create_partitions is set, the handler also checks the permission for
 	// CreatePartitionsRequest.
-	typeOf[pb.RoutePartitionRequest](): {catalog.Reader, tableScope},
-	typeOf[pb.RouteRequest]():          {catalog.Reader, tableScope},
-	typeOf[pb.ExportRequest]():         {catalog.Reader, allDatabases},
-	typeOf[pb.ImportRequest]():         {catalog.Admin, importScope},
+	typeOf[pb.RoutePartitionRequest](): {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.RouteRequest]():          {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.ExportRequest]():         {role: catalog.Reader, scope: allDatabases},
+	typeOf[pb.ImportRequest]():         {role: catalog.Admin, scope: importScope},
 
-	typeOf[pb.CommitLakeSnapshotRequest](): {catalog.Writer, tableScope},
-	typeOf[pb.GetLakeSnapshotRequest]():    {catalog.Reader, tableScope},
-	typeOf[pb.ListSnapshotsRequest]():      {catalog.Reader, tableScope},
-	typeOf[pb.CommitSnapshotsRequest]():    {catalog.Tablet, serverScope},
+	typeOf[pb.CommitLakeSnapshotRequest](): {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.GetLakeSnapshotRequest]():    {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.ListSnapshotsRequest]():      {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.CommitSnapshotsRequest]():    {role: catalog.Tablet, scope: serverScope},
 
-	typeOf[pb.RegisterServerRequest]():   {catalog.Tablet, serverScope},
-	typeOf[pb.KeepAliveRequest]():        {catalog.Tablet, serverScope},
-	typeOf[pb.UnregisterServerRequest](): {catalog.Tablet, serverScope},
-	typeOf[pb.AdjustISRRequest]():        {catalog.Tablet, serverScope},
-	typeOf[pb.ReportLogsRequest]():       {catalog.Tablet, serverScope},
-	typeOf[pb.AckDeletionsRequest]():     {catalog.Tablet, serverScope},
-	typeOf[pb.FeedRequest]():             {catalog.Tablet, serverScope},
-	typeOf[pb.ElectLeadersRequest]():     {catalog.Tablet, serverScope},
-	typeOf[pb.GetServerRequest]():        {catalog.Reader, anyDatabase},
-	typeOf[pb.ListServersRequest]():      {catalog.Reader, anyDatabase},
-	typeOf[pb.ListBucketsRequest]():      {catalog.Reader, bucketScope},
-	typeOf[pb.AssignPendingRequest]():    {catalog.Operator, allDatabases},
-	typeOf[pb.TagServersRequest]():       {catalog.Operator, allDatabases},
-	typeOf[pb.ReassignRequest]():         {catalog.Operator, allDatabases},
-	typeOf[pb.PlanRebalanceRequest]():    {catalog.Operator, allDatabases},
-	typeOf[pb.StartRebalanceRequest]():   {catalog.Operator, allDatabases},
-	typeOf[pb.CancelRebalanceRequest]():  {catalog.Operator, allDatabases},
-	typeOf[pb.GetRebalanceRequest]():     {catalog.Reader, allDatabases},
+	typeOf[pb.RegisterServerRequest]():   {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.KeepAliveRequest]():        {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.UnregisterServerRequest](): {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.AdjustISRRequest]():        {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ReportLogsRequest]():       {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.FeedRequest]():             {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ElectLeadersRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.GetServerRequest]():        {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.ListServersRequest]():      {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.ListBucketsRequest]():      {role: catalog.Reader, scope: bucketScope},
+	typeOf[pb.AssignPendingRequest]():    {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.TagServersRequest]():       {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.ReassignRequest]():         {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.PlanRebalanceRequest]():    {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.StartRebalanceRequest]():   {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.CancelRebalanceRequest]():  {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.GetRebalanceRequest]():     {role: catalog.Reader, scope: allDatabases},
 
-	typeOf[pb.PutRequest]():          {catalog.Writer, allDatabases},
-	typeOf[pb.DeleteRequest]():       {catalog.Writer, allDatabases},
-	typeOf[pb.TxnRequest]():          {catalog.Writer, allDatabases},
-	typeOf[pb.AllocateIDsRequest]():  {catalog.Writer, allDatabases},
-	typeOf[pb.GetRequest]():          {catalog.Reader, allDatabases},
-	typeOf[pb.ListSessionsRequest](): {catalog.Reader, allDatabases},
-	typeOf[pb.ListRequest]():         {catalog.Reader, allDatabases},
+	typeOf[pb.PutRequest]():          {role: catalog.Writer, scope: allDatabases},
+	typeOf[pb.DeleteRequest]():       {role: catalog.Writer, scope: allDatabases},
+	typeOf[pb.TxnRequest]():          {role: catalog.Writer, scope: allDatabases},
+	typeOf[pb.AllocateIDsRequest]():  {role: catalog.Writer, scope: allDatabases},
+	typeOf[pb.GetRequest]():          {role: catalog.Reader, scope: allDatabases},
+	typeOf[pb.ListSessionsRequest](): {role: catalog.Reader, scope: allDatabases},
+	typeOf[pb.ListRequest]():         {role: catalog.Reader, scope: allDatabases},
 
 	// These requests bypass znode ACLs, and the responses contain password digests.
-	typeOf[pb.GetZnodeRequest]():       {catalog.Operator, allDatabases},
-	typeOf[pb.ListZnodesRequest]():     {catalog.Operator, allDatabases},
-	typeOf[pb.ImportZnodesRequest]():   {catalog.Operator, allDatabases},
-	typeOf[pb.MirrorZnodesRequest]():   {catalog.Operator, allDatabases},
-	typeOf[pb.GetZnodeImportRequest](): {catalog.Operator, allDatabases},
-	typeOf[pb.RepairZnodesRequest]():   {catalog.Operator, allDatabases},
+	typeOf[pb.GetZnodeRequest]():       {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.ListZnodesRequest]():     {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.ImportZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.MirrorZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.GetZnodeImportRequest](): {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.RepairZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
 
-	typeOf[pb.WatchRequest]():   {catalog.Reader, filterScope},
+	typeOf[pb.WatchRequest]():   {role: catalog.Reader, scope: filterScope},
 	typeOf[pb.WatchesRequest](): {}, // each watch is authorized individually
 
 	typeOf[pb.StatusRequest]():      {},
 	typeOf[pb.ActivityRequest]():    {},
-	typeOf[pb.DiagnosticsRequest](): {catalog.Operator, allDatabases}, // diagnostics expose process memory
+	typeOf[pb.DiagnosticsRequest](): {role: catalog.Operator, scope: allDatabases}, // diagnostics expose process memory
 	// Registration requires a role, because a client record uses space and may evict another
 	// record.
-	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},
-	typeOf[pb.RenewClientRequest]():        {catalog.Reader, clientScope},
-	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, unregisterScope},
-	typeOf[pb.CancelWriteRequest]():        {catalog.Reader, anyDatabase}, // the caller must own the client
-	typeOf[pb.CommandsRequest]():           {},                            // each command is authorized individually
-	typeOf[pb.ReadsRequest]():              {},                            // each read is authorized individually
-	typeOf[pb.AddMemberRequest]():          {catalog.Operator, allDatabases},
-	typeOf[pb.PromoteMemberRequest]():      {catalog.Operator, allDatabases},
-	typeOf[pb.RemoveMemberRequest]():       {catalog.Operator, allDatabases},
-	typeOf[pb.TransferLeadershipRequest](): {catalog.Operator, allDatabases},
-	typeOf[pb.FinalizeUpgradeRequest]():    {catalog.Operator, allDatabases},
-	typeOf[pb.SetLimitsRequest]():          {catalog.Operator, allDatabases},
-	typeOf[pb.SetMemberSettingsRequest]():  {catalog.Operator, allDatabases},
-	typeOf[pb.SnapshotSaveRequest]():       {catalog.Operator, allDatabases},
-	typeOf[pb.SnapshotRestoreRequest]():    {catalog.Operator, allDatabases},
+	typeOf[pb.RegisterClientRequest]():     {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.RenewClientRequest]():        {role: catalog.Reader, scope: clientScope},
+	typeOf[pb.UnregisterClientRequest]():   {role: catalog.Reader, scope: unregisterScope},
+	typeOf[pb.CancelWriteRequest]():        {role: catalog.Reader, scope: anyDatabase}, // the caller must own the client
+	typeOf[pb.CommandsRequest]():           {},                                         // each command is authorized individually
+	typeOf[pb.ReadsRequest]():              {},                                         // each read is authorized individually
+	typeOf[pb.AddMemberRequest]():          {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.PromoteMemberRequest]():      {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.RemoveMemberRequest]():       {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.TransferLeadershipRequest](): {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.FinalizeUpgradeRequest]():    {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.SetLimitsRequest]():          {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.SetMemberSettingsRequest]():  {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.SnapshotSaveRequest]():       {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.SnapshotRestoreRequest]():    {role: catalog.Operator, scope: allDatabases},
 
-	typeOf[pb.GrantRequest]():          {catalog.Operator, allDatabases},
-	typeOf[pb.RevokeRequest]():         {catalog.Operator, allDatabases},
-	typeOf[pb.AddTokenRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.GrantRequest]():          {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.RevokeRequest]():         {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.AddTokenRequest]():       {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.ListPrincipalsRequest](): {},
 
 	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated},
@@ -132,10 +132,10 @@ type scope struct {
 	// database is a database name or catalog.AllDatabases. If it is empty, any permission is
 	// sufficient, and the response is filtered to what the caller may see.
 	database string
-	// The hidden field is an optional not-found error. If it is set, it is returned in place of a
+	// hidden is an optional not-found error. If it is set, it is returned in place of a
 	// permission error, which would reveal that an object exists.
 	hidden error
-	// The denied field is an optional error. If it is set, it is returned to any caller that is not
+	// denied is an optional error. If it is set, it is returned to any caller that is not
 	// an operator.
 	denied error
 }

@@ -69,14 +69,20 @@ func (s *service) createAndReread(
 	if rejection != nil && api.RetryOf(rejection) != api.RetryNone {
 		return nil, rejection
 	}
-	v, err := s.readAtLeast(ctx, max(res.Revision, missingAt))
-	if err == nil {
-		err = reread(v)
-	}
-	if err != nil && res.Changed {
+	err = s.withStateAtLeast(ctx, max(res.Revision, missingAt), reread)
+	if err != nil && res.Changed { // any other code would imply that no partition was created
 		return nil, OutcomeUnknown(err)
 	}
 	return rejection, err
+}
+
+// withStateAtLeast calls f with a state at revision rev or later.
+func (s *service) withStateAtLeast(ctx context.Context, rev catalog.Revision, f func(view) error) error {
+	v, err := s.readAtLeast(ctx, rev)
+	if err != nil {
+		return err
+	}
+	return f(v)
 }
 
 func checkRoute(r *pb.RouteRequest) error {
@@ -107,7 +113,7 @@ type routedRows struct {
 	response *pb.RouteResponse
 	revision catalog.Revision
 	table    *catalog.Table
-	// The missing map is keyed by row index. Each value is the name of the partition that must be
+	// missing is keyed by row index. Each value is the name of the partition that must be
 	// created for that row.
 	missing map[int]string
 }
@@ -163,7 +169,7 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 
 	for i, text := range r.GetRows() {
 		route, err := router.route(text, r.GetChannels(), r.GetExplain())
-		if unknown := (*routing.UnknownPartitionError)(nil); errors.As(err, &unknown) {
+		if unknown, ok := errors.AsType[*routing.UnknownPartitionError](err); ok {
 			err = Reject(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
 			if r.GetCreatePartitions() {
 				// One command creates all partitions, so an invalid partition would make all of them fail.

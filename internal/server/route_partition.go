@@ -77,22 +77,28 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 	out := &pb.RoutePartitionResponse{
 		Header: v.header, TableId: uint64(t.ID), BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch),
 	}
-	if named := r.GetName() != "" || len(r.GetSpec()) > 0; named {
+	namesPartition := r.GetName() != "" || len(r.GetSpec()) > 0
+	if t.Partitioned() && !namesPartition {
+		return routedPartition{}, Reject(catalog.ErrInvalidArgument,
+			"table %s is partitioned, so one of name or spec is required", t.Path)
+	}
+
+	if namesPartition {
 		p, err := findPartition(v.State, t, &pb.GetPartitionRequest{Name: r.GetName(), Spec: r.GetSpec()})
 		if r.GetCreate() && errors.Is(err, catalog.ErrPartitionNotExists) {
 			return planCreation(v, t, r)
-		} else if err != nil {
+		}
+		if err != nil {
 			return routedPartition{}, err
 		}
 		out.BucketCount, err = catalog.EffectiveCount(t, p)
 		if err != nil {
 			return routedPartition{}, err
 		}
-		out.Partition, out.PartitionId = p.Name, proto.Uint64(uint64(p.ID))
-	} else if t.Partitioned() {
-		return routedPartition{}, Reject(catalog.ErrInvalidArgument,
-			"table %s is partitioned, so one of name or spec is required", t.Path)
+		out.Partition = p.Name
+		out.PartitionId = proto.Uint64(uint64(p.ID))
 	}
+
 	if r.GetChannels() > 0 {
 		out.Channels = make([]int32, out.BucketCount)
 		for bucket := range out.BucketCount {

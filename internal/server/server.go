@@ -30,10 +30,11 @@ type Server struct {
 	planning chan struct{}
 	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
 	auditErr atomic.Pointer[error]
-	// Rate limiters per principal: one for requests, and one for the audit records of rejected
-	// requests.
-	requests, rejections *rateLimiter
-	group                sync.WaitGroup
+	// requests limits the requests of each principal.
+	requests *rateLimiter
+	// rejections limits the audit records of each principal's rejected requests.
+	rejections *rateLimiter
+	group      sync.WaitGroup
 }
 
 // Services lists the gRPC services of the API.

@@ -31,7 +31,10 @@ func (s *service) ListSessions(
 	ctx := out.Context()
 	path := r.GetZnode()
 	if path != "" {
-		if err := cmp.Or(s.RequireOperator(ctx), checkZnodePath("znode", path)); err != nil {
+		if err := s.RequireOperator(ctx); err != nil {
+			return err
+		}
+		if err := checkZnodePath("znode", path); err != nil {
 			return err
 		}
 	}
@@ -47,8 +50,10 @@ func (s *service) ListSessions(
 	}}
 	holders := queueHolders(v.State)
 	operator := CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
+	includeEmpty := r.GetAll() && path == ""
 	for c := range v.Clients() {
-		if c.ID < catalog.ClientID(first) || c.ZooKeeper() && !operator {
+		hidden := c.ZooKeeper() && !operator
+		if c.ID < catalog.ClientID(first) || hidden {
 			continue
 		}
 
@@ -62,7 +67,9 @@ func (s *service) ListSessions(
 			session.Keys = v.SessionKeys(c.ID)
 			session.Claims = claims(v.State, session.GetKeys(), holders)
 		}
-		if len(session.GetKeys()) == 0 && session.GetZookeeper().GetEphemeralCount() == 0 && (!r.GetAll() || path != "") {
+
+		empty := len(session.GetKeys()) == 0 && session.GetZookeeper().GetEphemeralCount() == 0
+		if empty && !includeEmpty {
 			continue
 		}
 		if !list.add(strconv.FormatUint(uint64(c.ID), 10), session) {
@@ -78,7 +85,8 @@ const listedEphemerals = 16
 func zooKeeperSession(st *state.State, c *state.Client, root string) *pb.ZooKeeperSession {
 	out := &pb.ZooKeeperSession{Address: strings.TrimPrefix(c.Name, "zookeeper ")}
 	for path := range st.Ephemerals(c.ID, root) {
-		if root != "/" && path != root && path[len(root)] != '/' {
+		inSubtree := root == "/" || path == root || path[len(root)] == '/' // /ab is not below /a
+		if !inSubtree {
 			continue
 		}
 		out.EphemeralCount++
@@ -136,7 +144,7 @@ func queueOf(key string) (claimQueue, bool) {
 	for _, kind := range claimKinds {
 		if rest, ok := strings.CutPrefix(key, kind+"/"); ok {
 			end := strings.LastIndexByte(rest, '/')
-			return claimQueue{kind, rest[:max(end, 0)]}, end > 0
+			return claimQueue{kind: kind, name: rest[:max(end, 0)]}, end > 0
 		}
 	}
 	return claimQueue{}, false
@@ -150,7 +158,11 @@ func queueHolders(st *state.State) map[claimQueue]*catalog.KeyValue {
 			if !strings.HasPrefix(row.Key, kind+"/") {
 				break
 			}
-			if q, ok := queueOf(row.Key); ok && (holders[q] == nil || row.CreateRevision < holders[q].CreateRevision) {
+			q, ok := queueOf(row.Key)
+			if !ok {
+				continue
+			}
+			if oldest := holders[q]; oldest == nil || row.CreateRevision < oldest.CreateRevision {
 				holders[q] = row
 			}
 		}

@@ -37,12 +37,7 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
 	}
 
-	f, err = os.CreateTemp(s.cfg.SpoolDir, "stave-snapshot-*.tmp")
-	if err == nil {
-		if err = os.Remove(f.Name()); err != nil {
-			err = errors.Join(err, f.Close())
-		}
-	}
+	f, err = createUnlinked(s.cfg.SpoolDir)
 	if err != nil {
 		<-s.spools
 		return nil, nil, spoolError(err)
@@ -52,6 +47,18 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 		_ = f.Close() // the file is gone either way
 		<-s.spools
 	}, nil
+}
+
+// createUnlinked creates a file in dir and removes its name.
+func createUnlinked(dir string) (*os.File, error) {
+	f, err := os.CreateTemp(dir, "stave-snapshot-*.tmp")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
 // spoolError converts a failure of the temporary file to a NO_SPACE error.

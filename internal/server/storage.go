@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// The table method reads the state at the given consistency level. It returns that state and the
+// table reads the state at the given consistency level. It returns that state and the
 // requested table.
 func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id *uint64) (view, *catalog.Table, error) {
 	if err := checkTable(path, id); err != nil {
@@ -96,8 +96,10 @@ func (s *service) GetLakeSnapshot(
 
 	for row := range v.RemoteStorageOf(t.ID) {
 		id := uint64(row.Partition.V)
-		if len(row.Offsets) != 0 && id >= uint64(from) &&
-			!list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
+		if len(row.Offsets) == 0 || id < uint64(from) {
+			continue
+		}
+		if !list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
 			break
 		}
 	}

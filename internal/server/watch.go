@@ -25,7 +25,7 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	c := CallOf(out.Context())
 	w := &watcher{
 		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
-		pacer: watchPacer{c.Meter, out.Context()}, heartbeats: c.HTTP,
+		pacer: watchPacer{Meter: c.Meter, ctx: out.Context()}, heartbeats: c.HTTP,
 	}
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
 }
@@ -35,28 +35,25 @@ type watcher struct {
 	sender
 	s     *Server
 	pacer watchPacer
-	// The requested field holds the client's filter. The filter field holds a copy that is
-	// restricted to the objects that the caller may see.
-	requested, filter watchFilter
-	before            bool
-	until             *uint64
-	// If grouped is true, the client accepts several responses combined into one message. In that
-	// case, w.group accumulates the combined message, and w.groupSize is its size in bytes.
-	grouped   bool
-	group     Frame
-	groupSize int
-	// The private flag is set if w.group contains bytes that are not shared with other watches.
-	private bool
+
+	requested watchFilter // the client's filter
+	filter    watchFilter // the client's filter, restricted to what the caller may see
+	before    bool        // events include the previous versions of updated rows
+	until     *uint64     // the last revision to send, or nil
+
+	grouped   bool  // the client accepts several responses combined into one message
+	group     Frame // the combined message that has not been sent yet
+	groupSize int   // the size of group in bytes
+	private   bool  // group contains bytes that are not shared with other watches
+
 	// snap, if set, is the state to send as an initial snapshot, before any events.
-	snap *state.State
-	// The from field is the revision at which the watch starts. The reported field is the last
-	// revision sent to the client.
-	from, reported catalog.Revision
-	synced         bool
-	// If heartbeats is true, the watch sends periodic heartbeats, as HTTP clients require.
-	// heartbeatTime is when the next heartbeat is due.
-	heartbeats    bool
-	heartbeatTime time.Time
+	snap     *state.State
+	from     catalog.Revision // the revision at which the watch starts
+	reported catalog.Revision // the last revision sent to the client
+	synced   bool             // the history has emitted its first bookmark
+
+	heartbeats    bool      // the watch sends periodic heartbeats, as HTTP clients require
+	heartbeatTime time.Time // when the next heartbeat is due
 }
 
 // heartbeatInterval is the longest time that an HTTP watch stays silent. Reverse proxies close a
@@ -75,9 +72,8 @@ func (w *watcher) send(m any) error {
 func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 	if r.FromRevision != nil {
 		// A node that has just started may have no state yet, and so may not know its incarnation.
-		if _, err := w.s.readForStream(ctx, &pb.Consistency{
-			Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1,
-		}); err != nil {
+		anyState := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1}
+		if _, err := w.s.readForStream(ctx, anyState); err != nil {
 			return err
 		}
 
@@ -87,7 +83,8 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 		}
 
 		err := w.subscribe(o)
-		if !r.GetSnapshot() || !errors.Is(err, catalog.ErrCompacted) {
+		fallBackToSnapshot := r.GetSnapshot() && errors.Is(err, catalog.ErrCompacted)
+		if !fallBackToSnapshot {
 			return err
 		}
 	}
@@ -177,7 +174,8 @@ func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
 		quiet, cancel := context.WithDeadline(ctx, w.heartbeatTime)
 		b, err := w.sub.Next(quiet)
 		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		heartbeatDue := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
+		if !heartbeatDue {
 			return b, err
 		}
 		if err := w.sendBookmark(w.reported); err != nil {
@@ -213,11 +211,17 @@ func (w *watcher) sendBatch(b watch.Batch) error {
 		}
 	}
 
+	firstBookmark := b.Bookmark() && !w.synced
+	if firstBookmark {
+		w.synced = true
+	}
+	if b.Revision <= w.reported {
+		return nil
+	}
+
 	// The history emits bookmarks at the requested interval, but it does not know about events that
 	// w.filter drops. Send a bookmark for those too, once the client is far enough behind.
-	first := b.Bookmark() && !w.synced
-	w.synced = w.synced || b.Bookmark()
-	if b.Revision > w.reported && (first || b.Revision-w.reported >= watch.DefaultBookmarkEvery) {
+	if firstBookmark || b.Revision-w.reported >= watch.DefaultBookmarkEvery {
 		return w.sendBookmark(b.Revision)
 	}
 	return nil
@@ -227,11 +231,16 @@ func (w *watcher) sendBatch(b watch.Batch) error {
 // passed.
 func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 	ev := w.filter.keep(b.Event)
-	switch {
-	case len(ev.Changes) == 0:
+	if len(ev.Changes) == 0 {
 		return false, nil
-	case b.Entry != nil && ev == b.Event && !w.before:
-		return true, w.addBlock(ev, b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) }), false)
+	}
+
+	// The history caches one encoding for all watches: the whole event, without previous versions.
+	shareable := b.Entry != nil && ev == b.Event && !w.before
+	if shareable {
+		block := b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) })
+		err := w.addBlock(ev, block, false)
+		return true, err
 	}
 
 	if err := w.pace(encodingWork(ev)); err != nil {
@@ -258,7 +267,9 @@ func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error 
 		if err != nil {
 			return err
 		}
-		w.private = w.private || private
+		if private { // set for each element, because add may flush the group
+			w.private = true
+		}
 		if err := w.add(e); err != nil {
 			return err
 		}

@@ -46,7 +46,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 	if f.prefix == "" {
 		return f, nil
 	}
-	if f.scoped() || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, catalog.ObjectKeyValue) {
+	if f.scoped() || !f.includesKind(catalog.ObjectKeyValue) {
 		return watchFilter{}, Reject(catalog.ErrInvalidArgument,
 			"filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
@@ -74,6 +74,10 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 
 func (f *watchFilter) scoped() bool { return len(f.history.Databases)+len(f.history.Tables) > 0 }
 
+func (f *watchFilter) includesKind(kind catalog.ObjectKind) bool {
+	return len(f.history.Kinds) == 0 || slices.Contains(f.history.Kinds, kind)
+}
+
 // keep returns a copy of ev that contains only the changes that match the key prefix. If all
 // changes match, it returns ev itself.
 func (f *watchFilter) keep(ev *catalog.Event) *catalog.Event {
@@ -96,8 +100,11 @@ func (f *watchFilter) excludes(c catalog.Change) bool {
 
 // matchesRow reports whether the watch includes a row of st.
 func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
-	if o.Object() > catalog.ObjectImport || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, o.Object()) {
-		return false // watches never include row kinds whose value is greater than ObjectImport
+	if o.Object() > catalog.ObjectImport { // watches never include the later kinds
+		return false
+	}
+	if !f.includesKind(o.Object()) {
+		return false
 	}
 	if kv, ok := o.(*catalog.KeyValue); ok && !strings.HasPrefix(kv.Key, f.prefix) {
 		return false
@@ -121,5 +128,8 @@ func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	}
 
 	db, _, ok := strings.Cut(path, ".")
-	return ok && (slices.Contains(f.history.Tables, path) || slices.Contains(f.history.Databases, db))
+	if !ok { // the row belongs to no table
+		return false
+	}
+	return slices.Contains(f.history.Tables, path) || slices.Contains(f.history.Databases, db)
 }
