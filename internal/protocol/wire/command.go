@@ -24,7 +24,7 @@ func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
 	if err != nil {
 		return nil, Ref{}, err
 	}
-	cmd, err := commandFrom(req)
+	cmd, err := commandFromProto(req)
 	return cmd, ref, err
 }
 
@@ -34,7 +34,7 @@ func CommandOf(req Request) (catalog.Command, error) {
 	if req == nil {
 		return nil, invalid("command", "not set", "one of the known commands")
 	}
-	return commandFrom(req)
+	return commandFromProto(req)
 }
 
 // checkSize rejects a request that is too large for a log entry.

@@ -9,11 +9,11 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 )
 
-// Every command that clients can send has one case in commandFrom and one in requestFrom.
+// Every command that clients can send has one case in commandFromProto and one in commandToProto.
 
-// commandFrom converts a write request to a command. It returns ErrInvalidArgument if a field has a
+// commandFromProto converts a write request to a command. It returns ErrInvalidArgument if a field has a
 // value that the command cannot represent. All other validation is left to the catalog.
-func commandFrom(req Request) (catalog.Command, error) {
+func commandFromProto(req Request) (catalog.Command, error) {
 	if err := checkSize(req); err != nil {
 		return nil, err
 	}
@@ -26,7 +26,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 		return catalog.SetLimits{Database: r.GetDatabase(), Limits: limitsFromProto(r.GetLimits())}, nil
 	case *pb.SetMemberSettingsRequest:
 		return catalog.SetMemberSettings{
-			Voters: optFrom[uint32](r.Voters), RemoveAfter: optFrom[catalog.Millis](r.RemoveAfterMs),
+			Voters: optFromProto[uint32](r.Voters), RemoveAfter: optFromProto[catalog.Millis](r.RemoveAfterMs),
 		}, nil
 	case *pb.CancelWriteRequest:
 		return catalog.CancelWrite{}, nil
@@ -39,16 +39,16 @@ func commandFrom(req Request) (catalog.Command, error) {
 			value = []byte(r.GetText())
 		}
 		return catalog.PutKV{
-			Key: r.GetKey(), Value: value, ExpectedVersion: optFrom[uint64](r.ExpectedVersion),
+			Key: r.GetKey(), Value: value, ExpectedVersion: optFromProto[uint64](r.ExpectedVersion),
 			Session: catalog.ClientID(r.GetSession()),
 		}, nil
 	case *pb.DeleteRequest:
 		return catalog.DeleteKV{
-			Key: r.GetKey(), ExpectedVersion: optFrom[uint64](r.ExpectedVersion), IfExists: r.GetIfExists(),
+			Key: r.GetKey(), ExpectedVersion: optFromProto[uint64](r.ExpectedVersion), IfExists: r.GetIfExists(),
 			Prefix: r.GetPrefix(),
 		}, nil
 	case *pb.TxnRequest:
-		return txnFrom(r)
+		return txnFromProto(r)
 	case *pb.AllocateIDsRequest:
 		return catalog.AllocateIDs{Counter: r.GetCounter(), Count: r.GetCount()}, nil
 	case *pb.CreateDatabaseRequest:
@@ -58,43 +58,51 @@ func commandFrom(req Request) (catalog.Command, error) {
 		}, nil
 	case *pb.AlterDatabaseRequest:
 		return catalog.AlterDatabase{
-			Name: r.GetName(), Comment: optStringFrom(r.Comment), Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(),
-			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
+			Name:             r.GetName(),
+			Comment:          optStringFromProto(r.Comment),
+			Set:              PropertiesFromProto(r.GetSet()),
+			Reset:            r.GetReset_(),
+			IfExists:         r.GetIfExists(),
+			ExpectedRevision: optFromProto[catalog.Revision](r.ExpectedRevision),
 		}, nil
 	case *pb.DropDatabaseRequest:
 		return catalog.DropDatabase{Name: r.GetName(), Cascade: r.GetCascade(), IfExists: r.GetIfExists()}, nil
 	case *pb.CreateTableRequest:
-		return createTableFrom(r), nil
+		return createTableFromProto(r), nil
 	case *pb.AlterTableRequest:
 		return catalog.AlterTable{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId),
-			AddColumns: each(r.GetAddColumns(), newColumnFrom),
-			Set:        PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFrom(r.Comment),
-			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId),
+			AddColumns: convertEach(r.GetAddColumns(), newColumnFromProto),
+			Set:        PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFromProto(r.Comment),
+			IfExists: r.GetIfExists(), ExpectedRevision: optFromProto[catalog.Revision](r.ExpectedRevision),
 		}, nil
 	case *pb.RescaleTableRequest:
 		return catalog.RescaleTable{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
-			ExpectedEpoch: optFrom[catalog.Epoch](r.ExpectedEpoch), Propagated: r.GetPropagated(),
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
+			ExpectedEpoch: optFromProto[catalog.Epoch](r.ExpectedEpoch), Propagated: r.GetPropagated(),
 		}, nil
 	case *pb.DropTableRequest:
 		return catalog.DropTable{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), IfExists: r.GetIfExists(),
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), IfExists: r.GetIfExists(),
 		}, nil
 	case *pb.CreatePartitionsRequest:
-		specs, err := specsFrom(r.GetPartitions())
+		specs, err := specsFromProto(r.GetPartitions())
 		return catalog.CreatePartitions{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Specs: specs, IfNotExists: r.GetIfNotExists(),
-			Assignment: each(r.GetAssignment(), replicasFrom), Automatic: r.GetAutomatic(),
+			Table:       r.GetTable(),
+			TableID:     optFromProto[catalog.TableID](r.TableId),
+			Specs:       specs,
+			IfNotExists: r.GetIfNotExists(),
+			Assignment:  convertEach(r.GetAssignment(), replicasFromProto),
+			Automatic:   r.GetAutomatic(),
 		}, err
 	case *pb.DropPartitionsRequest:
-		specs, err := specsFrom(r.GetPartitions())
+		specs, err := specsFromProto(r.GetPartitions())
 		return catalog.DropPartitions{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Specs: specs,
-			IDs: numbers[catalog.PartitionID](r.GetPartitionIds()), IfExists: r.GetIfExists(),
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), Specs: specs,
+			IDs: convertInts[catalog.PartitionID](r.GetPartitionIds()), IfExists: r.GetIfExists(),
 		}, err
 	case *pb.ImportRequest:
-		return importFrom(r), nil
+		return importFromProto(r), nil
 	case *pb.RegisterServerRequest:
 		if r.GetStorage() < 0 || r.GetStorage() > pb.ServerStorage_SERVER_STORAGE_UNREPLICATED {
 			return nil, invalid("storage", r.GetStorage().String(), "a known kind of storage")
@@ -106,7 +114,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
-			ID: catalog.ServerID(r.GetServerId()), Incarnation: optFrom[catalog.ServerIncarnation](r.Incarnation),
+			ID: catalog.ServerID(r.GetServerId()), Incarnation: optFromProto[catalog.ServerIncarnation](r.Incarnation),
 			Abandon: r.GetAbandon(),
 		}, nil
 	case *pb.AssignPendingRequest:
@@ -116,63 +124,70 @@ func commandFrom(req Request) (catalog.Command, error) {
 			return nil, invalid("tag", r.GetTag().String(), "a known tag")
 		}
 		return catalog.TagServer{
-			IDs: numbers[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove(),
+			IDs: convertInts[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove(),
 		}, nil
 	case *pb.AdjustISRRequest:
 		return catalog.AdjustISR{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Changes: each(r.GetChanges(), isrChangeFrom),
+			Changes: convertEach(r.GetChanges(), isrChangeFromProto),
 		}, nil
 	case *pb.ReportLogsRequest:
 		return catalog.ReportLogs{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Logs: each(r.GetLogs(), logReportFrom),
+			Logs: convertEach(r.GetLogs(), logReportFromProto),
 		}, nil
 	case *pb.ElectLeadersRequest:
 		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_BALANCE {
 			return nil, invalid("reason", r.GetReason().String(), "a known reason")
 		}
 		return catalog.ElectLeaders{
-			Reason: catalog.ElectionReason(r.GetReason()), Buckets: each(r.GetBuckets(), BucketRefFromProto),
-			Server: optFrom[catalog.ServerID](r.ServerId), AcceptDataLoss: r.GetAcceptDataLoss(),
+			Reason: catalog.ElectionReason(r.GetReason()), Buckets: convertEach(r.GetBuckets(), BucketRefFromProto),
+			Server: optFromProto[catalog.ServerID](r.ServerId), AcceptDataLoss: r.GetAcceptDataLoss(),
 		}, nil
 	case *pb.ReassignRequest:
-		return catalog.Reassign{Moves: each(r.GetMoves(), moveFrom)}, nil
+		return catalog.Reassign{Moves: convertEach(r.GetMoves(), moveFromProto)}, nil
 	case *pb.StartRebalanceRequest:
-		return catalog.StartRebalance{ID: r.GetId(), Moves: each(r.GetMoves(), moveFrom), InFlight: r.GetInFlight()}, nil
+		return catalog.StartRebalance{
+			ID:       r.GetId(),
+			Moves:    convertEach(r.GetMoves(), moveFromProto),
+			InFlight: r.GetInFlight(),
+		}, nil
 	case *pb.CancelRebalanceRequest:
 		return catalog.CancelRebalance{ID: r.GetId()}, nil
 	case *pb.AckDeletionsRequest:
 		return catalog.AckDeletion{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Objects: each(r.GetObjects(), deletionAckFrom),
+			Objects: convertEach(r.GetObjects(), deletionAckFromProto),
 		}, nil
 	case *pb.CommitSnapshotsRequest:
 		return catalog.CommitSnapshots{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Snapshots: each(r.GetSnapshots(), snapshotCommitFrom),
+			Snapshots: convertEach(r.GetSnapshots(), snapshotCommitFromProto),
 		}, nil
 	case *pb.CommitLakeSnapshotRequest:
 		return catalog.CommitLakeSnapshot{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), ID: catalog.SnapshotID(r.GetSnapshotId()),
-			Expected: optFrom[catalog.SnapshotID](r.ExpectedId), Offsets: each(r.GetOffsets(), LakeOffsetsFromProto),
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), ID: catalog.SnapshotID(r.GetSnapshotId()),
+			Expected: optFromProto[catalog.SnapshotID](r.ExpectedId), Offsets: convertEach(r.GetOffsets(), LakeOffsetsFromProto),
 		}, nil
 	case *pb.GrantRequest:
-		return catalog.Grant{Principal: r.GetPrincipal(), Permission: permissionFrom(r.GetPermission())}, nil
+		return catalog.Grant{Principal: r.GetPrincipal(), Permission: permissionFromProto(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
 		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
 		if r.GetPermission() != nil {
-			c.Permission = catalog.Some(permissionFrom(r.GetPermission()))
+			c.Permission = catalog.Some(permissionFromProto(r.GetPermission()))
 		}
 		return c, nil
 	case *pb.AddTokenRequest:
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
 	case *pb.ImportZnodesRequest:
-		return catalog.ImportZnodes{Zxid: znode.Zxid(r.GetZxid()), Znodes: each(r.GetZnodes(), importedZnodeFrom)}, nil
+		return catalog.ImportZnodes{
+			Zxid:   znode.Zxid(r.GetZxid()),
+			Znodes: convertEach(r.GetZnodes(), importedZnodeFromProto),
+		}, nil
 	case *pb.MirrorZnodesRequest:
-		return mirrorFrom(r), nil
+		return mirrorFromProto(r), nil
 	case *pb.RepairZnodesRequest:
-		return catalog.RepairZnodes{Ops: each(r.GetOps(), znodeOpFrom), IfExists: r.GetIfExists()}, nil
+		return catalog.RepairZnodes{Ops: convertEach(r.GetOps(), znodeOpFromProto), IfExists: r.GetIfExists()}, nil
 	}
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }
@@ -181,34 +196,37 @@ func commandFrom(req Request) (catalog.Command, error) {
 // share memory with the command. Internal commands, which only nodes propose, are rejected with
 // ErrUnknownCommand.
 func RequestFromCommand(cmd catalog.Command) (Request, error) {
-	if req := requestFrom(cmd); req != nil {
+	if req := commandToProto(cmd); req != nil {
 		return req, nil
 	}
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf(
 		"unsupported command type %T: clients cannot send internal commands or pointers to commands", cmd)}
 }
 
-// requestFrom returns the request for a command, or nil if the command is not part of the API.
-func requestFrom(cmd catalog.Command) Request {
+// commandToProto returns the request for a command, or nil if the command is not part of the API.
+func commandToProto(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
 		l := cmp.Or(limitsToProto(c.Limits), &pb.Limits{})
 		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
 	case catalog.SetMemberSettings:
-		return &pb.SetMemberSettingsRequest{Voters: optTo[uint32](c.Voters), RemoveAfterMs: optTo[int64](c.RemoveAfter)}
+		return &pb.SetMemberSettingsRequest{
+			Voters:        optToProto[uint32](c.Voters),
+			RemoveAfterMs: optToProto[int64](c.RemoveAfter),
+		}
 	case catalog.CancelWrite:
 		return &pb.CancelWriteRequest{}
 	case catalog.PutKV:
 		return &pb.PutRequest{
-			Key: c.Key, Value: c.Value, ExpectedVersion: optTo[uint64](c.ExpectedVersion),
+			Key: c.Key, Value: c.Value, ExpectedVersion: optToProto[uint64](c.ExpectedVersion),
 			Session: uint64(c.Session),
 		}
 	case catalog.DeleteKV:
 		return &pb.DeleteRequest{
-			Key: c.Key, ExpectedVersion: optTo[uint64](c.ExpectedVersion), IfExists: c.IfExists, Prefix: c.Prefix,
+			Key: c.Key, ExpectedVersion: optToProto[uint64](c.ExpectedVersion), IfExists: c.IfExists, Prefix: c.Prefix,
 		}
 	case catalog.Txn:
-		return txnTo(&c)
+		return txnToProto(&c)
 	case catalog.AllocateIDs:
 		return &pb.AllocateIDsRequest{Counter: c.Counter, Count: c.Count}
 	case catalog.CreateDatabase:
@@ -217,46 +235,46 @@ func requestFrom(cmd catalog.Command) Request {
 		}
 	case catalog.AlterDatabase:
 		return &pb.AlterDatabaseRequest{
-			Name: c.Name, Comment: optStringTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: c.Reset,
-			IfExists: c.IfExists, ExpectedRevision: optTo[uint64](c.ExpectedRevision),
+			Name: c.Name, Comment: optStringToProto(c.Comment), Set: propertiesToProto(c.Set), Reset_: c.Reset,
+			IfExists: c.IfExists, ExpectedRevision: optToProto[uint64](c.ExpectedRevision),
 		}
 	case catalog.DropDatabase:
 		return &pb.DropDatabaseRequest{Name: c.Name, Cascade: c.Cascade, IfExists: c.IfExists}
 	case catalog.CreateTable:
 		return &pb.CreateTableRequest{
-			Table: c.Table, Comment: c.Comment, Columns: each(c.Columns, newColumnTo),
+			Table: c.Table, Comment: c.Comment, Columns: convertEach(c.Columns, newColumnToProto),
 			PrimaryKey: c.PrimaryKey, PartitionKeys: c.PartitionKeys,
 			BucketKeys: c.BucketKeys,
-			Buckets:    optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
+			Buckets:    optToProto[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
 			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists,
 			ReplicationFactor: c.ReplicationFactor,
 		}
 	case catalog.AlterTable:
 		return &pb.AlterTableRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), AddColumns: each(c.AddColumns, newColumnTo),
-			Set: propertiesToProto(c.Set), Reset_: c.Reset, Comment: optStringTo(c.Comment), IfExists: c.IfExists,
-			ExpectedRevision: optTo[uint64](c.ExpectedRevision),
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), AddColumns: convertEach(c.AddColumns, newColumnToProto),
+			Set: propertiesToProto(c.Set), Reset_: c.Reset, Comment: optStringToProto(c.Comment), IfExists: c.IfExists,
+			ExpectedRevision: optToProto[uint64](c.ExpectedRevision),
 		}
 	case catalog.RescaleTable:
 		return &pb.RescaleTableRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), Buckets: c.Buckets,
-			ExpectedEpoch: optTo[uint64](c.ExpectedEpoch), Propagated: c.Propagated,
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), Buckets: c.Buckets,
+			ExpectedEpoch: optToProto[uint64](c.ExpectedEpoch), Propagated: c.Propagated,
 		}
 	case catalog.DropTable:
-		return &pb.DropTableRequest{Table: c.Table, TableId: optTo[uint64](c.TableID), IfExists: c.IfExists}
+		return &pb.DropTableRequest{Table: c.Table, TableId: optToProto[uint64](c.TableID), IfExists: c.IfExists}
 	case catalog.CreatePartitions:
 		return &pb.CreatePartitionsRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto),
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partitions: convertEach(c.Specs, SpecToProto),
 			IfNotExists: c.IfNotExists,
-			Assignment:  each(c.Assignment, replicasTo), Automatic: c.Automatic,
+			Assignment:  convertEach(c.Assignment, replicasToProto), Automatic: c.Automatic,
 		}
 	case catalog.DropPartitions:
 		return &pb.DropPartitionsRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto),
-			PartitionIds: numbers[uint64](c.IDs), IfExists: c.IfExists,
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partitions: convertEach(c.Specs, SpecToProto),
+			PartitionIds: convertInts[uint64](c.IDs), IfExists: c.IfExists,
 		}
 	case catalog.ImportBatch:
-		return importTo(c)
+		return importToProto(c)
 	case catalog.RegisterServer:
 		return &pb.RegisterServerRequest{
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
@@ -264,60 +282,71 @@ func requestFrom(cmd catalog.Command) Request {
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{
-			ServerId: int32(c.ID), Incarnation: optTo[uint64](c.Incarnation), Abandon: c.Abandon,
+			ServerId: int32(c.ID), Incarnation: optToProto[uint64](c.Incarnation), Abandon: c.Abandon,
 		}
 	case catalog.AssignPending:
 		return &pb.AssignPendingRequest{MaxReplicas: c.MaxReplicas}
 	case catalog.TagServer:
-		return &pb.TagServersRequest{ServerIds: numbers[int32](c.IDs), Tag: pb.ServerTag(c.Tag), Remove: c.Remove}
+		return &pb.TagServersRequest{ServerIds: convertInts[int32](c.IDs), Tag: pb.ServerTag(c.Tag), Remove: c.Remove}
 	case catalog.AdjustISR:
 		return &pb.AdjustISRRequest{
-			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Changes: each(c.Changes, isrChangeTo),
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Changes: convertEach(c.Changes, isrChangeToProto),
 		}
 	case catalog.ReportLogs:
 		return &pb.ReportLogsRequest{
-			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: each(c.Logs, logReportTo),
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: convertEach(c.Logs, logReportToProto),
 		}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{
-			Reason: pb.ElectionReason(c.Reason), Buckets: each(c.Buckets, BucketRefToProto), ServerId: optTo[int32](c.Server),
+			Reason: pb.ElectionReason(
+				c.Reason,
+			),
+			Buckets:        convertEach(c.Buckets, BucketRefToProto),
+			ServerId:       optToProto[int32](c.Server),
 			AcceptDataLoss: c.AcceptDataLoss,
 		}
 	case catalog.Reassign:
-		return &pb.ReassignRequest{Moves: each(c.Moves, moveTo)}
+		return &pb.ReassignRequest{Moves: convertEach(c.Moves, moveToProto)}
 	case catalog.StartRebalance:
-		return &pb.StartRebalanceRequest{Id: c.ID, Moves: each(c.Moves, moveTo), InFlight: c.InFlight}
+		return &pb.StartRebalanceRequest{Id: c.ID, Moves: convertEach(c.Moves, moveToProto), InFlight: c.InFlight}
 	case catalog.CancelRebalance:
 		return &pb.CancelRebalanceRequest{Id: c.ID}
 	case catalog.AckDeletion:
 		return &pb.AckDeletionsRequest{
-			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Objects: each(c.Objects, deletionAckTo),
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Objects: convertEach(c.Objects, deletionAckToProto),
 		}
 	case catalog.CommitSnapshots:
 		return &pb.CommitSnapshotsRequest{
-			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Snapshots: each(c.Snapshots, snapshotCommitTo),
+			ServerId: int32(
+				c.Server,
+			),
+			Incarnation: uint64(c.Incarnation),
+			Snapshots:   convertEach(c.Snapshots, snapshotCommitToProto),
 		}
 	case catalog.CommitLakeSnapshot:
 		return &pb.CommitLakeSnapshotRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), SnapshotId: uint64(c.ID), ExpectedId: optTo[uint64](c.Expected),
-			Offsets: each(c.Offsets, lakeOffsetsTo),
+			Table:      c.Table,
+			TableId:    optToProto[uint64](c.TableID),
+			SnapshotId: uint64(c.ID),
+			ExpectedId: optToProto[uint64](c.Expected),
+			Offsets:    convertEach(c.Offsets, lakeOffsetsToProto),
 		}
 	case catalog.Grant:
-		return &pb.GrantRequest{Principal: c.Principal, Permission: permissionTo(c.Permission)}
+		return &pb.GrantRequest{Principal: c.Principal, Permission: permissionToProto(c.Permission)}
 	case catalog.Revoke:
 		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
 		if c.Permission.Set {
-			r.Permission = permissionTo(c.Permission.V)
+			r.Permission = permissionToProto(c.Permission.V)
 		}
 		return r
 	case catalog.AddToken:
 		return &pb.AddTokenRequest{Principal: c.Principal, Hash: c.Hash, TtlMs: int64(c.TTL)}
 	case catalog.ImportZnodes:
-		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: each(c.Znodes, importedZnodeTo)}
+		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: convertEach(c.Znodes, importedZnodeToProto)}
 	case catalog.MirrorZnodes:
-		return mirrorTo(c)
+		return mirrorToProto(c)
 	case catalog.RepairZnodes:
-		return &pb.RepairZnodesRequest{Ops: each(c.Ops, znodeOpTo), IfExists: c.IfExists}
+		return &pb.RepairZnodesRequest{Ops: convertEach(c.Ops, znodeOpToProto), IfExists: c.IfExists}
 	}
 	return nil
 }

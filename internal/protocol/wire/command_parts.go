@@ -14,27 +14,27 @@ import (
 	"github.com/stavedb/stave/catalog/datatype"
 )
 
-func createTableFrom(r *pb.CreateTableRequest) catalog.CreateTable {
+func createTableFromProto(r *pb.CreateTableRequest) catalog.CreateTable {
 	return catalog.CreateTable{
-		Table: r.GetTable(), Comment: r.GetComment(), Columns: each(r.GetColumns(), newColumnFrom),
+		Table: r.GetTable(), Comment: r.GetComment(), Columns: convertEach(r.GetColumns(), newColumnFromProto),
 		PrimaryKey: r.GetPrimaryKey(), PartitionKeys: r.GetPartitionKeys(), BucketKeys: r.GetBucketKeys(),
-		Buckets: optFrom[int32](r.Buckets), Properties: PropertiesFromProto(r.GetProperties()),
+		Buckets: optFromProto[int32](r.Buckets), Properties: PropertiesFromProto(r.GetProperties()),
 		CustomProperties: PropertiesFromProto(r.GetCustomProperties()), IfNotExists: r.GetIfNotExists(),
 		ReplicationFactor: r.GetReplicationFactor(),
 	}
 }
 
-func newColumnFrom(c *pb.NewColumn) catalog.NewColumn {
+func newColumnFromProto(c *pb.NewColumn) catalog.NewColumn {
 	return catalog.NewColumn{Name: c.GetName(), Type: datatype.Type(c.GetType()), Comment: c.GetComment()}
 }
 
-func newColumnTo(c catalog.NewColumn) *pb.NewColumn {
+func newColumnToProto(c catalog.NewColumn) *pb.NewColumn {
 	return &pb.NewColumn{Name: c.Name, Type: string(c.Type), Comment: c.Comment}
 }
 
-// specsFrom converts the partition specs of a request. A value that is not a string, an integer or
+// specsFromProto converts the partition specs of a request. A value that is not a string, an integer or
 // a boolean is rejected with ErrInvalidArgument.
-func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
+func specsFromProto(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
 	var out []catalog.PartitionSpec
 	for i, p := range in {
 		var spec catalog.PartitionSpec
@@ -85,16 +85,16 @@ func SpecToProto(s catalog.PartitionSpec) *structpb.Struct {
 	return out
 }
 
-func replicasFrom(b *pb.BucketReplicas) []catalog.ServerID {
-	return numbers[catalog.ServerID](b.GetServers())
+func replicasFromProto(b *pb.BucketReplicas) []catalog.ServerID {
+	return convertInts[catalog.ServerID](b.GetServers())
 }
 
-func replicasTo(r []catalog.ServerID) *pb.BucketReplicas {
-	return &pb.BucketReplicas{Servers: numbers[int32](r)}
+func replicasToProto(r []catalog.ServerID) *pb.BucketReplicas {
+	return &pb.BucketReplicas{Servers: convertInts[int32](r)}
 }
 
-// permissionFrom converts a permission. An unknown role becomes 0xff, which the catalog rejects.
-func permissionFrom(p *pb.Permission) catalog.Permission {
+// permissionFromProto converts a permission. An unknown role becomes 0xff, which the catalog rejects.
+func permissionFromProto(p *pb.Permission) catalog.Permission {
 	role := p.GetRole()
 	if role < 0 || role > pb.Role_ROLE_OPERATOR {
 		role = 0xff
@@ -102,6 +102,6 @@ func permissionFrom(p *pb.Permission) catalog.Permission {
 	return catalog.Permission{Role: catalog.Role(role), Database: p.GetDatabase()}
 }
 
-func permissionTo(r catalog.Permission) *pb.Permission {
+func permissionToProto(r catalog.Permission) *pb.Permission {
 	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
 }

@@ -23,9 +23,9 @@ type integer interface {
 	~int8 | ~int16 | ~int32 | ~int64 | ~uint8 | ~uint16 | ~uint32 | ~uint64
 }
 
-// optTo converts an optional integer to the pointer that protobuf uses for optional fields, and
-// optFrom converts it back. Both integer types must have the same width.
-func optTo[P, T integer](o catalog.Opt[T]) *P {
+// optToProto converts an optional integer to the pointer that protobuf uses for optional fields, and
+// optFromProto converts it back. Both integer types must have the same width.
+func optToProto[P, T integer](o catalog.Opt[T]) *P {
 	if !o.Set {
 		return nil
 	}
@@ -33,29 +33,29 @@ func optTo[P, T integer](o catalog.Opt[T]) *P {
 	return &v
 }
 
-func optFrom[T, P integer](p *P) catalog.Opt[T] {
+func optFromProto[T, P integer](p *P) catalog.Opt[T] {
 	if p == nil {
 		return catalog.Opt[T]{}
 	}
 	return catalog.Some(T(*p))
 }
 
-func optStringTo(o catalog.Opt[string]) *string {
+func optStringToProto(o catalog.Opt[string]) *string {
 	if !o.Set {
 		return nil
 	}
 	return &o.V
 }
 
-func optStringFrom(p *string) catalog.Opt[string] {
+func optStringFromProto(p *string) catalog.Opt[string] {
 	if p == nil {
 		return catalog.Opt[string]{}
 	}
 	return catalog.Some(*p)
 }
 
-// numbers converts a list of integers to another integer type of the same width.
-func numbers[To, From integer](in []From) []To {
+// convertInts converts a list of integers to another integer type of the same width.
+func convertInts[To, From integer](in []From) []To {
 	if len(in) == 0 {
 		return nil
 	}
@@ -66,8 +66,8 @@ func numbers[To, From integer](in []From) []To {
 	return out
 }
 
-// each converts a list by applying f to every element. An empty list becomes nil.
-func each[To, From any](in []From, f func(From) To) []To {
+// convertEach converts a list by applying f to every element. An empty list becomes nil.
+func convertEach[To, From any](in []From, f func(From) To) []To {
 	if len(in) == 0 {
 		return nil
 	}
@@ -78,8 +78,8 @@ func each[To, From any](in []From, f func(From) To) []To {
 	return out
 }
 
-// eachErr converts a list and stops at the first error.
-func eachErr[To, From any](in []From, field string, f func(From) (To, error)) ([]To, error) {
+// tryConvertEach converts a list and stops at the first error.
+func tryConvertEach[To, From any](in []From, field string, f func(From) (To, error)) ([]To, error) {
 	if len(in) == 0 {
 		return nil, nil
 	}

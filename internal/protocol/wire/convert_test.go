@@ -37,8 +37,8 @@ func overTheWire[M proto.Message](t rapid.TB, m M) M {
 	return out
 }
 
-// commandTo converts a command to the message that is sent on a batch stream.
-func commandTo(cmd catalog.Command) (*pb.Command, error) {
+// wrappedCommandToProto converts a command to the message that is sent on a batch stream.
+func wrappedCommandToProto(cmd catalog.Command) (*pb.Command, error) {
 	req, err := RequestFromCommand(cmd)
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func commandTypes(t testing.TB) []reflect.Type {
 			}
 		}
 
-		cmd, err := commandFrom(req.Interface().(Request))
+		cmd, err := commandFromProto(req.Interface().(Request))
 		if err != nil {
 			t.Fatalf("%s: %v", member.Name(), err)
 		}
@@ -84,7 +84,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 		t.Run(typ.Name(), func(t *testing.T) {
 			roundTrip := func(t rapid.TB, f *filler) {
 				c := f.command(typ)
-				m, err := commandTo(c)
+				m, err := wrappedCommandToProto(c)
 				if err != nil {
 					t.Fatalf("convert to proto: %v", err)
 				}
@@ -138,7 +138,7 @@ func TestCommand_EveryMember(t *testing.T) {
 			t.Errorf("%s was converted to the wrong kind %s", fields.Get(i).Name(), cmd.Kind())
 		}
 
-		if _, err := commandTo(cmd); err != nil {
+		if _, err := wrappedCommandToProto(cmd); err != nil {
 			t.Errorf("cannot convert %s back to a request: %v", fields.Get(i).Name(), err)
 		}
 	}
@@ -149,7 +149,7 @@ func TestCommand_NotPartOfTheAPI(t *testing.T) {
 	for _, c := range []catalog.Command{
 		nil, state.NewTerm{}, state.Checksum{}, state.ExpireClients{}, &catalog.PutKV{},
 	} {
-		if _, err := commandTo(c); !errors.Is(err, catalog.ErrUnknownCommand) ||
+		if _, err := wrappedCommandToProto(c); !errors.Is(err, catalog.ErrUnknownCommand) ||
 			!strings.Contains(err.Error(), fmt.Sprintf("%T", c)) {
 			t.Errorf("converting %T: error = %v, want UNKNOWN_COMMAND", c, err)
 		}
@@ -209,7 +209,7 @@ func TestPlacement_NoLeader(t *testing.T) {
 	p := catalog.NewPlacement([]catalog.Bucket{
 		{Replicas: []catalog.ServerID{0}, BucketState: catalog.BucketState{Leader: catalog.NoServer}},
 	})
-	got := placementFrom(overTheWire(t, placementTo(p)))
+	got := placementFromProto(overTheWire(t, placementToProto(p)))
 	if diff := cmp.Diff(p, got, same); diff != "" {
 		t.Fatal(diff)
 	}

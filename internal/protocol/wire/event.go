@@ -11,13 +11,13 @@ import (
 // ResultToProto converts a result to its message.
 func ResultToProto(r *catalog.Result) *pb.Result {
 	out := &pb.Result{
-		Revision: uint64(r.Revision), Changed: r.Changed, More: r.More, TableId: optTo[uint64](r.Table),
-		PartitionIds: each(r.Partitions, func(i catalog.IDRange) *pb.IDRange {
+		Revision: uint64(r.Revision), Changed: r.Changed, More: r.More, TableId: optToProto[uint64](r.Table),
+		PartitionIds: convertEach(r.Partitions, func(i catalog.IDRange) *pb.IDRange {
 			return &pb.IDRange{First: i.First, Count: i.Count}
 		}),
 		Truncated: r.Truncated, BucketCount: r.BucketCount, LayoutEpoch: uint64(r.LayoutEpoch), Version: r.Version,
 		Deleted: r.Deleted, FirstId: r.FirstID, ClientId: uint64(r.Client), ServerIncarnation: uint64(r.ServerIncarnation),
-		BucketCodes: numbers[int32](r.Buckets), Moves: r.Moves, LedBuckets: r.LedBuckets, LostBuckets: r.LostBuckets,
+		BucketCodes: convertInts[int32](r.Buckets), Moves: r.Moves, LedBuckets: r.LedBuckets, LostBuckets: r.LostBuckets,
 	}
 
 	if err := r.Err(); err != nil {
@@ -30,18 +30,18 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 func ResultFromProto(p *pb.Result) catalog.Result {
 	r := catalog.Result{
 		Revision: catalog.Revision(p.GetRevision()), Changed: p.GetChanged(), More: p.GetMore(),
-		Partitions: each(p.GetPartitionIds(), func(i *pb.IDRange) catalog.IDRange {
+		Partitions: convertEach(p.GetPartitionIds(), func(i *pb.IDRange) catalog.IDRange {
 			return catalog.IDRange{First: i.GetFirst(), Count: i.GetCount()}
 		}),
 		Truncated: p.GetTruncated(), BucketCount: p.GetBucketCount(),
 		LayoutEpoch: catalog.Epoch(p.GetLayoutEpoch()), Version: p.GetVersion(), Deleted: p.GetDeleted(),
 		FirstID: p.GetFirstId(), Client: catalog.ClientID(p.GetClientId()),
 		ServerIncarnation: catalog.ServerIncarnation(p.GetServerIncarnation()),
-		Buckets:           numbers[catalog.Code](p.GetBucketCodes()), Moves: p.GetMoves(), LedBuckets: p.GetLedBuckets(),
+		Buckets:           convertInts[catalog.Code](p.GetBucketCodes()), Moves: p.GetMoves(), LedBuckets: p.GetLedBuckets(),
 		LostBuckets: p.GetLostBuckets(),
 	}
 	if p != nil {
-		r.Table = optFrom[catalog.TableID](p.TableId)
+		r.Table = optFromProto[catalog.TableID](p.TableId)
 	}
 
 	if e := p.GetRejection(); e != nil {
@@ -61,8 +61,8 @@ func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *c
 		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind),
 		CommitTimeMs: int64(e.CommitTime), Actor: e.Actor,
 	}
-	changes, err := eachErr(e.Changes, "changes", func(c catalog.Change) (*pb.Change, error) {
-		return changeTo(c, before, tables)
+	changes, err := tryConvertEach(e.Changes, "changes", func(c catalog.Change) (*pb.Change, error) {
+		return changeToProto(c, before, tables)
 	})
 	if err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *c
 	return out, nil
 }
 
-func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.Change, error) {
+func changeToProto(c catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.Change, error) {
 	out := &pb.Change{Type: pb.ChangeType_CHANGE_TYPE_UPDATED}
 	switch {
 	case c.Before == nil:
@@ -105,7 +105,7 @@ func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	changes, err := eachErr(p.GetChanges(), "changes", changeFrom)
+	changes, err := tryConvertEach(p.GetChanges(), "changes", changeFromProto)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 	}, nil
 }
 
-func changeFrom(p *pb.Change) (c catalog.Change, err error) {
+func changeFromProto(p *pb.Change) (c catalog.Change, err error) {
 	if p.GetBefore() != nil {
 		c.Before, err = ObjectFromProto(p.GetBefore())
 		if err != nil {

@@ -33,7 +33,7 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 		c := st.Cluster()
 		cluster := &pb.ExportCluster{
 			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
-			Counters: importCountersTo(catalog.ImportCounters{NextTable: c.NextTable, NextPartition: c.NextPartition}),
+			Counters: importCountersToProto(catalog.ImportCounters{NextTable: c.NextTable, NextPartition: c.NextPartition}),
 		}
 		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: cluster}}) {
 			return

@@ -88,7 +88,7 @@ func TestReadExport(t *testing.T) {
 		IDCounters: []catalog.ImportCounter{{Name: "c", Next: 7}},
 	}
 
-	if diff := cmp.Diff(want, importFrom(req), same); diff != "" {
+	if diff := cmp.Diff(want, importFromProto(req), same); diff != "" {
 		t.Fatal(diff)
 	}
 }

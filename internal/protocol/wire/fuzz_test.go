@@ -29,7 +29,7 @@ func seed(f *testing.F, m proto.Message) {
 // round trip.
 func FuzzCommandOf(f *testing.F) {
 	for _, typ := range commandTypes(f) {
-		m, err := commandTo((&filler{}).command(typ))
+		m, err := wrappedCommandToProto((&filler{}).command(typ))
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func FuzzCommandOf(f *testing.F) {
 			return
 		}
 
-		again, err := commandTo(cmd)
+		again, err := wrappedCommandToProto(cmd)
 		if err != nil {
 			t.Fatal(err)
 		}

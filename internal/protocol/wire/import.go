@@ -7,43 +7,43 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-func importFrom(r *pb.ImportRequest) catalog.Command {
+func importFromProto(r *pb.ImportRequest) catalog.Command {
 	out := catalog.ImportBatch{
 		Import: importIDFromProto(r.GetImport()), Skip: r.GetSkip(), Last: r.GetLast(),
-		Tables:     each(r.GetTables(), importTableFromProto),
-		Databases:  each(r.GetDatabases(), func(d *pb.Database) catalog.Database { return *DatabaseFromProto(d) }),
-		Partitions: each(r.GetPartitions(), importPartitionFromProto),
-		KeyValues:  each(r.GetKeyValues(), importKeyValueFromProto),
-		IDCounters: each(r.GetIdCounters(), importCounterFromProto),
+		Tables:     convertEach(r.GetTables(), importTableFromProto),
+		Databases:  convertEach(r.GetDatabases(), func(d *pb.Database) catalog.Database { return *DatabaseFromProto(d) }),
+		Partitions: convertEach(r.GetPartitions(), importPartitionFromProto),
+		KeyValues:  convertEach(r.GetKeyValues(), importKeyValueFromProto),
+		IDCounters: convertEach(r.GetIdCounters(), importCounterFromProto),
 	}
 	if r.Counters != nil {
-		out.Counters = catalog.Some(importCountersFrom(r.Counters))
+		out.Counters = catalog.Some(importCountersFromProto(r.Counters))
 	}
 	return out
 }
 
-func importTo(c catalog.ImportBatch) *pb.ImportRequest {
+func importToProto(c catalog.ImportBatch) *pb.ImportRequest {
 	out := &pb.ImportRequest{
 		Import: importIDToProto(c.Import), Skip: c.Skip, Last: c.Last,
-		Databases:  each(c.Databases, func(d catalog.Database) *pb.Database { return DatabaseToProto(&d) }),
-		Tables:     each(c.Tables, importTableToProto),
-		Partitions: each(c.Partitions, importPartitionToProto),
-		KeyValues:  each(c.KeyValues, importKeyValueToProto),
-		IdCounters: each(c.IDCounters, importCounterToProto),
+		Databases:  convertEach(c.Databases, func(d catalog.Database) *pb.Database { return DatabaseToProto(&d) }),
+		Tables:     convertEach(c.Tables, importTableToProto),
+		Partitions: convertEach(c.Partitions, importPartitionToProto),
+		KeyValues:  convertEach(c.KeyValues, importKeyValueToProto),
+		IdCounters: convertEach(c.IDCounters, importCounterToProto),
 	}
 	if c.Counters.Set {
-		out.Counters = importCountersTo(c.Counters.V)
+		out.Counters = importCountersToProto(c.Counters.V)
 	}
 	return out
 }
 
-func importCountersFrom(p *pb.ImportCounters) catalog.ImportCounters {
+func importCountersFromProto(p *pb.ImportCounters) catalog.ImportCounters {
 	return catalog.ImportCounters{
 		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
 	}
 }
 
-func importCountersTo(c catalog.ImportCounters) *pb.ImportCounters {
+func importCountersToProto(c catalog.ImportCounters) *pb.ImportCounters {
 	return &pb.ImportCounters{NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition)}
 }
 
@@ -54,7 +54,7 @@ func importTableToProto(t catalog.ImportTable) *pb.ImportTable {
 // importTableFromProto converts a table row of an export. It does not check that the table has a
 // schema, because the catalog checks that.
 func importTableFromProto(p *pb.ImportTable) catalog.ImportTable {
-	return catalog.ImportTable{Table: *tableFrom(p.GetTable()), Finished: p.GetFinished()}
+	return catalog.ImportTable{Table: *uncheckedTableFromProto(p.GetTable()), Finished: p.GetFinished()}
 }
 
 func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {

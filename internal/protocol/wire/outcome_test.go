@@ -33,7 +33,7 @@ func TestOutcome_RoundTrip(t *testing.T) {
 
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got, err := outcomeFrom(overTheWire(t, tt.give))
+			got, err := outcomeFromProto(overTheWire(t, tt.give))
 			if !errors.Is(err, tt.err) {
 				t.Errorf("error = %v, want %v", err, tt.err)
 			}
@@ -62,10 +62,10 @@ func TestStreamRef(t *testing.T) {
 	}
 }
 
-// outcomeFrom decodes the outcome of one command of a batch stream. As in a unary call, a rejection
-// yields both a result and an error. If the outcome has neither a result nor an error, outcomeFrom
+// outcomeFromProto decodes the outcome of one command of a batch stream. As in a unary call, a rejection
+// yields both a result and an error. If the outcome has neither a result nor an error, outcomeFromProto
 // returns catalog.ErrOutcomeUnknown.
-func outcomeFrom(p *pb.CommandOutcome) (catalog.Result, error) {
+func outcomeFromProto(p *pb.CommandOutcome) (catalog.Result, error) {
 	switch o := p.GetOutcome().(type) {
 	case *pb.CommandOutcome_Result:
 		r := ResultFromProto(o.Result)

@@ -5,48 +5,58 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-func isrChangeFrom(c *pb.ISRChange) catalog.ISRChange {
+func isrChangeFromProto(c *pb.ISRChange) catalog.ISRChange {
 	return catalog.ISRChange{
 		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()),
 		BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
-		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: numbers[catalog.ServerID](c.GetIsr()),
-		Standby: numbers[catalog.ServerID](c.GetStandby()), Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
+		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: convertInts[catalog.ServerID](c.GetIsr()),
+		Standby: convertInts[catalog.ServerID](c.GetStandby()), Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
 	}
 }
 
-func isrChangeTo(c catalog.ISRChange) *pb.ISRChange {
+func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
 	return &pb.ISRChange{
 		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), BucketEpoch: int32(c.BucketEpoch),
-		CoordinatorEpoch: int64(c.Coordinator), Isr: numbers[int32](c.ISR), Standby: numbers[int32](c.Standby),
+		CoordinatorEpoch: int64(c.Coordinator), Isr: convertInts[int32](c.ISR), Standby: convertInts[int32](c.Standby),
 		Added: LeasesToProto(c.Added), Resign: c.Resign,
 	}
 }
 
-func logReportFrom(l *pb.LogReport) catalog.LogReport {
+func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 	return catalog.LogReport{
-		Bucket: BucketRefFromProto(l.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(l.GetLeaderEpoch()),
-		LastEpoch: catalog.LeaderEpoch(l.GetLastEpoch()), End: catalog.LogOffset(l.GetEndOffset()),
-		AssignmentEpoch: catalog.BucketEpoch(l.GetAssignmentEpoch()), Replicas: numbers[catalog.ServerID](l.GetReplicas()),
+		Bucket:      BucketRefFromProto(l.GetBucket()),
+		LeaderEpoch: catalog.LeaderEpoch(l.GetLeaderEpoch()),
+		LastEpoch:   catalog.LeaderEpoch(l.GetLastEpoch()),
+		End:         catalog.LogOffset(l.GetEndOffset()),
+		AssignmentEpoch: catalog.BucketEpoch(
+			l.GetAssignmentEpoch(),
+		),
+		Replicas: convertInts[catalog.ServerID](l.GetReplicas()),
 	}
 }
 
-func logReportTo(l catalog.LogReport) *pb.LogReport {
+func logReportToProto(l catalog.LogReport) *pb.LogReport {
 	return &pb.LogReport{
 		Bucket: BucketRefToProto(l.Bucket), LeaderEpoch: int32(l.LeaderEpoch), LastEpoch: int32(l.LastEpoch),
-		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: numbers[int32](l.Replicas),
+		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: convertInts[int32](l.Replicas),
 	}
 }
 
-func deletionAckFrom(d *pb.DeletionAck) catalog.DeletionAck {
+func deletionAckFromProto(d *pb.DeletionAck) catalog.DeletionAck {
 	return catalog.DeletionAck{
-		Table: catalog.TableID(d.GetTableId()), Partition: optFrom[catalog.PartitionID](d.PartitionId),
-		Bucket: optFrom[catalog.BucketID](d.Bucket), Failed: d.GetFailed(),
+		Table: catalog.TableID(d.GetTableId()), Partition: optFromProto[catalog.PartitionID](d.PartitionId),
+		Bucket: optFromProto[catalog.BucketID](d.Bucket), Failed: d.GetFailed(),
 	}
 }
 
-func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
+func deletionAckToProto(d catalog.DeletionAck) *pb.DeletionAck {
 	return &pb.DeletionAck{
-		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Bucket: optTo[int32](d.Bucket), Failed: d.Failed,
+		TableId: uint64(
+			d.Table,
+		),
+		PartitionId: optToProto[uint64](d.Partition),
+		Bucket:      optToProto[int32](d.Bucket),
+		Failed:      d.Failed,
 	}
 }
 
@@ -55,15 +65,19 @@ func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
 func DeletionToProto(
 	table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID],
 ) *pb.Deletion {
-	return &pb.Deletion{TableId: uint64(table), PartitionId: optTo[uint64](partition), Bucket: optTo[int32](bucket)}
+	return &pb.Deletion{
+		TableId:     uint64(table),
+		PartitionId: optToProto[uint64](partition),
+		Bucket:      optToProto[int32](bucket),
+	}
 }
 
 // PlanToProto converts a rebalance plan that has not been started.
 func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 	return &pb.PlanRebalanceResponse{
-		Moves: each(p.Moves, moveTo), Copies: int32(p.Copies), More: p.More,
-		Elections: each(p.Elections, BucketRefToProto),
-		Load: each(p.Load, func(l catalog.ServerLoad) *pb.ServerLoad {
+		Moves: convertEach(p.Moves, moveToProto), Copies: int32(p.Copies), More: p.More,
+		Elections: convertEach(p.Elections, BucketRefToProto),
+		Load: convertEach(p.Load, func(l catalog.ServerLoad) *pb.ServerLoad {
 			return &pb.ServerLoad{
 				ServerId: int32(l.ID), Replicas: int32(l.Replicas), Leaders: int32(l.Leaders),
 				ReplicasAfter: int32(l.ReplicasAfter), LeadersAfter: int32(l.LeadersAfter),
@@ -88,10 +102,10 @@ func RebalanceToProto(out *pb.RebalanceResponse, s Placements) *pb.RebalanceResp
 	if r == nil {
 		return out
 	}
-	out.Rebalance = rebalanceTo(r)
-	out.Problems = each(r.Moves, s.MoveProblem)
+	out.Rebalance = rebalanceToProto(r)
+	out.Problems = convertEach(r.Moves, s.MoveProblem)
 	if r.Status == catalog.RebalanceRunning {
-		out.Phases = each(r.Moves, func(m catalog.Move) pb.MovePhase {
+		out.Phases = convertEach(r.Moves, func(m catalog.Move) pb.MovePhase {
 			return pb.MovePhase(s.Phase(m)) + pb.MovePhase_MOVE_PHASE_WAITING
 		})
 	}
@@ -100,14 +114,14 @@ func RebalanceToProto(out *pb.RebalanceResponse, s Placements) *pb.RebalanceResp
 
 // LeasesToProto converts leases to the messages used by the KeepAlive RPC.
 func LeasesToProto(in []catalog.Lease) []*pb.Lease {
-	return each(in, func(l catalog.Lease) *pb.Lease {
+	return convertEach(in, func(l catalog.Lease) *pb.Lease {
 		return &pb.Lease{ServerId: int32(l.ID), Incarnation: uint64(l.Incarnation)}
 	})
 }
 
 // LeasesFromProto is the inverse of LeasesToProto.
 func LeasesFromProto(in []*pb.Lease) []catalog.Lease {
-	return each(in, func(l *pb.Lease) catalog.Lease {
+	return convertEach(in, func(l *pb.Lease) catalog.Lease {
 		return catalog.Lease{
 			ID: catalog.ServerID(l.GetServerId()), Incarnation: catalog.ServerIncarnation(l.GetIncarnation()),
 		}

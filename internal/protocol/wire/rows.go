@@ -30,16 +30,16 @@ func DatabaseFromProto(p *pb.Database) *catalog.Database {
 // TableToProto converts a table to its message.
 func TableToProto(t *catalog.Table) *pb.Table {
 	return &pb.Table{
-		TableId: uint64(t.ID), Path: t.Path, Comment: t.Comment, Schemas: each(t.Schemas, schemaTo),
+		TableId: uint64(t.ID), Path: t.Path, Comment: t.Comment, Schemas: convertEach(t.Schemas, schemaToProto),
 		NextColumnId: uint32(t.NextColumn),
 		PrimaryKey:   t.PrimaryKey, PartitionKeys: t.PartitionKeys, BucketKeys: t.BucketKeys,
-		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optTo[int32](t.LegacyCount),
-		History:           each(t.History, layoutEntryTo),
+		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optToProto[int32](t.LegacyCount),
+		History:           convertEach(t.History, layoutEntryToProto),
 		ReplicationFactor: t.Replication, Properties: propertiesToProto(t.Properties),
 		CustomProperties: propertiesToProto(t.CustomProperties),
 		Import:           importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime),
 		UpdateTimeMs:   int64(t.UpdateTime),
-		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementTo(t.Placement),
+		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementToProto(t.Placement),
 	}
 }
 
@@ -49,39 +49,39 @@ func TableFromProto(p *pb.Table) (*catalog.Table, error) {
 	if len(p.GetSchemas()) == 0 {
 		return nil, invalid("table.schemas", "empty", "at least one schema")
 	}
-	return tableFrom(p), nil
+	return uncheckedTableFromProto(p), nil
 }
 
-func tableFrom(p *pb.Table) *catalog.Table {
+func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
 	t := &catalog.Table{
 		ID: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Comment: p.GetComment(),
-		Schemas:    each(p.GetSchemas(), schemaFrom),
+		Schemas:    convertEach(p.GetSchemas(), schemaFromProto),
 		NextColumn: catalog.ColumnID(p.GetNextColumnId()), PrimaryKey: p.GetPrimaryKey(),
 		PartitionKeys: p.GetPartitionKeys(), BucketKeys: p.GetBucketKeys(), Buckets: p.GetBucketCount(),
-		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: each(p.GetHistory(), layoutEntryFrom),
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: convertEach(p.GetHistory(), layoutEntryFromProto),
 		Replication: p.GetReplicationFactor(),
 		Properties:  PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
 		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
-		Placement: placementFrom(p.GetAssignment()),
+		Placement: placementFromProto(p.GetAssignment()),
 	}
 	if p != nil {
-		t.LegacyCount = optFrom[int32](p.LegacyCount)
+		t.LegacyCount = optFromProto[int32](p.LegacyCount)
 	}
 	return t
 }
 
-func schemaTo(s catalog.Schema) *pb.Schema {
-	return &pb.Schema{Id: uint32(s.ID), Columns: each(s.Columns, func(c catalog.Column) *pb.Column {
+func schemaToProto(s catalog.Schema) *pb.Schema {
+	return &pb.Schema{Id: uint32(s.ID), Columns: convertEach(s.Columns, func(c catalog.Column) *pb.Column {
 		return &pb.Column{Id: uint32(c.ID), Name: c.Name, Type: string(c.Type), Comment: c.Comment}
 	})}
 }
 
-func schemaFrom(p *pb.Schema) catalog.Schema {
+func schemaFromProto(p *pb.Schema) catalog.Schema {
 	return catalog.Schema{
 		ID: catalog.SchemaID(p.GetId()),
-		Columns: each(p.GetColumns(), func(c *pb.Column) catalog.Column {
+		Columns: convertEach(p.GetColumns(), func(c *pb.Column) catalog.Column {
 			return catalog.Column{
 				ID: catalog.ColumnID(c.GetId()), Name: c.GetName(), Type: datatype.Type(c.GetType()), Comment: c.GetComment(),
 			}
@@ -89,20 +89,20 @@ func schemaFrom(p *pb.Schema) catalog.Schema {
 	}
 }
 
-func layoutEntryTo(e catalog.LayoutEntry) *pb.LayoutEntry {
+func layoutEntryToProto(e catalog.LayoutEntry) *pb.LayoutEntry {
 	return &pb.LayoutEntry{
 		Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime),
 	}
 }
 
-func layoutEntryFrom(p *pb.LayoutEntry) catalog.LayoutEntry {
+func layoutEntryFromProto(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
 		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 	}
 }
 
-func placementTo(p *catalog.Placement) *pb.Assignment {
+func placementToProto(p *catalog.Placement) *pb.Assignment {
 	if p == nil {
 		return nil
 	}
@@ -116,12 +116,12 @@ func placementTo(p *catalog.Placement) *pb.Assignment {
 // BucketStateToProto converts the state and replicas of a bucket.
 func BucketStateToProto(s catalog.Bucket) *pb.BucketState {
 	b := &pb.BucketState{
-		Replicas: numbers[int32](s.Replicas), LeaderEpoch: int32(s.LeaderEpoch), BucketEpoch: int32(s.BucketEpoch),
+		Replicas: convertInts[int32](s.Replicas), LeaderEpoch: int32(s.LeaderEpoch), BucketEpoch: int32(s.BucketEpoch),
 		CoordinatorEpoch: int64(s.CoordinatorEpoch), Ready: s.Ready,
-		Isr: numbers[int32](s.ISR), Standby: numbers[int32](s.Standby),
+		Isr: convertInts[int32](s.ISR), Standby: convertInts[int32](s.Standby),
 		MinIsr: s.MinISR, AssignmentEpoch: int32(s.AssignmentEpoch), Yield: s.Yield,
-		Eligible: numbers[int32](s.Eligible), Suspect: numbers[int32](s.Suspect), Recovery: pb.Recovery(s.Recovery),
-		Logs: each(s.Logs, func(l catalog.LogEnd) *pb.LogEnd {
+		Eligible: convertInts[int32](s.Eligible), Suspect: convertInts[int32](s.Suspect), Recovery: pb.Recovery(s.Recovery),
+		Logs: convertEach(s.Logs, func(l catalog.LogEnd) *pb.LogEnd {
 			return &pb.LogEnd{ServerId: int32(l.Server), Epoch: int32(l.Epoch), Offset: int64(l.Offset)}
 		}),
 	}
@@ -137,11 +137,11 @@ func BucketStateFromProto(b *pb.BucketState) catalog.Bucket {
 		Leader: catalog.NoServer, LeaderEpoch: catalog.LeaderEpoch(b.GetLeaderEpoch()),
 		BucketEpoch:      catalog.BucketEpoch(b.GetBucketEpoch()),
 		CoordinatorEpoch: catalog.CoordinatorEpoch(b.GetCoordinatorEpoch()), Ready: b.GetReady(),
-		ISR: numbers[catalog.ServerID](b.GetIsr()), Standby: numbers[catalog.ServerID](b.GetStandby()),
+		ISR: convertInts[catalog.ServerID](b.GetIsr()), Standby: convertInts[catalog.ServerID](b.GetStandby()),
 		MinISR: b.GetMinIsr(), AssignmentEpoch: catalog.BucketEpoch(b.GetAssignmentEpoch()), Yield: b.GetYield(),
-		Eligible: numbers[catalog.ServerID](b.GetEligible()), Suspect: numbers[catalog.ServerID](b.GetSuspect()),
+		Eligible: convertInts[catalog.ServerID](b.GetEligible()), Suspect: convertInts[catalog.ServerID](b.GetSuspect()),
 		Recovery: catalog.Recovery(b.GetRecovery()),
-		Logs: each(b.GetLogs(), func(l *pb.LogEnd) catalog.LogEnd {
+		Logs: convertEach(b.GetLogs(), func(l *pb.LogEnd) catalog.LogEnd {
 			return catalog.LogEnd{
 				Server: catalog.ServerID(l.GetServerId()), Epoch: catalog.LeaderEpoch(l.GetEpoch()),
 				Offset: catalog.LogOffset(l.GetOffset()),
@@ -151,7 +151,7 @@ func BucketStateFromProto(b *pb.BucketState) catalog.Bucket {
 	if b != nil && b.Leader != nil {
 		s.Leader = catalog.ServerID(b.GetLeader())
 	}
-	return catalog.Bucket{BucketState: s, Replicas: numbers[catalog.ServerID](b.GetReplicas())}
+	return catalog.Bucket{BucketState: s, Replicas: convertInts[catalog.ServerID](b.GetReplicas())}
 }
 
 var bucketHealths = [...]pb.BucketHealth{
@@ -180,11 +180,11 @@ func BucketToProto(s Placements, t *catalog.Table, p *catalog.Partition, bucket 
 	return out
 }
 
-func placementFrom(p *pb.Assignment) *catalog.Placement {
+func placementFromProto(p *pb.Assignment) *catalog.Placement {
 	if p == nil {
 		return nil
 	}
-	return catalog.NewPlacement(each(p.GetBuckets(), BucketStateFromProto))
+	return catalog.NewPlacement(convertEach(p.GetBuckets(), BucketStateFromProto))
 }
 
 // PartitionToProto converts a partition to its message. The argument t is the partition's table. If
@@ -195,7 +195,7 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 		Imported:    r.Imported,
 		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision),
 		ModRevision: uint64(r.Revision),
-		Assignment:  placementTo(r.Placement),
+		Assignment:  placementToProto(r.Placement),
 	}
 	if t == nil {
 		if r.Buckets > 0 {
@@ -221,7 +221,7 @@ func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 		Legacy:  p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
 		CreateTime:     catalog.Millis(p.GetCreateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
-		Placement: placementFrom(p.GetAssignment()),
+		Placement: placementFromProto(p.GetAssignment()),
 	}
 }
 
@@ -316,11 +316,11 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 			Row: &pb.Object_Counter{Counter: &pb.Counter{Name: r.Name, Next: r.Next, ModRevision: uint64(r.Revision)}},
 		}, nil
 	case *catalog.DroppedObject:
-		return &pb.Object{Row: &pb.Object_Dropped{Dropped: droppedTo(r)}}, nil
+		return &pb.Object{Row: &pb.Object_Dropped{Dropped: droppedToProto(r)}}, nil
 	case *catalog.Rebalance:
-		return &pb.Object{Row: &pb.Object_Rebalance{Rebalance: rebalanceTo(r)}}, nil
+		return &pb.Object{Row: &pb.Object_Rebalance{Rebalance: rebalanceToProto(r)}}, nil
 	case *catalog.Import:
-		return &pb.Object{Row: &pb.Object_Import{Import: importRowTo(r)}}, nil
+		return &pb.Object{Row: &pb.Object_Import{Import: importRowToProto(r)}}, nil
 	}
 	return nil, fmt.Errorf("unsupported row type %T", o)
 }
@@ -346,11 +346,11 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 		c := r.Counter
 		return &catalog.Counter{Name: c.GetName(), Next: c.GetNext(), Revision: catalog.Revision(c.GetModRevision())}, nil
 	case *pb.Object_Dropped:
-		return asObject(droppedFrom(r.Dropped))
+		return asObject(droppedFromProto(r.Dropped))
 	case *pb.Object_Rebalance:
-		return asObject(rebalanceFrom(r.Rebalance))
+		return asObject(rebalanceFromProto(r.Rebalance))
 	case *pb.Object_Import:
-		return importRowFrom(r.Import), nil
+		return importRowFromProto(r.Import), nil
 	}
 	return nil, invalid("object.row", "not set", "one of the known rows")
 }

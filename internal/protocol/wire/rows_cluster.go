@@ -68,19 +68,27 @@ func memberFromProto(p *pb.Member) *catalog.Member {
 	}
 }
 
-func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
+func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 	return &pb.DroppedObject{
-		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Path: d.Path, Name: d.Name, BucketCount: d.Buckets,
-		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.DropTime), DropRevision: uint64(d.Revision),
-		Bucket: optTo[int32](d.Bucket),
-		Pending: each(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
+		TableId: uint64(
+			d.Table,
+		),
+		PartitionId:  optToProto[uint64](d.Partition),
+		Path:         d.Path,
+		Name:         d.Name,
+		BucketCount:  d.Buckets,
+		LayoutEpoch:  uint64(d.Epoch),
+		DropTimeMs:   int64(d.DropTime),
+		DropRevision: uint64(d.Revision),
+		Bucket:       optToProto[int32](d.Bucket),
+		Pending: convertEach(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
 	}
 }
 
-func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
-	pending, err := eachErr(p.GetPending(),
+func droppedFromProto(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
+	pending, err := tryConvertEach(p.GetPending(),
 		"dropped.pending", func(d *pb.PendingDeletion) (catalog.PendingDeletion, error) {
 			tries, err := byteField("attempts", d.GetAttempts())
 			return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Attempts: tries}, err
@@ -96,68 +104,68 @@ func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 		Pending:  pending,
 	}
 	if p != nil {
-		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
-		out.Bucket = optFrom[catalog.BucketID](p.Bucket)
+		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)
+		out.Bucket = optFromProto[catalog.BucketID](p.Bucket)
 	}
 	return out, nil
 }
 
-func rebalanceTo(r *catalog.Rebalance) *pb.Rebalance {
+func rebalanceToProto(r *catalog.Rebalance) *pb.Rebalance {
 	return &pb.Rebalance{
 		Id: r.ID, Status: pb.RebalanceStatus(r.Status), StartTimeMs: int64(r.StartTime), ModRevision: uint64(r.Revision),
-		Moves: each(r.Moves, moveTo), InFlight: r.InFlight,
+		Moves: convertEach(r.Moves, moveToProto), InFlight: r.InFlight,
 	}
 }
 
-func moveTo(m catalog.Move) *pb.Move {
+func moveToProto(m catalog.Move) *pb.Move {
 	return &pb.Move{
-		Bucket: BucketRefToProto(m.Bucket), From: numbers[int32](m.From), To: numbers[int32](m.To), Done: m.Done,
+		Bucket: BucketRefToProto(m.Bucket), From: convertInts[int32](m.From), To: convertInts[int32](m.To), Done: m.Done,
 	}
 }
 
-func moveFrom(m *pb.Move) catalog.Move {
+func moveFromProto(m *pb.Move) catalog.Move {
 	return catalog.Move{
-		Bucket: BucketRefFromProto(m.GetBucket()), From: numbers[catalog.ServerID](m.GetFrom()),
-		To: numbers[catalog.ServerID](m.GetTo()), Done: m.GetDone(),
+		Bucket: BucketRefFromProto(m.GetBucket()), From: convertInts[catalog.ServerID](m.GetFrom()),
+		To: convertInts[catalog.ServerID](m.GetTo()), Done: m.GetDone(),
 	}
 }
 
-func rebalanceFrom(p *pb.Rebalance) (*catalog.Rebalance, error) {
+func rebalanceFromProto(p *pb.Rebalance) (*catalog.Rebalance, error) {
 	if s := p.GetStatus(); s < 0 || s > pb.RebalanceStatus_REBALANCE_STATUS_TIMED_OUT {
 		return nil, invalid("rebalance.status", int32(s), "a known status (0..5)")
 	}
 	return &catalog.Rebalance{
 		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), StartTime: catalog.Millis(p.GetStartTimeMs()),
 		Revision: catalog.Revision(p.GetModRevision()),
-		Moves:    each(p.GetMoves(), moveFrom), InFlight: p.GetInFlight(),
+		Moves:    convertEach(p.GetMoves(), moveFromProto), InFlight: p.GetInFlight(),
 	}, nil
 }
 
 // BucketRefToProto converts a bucket reference to its message.
 func BucketRefToProto(r catalog.BucketRef) *pb.BucketRef {
-	return &pb.BucketRef{TableId: uint64(r.Table), PartitionId: optTo[uint64](r.Partition), Bucket: int32(r.Bucket)}
+	return &pb.BucketRef{TableId: uint64(r.Table), PartitionId: optToProto[uint64](r.Partition), Bucket: int32(r.Bucket)}
 }
 
 // BucketRefFromProto converts a message to a bucket reference.
 func BucketRefFromProto(p *pb.BucketRef) catalog.BucketRef {
 	out := catalog.BucketRef{Table: catalog.TableID(p.GetTableId()), Bucket: catalog.BucketID(p.GetBucket())}
 	if p != nil {
-		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
+		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)
 	}
 	return out
 }
 
-func importRowTo(i *catalog.Import) *pb.Import {
+func importRowToProto(i *catalog.Import) *pb.Import {
 	return &pb.Import{
 		Id: importIDToProto(i.ID), Rows: i.Rows, BaseTableId: uint64(i.BaseTable), BasePartitionId: uint64(i.BasePartition),
-		TableIds: numbers[uint64](i.Tables), ModRevision: uint64(i.Revision),
+		TableIds: convertInts[uint64](i.Tables), ModRevision: uint64(i.Revision),
 	}
 }
 
-func importRowFrom(p *pb.Import) *catalog.Import {
+func importRowFromProto(p *pb.Import) *catalog.Import {
 	return &catalog.Import{
 		ID: importIDFromProto(p.GetId()), Rows: p.GetRows(), BaseTable: catalog.TableID(p.GetBaseTableId()),
-		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: numbers[catalog.TableID](p.GetTableIds()),
+		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: convertInts[catalog.TableID](p.GetTableIds()),
 		Revision: catalog.Revision(p.GetModRevision()),
 	}
 }
@@ -165,8 +173,8 @@ func importRowFrom(p *pb.Import) *catalog.Import {
 // PrincipalToProto converts a principal to its message, omitting the token hashes.
 func PrincipalToProto(p *catalog.Principal) *pb.Principal {
 	return &pb.Principal{
-		Name: p.Name, Permissions: each(p.Permissions, permissionTo), ModRevision: uint64(p.Revision),
-		Tokens: each(p.Tokens, func(t catalog.Token) *pb.Token {
+		Name: p.Name, Permissions: convertEach(p.Permissions, permissionToProto), ModRevision: uint64(p.Revision),
+		Tokens: convertEach(p.Tokens, func(t catalog.Token) *pb.Token {
 			return &pb.Token{TokenId: t.ID(), CreateTimeMs: int64(t.CreateTime), ExpireTimeMs: int64(t.ExpireTime)}
 		}),
 	}

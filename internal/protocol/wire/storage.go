@@ -5,44 +5,44 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-func snapshotCommitFrom(p *pb.SnapshotCommit) catalog.SnapshotCommit {
+func snapshotCommitFromProto(p *pb.SnapshotCommit) catalog.SnapshotCommit {
 	return catalog.SnapshotCommit{
 		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
-		Snapshot: bucketSnapshotFrom(p.GetSnapshot()),
+		Snapshot: bucketSnapshotFromProto(p.GetSnapshot()),
 	}
 }
 
-func snapshotCommitTo(c catalog.SnapshotCommit) *pb.SnapshotCommit {
+func snapshotCommitToProto(c catalog.SnapshotCommit) *pb.SnapshotCommit {
 	return &pb.SnapshotCommit{
-		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), Snapshot: bucketSnapshotTo(c.Snapshot),
+		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), Snapshot: bucketSnapshotToProto(c.Snapshot),
 	}
 }
 
-func bucketSnapshotFrom(p *pb.BucketSnapshot) catalog.BucketSnapshot {
+func bucketSnapshotFromProto(p *pb.BucketSnapshot) catalog.BucketSnapshot {
 	return catalog.BucketSnapshot{
 		ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Location: p.GetLocation(),
 	}
 }
 
-func bucketSnapshotTo(s catalog.BucketSnapshot) *pb.BucketSnapshot {
+func bucketSnapshotToProto(s catalog.BucketSnapshot) *pb.BucketSnapshot {
 	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Location}
 }
 
 // LakeOffsetsFromProto converts the offsets of one partition.
 func LakeOffsetsFromProto(p *pb.LakeOffsets) catalog.LakeOffsets {
-	out := catalog.LakeOffsets{Buckets: each(p.GetBuckets(), func(b *pb.BucketOffset) catalog.BucketOffset {
+	out := catalog.LakeOffsets{Buckets: convertEach(p.GetBuckets(), func(b *pb.BucketOffset) catalog.BucketOffset {
 		return catalog.BucketOffset{Bucket: catalog.BucketID(b.GetBucket()), Offset: catalog.LogOffset(b.GetLogOffset())}
 	})}
 	if p != nil {
-		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
+		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)
 	}
 	return out
 }
 
-func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
+func lakeOffsetsToProto(o catalog.LakeOffsets) *pb.LakeOffsets {
 	return &pb.LakeOffsets{
-		PartitionId: optTo[uint64](o.Partition),
-		Buckets: each(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
+		PartitionId: optToProto[uint64](o.Partition),
+		Buckets: convertEach(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
 			return &pb.BucketOffset{Bucket: int32(b.Bucket), LogOffset: int64(b.Offset)}
 		}),
 	}
@@ -50,7 +50,7 @@ func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
 
 // StoredOffsetsToProto converts the per-bucket lake offsets in r to their message.
 func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
-	out := &pb.LakeOffsets{PartitionId: optTo[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
+	out := &pb.LakeOffsets{PartitionId: optToProto[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
 	rows := make([]pb.BucketOffset, len(r.Offsets))
 	for i, o := range r.Offsets {
 		rows[i].Bucket = int32(i)
@@ -72,7 +72,7 @@ func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteS
 	for i := range out.Buckets {
 		out.Buckets[i] = &pb.BucketSnapshots{}
 		if stored != nil && i < len(stored.Snapshots) {
-			out.Buckets[i].Snapshots = each(stored.Snapshots[i], bucketSnapshotTo)
+			out.Buckets[i].Snapshots = convertEach(stored.Snapshots[i], bucketSnapshotToProto)
 		}
 	}
 	return out
@@ -80,7 +80,7 @@ func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteS
 
 // SnapshotsFromProto converts the snapshots of each bucket.
 func SnapshotsFromProto(p *pb.PartitionSnapshots) [][]catalog.BucketSnapshot {
-	return each(p.GetBuckets(), func(b *pb.BucketSnapshots) []catalog.BucketSnapshot {
-		return each(b.GetSnapshots(), bucketSnapshotFrom)
+	return convertEach(p.GetBuckets(), func(b *pb.BucketSnapshots) []catalog.BucketSnapshot {
+		return convertEach(b.GetSnapshots(), bucketSnapshotFromProto)
 	})
 }

@@ -24,14 +24,14 @@ func Nested(req any) (list []Request) {
 	return list
 }
 
-func txnFrom(r *pb.TxnRequest) (catalog.Command, error) {
-	t := catalog.Txn{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}
+func txnFromProto(r *pb.TxnRequest) (catalog.Command, error) {
+	t := catalog.Txn{Compares: convertEach(r.GetCompares(), compareFromProto), Ops: convertEach(r.GetOps(), opFromProto)}
 	for _, n := range Nested(r) {
 		if n.GetClient() != nil {
 			return nil, invalid("client", "set in a transaction's command", "it only in the transaction")
 		}
 
-		cmd, err := commandFrom(n)
+		cmd, err := commandFromProto(n)
 		if err != nil {
 			return nil, err
 		}
@@ -56,10 +56,10 @@ func txnFrom(r *pb.TxnRequest) (catalog.Command, error) {
 	return t, nil
 }
 
-func txnTo(t *catalog.Txn) *pb.TxnRequest {
-	out := &pb.TxnRequest{Compares: each(t.Compares, compareTo), Ops: each(t.Ops, opTo)}
+func txnToProto(t *catalog.Txn) *pb.TxnRequest {
+	out := &pb.TxnRequest{Compares: convertEach(t.Compares, compareToProto), Ops: convertEach(t.Ops, opToProto)}
 	for _, cmd := range t.Commands() {
-		switch r := requestFrom(cmd).(type) {
+		switch r := commandToProto(cmd).(type) {
 		case *pb.CreateTableRequest:
 			out.CreateTable = r
 		case *pb.AlterTableRequest:
@@ -79,9 +79,9 @@ func txnTo(t *catalog.Txn) *pb.TxnRequest {
 	return out
 }
 
-func compareFrom(c *pb.TxnCompare) catalog.Compare {
+func compareFromProto(c *pb.TxnCompare) catalog.Compare {
 	out := catalog.Compare{
-		Key: c.GetKey(), Version: optFrom[uint64](c.Version), Revision: optFrom[catalog.Revision](c.ModRevision),
+		Key: c.GetKey(), Version: optFromProto[uint64](c.Version), Revision: optFromProto[catalog.Revision](c.ModRevision),
 	}
 	if c.Exists != nil {
 		out.Exists = catalog.Some(c.GetExists())
@@ -92,8 +92,8 @@ func compareFrom(c *pb.TxnCompare) catalog.Compare {
 	return out
 }
 
-func compareTo(c catalog.Compare) *pb.TxnCompare {
-	out := &pb.TxnCompare{Key: c.Key, Version: optTo[uint64](c.Version), ModRevision: optTo[uint64](c.Revision)}
+func compareToProto(c catalog.Compare) *pb.TxnCompare {
+	out := &pb.TxnCompare{Key: c.Key, Version: optToProto[uint64](c.Version), ModRevision: optToProto[uint64](c.Revision)}
 	if c.Exists.Set {
 		out.Exists = new(c.Exists.V)
 	}
@@ -103,14 +103,14 @@ func compareTo(c catalog.Compare) *pb.TxnCompare {
 	return out
 }
 
-func opFrom(o *pb.TxnOp) catalog.Op {
+func opFromProto(o *pb.TxnOp) catalog.Op {
 	return catalog.Op{
 		Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), DeletePrefix: o.GetDeletePrefix(),
 		Session: catalog.ClientID(o.GetSession()),
 	}
 }
 
-func opTo(o catalog.Op) *pb.TxnOp {
+func opToProto(o catalog.Op) *pb.TxnOp {
 	return &pb.TxnOp{
 		Key: o.Key, Value: slices.Clone(o.Value), Delete: o.Delete, DeletePrefix: o.DeletePrefix, Session: uint64(o.Session),
 	}

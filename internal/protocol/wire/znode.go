@@ -10,11 +10,11 @@ import (
 )
 
 // ZnodeACLToProto converts an access control list.
-func ZnodeACLToProto(acl []znode.ACL) []*pb.ZnodeACL { return each(acl, znodeACLTo) }
+func ZnodeACLToProto(acl []znode.ACL) []*pb.ZnodeACL { return convertEach(acl, znodeACLToProto) }
 
 // ZnodeACLFromProto converts an access control list.
 func ZnodeACLFromProto(acl []*pb.ZnodeACL) []znode.ACL {
-	return each(acl, func(p *pb.ZnodeACL) znode.ACL {
+	return convertEach(acl, func(p *pb.ZnodeACL) znode.ACL {
 		return znode.ACL{
 			Permissions: znode.Permissions(p.GetPermissions()),
 			Identity:    znode.Identity{Scheme: p.GetScheme(), ID: p.GetId()},
@@ -22,11 +22,11 @@ func ZnodeACLFromProto(acl []*pb.ZnodeACL) []znode.ACL {
 	})
 }
 
-func znodeACLTo(e znode.ACL) *pb.ZnodeACL {
+func znodeACLToProto(e znode.ACL) *pb.ZnodeACL {
 	return &pb.ZnodeACL{Scheme: e.Identity.Scheme, Id: e.Identity.ID, Permissions: int32(e.Permissions)}
 }
 
-func importedZnodeFrom(p *pb.ImportedZnode) catalog.ImportedZnode {
+func importedZnodeFromProto(p *pb.ImportedZnode) catalog.ImportedZnode {
 	return catalog.ImportedZnode{
 		Path: p.GetPath(), Data: p.GetData(), Offset: p.GetOffset(), NullData: p.GetNullData(),
 		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: znode.Zxid(p.GetCzxid()), Mzxid: znode.Zxid(p.GetMzxid()),
@@ -37,16 +37,29 @@ func importedZnodeFrom(p *pb.ImportedZnode) catalog.ImportedZnode {
 	}
 }
 
-func importedZnodeTo(z catalog.ImportedZnode) *pb.ImportedZnode {
+func importedZnodeToProto(z catalog.ImportedZnode) *pb.ImportedZnode {
 	return &pb.ImportedZnode{
-		Path: z.Path, Data: slices.Clone(z.Data), Offset: z.Offset, NullData: z.NullData, Acl: each(z.ACL, znodeACLTo),
-		Czxid: int64(z.Czxid), Mzxid: int64(z.Mzxid), Pzxid: int64(z.Pzxid), CreateTimeMs: int64(z.CreateTime),
-		UpdateTimeMs: int64(z.UpdateTime), Version: z.Version, AclVersion: z.ACLVersion, Sequence: z.Sequence,
-		NewChild: z.NewChild, Container: z.Container, TtlMs: int64(z.TTL), EphemeralOwner: uint64(z.Owner),
+		Path:           z.Path,
+		Data:           slices.Clone(z.Data),
+		Offset:         z.Offset,
+		NullData:       z.NullData,
+		Acl:            convertEach(z.ACL, znodeACLToProto),
+		Czxid:          int64(z.Czxid),
+		Mzxid:          int64(z.Mzxid),
+		Pzxid:          int64(z.Pzxid),
+		CreateTimeMs:   int64(z.CreateTime),
+		UpdateTimeMs:   int64(z.UpdateTime),
+		Version:        z.Version,
+		AclVersion:     z.ACLVersion,
+		Sequence:       z.Sequence,
+		NewChild:       z.NewChild,
+		Container:      z.Container,
+		TtlMs:          int64(z.TTL),
+		EphemeralOwner: uint64(z.Owner),
 	}
 }
 
-func znodeOpFrom(p *pb.ZnodeOp) znode.RepairOp {
+func znodeOpFromProto(p *pb.ZnodeOp) znode.RepairOp {
 	op := znode.RepairOp{
 		Path: p.GetPath(), Data: p.GetData(), NullData: p.GetNullData(), ACL: ZnodeACLFromProto(p.GetAcl()),
 		Version: znode.AnyVersion,
@@ -60,7 +73,7 @@ func znodeOpFrom(p *pb.ZnodeOp) znode.RepairOp {
 	return op
 }
 
-func znodeOpTo(op znode.RepairOp) *pb.ZnodeOp {
+func znodeOpToProto(op znode.RepairOp) *pb.ZnodeOp {
 	p := &pb.ZnodeOp{
 		Type: pb.ZnodeOpType(op.Type), Path: op.Path, Data: slices.Clone(op.Data), NullData: op.NullData,
 		Acl: ZnodeACLToProto(op.ACL),
@@ -71,14 +84,14 @@ func znodeOpTo(op znode.RepairOp) *pb.ZnodeOp {
 	return p
 }
 
-func mirrorFrom(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
+func mirrorFromProto(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
 	c := catalog.MirrorZnodes{
 		Token: r.GetToken(), Source: r.GetSource(), Zxid: znode.Zxid(r.GetZxid()), Digest: r.GetDigest(),
-		Sessions: each(r.GetSessions(), func(s *pb.ImportedSession) znode.ImportedSession {
+		Sessions: convertEach(r.GetSessions(), func(s *pb.ImportedSession) znode.ImportedSession {
 			return znode.ImportedSession{ID: s.GetSessionId(), TTL: s.GetTtlMs(), PasswordHash: s.GetPasswordHash()}
 		}),
-		Deletes: r.GetDeletes(), Znodes: each(r.GetZnodes(), importedZnodeFrom),
-		Closed: each(r.GetClosedSessions(), func(id uint64) catalog.ClientID { return catalog.ClientID(id) }),
+		Deletes: r.GetDeletes(), Znodes: convertEach(r.GetZnodes(), importedZnodeFromProto),
+		Closed: convertEach(r.GetClosedSessions(), func(id uint64) catalog.ClientID { return catalog.ClientID(id) }),
 	}
 	if step := r.GetStep(); step > 0 && step <= math.MaxUint8 {
 		c.Step = znode.ImportStep(step)
@@ -86,13 +99,13 @@ func mirrorFrom(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
 	return c
 }
 
-func mirrorTo(c catalog.MirrorZnodes) *pb.MirrorZnodesRequest {
+func mirrorToProto(c catalog.MirrorZnodes) *pb.MirrorZnodesRequest {
 	return &pb.MirrorZnodesRequest{
 		Step: pb.ImportStep(c.Step), Token: c.Token, Source: c.Source, Zxid: int64(c.Zxid), Digest: c.Digest,
-		Sessions: each(c.Sessions, func(s znode.ImportedSession) *pb.ImportedSession {
+		Sessions: convertEach(c.Sessions, func(s znode.ImportedSession) *pb.ImportedSession {
 			return &pb.ImportedSession{SessionId: s.ID, TtlMs: s.TTL, PasswordHash: slices.Clone(s.PasswordHash)}
 		}),
-		Deletes: slices.Clone(c.Deletes), Znodes: each(c.Znodes, importedZnodeTo),
-		ClosedSessions: each(c.Closed, func(id catalog.ClientID) uint64 { return uint64(id) }),
+		Deletes: slices.Clone(c.Deletes), Znodes: convertEach(c.Znodes, importedZnodeToProto),
+		ClosedSessions: convertEach(c.Closed, func(id catalog.ClientID) uint64 { return uint64(id) }),
 	}
 }
