@@ -18,7 +18,7 @@ type accessFloor struct {
 	revision atomic.Pointer[catalog.Revision] // nil until the node has caught up
 }
 
-func (f *accessFloor) reached(st *state.State) bool {
+func (f *accessFloor) isReached(st *state.State) bool {
 	floor := f.revision.Load()
 	return floor != nil && st.Revision() >= *floor
 }
@@ -56,8 +56,8 @@ var errUndetermined = Reject(catalog.ErrUnavailable,
 	"this node cannot check permissions because it has not caught up with a leader since it started: "+
 		"use another node, or this node's certificate")
 
-// allowedUndetermined reports whether req may be served while the state is below the access floor.
-func allowedUndetermined(req any) bool {
+// isAllowedBelowFloor reports whether req may be served while the state is below the access floor.
+func isAllowedBelowFloor(req any) bool {
 	switch req.(type) {
 	case nil, *pb.StatusRequest, *pb.ActivityRequest:
 		return true

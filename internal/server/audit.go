@@ -33,7 +33,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	}
 
 	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
-	if !rejected && !c.operatorOnly && !audited(req) {
+	if !rejected && !c.operatorOnly && !isAudited(req) {
 		return
 	}
 
@@ -48,7 +48,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 			return
 		}
 	}
-	s.record(c.Name, c.Remote, c.Method, subjects(req), code.String())
+	s.writeAuditRecord(c.Name, c.Remote, c.Method, subjects(req), code.String())
 }
 
 // AuditZooKeeper writes an audit record for an action of a ZooKeeper client. The subject is a path, or
@@ -72,10 +72,10 @@ func (s *Server) AuditZooKeeper(principal, remote, action, subject string, code 
 	} else if subject != "" {
 		attrs = append(attrs, slog.String("subject", subject))
 	}
-	s.record(principal, remote, "zookeeper/"+action, attrs, code.String())
+	s.writeAuditRecord(principal, remote, "zookeeper/"+action, attrs, code.String())
 }
 
-func (s *Server) record(principal, remote, method string, subjects []slog.Attr, code string) {
+func (s *Server) writeAuditRecord(principal, remote, method string, subjects []slog.Attr, code string) {
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, "", 0)
 	r.AddAttrs(slog.String("node", s.id), slog.String("principal", principal), slog.String("remote", remote),
 		slog.String("method", method[:min(len(method), maxSubject)]))
@@ -94,8 +94,8 @@ func (s *Server) record(principal, remote, method string, subjects []slog.Attr, 
 	}
 }
 
-// audited reports whether a request, which may be nil, is for operators or can lose data.
-func audited(req any) bool {
+// isAudited reports whether a request, which may be nil, is for operators or can lose data.
+func isAudited(req any) bool {
 	if r, ok := req.(*pb.ElectLeadersRequest); ok {
 		return !drainsServer(r)
 	}

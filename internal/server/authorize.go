@@ -54,7 +54,7 @@ func (s *Server) permissions(st *state.State, c *Caller) (*catalog.Principal, er
 			"authentication required: present a token or a client certificate with a common name")
 	case s.isMember(c):
 		return allowAll, nil
-	case !s.floor.reached(st):
+	case !s.floor.isReached(st):
 		return undetermined, nil
 	case !st.AuthorizationEnabled():
 		return allowAll, nil
@@ -89,15 +89,15 @@ func hasToken(p *catalog.Principal, hash []byte) bool {
 // authorizeAt checks whether the caller may send req in state st, and returns the caller's
 // permissions in that state. If req is nil, it only authenticates the caller.
 func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Principal, error) {
-	var n requirement
+	var required requirement
 	if req != nil {
 		var ok bool
-		n, ok = requirements[reflect.TypeOf(req)]
+		required, ok = requirements[reflect.TypeOf(req)]
 		if !ok {
 			return nil, Reject(catalog.ErrAuthorization, "permission denied: no permission is defined for %T", req)
 		}
 	}
-	if n.role == unauthenticated {
+	if required.role == unauthenticated {
 		return denyAll, nil
 	}
 
@@ -117,15 +117,15 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	switch {
 	case err != nil:
 		return nil, err
-	case p == undetermined && !allowedUndetermined(req):
+	case p == undetermined && !isAllowedBelowFloor(req):
 		return nil, errUndetermined
 	case p.Allows(catalog.Operator, catalog.AllDatabases):
 		return p, s.checkSecurityEnabled(req)
-	case n.scope == nil:
+	case required.scope == nil:
 		return p, nil
 	}
 
-	if err := n.check(n.scope(st, c, req), c, p); err != nil {
+	if err := required.check(required.scope(st, c, req), c, p); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -134,8 +134,8 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 // check returns an error unless p, the principal of a caller that is not an operator, has the
 // required role in the given scope.
 func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
-	if sc.denied != nil {
-		return sc.denied
+	if sc.denial != nil {
+		return sc.denial
 	}
 
 	hasAnyPermission := len(p.Permissions) > 0
@@ -147,12 +147,12 @@ func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
 	switch {
 	case allowed:
 		return nil
-	case sc.hidden == nil:
-		return n.denied(c, sc.database)
+	case sc.notFound == nil:
+		return n.deny(c, sc.database)
 	case hasAnyPermission:
-		return &hiddenError{sc.hidden}
+		return &hiddenError{sc.notFound}
 	default: // naming the database would reveal that the object exists
-		return n.denied(c, "")
+		return n.deny(c, "")
 	}
 }
 
@@ -184,7 +184,7 @@ type hiddenError struct{ error }
 // Unwrap returns the error that the client receives.
 func (e *hiddenError) Unwrap() error { return e.error }
 
-func (n requirement) denied(c *Caller, database string) error {
+func (n requirement) deny(c *Caller, database string) error {
 	if len(c.Nodes) > 0 {
 		return Reject(catalog.ErrAuthorization,
 			"node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'",
@@ -227,8 +227,8 @@ func (s *Server) checkSecurityEnabled(req any) error {
 	return nil
 }
 
-// unconfirmed returns the error for a denial that this node could not confirm with the leader.
-func (s *Server) unconfirmed(denial error) error {
+// wrapUnconfirmed returns the error for a denial that this node could not confirm with the leader.
+func (s *Server) wrapUnconfirmed(denial error) error {
 	if errors.Is(denial, catalog.ErrUnavailable) {
 		return denial
 	}
@@ -267,7 +267,7 @@ func (s *Server) authorizeAtLatest(
 	latest, err := s.latestAccessState(ctx)
 	if err != nil {
 		if localDenial != nil {
-			return nil, s.unconfirmed(localDenial)
+			return nil, s.wrapUnconfirmed(localDenial)
 		}
 		return nil, err
 	}
@@ -309,7 +309,7 @@ func (s *Server) RequireOperator(ctx context.Context) error {
 	case perms == undetermined:
 		return errUndetermined
 	case !perms.Allows(catalog.Operator, catalog.AllDatabases):
-		err = requirement{role: catalog.Operator}.denied(&c.Caller, catalog.AllDatabases)
+		err = requirement{role: catalog.Operator}.deny(&c.Caller, catalog.AllDatabases)
 	}
 	c.operatorOnly = true
 	s.Audit(c, nil, err)

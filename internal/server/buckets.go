@@ -43,7 +43,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 		if t.Path < from.table || !perms.Allows(catalog.Reader, t.Database()) {
 			continue
 		}
-		start, err := from.within(t)
+		start, err := from.startIn(t)
 		if err != nil {
 			return err
 		}
@@ -157,8 +157,8 @@ func (p bucketPosition) String() string {
 	return p.table + "/" + p.partition + "/" + strconv.Itoa(p.bucket)
 }
 
-// within returns the position at which the list starts in table t.
-func (p bucketPosition) within(t *catalog.Table) (bucketPosition, error) {
+// startIn returns the position at which the list starts in table t.
+func (p bucketPosition) startIn(t *catalog.Table) (bucketPosition, error) {
 	switch {
 	case p.table != t.Path:
 		return bucketPosition{}, nil

@@ -61,8 +61,8 @@ func (c *chunker[R]) finish() error {
 	return c.err
 }
 
-// firstID parses the ID at which a list page starts. An empty string means 0.
-func firstID(from string, bits int) (int64, error) {
+// parseFirstID parses the ID at which a list page starts. An empty string means 0.
+func parseFirstID(from string, bits int) (int64, error) {
 	if from == "" {
 		return 0, nil
 	}

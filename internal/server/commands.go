@@ -52,8 +52,8 @@ type queuedCommand struct {
 // together as the next batch. Only unordered batches are in flight at the same time.
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
-	s    *Server
-	call *Call
+	server *Server
+	call   *Call
 	// client is the client ID in the first message. Only the receive method uses it.
 	client catalog.Opt[uint64]
 	// running holds the batches that have no response yet, oldest first.
@@ -74,7 +74,7 @@ type commandBatch struct {
 // Commands implements pb.ClusterServer.
 func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]) error {
 	ctx := stream.Context()
-	b := &commandStream{BidiStreamingServer: stream, s: s.Server, call: CallOf(ctx)}
+	b := &commandStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(ctx)}
 	in := receive(ctx, s.Server, queueBytes, b.receive)
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
@@ -120,7 +120,7 @@ func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedComman
 			if !open {
 				return in.end
 			}
-		case <-b.s.closing.Done():
+		case <-b.server.closing.Done():
 			return ClosingError()
 		}
 	}
@@ -161,10 +161,10 @@ func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
 	// Set the flag before authorizing, because a permission may be revoked before the batch is
 	// submitted.
 	b.call.writing.Store(true)
-	b.s.group.Go(func() {
+	b.server.group.Go(func() {
 		defer close(batch.done)
 		defer clear(list) // drop the references, because these commands will no longer be charged
-		batch.end = b.s.Recovering(b.call.Method, func() (end error) {
+		batch.end = b.server.Recovering(b.call.Method, func() (end error) {
 			batch.response, end = b.execute(ctx, list)
 			return end
 		})
@@ -262,7 +262,7 @@ func (b *commandStream) newSubmission(
 // responses can keep commands queued for minutes.
 func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
 	subs := make([]raftnode.Submission, 0, len(list))
-	st, stateErr := b.s.latestAccessState(ctx)
+	st, stateErr := b.server.latestAccessState(ctx)
 	for i := range list {
 		c := &list[i]
 		if c.err != nil {
@@ -273,16 +273,16 @@ func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg 
 			continue
 		}
 
-		c.err = b.s.authorizeItem(st, &b.call.Caller, c.req)
+		c.err = b.server.authorizeItem(st, &b.call.Caller, c.req)
 		if c.err == nil {
 			subs = append(subs, c.sub)
 		}
 	}
 
-	bounded, cancel := b.s.withRequestTimeout(ctx)
-	outcomes := b.s.node.SubmitAll(bounded, subs)
+	bounded, cancel := b.server.withRequestTimeout(ctx)
+	outcomes := b.server.node.SubmitAll(bounded, subs)
 	cancel()
-	b.s.metrics.commands.Add(float64(len(list)))
+	b.server.metrics.commands.Add(float64(len(list)))
 	return b.buildResponse(list, outcomes)
 }
 
@@ -300,7 +300,7 @@ func (b *commandStream) buildResponse(
 		if err == nil { // only submitted commands have an outcome
 			o := &outcomes[0]
 			outcomes = outcomes[1:]
-			if executed(o) {
+			if wasExecuted(o) {
 				result = &o.Result
 				highest = max(highest, o.Result.Revision)
 			} else {
@@ -308,7 +308,7 @@ func (b *commandStream) buildResponse(
 			}
 		}
 
-		err = b.s.clientError(err)
+		err = b.server.clientError(err)
 		// BUSY must not close the stream, because other callers share it.
 		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) {
 			end = err
@@ -318,19 +318,19 @@ func (b *commandStream) buildResponse(
 			if result != nil {
 				why = result.Err()
 			}
-			b.s.Audit(b.call, c.req, why)
+			b.server.Audit(b.call, c.req, why)
 		}
 		msg.Outcomes[i] = wire.OutcomeToProto(c.sequence, result, err)
 	}
 
-	msg.Header = b.s.headerAt(highest)
+	msg.Header = b.server.headerAt(highest)
 	return msg, end
 }
 
-// executed reports whether a command has a result, even if that result is a rejection.
+// wasExecuted reports whether a command has a result, even if that result is a rejection.
 // A command was not executed if its result has no revision, or if the command was rejected because
 // of its client record.
-func executed(o *raftnode.Outcome) bool {
+func wasExecuted(o *raftnode.Outcome) bool {
 	if o.Err == nil {
 		return true
 	}

@@ -19,7 +19,7 @@ import (
 // and the client then uses a stream. Direct calls are not charged to the request budget, because their
 // memory and goroutines belong to the application. Direct is safe for concurrent use.
 type Direct struct {
-	s *Server
+	server *Server
 	// These calls stand in for the streams. They have no Meter.
 	commands, reads Call
 	// Linearizable reads wait for the round in the next field, which has not started yet.
@@ -40,7 +40,7 @@ type directRound struct {
 // NewDirect returns a Direct. The caller must call Close.
 func (s *Server) NewDirect() *Direct {
 	ctx, stop := context.WithCancel(s.closing)
-	d := &Direct{s: s, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{})}
+	d := &Direct{server: s, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{})}
 	d.commands.Caller = s.LocalCaller()
 	d.commands.Method = pb.Cluster_Commands_FullMethodName
 	d.reads.Caller = s.LocalCaller()
@@ -68,7 +68,7 @@ func (s *Server) LocalCaller() Caller {
 // Command makes one attempt to execute a command. It returns nil if it declines the command. The caller
 // owns the outcome, and the node does not retain req.
 func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (out *pb.CommandOutcome) {
-	s := d.s
+	s := d.server
 	defer func() {
 		if p := recover(); p != nil {
 			err := s.Panicked("a direct command", p)
@@ -77,7 +77,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	}()
 
 	// An audit record must have the command's outcome, even if the caller has stopped waiting.
-	if s.isClosing() || audited(req) {
+	if s.isClosing() || isAudited(req) {
 		return nil
 	}
 
@@ -92,7 +92,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	s.metrics.commands.Inc()
 	var o raftnode.Outcome
 	o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd)
-	if executed(&o) {
+	if wasExecuted(&o) {
 		s.Audit(&d.commands, req, o.Err)
 		o.Err = nil
 	}
@@ -102,7 +102,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 // Query serves a member of pb.Read. It returns a nil outcome if it declines the read, which it does after
 // about two heartbeat timeouts at the latest. The caller owns the outcome, but must not modify the header.
 func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader, out *pb.ReadOutcome) {
-	s := d.s
+	s := d.server
 	defer func() {
 		if recover() != nil { // the stream reports the panic
 			out = nil
@@ -117,9 +117,9 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 
 	v := view{call: &d.reads}
 	if read.want.Level == wire.Linearizable {
-		v.State, h = d.latest(ctx)
+		v.State, h = d.readLatest(ctx)
 	} else {
-		v.State, h = d.current(ctx, read.want)
+		v.State, h = d.readLocal(ctx, read.want)
 	}
 	if v.State == nil {
 		return nil, nil
@@ -131,7 +131,7 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 	s.metrics.reads.Inc()
 	s.node.CountReads(1)
 	// The outcome refers to rows of the state.
-	out = s.outcome(v, req)
+	out = s.dispatchRead(v, req)
 	if kv := out.GetGet().GetKeyValue(); kv != nil {
 		kv.Value = bytes.Clone(kv.GetValue())
 		return h, out
@@ -139,29 +139,29 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 	return h, proto.CloneOf(out)
 }
 
-// current returns the node's state if it is recent enough for a read, and otherwise nil.
-func (d *Direct) current(ctx context.Context, want wire.Consistency) (*state.State, *pb.ResponseHeader) {
+// readLocal returns the node's state if it is recent enough for a read, and otherwise nil.
+func (d *Direct) readLocal(ctx context.Context, want wire.Consistency) (*state.State, *pb.ResponseHeader) {
 	var age *uint64
 	if want.Level == wire.Stale {
-		age = d.s.age(ctx, 0)
+		age = d.server.age(ctx, 0)
 	}
-	st, err := d.s.readState(ctx, raftnode.Stale)
+	st, err := d.server.readState(ctx, raftnode.Stale)
 	if err != nil {
 		return nil, nil
 	}
 
-	lagging := st.Revision() < want.Revision || d.s.node.Behind()
-	if lagging || d.s.checkAge(age, want.MaxAge) != nil {
+	lagging := st.Revision() < want.Revision || d.server.node.Behind()
+	if lagging || d.server.checkAge(age, want.MaxAge) != nil {
 		return nil, nil
 	}
 
-	h := d.s.header(st)
+	h := d.server.header(st)
 	h.AgeMs = age
 	return st, h
 }
 
-// latest returns the result of a round that starts after the call, or nil.
-func (d *Direct) latest(ctx context.Context) (*state.State, *pb.ResponseHeader) {
+// readLatest returns the result of a round that starts after the call, or nil.
+func (d *Direct) readLatest(ctx context.Context) (*state.State, *pb.ResponseHeader) {
 	r := d.next.Load()
 	readers := r.readers.Add(1)
 	if readers == 1 { // the first reader starts the round
@@ -183,7 +183,7 @@ func (d *Direct) latest(ctx context.Context) (*state.State, *pb.ResponseHeader) 
 // than the rest of the read.
 func (d *Direct) runRounds(ctx context.Context) {
 	defer close(d.done)
-	s := d.s
+	s := d.server
 	for {
 		select {
 		case <-d.wake:

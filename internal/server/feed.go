@@ -32,7 +32,7 @@ const progressPerTTL = 10
 // Feed implements pb.PlacementServer.
 func (s *service) Feed(r *pb.FeedRequest, out grpc.ServerStreamingServer[pb.FeedResponse]) error {
 	f := &feeder{
-		s: s.Server, feed: feed.New(catalog.ServerID(r.GetServerId())),
+		server: s.Server, feed: feed.New(catalog.ServerID(r.GetServerId())),
 		lease: catalog.Lease{
 			ID: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 		},
@@ -43,9 +43,9 @@ func (s *service) Feed(r *pb.FeedRequest, out grpc.ServerStreamingServer[pb.Feed
 // feeder serves one feed.
 type feeder struct {
 	sender
-	s     *Server
-	feed  *feed.Feed
-	lease catalog.Lease
+	server *Server
+	feed   *feed.Feed
+	lease  catalog.Lease
 	// snap, if set, is the state to send as an initial snapshot, before any events.
 	snap *state.State
 	// progressInterval is the time between position reports.
@@ -58,7 +58,7 @@ type feeder struct {
 // revision precedes the registration or is no longer in the history, the feed starts from a
 // snapshot.
 func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
-	v, err := f.s.readForStream(ctx, nil)
+	v, err := f.server.readForStream(ctx, nil)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 		}
 	}
 
-	f.snap, err = f.s.subscribeToState(ctx, f.subscribe)
+	f.snap, err = f.server.subscribeToState(ctx, f.subscribe)
 	return err
 }
 
@@ -90,7 +90,7 @@ func (f *feeder) subscribe(o watch.Options) error {
 	}
 	o.Before = true
 	o.BookmarkEvery = watch.DefaultBookmarkEvery
-	sub, err := f.s.node.Watch(o)
+	sub, err := f.server.node.Watch(o)
 	f.sub = sub
 	return err
 }
@@ -159,7 +159,7 @@ func (f *feeder) sendProgress(ctx context.Context) error {
 // sendBatch sends either a bookmark or an event. It includes only the changes that affect the
 // tablet server.
 func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
-	st, err := f.s.node.Read(ctx, raftnode.Stale)
+	st, err := f.server.node.Read(ctx, raftnode.Stale)
 	if err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (f *feeder) sendStep(st *state.State, step feed.Step) error {
 
 func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 	f.sent = step.Revision
-	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
+	msg := &pb.FeedResponse{Header: f.server.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {
 		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{
 			TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless,
@@ -241,9 +241,9 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
 		n := min(len(step.Activations), feedChunk)
 		past := min(len(step.Past), pastChunk)
-		msg.Activations = activations(step.Activations[:n])
+		msg.Activations = activationsToProto(step.Activations[:n])
 		step.Activations = step.Activations[n:]
-		msg.PastPartitions = pastPartitions(step.Past[:past])
+		msg.PastPartitions = pastPartitionsToProto(step.Past[:past])
 		step.Past = step.Past[past:]
 		msg.More = true
 		if err := f.send(msg); err != nil {
@@ -252,13 +252,13 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
 
-	msg.Activations = activations(step.Activations)
-	msg.PastPartitions = pastPartitions(step.Past)
+	msg.Activations = activationsToProto(step.Activations)
+	msg.PastPartitions = pastPartitionsToProto(step.Past)
 	msg.More = more
 	return f.send(msg)
 }
 
-func pastPartitions(list []catalog.PastPartition) []*pb.PastPartition {
+func pastPartitionsToProto(list []catalog.PastPartition) []*pb.PastPartition {
 	out := make([]*pb.PastPartition, len(list))
 	for i, p := range list {
 		out[i] = wire.PastPartitionToProto(p)
@@ -266,7 +266,7 @@ func pastPartitions(list []catalog.PastPartition) []*pb.PastPartition {
 	return out
 }
 
-func activations(list []feed.Activation) []*pb.Activation {
+func activationsToProto(list []feed.Activation) []*pb.Activation {
 	out := make([]*pb.Activation, len(list))
 	for i, a := range list {
 		out[i] = &pb.Activation{

@@ -25,15 +25,15 @@ var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", cata
 // Ready runs the same check as /readyz. The error is nil if the node can serve requests. Otherwise,
 // it gives the reason. The peers result is true if the node is only waiting for unreachable peers.
 func (s *Server) Ready(ctx context.Context) (peers bool, err error) {
-	err = s.ready(ctx)
+	err = s.checkReady(ctx)
 	return s.node.LacksMajority() && !s.certificateInvalid(), err
 }
 
 func (s *Server) certificateInvalid() bool { return s.node.TLS() != nil && !s.node.TLS().Valid() }
 
-// ready returns nil if the node can serve requests. Otherwise, it returns the reason. If
+// checkReady returns nil if the node can serve requests. Otherwise, it returns the reason. If
 // a health condition explains why the node is not ready, the reason includes that condition.
-func (s *Server) ready(ctx context.Context) error {
+func (s *Server) checkReady(ctx context.Context) error {
 	if s.isClosing() {
 		return fmt.Errorf("node %s is shutting down", s.id)
 	}
@@ -65,17 +65,17 @@ func (s *Server) ready(ctx context.Context) error {
 // empty service name and for every known service.
 type healthService struct {
 	healthpb.UnimplementedHealthServer
-	s *Server
+	server *Server
 }
 
-func known(service string) bool {
+func isKnownService(service string) bool {
 	return service == "" || slices.ContainsFunc(Services, func(d *grpc.ServiceDesc) bool {
 		return d.ServiceName == service
 	})
 }
 
-func (h *healthService) now(ctx context.Context) healthpb.HealthCheckResponse_ServingStatus {
-	if h.s.ready(ctx) != nil {
+func (h *healthService) checkStatus(ctx context.Context) healthpb.HealthCheckResponse_ServingStatus {
+	if h.server.checkReady(ctx) != nil {
 		return healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	return healthpb.HealthCheckResponse_SERVING
@@ -85,10 +85,10 @@ func (h *healthService) now(ctx context.Context) healthpb.HealthCheckResponse_Se
 func (h *healthService) Check(
 	ctx context.Context, r *healthpb.HealthCheckRequest,
 ) (*healthpb.HealthCheckResponse, error) {
-	if !known(r.GetService()) {
+	if !isKnownService(r.GetService()) {
 		return nil, status.Errorf(codes.NotFound, "unknown service %q", r.GetService())
 	}
-	return &healthpb.HealthCheckResponse{Status: h.now(ctx)}, nil
+	return &healthpb.HealthCheckResponse{Status: h.checkStatus(ctx)}, nil
 }
 
 // healthInterval is how often a health watch checks the node.
@@ -104,8 +104,8 @@ func (h *healthService) Watch(
 	last := healthpb.HealthCheckResponse_UNKNOWN
 	for {
 		cur := healthpb.HealthCheckResponse_SERVICE_UNKNOWN
-		if known(r.GetService()) {
-			cur = h.now(out.Context())
+		if isKnownService(r.GetService()) {
+			cur = h.checkStatus(out.Context())
 		}
 		if cur != last {
 			if err := out.Send(&healthpb.HealthCheckResponse{Status: cur}); err != nil {
@@ -118,7 +118,7 @@ func (h *healthService) Watch(
 		case <-t.C:
 		case <-out.Context().Done():
 			return out.Context().Err()
-		case <-h.s.closing.Done():
+		case <-h.server.closing.Done():
 			return ClosingError()
 		}
 	}

@@ -92,7 +92,7 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 
 // ListServers implements pb.PlacementServer.
 func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreamingServer[pb.ListServersResponse]) error {
-	from, err := firstID(r.GetFrom(), 32)
+	from, err := parseFirstID(r.GetFrom(), 32)
 	if err != nil {
 		return err
 	}

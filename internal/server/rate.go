@@ -44,13 +44,13 @@ func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
 
 // rateLimiter limits the number of events per second separately for each caller.
 type rateLimiter struct {
-	limit int
-	mu    sync.Mutex
-	of    map[string]*rate.Limiter // protected by mu
+	limit    int
+	mu       sync.Mutex
+	byCaller map[string]*rate.Limiter // protected by mu
 }
 
 func newRateLimiter(limit int) *rateLimiter {
-	return &rateLimiter{limit: limit, of: map[string]*rate.Limiter{}}
+	return &rateLimiter{limit: limit, byCaller: map[string]*rate.Limiter{}}
 }
 
 // allow records an event for the named caller and reports whether it is within the limit.
@@ -58,16 +58,16 @@ func (r *rateLimiter) allow(name string, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	l := r.of[name]
+	l := r.byCaller[name]
 	if l == nil {
-		if len(r.of) >= maxRates { // a limiter that has been idle for a second is equivalent to a new one
-			maps.DeleteFunc(r.of, func(_ string, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(l.Burst()) })
+		if len(r.byCaller) >= maxRates { // a limiter that has been idle for a second is equivalent to a new one
+			maps.DeleteFunc(r.byCaller, func(_ string, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(l.Burst()) })
 		}
-		if len(r.of) >= maxRates {
+		if len(r.byCaller) >= maxRates {
 			return false
 		}
 		l = rate.NewLimiter(rate.Limit(r.limit), r.limit)
-		r.of[name] = l
+		r.byCaller[name] = l
 	}
 	return l.AllowN(now, 1)
 }

@@ -16,12 +16,15 @@ func TestRateLimiter(t *testing.T) {
 		}
 	}
 
-	if r.allow("more", now) || len(r.of) != maxRates {
-		t.Errorf("the full limiter tracks %d callers; want maxRates callers, and any further caller rejected", len(r.of))
+	if r.allow("more", now) || len(r.byCaller) != maxRates {
+		t.Errorf(
+			"the full limiter tracks %d callers; want maxRates callers, and any further caller rejected",
+			len(r.byCaller),
+		)
 	}
 
 	now = now.Add(time.Second)
-	if !r.allow("more", now) || len(r.of) != 1 {
-		t.Errorf("the limiter tracks %d callers after a second, want only the new one", len(r.of))
+	if !r.allow("more", now) || len(r.byCaller) != 1 {
+		t.Errorf("the limiter tracks %d callers after a second, want only the new one", len(r.byCaller))
 	}
 }

@@ -41,7 +41,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		age = s.age(ctx, c.MaxAge)
 	}
 
-	st, err := s.readState(ctx, level(c))
+	st, err := s.readState(ctx, nodeConsistency(c))
 	if err != nil {
 		return view{}, err
 	}
@@ -135,7 +135,7 @@ func (s *Server) readForList(ctx context.Context, want *pb.Consistency) (view, e
 	return v, err
 }
 
-func level(c wire.Consistency) raftnode.Consistency {
+func nodeConsistency(c wire.Consistency) raftnode.Consistency {
 	var l raftnode.Consistency
 	switch c.Level {
 	case wire.AtLeast:

@@ -28,8 +28,8 @@ const (
 // readStream serves one Reads stream.
 type readStream struct {
 	grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]
-	s    *Server
-	call *Call
+	server *Server
+	call   *Call
 }
 
 // queuedRead is a read that was received on a stream. If the read was rejected, err is set.
@@ -44,7 +44,7 @@ type queuedRead struct {
 
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
-	r := &readStream{BidiStreamingServer: stream, s: s.Server, call: CallOf(stream.Context())}
+	r := &readStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(stream.Context())}
 	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
@@ -116,40 +116,40 @@ func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
 	return c, nil
 }
 
-// state returns the state that serves a batch. If any read is linearizable, the state includes
+// chooseState returns the state that serves a batch. If any read is linearizable, the state includes
 // everything that had been committed when the batch's last read arrived. Like Server.Authorize, it
 // checks with the leader before denying a stale read based on this node's local state.
-func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.State, error) {
+func (r *readStream) chooseState(ctx context.Context, batch []queuedRead) (*state.State, error) {
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
-		return r.s.readLatest(ctx)
+		return r.server.readLatest(ctx)
 	}
 
-	st, err := r.s.readState(ctx, raftnode.Stale)
+	st, err := r.server.readState(ctx, raftnode.Stale)
 	if err != nil || r.call.Name == "" {
 		return st, err
 	}
 
-	latest := sync.OnceValues(func() (*state.State, error) { return r.s.latestAccessState(ctx) })
+	latest := sync.OnceValues(func() (*state.State, error) { return r.server.latestAccessState(ctx) })
 	for i := range batch {
 		q := &batch[i]
 		if q.err != nil {
 			continue
 		}
-		_, denial := r.s.authorizeAt(st, &r.call.Caller, q.req)
+		_, denial := r.server.authorizeAt(st, &r.call.Caller, q.req)
 		if denial == nil {
 			continue
 		}
 
 		newest, err := latest()
 		if err != nil {
-			q.err = r.s.unconfirmed(denial)
+			q.err = r.server.wrapUnconfirmed(denial)
 			continue
 		}
 		return newest, nil // admitRead checks every read again in this state
 	}
 
 	// A failed attempt to reach the leader can take seconds, so st may be out of date by now.
-	return r.s.node.State(), nil
+	return r.server.node.State(), nil
 }
 
 // age returns the age to report for a batch, or nil if the batch has no stale read.
@@ -170,22 +170,22 @@ func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
 	if !stale {
 		return nil
 	}
-	return r.s.age(ctx, limit)
+	return r.server.age(ctx, limit)
 }
 
 // run serves a batch of reads from a single state. An error closes the stream.
 func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
-	r.s.metrics.reads.Add(float64(len(batch)))
-	r.s.metrics.rounds.Inc()
+	r.server.metrics.reads.Add(float64(len(batch)))
+	r.server.metrics.rounds.Inc()
 	age := r.age(ctx, batch)
-	st, err := r.state(ctx, batch)
+	st, err := r.chooseState(ctx, batch)
 	if err != nil {
-		return r.failBatch(batch, r.s.clientError(err))
+		return r.failBatch(batch, r.server.clientError(err))
 	}
 
-	r.s.node.CountReads(len(batch))
+	r.server.node.CountReads(len(batch))
 	v := view{State: st, call: r.call, ctx: ctx}
-	header := r.s.header(st)
+	header := r.server.header(st)
 	header.AgeMs = age
 	outs := make([]*pb.ReadOutcome, 0, len(batch))
 	size := 0
@@ -213,21 +213,21 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 // not cover the outcome, execute charges the call for more memory.
 func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
 	if read.err != nil {
-		return r.s.errorOutcome(read.err), outcomeOverhead
+		return r.server.errorOutcome(read.err), outcomeOverhead
 	}
-	if err := r.s.admitRead(v, ageMs, read); err != nil {
-		return r.s.errorOutcome(err), outcomeOverhead
+	if err := r.server.admitRead(v, ageMs, read); err != nil {
+		return r.server.errorOutcome(err), outcomeOverhead
 	}
 
 	chargedBefore := r.call.responseBytes
-	out := r.s.outcome(v, read.req)
+	out := r.server.dispatchRead(v, read.req)
 	chargedByHandler := r.call.responseBytes - chargedBefore
 
 	size := outcomeSize(out)
 	uncharged := ObjectFactor*int64(size) - chargedByHandler
 	if size > ItemBytes/2 && uncharged > 0 {
 		if err := r.call.ChargeResponse(uncharged); err != nil {
-			return r.s.errorOutcome(err), outcomeOverhead
+			return r.server.errorOutcome(err), outcomeOverhead
 		}
 	}
 	return out, size
@@ -247,8 +247,8 @@ func (s *Server) admitRead(v view, ageMs *uint64, read *queuedRead) error {
 
 // failBatch fails every read in a batch with err, and returns err to close the stream.
 func (r *readStream) failBatch(batch []queuedRead, err error) error {
-	out := r.s.errorOutcome(err)
-	msg := &pb.ReadsResponse{Header: r.s.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
+	out := r.server.errorOutcome(err)
+	msg := &pb.ReadsResponse{Header: r.server.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
 	for i := range msg.Outcomes {
 		msg.Outcomes[i] = out
 	}
@@ -266,8 +266,8 @@ func outcomeSize(o *pb.ReadOutcome) int {
 	return proto.Size(o)
 }
 
-// outcome dispatches one read to its handler.
-func (s *Server) outcome(v view, req wire.Read) *pb.ReadOutcome {
+// dispatchRead dispatches one read to its handler.
+func (s *Server) dispatchRead(v view, req wire.Read) *pb.ReadOutcome {
 	out := &pb.ReadOutcome{}
 	var err error
 	switch q := req.(type) {

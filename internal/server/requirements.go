@@ -132,12 +132,12 @@ type scope struct {
 	// database is a database name or catalog.AllDatabases. If it is empty, any permission is
 	// sufficient, and the response is filtered to what the caller may see.
 	database string
-	// hidden is an optional not-found error. If it is set, it is returned in place of a
+	// notFound is an optional not-found error. If it is set, it is returned in place of a
 	// permission error, which would reveal that an object exists.
-	hidden error
-	// denied is an optional error. If it is set, it is returned to any caller that is not
+	notFound error
+	// denial is an optional error. If it is set, it is returned to any caller that is not
 	// an operator.
-	denied error
+	denial error
 }
 
 func allDatabases(*state.State, *Caller, any) scope { return scope{database: catalog.AllDatabases} }
@@ -149,7 +149,7 @@ func anyDatabase(*state.State, *Caller, any) scope { return scope{} }
 func importScope(_ *state.State, c *Caller, req any) scope {
 	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
 		if proto.Size(d.GetLimits()) > 0 {
-			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+			return scope{denial: requirement{role: catalog.Operator}.deny(c, catalog.AllDatabases)}
 		}
 	}
 	return scope{database: catalog.AllDatabases}
@@ -195,7 +195,7 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 	}
 
 	if t, ok := st.TableByID(catalog.TableID(r.GetTableId())); ok && !t.Dropped {
-		return scope{database: t.Database(), hidden: tableNotFound(r.GetTableId())}
+		return scope{database: t.Database(), notFound: tableNotFound(r.GetTableId())}
 	}
 	return scope{}
 }
@@ -232,7 +232,7 @@ func selectsOnlyKeys(f *pb.WatchFilter) bool {
 func clientScope(st *state.State, c *Caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.Name {
-		return scope{denied: catalog.SessionExpired(id)}
+		return scope{denial: catalog.SessionExpired(id)}
 	}
 	return scope{}
 }
@@ -240,7 +240,7 @@ func clientScope(st *state.State, c *Caller, req any) scope {
 // unregisterScope lets only an operator close a ZooKeeper session.
 func unregisterScope(st *state.State, c *Caller, req any) scope {
 	if req.(*pb.UnregisterClientRequest).GetZookeeper() {
-		return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+		return scope{denial: requirement{role: catalog.Operator}.deny(c, catalog.AllDatabases)}
 	}
 	return anyDatabase(st, c, req)
 }
@@ -261,7 +261,7 @@ func serverScope(st *state.State, c *Caller, req any) scope {
 		}
 	case *pb.ElectLeadersRequest: // a server may hand over its own bucket leaderships when it shuts down
 		if !drainsServer(r) {
-			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+			return scope{denial: requirement{role: catalog.Operator}.deny(c, catalog.AllDatabases)}
 		}
 		ids = append(ids, r.GetServerId())
 	default:
@@ -271,7 +271,7 @@ func serverScope(st *state.State, c *Caller, req any) scope {
 	for _, id := range ids {
 		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.Name {
 			return scope{
-				denied: Reject(catalog.ErrAuthorization,
+				denial: Reject(catalog.ErrAuthorization,
 					"permission denied: tablet server %d was not registered by %s; only its owner or an operator can change it", id,
 					c.Name),
 			}

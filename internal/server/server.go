@@ -83,7 +83,7 @@ func (s *Server) Register(register func(*grpc.ServiceDesc, any)) {
 	for _, d := range Services {
 		register(d, &service{Server: s})
 	}
-	register(&healthpb.Health_ServiceDesc, &healthService{s: s})
+	register(&healthpb.Health_ServiceDesc, &healthService{server: s})
 }
 
 // Unary authorizes a unary call and passes it to its handler, with a timeout. It executes writes

@@ -23,7 +23,7 @@ const maxClaimValueBytes = 256
 func (s *service) ListSessions(
 	r *pb.ListSessionsRequest, out grpc.ServerStreamingServer[pb.ListSessionsResponse],
 ) error {
-	first, err := firstID(r.GetFrom(), 64)
+	first, err := parseFirstID(r.GetFrom(), 64)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (s *service) ListSessions(
 			session.Zookeeper = zooKeeperSession(v.State, c, cmp.Or(path, "/"))
 		} else if path == "" {
 			session.Keys = v.SessionKeys(c.ID)
-			session.Claims = claims(v.State, session.GetKeys(), holders)
+			session.Claims = listClaims(v.State, session.GetKeys(), holders)
 		}
 
 		empty := len(session.GetKeys()) == 0 && session.GetZookeeper().GetEphemeralCount() == 0
@@ -120,7 +120,7 @@ func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
 	}
 }
 
-func claims(st *state.State, keys []string, holders map[claimQueue]*catalog.KeyValue) (out []*pb.Claim) {
+func listClaims(st *state.State, keys []string, holders map[claimQueue]*catalog.KeyValue) (out []*pb.Claim) {
 	for _, key := range keys {
 		if q, ok := queueOf(key); ok {
 			row, _ := st.KeyValue(key)

@@ -97,7 +97,7 @@ func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
-	st, err := s.node.Snapshot(ctx, level(want), f)
+	st, err := s.node.Snapshot(ctx, nodeConsistency(want), f)
 	return st, wrapFileError(err)
 }
 

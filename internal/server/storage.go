@@ -11,9 +11,14 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// table reads the state at the given consistency level. It returns that state and the
+// readTable reads the state at the given consistency level. It returns that state and the
 // requested table.
-func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id *uint64) (view, *catalog.Table, error) {
+func (s *service) readTable(
+	ctx context.Context,
+	c *pb.Consistency,
+	path string,
+	id *uint64,
+) (view, *catalog.Table, error) {
 	if err := checkTable(path, id); err != nil {
 		return view{}, nil, err
 	}
@@ -29,7 +34,7 @@ func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id 
 func (s *service) ListSnapshots(
 	r *pb.ListSnapshotsRequest, out grpc.ServerStreamingServer[pb.ListSnapshotsResponse],
 ) error {
-	v, t, err := s.table(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
+	v, t, err := s.readTable(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
 	if err != nil {
 		return err
 	}
@@ -72,12 +77,12 @@ func (s *service) ListSnapshots(
 func (s *service) GetLakeSnapshot(
 	r *pb.GetLakeSnapshotRequest, out grpc.ServerStreamingServer[pb.GetLakeSnapshotResponse],
 ) error {
-	from, err := firstID(r.GetFrom(), 64)
+	from, err := parseFirstID(r.GetFrom(), 64)
 	if err != nil {
 		return err
 	}
 
-	v, t, err := s.table(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
+	v, t, err := s.readTable(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
 	if err != nil {
 		return err
 	}

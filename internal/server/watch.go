@@ -24,7 +24,7 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	}
 	c := CallOf(out.Context())
 	w := &watcher{
-		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
+		server: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
 		pacer: watchPacer{Meter: c.Meter, ctx: out.Context()}, heartbeats: c.HTTP,
 	}
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
@@ -33,8 +33,8 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 // watcher serves one watch stream.
 type watcher struct {
 	sender
-	s     *Server
-	pacer watchPacer
+	server *Server
+	pacer  watchPacer
 
 	requested watchFilter // the client's filter
 	filter    watchFilter // the client's filter, restricted to what the caller may see
@@ -73,7 +73,7 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 	if r.FromRevision != nil {
 		// A node that has just started may have no state yet, and so may not know its incarnation.
 		anyState := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1}
-		if _, err := w.s.readForStream(ctx, anyState); err != nil {
+		if _, err := w.server.readForStream(ctx, anyState); err != nil {
 			return err
 		}
 
@@ -89,7 +89,7 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 		}
 	}
 
-	st, err := w.s.subscribeToState(ctx, w.subscribe)
+	st, err := w.server.subscribeToState(ctx, w.subscribe)
 	if r.GetSnapshot() {
 		w.snap = st
 	}
@@ -113,7 +113,7 @@ func (w *watcher) subscribe(o watch.Options) error {
 		o.BookmarkEvery = 1 // report the end revision as soon as it is reached
 	}
 
-	sub, err := w.s.node.Watch(o)
+	sub, err := w.server.node.Watch(o)
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (w *watcher) sendHello() error {
 	h := w.sub.Hello()
 	inc := h.Incarnation
 	if inc.IsZero() { // the watch starts from a state whose incarnation is not published yet
-		inc = w.s.node.State().Incarnation()
+		inc = w.server.node.State().Incarnation()
 	}
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
 		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)),
@@ -206,7 +206,7 @@ func (w *watcher) sendBatch(b watch.Batch) error {
 		}
 		if sent {
 			w.reported = b.Revision
-			w.s.metrics.events.Inc()
+			w.server.metrics.events.Inc()
 			return nil
 		}
 	}
@@ -238,7 +238,7 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 	// The history caches one encoding for all watches: the whole event, without previous versions.
 	shareable := b.Entry != nil && ev == b.Event && !w.before
 	if shareable {
-		block := b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) })
+		block := b.Entry.Encoded(func() []byte { return w.server.encodeEvent(ev) })
 		err := w.addBlock(ev, block, false)
 		return true, err
 	}
@@ -247,7 +247,7 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 		return false, err
 	}
 
-	for block := range w.s.fragments(ev, w.before) {
+	for block := range w.server.fragments(ev, w.before) {
 		if err := w.addBlock(ev, block, true); err != nil {
 			return false, err
 		}

@@ -46,7 +46,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 	if f.prefix == "" {
 		return f, nil
 	}
-	if f.scoped() || !f.includesKind(catalog.ObjectKeyValue) {
+	if f.isScoped() || !f.includesKind(catalog.ObjectKeyValue) {
 		return watchFilter{}, Reject(catalog.ErrInvalidArgument,
 			"filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
@@ -58,7 +58,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 // restrict limits a watch to the databases that the caller may read. It has no effect if the watch
 // already specifies a database or table.
 func (f *watchFilter) restrict(p *catalog.Principal) error {
-	if f.scoped() || p.Allows(catalog.Reader, catalog.AllDatabases) {
+	if f.isScoped() || p.Allows(catalog.Reader, catalog.AllDatabases) {
 		return nil
 	}
 	for _, r := range p.Permissions {
@@ -66,13 +66,13 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 			f.history.Databases = append(f.history.Databases, r.Database)
 		}
 	}
-	if !f.scoped() { // an empty filter would match everything
+	if !f.isScoped() { // an empty filter would match everything
 		return Reject(catalog.ErrAuthorization, "permission denied: %s has no read access to any database", p.Name)
 	}
 	return nil
 }
 
-func (f *watchFilter) scoped() bool { return len(f.history.Databases)+len(f.history.Tables) > 0 }
+func (f *watchFilter) isScoped() bool { return len(f.history.Databases)+len(f.history.Tables) > 0 }
 
 func (f *watchFilter) includesKind(kind catalog.ObjectKind) bool {
 	return len(f.history.Kinds) == 0 || slices.Contains(f.history.Kinds, kind)
@@ -109,7 +109,7 @@ func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	if kv, ok := o.(*catalog.KeyValue); ok && !strings.HasPrefix(kv.Key, f.prefix) {
 		return false
 	}
-	if !f.scoped() {
+	if !f.isScoped() {
 		return true
 	}
 

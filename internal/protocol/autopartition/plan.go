@@ -65,7 +65,7 @@ func (s *Strategy) planDrops(st State, t *catalog.Table, earliest string, out *S
 		if s.KeyIndex == 0 && p.Name >= earliest {
 			break
 		}
-		if !s.before(s.valueOf(p), earliest) {
+		if !s.isBefore(s.valueOf(p), earliest) {
 			continue
 		}
 		if len(out.Drop) == maxSteps {

@@ -146,11 +146,11 @@ func (s *Strategy) Earliest(wall catalog.Millis) (string, bool) {
 // false if value does not parse.
 func (s *Strategy) IsPast(value string, wall catalog.Millis) bool {
 	current, ok := s.Value(wall, 0)
-	return ok && s.before(value, current)
+	return ok && s.isBefore(value, current)
 }
 
-// before reports whether value matches the time format and sorts before the given bound.
-func (s *Strategy) before(value, bound string) bool {
+// isBefore reports whether value matches the time format and sorts before the given bound.
+func (s *Strategy) isBefore(value, bound string) bool {
 	if value >= bound {
 		return false
 	}

@@ -45,7 +45,7 @@ var regions sync.Map
 
 // loadZone looks up a time zone by any ID that Java accepts. The lookup is case-sensitive.
 func loadZone(name string) (*time.Location, bool) {
-	if loc, ok := offsetZone(name); ok {
+	if loc, ok := parseOffsetZone(name); ok {
 		return loc, true
 	}
 	if s, ok := fixedZones[name]; ok {
@@ -80,8 +80,8 @@ func isRegion(name string) bool {
 	return !strings.HasPrefix(name, "posix/") && !strings.HasPrefix(name, "right/")
 }
 
-// offsetZone parses a zone of the form GMT±h[h][[:]mm], with hours up to 23 and minutes up to 59.
-func offsetZone(name string) (*time.Location, bool) {
+// parseOffsetZone parses a zone of the form GMT±h[h][[:]mm], with hours up to 23 and minutes up to 59.
+func parseOffsetZone(name string) (*time.Location, bool) {
 	rest, ok := strings.CutPrefix(name, "GMT")
 	if !ok || rest == "" {
 		return nil, false
@@ -103,14 +103,14 @@ func offsetZone(name string) (*time.Location, bool) {
 		hours = hours[:n-2]
 	}
 
-	h, ok := number(hours, 1, 2, 23)
+	h, ok := parseNumber(hours, 1, 2, 23)
 	if !ok {
 		return nil, false
 	}
 
 	m := 0
 	if colon || minutes != "" {
-		m, ok = number(minutes, 2, 2, 59)
+		m, ok = parseNumber(minutes, 2, 2, 59)
 		if !ok {
 			return nil, false
 		}
@@ -118,9 +118,9 @@ func offsetZone(name string) (*time.Location, bool) {
 	return time.FixedZone(name, sign*(h*3600+m*60)), true
 }
 
-// number parses s as an unsigned decimal number. It returns false if the digit count is outside the
+// parseNumber parses s as an unsigned decimal number. It returns false if the digit count is outside the
 // range [least, most], or if the value exceeds the top argument.
-func number(s string, least, most, top int) (int, bool) {
+func parseNumber(s string, least, most, top int) (int, bool) {
 	if len(s) < least || len(s) > most {
 		return 0, false
 	}

@@ -192,7 +192,7 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 		switch after := c.After.(type) {
 		case *catalog.Table:
 			before, _ := c.Before.(*catalog.Table)
-			f.tableChange(&step, before, after)
+			f.addTableChange(&step, before, after)
 		case *catalog.Partition:
 			before, _ := c.Before.(*catalog.Partition)
 			if !f.hostsPartition(after) && !f.hostsPartition(before) {
@@ -203,17 +203,17 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 				t, ok = st.TableByID(after.Table)
 			}
 			if ok { // a missing table was dropped after this event, and its drop record will follow
-				f.partitionChange(&step, st, t, before, after)
+				f.addPartitionChange(&step, st, t, before, after)
 			}
 		case *catalog.DroppedObject:
 			before, _ := c.Before.(*catalog.DroppedObject)
-			f.dropChange(&step, st, before, after)
+			f.addDropChange(&step, st, before, after)
 		}
 	}
 	return step, !step.Empty()
 }
 
-func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
+func (f *Feed) addTableChange(step *Step, before, after *catalog.Table) {
 	if after.Dropped { // the drop record lists the servers that must delete replicas
 		return
 	}
@@ -227,9 +227,9 @@ func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
 	f.addObject(step, after, nil, old, after.Placement)
 }
 
-// partitionChange adds a partition change to the step. When the server gets its first replica of
-// the historical partition, partitionChange also adds all dropped partitions of the table.
-func (f *Feed) partitionChange(step *Step, st State, t *catalog.Table, before, after *catalog.Partition) {
+// addPartitionChange adds a partition change to the step. When the server gets its first replica of
+// the historical partition, it also adds all dropped partitions of the table.
+func (f *Feed) addPartitionChange(step *Step, st State, t *catalog.Table, before, after *catalog.Partition) {
 	var old *catalog.Placement
 	if before != nil {
 		old = before.Placement
@@ -240,8 +240,8 @@ func (f *Feed) partitionChange(step *Step, st State, t *catalog.Table, before, a
 	}
 }
 
-func (f *Feed) dropChange(step *Step, st State, before, after *catalog.DroppedObject) {
-	if !f.deletes(before) {
+func (f *Feed) addDropChange(step *Step, st State, before, after *catalog.DroppedObject) {
+	if !f.mustDelete(before) {
 		f.addDeletion(step, after)
 	}
 
@@ -295,14 +295,14 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 
 	for b := range max(before.Len(), after.Len()) {
 		ref.Bucket = catalog.BucketID(b)
-		old := f.at(before, b)
-		now := f.at(after, b)
+		old := f.hostedBucket(before, b)
+		now := f.hostedBucket(after, b)
 		switch {
 		case now == nil:
 			if old != nil {
 				step.Removed = append(step.Removed, ref)
 			}
-		case old == nil || changed(old, now):
+		case old == nil || hasChanged(old, now):
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
@@ -312,26 +312,26 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 }
 
 func (f *Feed) addDeletion(step *Step, d *catalog.DroppedObject) {
-	if f.deletes(d) {
+	if f.mustDelete(d) {
 		step.Deletions = append(step.Deletions, Deletion{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 	}
 }
 
-// deletes reports whether the server must delete replicas of the dropped object.
-func (f *Feed) deletes(d *catalog.DroppedObject) bool {
+// mustDelete reports whether the server must delete replicas of the dropped object.
+func (f *Feed) mustDelete(d *catalog.DroppedObject) bool {
 	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 
-// at returns bucket b of the placement, or nil if the server has no replica of that
+// hostedBucket returns bucket b of the placement, or nil if the server has no replica of that
 // bucket.
-func (f *Feed) at(p *catalog.Placement, b int) *catalog.Bucket {
+func (f *Feed) hostedBucket(p *catalog.Placement, b int) *catalog.Bucket {
 	if b >= p.Len() || !p.Hosts(b, f.server) {
 		return nil
 	}
 	return new(p.Bucket(b))
 }
 
-func changed(a, b *catalog.Bucket) bool {
+func hasChanged(a, b *catalog.Bucket) bool {
 	return a.LeaderEpoch != b.LeaderEpoch || a.BucketEpoch != b.BucketEpoch || a.Ready != b.Ready ||
 		!slices.Equal(a.Replicas, b.Replicas)
 }

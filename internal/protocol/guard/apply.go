@@ -106,10 +106,10 @@ func (s *guardState) remove(bucket routing.TableBucket, rev catalog.Revision) {
 	}
 
 	b := &p.buckets[bucket.Bucket]
-	b.here = false
+	b.hosted = false
 	b.leading = false
 	b.isr = nil
-	b.removed = max(rev, 1)
+	b.removedAt = max(rev, 1)
 }
 
 // activate applies an activation. The "before" map contains the partitions that were known before
@@ -149,7 +149,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	p.path = cmp.Or(a.Table, p.path)
 	p.name = cmp.Or(a.Partition, p.name)
 	*b = guardBucket{
-		here: true, leading: a.Leading, activated: true, leaderEpoch: a.LeaderEpoch, bucketEpoch: a.BucketEpoch, isr: a.ISR,
+		hosted: true, leading: a.Leading, activated: true, leaderEpoch: a.LeaderEpoch, bucketEpoch: a.BucketEpoch, isr: a.ISR,
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func (b *guardBucket) supersedes(a *Activation, rev catalog.Revision) bool {
 		return a.BucketEpoch < b.bucketEpoch
 	}
 	// The epochs are unchanged, so only the revision can order the activation and a removal.
-	return !b.here && rev <= b.removed
+	return !b.hosted && rev <= b.removedAt
 }
 
 func (s *guardState) isPartitionDropped(id catalog.PartitionID) bool {
@@ -184,13 +184,13 @@ func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.Table
 		return
 	}
 
-	now := make(map[catalog.TableID]bool, len(tables))
+	dropped := make(map[catalog.TableID]bool, len(tables))
 	for _, id := range tables {
 		delete(s.tables, id)
 		s.droppedTables.add(id)
-		now[id] = true
+		dropped[id] = true
 	}
 
-	maps.DeleteFunc(s.partitions, func(k guardKey, _ *guardPartition) bool { return now[k.table] })
-	maps.DeleteFunc(s.past, func(k pastKey, _ int32) bool { return now[k.table] })
+	maps.DeleteFunc(s.partitions, func(k guardKey, _ *guardPartition) bool { return dropped[k.table] })
+	maps.DeleteFunc(s.past, func(k pastKey, _ int32) bool { return dropped[k.table] })
 }

@@ -26,45 +26,45 @@ func (g *Guard) Check(r routing.Request) catalog.Code {
 // guardCursor caches the most recently checked partition, because the buckets of a request usually
 // belong to the same partition.
 type guardCursor struct {
-	key         guardKey
-	found       *guardPartition
-	uncounted   bool // set if the table's layout epoch is 0, so that requests need no bucket count
-	keyless     bool // set if the table has no bucket key, so that any bucket count is accepted
-	initialized bool
+	key           guardKey
+	partition     *guardPartition
+	countOptional bool // set if the table's layout epoch is 0, so that requests need no bucket count
+	keyless       bool // set if the table has no bucket key, so that any bucket count is accepted
+	initialized   bool
 }
 
 func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 	if k := keyOf(r.Bucket); !c.initialized || c.key != k {
 		if !c.initialized || c.key.table != k.table {
 			t, known := s.tables[k.table]
-			c.uncounted = known && t.epoch == 0
+			c.countOptional = known && t.epoch == 0
 			c.keyless = t.keyless
 		}
 		c.key = k
-		c.found = s.partitions[k]
+		c.partition = s.partitions[k]
 		c.initialized = true
 	}
 
-	p := c.found
+	p := c.partition
 	if p == nil {
-		return s.absent(c.key)
+		return s.explainAbsence(c.key)
 	}
 	if uint(r.Bucket.Bucket) >= uint(len(p.buckets)) {
 		return catalog.ErrUnknownTableOrBucket
 	}
 
 	switch b := &p.buckets[r.Bucket.Bucket]; {
-	case !b.here:
+	case !b.hosted:
 		return catalog.ErrUnknownTableOrBucket
 	case !b.leading:
 		return catalog.ErrNotLeaderOrFollower
-	case r.Count == p.count, r.Count == 0 && c.uncounted, c.keyless:
+	case r.Count == p.count, r.Count == 0 && c.countOptional, c.keyless:
 		return catalog.Done
 	}
 	return catalog.ErrStaleMetadata
 }
 
-func (s *guardState) absent(k guardKey) catalog.Code {
+func (s *guardState) explainAbsence(k guardKey) catalog.Code {
 	switch {
 	case s.droppedTables.has(k.table):
 		return catalog.ErrTableNotExist
@@ -135,14 +135,14 @@ func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) cata
 
 	known := g.past[pastKey{table: r.Bucket.Table, name: past.Partition}]
 	inRange := past.Bucket >= 0 && past.Bucket < past.Count
-	mapsToThisBucket := past.Bucket%c.found.count == r.Bucket.Bucket
+	mapsToThisBucket := past.Bucket%c.partition.count == r.Bucket.Bucket
 	wrongCount := known != 0 && known != past.Count
 	switch {
-	case past.Count == 0 && c.uncounted:
+	case past.Count == 0 && c.countOptional:
 		return catalog.Done
 	case !inRange || !mapsToThisBucket || wrongCount:
 		return catalog.ErrStaleMetadata
-	case known == 0 && !c.uncounted:
+	case known == 0 && !c.countOptional:
 		return catalog.ErrUnknownTableOrBucket
 	}
 	return catalog.Done

@@ -138,12 +138,12 @@ type guardPartition struct {
 }
 
 type guardBucket struct {
-	here        bool // this server has a replica
+	hosted      bool // this server has a replica
 	leading     bool // this server is the leader
 	activated   bool // the bucket was activated at least once, so the epochs are valid
 	leaderEpoch catalog.LeaderEpoch
 	bucketEpoch catalog.BucketEpoch
-	removed     catalog.Revision // when the replica was last removed from this server
+	removedAt   catalog.Revision // when the replica was last removed from this server
 	isr         []catalog.ServerID
 }
 
@@ -167,7 +167,7 @@ func (g *Guard) Replica(b routing.TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p := g.partitions[keyOf(b)]
-	if p == nil || b.Bucket < 0 || b.Bucket >= p.count || !p.buckets[b.Bucket].here {
+	if p == nil || b.Bucket < 0 || b.Bucket >= p.count || !p.buckets[b.Bucket].hosted {
 		return Activation{}, false
 	}
 	s := &p.buckets[b.Bucket]

@@ -25,10 +25,10 @@ type callKey struct{}
 
 func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
 
-// authenticated is HTTP middleware. It authenticates and admits a request, and stores
+// authenticate is HTTP middleware. It authenticates and admits a request, and stores
 // the resulting call in the request context. If TLS is on, it rejects requests that have neither a
 // certificate nor a token. It also rejects requests that exceed the memory budget.
-func (g *gateway) authenticated(h http.Handler) http.Handler {
+func (g *gateway) authenticate(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := g.api.NewHTTPCall(r)
 		if err := g.handlers.Authorize(r.Context(), &c.Call, nil); err != nil {

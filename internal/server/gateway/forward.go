@@ -108,8 +108,8 @@ func gatewayContext(ctx context.Context, method string) (context.Context, error)
 	return c.ForwardCaller(ctx, c.request), nil
 }
 
-// unary is the interceptor for forwarded unary calls.
-func (g *gateway) unary(
+// interceptUnary is the interceptor for forwarded unary calls.
+func (g *gateway) interceptUnary(
 	ctx context.Context, method string, req, reply any, c *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption,
 ) error {
@@ -128,8 +128,8 @@ func (g *gateway) unary(
 // chargedStream is a gateway stream that charges received messages to its HTTP call.
 type chargedStream struct {
 	grpc.ClientStream
-	g *gateway
-	c *call
+	gateway *gateway
+	call    *call
 	// If joined is true, the messages are merged into one page. If it is false, each message is
 	// written to the HTTP client before the next one is received.
 	joined bool
@@ -145,18 +145,18 @@ func (s *chargedStream) SendMsg(req any) error {
 // RecvMsg implements grpc.ClientStream.
 func (s *chargedStream) RecvMsg(into any) error {
 	if !s.joined {
-		s.c.ReleaseResponse()
+		s.call.ReleaseResponse()
 	}
 	var raw rpc.Undecoded
 	if err := s.ClientStream.RecvMsg(&raw); err != nil {
 		return err
 	}
-	err := s.c.DecodeResponse(s.req, raw, into)
-	return s.g.handlers.StatusError(err)
+	err := s.call.DecodeResponse(s.req, raw, into)
+	return s.gateway.handlers.StatusError(err)
 }
 
-// stream is the interceptor for forwarded streams.
-func (g *gateway) stream(
+// interceptStream is the interceptor for forwarded streams.
+func (g *gateway) interceptStream(
 	ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer,
 	opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
@@ -175,7 +175,7 @@ func (g *gateway) stream(
 		return nil, err
 	}
 
-	charged := &chargedStream{ClientStream: stream, g: g, c: call}
+	charged := &chargedStream{ClientStream: stream, gateway: g, call: call}
 	if call.acceptsNDJSON() {
 		return charged, nil
 	}

@@ -61,7 +61,7 @@ type gateway struct {
 // not concurrently with Close.
 func (f *Front) Open(s *rpc.Server, cfg Config) error {
 	g := &gateway{cfg: cfg, api: s, handlers: s.Handlers(), node: s.Handlers().Node()}
-	conn, err := s.DialGateway(grpc.WithUnaryInterceptor(g.unary), grpc.WithStreamInterceptor(g.stream))
+	conn, err := s.DialGateway(grpc.WithUnaryInterceptor(g.interceptUnary), grpc.WithStreamInterceptor(g.interceptStream))
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = w.Write(openAPI) // the peer has disconnected
 		}),
-		"/readyz": readyHandler(g.ready, g.node.FailureTolerance),
+		"/readyz": readyHandler(g.checkReady, g.node.FailureTolerance),
 	})
 
 	for path, h := range public {
@@ -131,7 +131,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 
 	// A request passes through these handlers from the last to the first.
 	private := readOnly(own, g.apiHandler(mux))
-	private = g.authenticated(private)
+	private = g.authenticate(private)
 	private = g.rejectCrossSite(private)
 	return readOnly(public, private)
 }
@@ -214,7 +214,7 @@ const drainBytes = 16 * bodyBytes
 // processed. It charges the call for the memory needed to hold and decode the body.
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	c := callOf(r.Context())
-	body, err := io.ReadAll(&chargedReader{Reader: io.LimitReader(r.Body, bodyBytes+1), c: c})
+	body, err := io.ReadAll(&chargedReader{Reader: io.LimitReader(r.Body, bodyBytes+1), call: c})
 	if err == nil && len(body) > bodyBytes {
 		err = &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: bodyBytes,
@@ -254,14 +254,14 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 // io.ReadAll's buffer.
 type chargedReader struct {
 	io.Reader
-	c *call
+	call *call
 }
 
 // Read implements io.Reader.
 func (r *chargedReader) Read(p []byte) (int, error) {
 	n, err := r.Reader.Read(p)
 	if n > 0 {
-		if err := r.c.Charge(2 * int64(n)); err != nil {
+		if err := r.call.Charge(2 * int64(n)); err != nil {
 			return 0, err
 		}
 	}
@@ -463,9 +463,9 @@ func routingError(
 	writeError(w, code, notServed(r, code))
 }
 
-// ready also fails while the node is waiting to become a voter. An orchestrator would otherwise count on it, and
+// checkReady also fails while the node is waiting to become a voter. An orchestrator would otherwise count on it, and
 // stop another voter.
-func (g *gateway) ready(ctx context.Context) (peers bool, err error) {
+func (g *gateway) checkReady(ctx context.Context) (peers bool, err error) {
 	peers, err = g.handlers.Ready(ctx)
 	if err == nil && g.cfg.AwaitsVote != nil && g.cfg.AwaitsVote() {
 		return false, errors.New("the node is not a voter yet")

@@ -89,7 +89,7 @@ func (s *Server) admit(
 			return nil
 		}
 		if !authenticated {
-			return c.overloaded(err)
+			return c.rejectOverBudget(err)
 		}
 		c.anonymous = false // an authenticated health check falls back to its principal's budget
 	}
@@ -104,14 +104,14 @@ func (s *Server) admit(
 	}
 
 	c.memory, err = s.budgets.memory.Reserve(p, size, priority, evict)
-	return s.overloaded(err)
+	return s.rejectOverBudget(err)
 }
 
-// overloaded is like Server.rejectOverBudget, except that an anonymous call always fails with BUSY. Such
+// rejectOverBudget is like Server.rejectOverBudget, except that an anonymous call always fails with BUSY. Such
 // a call may carry a new token that this node does not know yet, so a retry can succeed.
-func (c *Call) overloaded(err error) error {
+func (c *Call) rejectOverBudget(err error) error {
 	if err == nil || !c.anonymous {
-		return c.server.overloaded(err)
+		return c.server.rejectOverBudget(err)
 	}
 	c.server.handlers.Rejected("unauthenticated")()
 	return server.Busy(anonymousBytes,
@@ -145,7 +145,7 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 	failed, err := conn.Admit(p, s.budgets.perConnection)
 	var e *admission.Error
 	if !errors.As(err, &e) || s.budgets.perConnection[failed].Budget == s.budgets.memory {
-		return s.overloaded(err)
+		return s.rejectOverBudget(err)
 	}
 	s.handlers.Rejected("connections")()
 	return server.Busy(int(e.Limit),
@@ -153,9 +153,9 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 		e.Used, s.id, e.Limit)
 }
 
-// overloaded converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot
+// rejectOverBudget converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot
 // help.
-func (s *Server) overloaded(err error) error {
+func (s *Server) rejectOverBudget(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -179,9 +179,9 @@ func (s *Server) overloaded(err error) error {
 		size, s.id, e.Limit)}
 }
 
-// conditions returns a function that reports the conditions of others, which may be nil.
+// addOverloadCondition returns a function that reports the conditions of others, which may be nil.
 // It adds OVERLOADED if a client of any port was rejected or delayed within the last minute.
-func (s *Server) conditions(others func() []raftnode.HealthIssue) func() []raftnode.HealthIssue {
+func (s *Server) addOverloadCondition(others func() []raftnode.HealthIssue) func() []raftnode.HealthIssue {
 	return func() (out []raftnode.HealthIssue) {
 		var found []string
 		if largest, used, ok := s.budgets.memory.Exhausted(); ok {
@@ -211,7 +211,7 @@ func (c *Call) Release(n int64) { c.memory.Shrink(n) }
 // charge adds n bytes to the call's reservation, or returns BUSY or TOO_LARGE.
 func (c *Call) charge(n int64, priority admission.Priority) error {
 	err := c.memory.Grow(n, priority)
-	return c.overloaded(err)
+	return c.rejectOverBudget(err)
 }
 
 // tryCharge is like charge, for callers that have a fallback. A failure is not counted as a rejection.
@@ -219,15 +219,15 @@ func (c *Call) tryCharge(n int64, priority admission.Priority) bool {
 	return c.memory.Grow(n, priority) == nil
 }
 
-// await is like charge, but waits for the memory until ctx is done.
-func (c *Call) await(ctx context.Context, n int64, priority admission.Priority) error {
+// awaitCharge is like charge, but waits for the memory until ctx is done.
+func (c *Call) awaitCharge(ctx context.Context, n int64, priority admission.Priority) error {
 	err := c.memory.Wait(ctx, n, priority)
-	return c.overloaded(err)
+	return c.rejectOverBudget(err)
 }
 
 // responsePriority returns the admission priority for the call's response; see Call.mustFinish.
 func (c *Call) responsePriority() admission.Priority {
-	if c.started {
+	if c.mustFinish {
 		return admission.High
 	}
 	return admission.Normal

@@ -27,10 +27,10 @@ type Call struct {
 	// If anonymous is true, the call is charged to the connection's budget instead of a principal's
 	// budget.
 	anonymous bool
-	// started gives the call's responses a high admission priority. It is set when rejecting a
+	// mustFinish gives the call's responses a high admission priority. It is set when rejecting a
 	// response would cost more than a retry: a write would lose its outcome, a list would be cut
 	// off, or a shared stream would fail all of its callers.
-	started bool
+	mustFinish bool
 	// scanning is true while the call holds a scan slot; see startScan.
 	scanning bool
 	// work is the work done since the call took its slot or was last idle.
@@ -64,7 +64,7 @@ func (s *Server) newCall(from server.Caller, method string) *Call {
 // callOf returns the call stored in ctx.
 func callOf(ctx context.Context) *Call { return server.CallOf(ctx).Meter.(*Call) }
 
-func (c *Call) unary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
+func (c *Call) isUnary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
 
 // hold keeps the call's memory charged until release is called. It returns false if the stream is
 // already closed.
@@ -102,7 +102,7 @@ func (w *waitTracker) startWait() { w.count.Add(1) }
 
 func (w *waitTracker) endWait() { w.count.Add(1) }
 
-// poll returns how long the current wait has lasted. Only pollCalls calls it.
+// poll returns how long the current wait has lasted. Only pollCall calls it.
 func (w *waitTracker) poll() time.Duration {
 	now := w.count.Load()
 	waiting := now%2 == 1
@@ -153,7 +153,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	size := int64(streamBytes)
 	priority := admission.Normal
 	switch {
-	case c.unary():
+	case c.isUnary():
 		size = callBytes
 	case c.Method == pb.Watch_Watch_FullMethodName, c.Method == pb.Watch_Watches_FullMethodName,
 		c.Method == healthpb.Health_Watch_FullMethodName:

@@ -260,7 +260,7 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 		// Limit the wait, because the principal's streams may be waiting for each other's memory.
 		ctx, cancel := context.WithTimeout(ctx, sharedWait)
 		defer cancel()
-		if err := c.await(ctx, into.Charged, admission.High); err != nil {
+		if err := c.awaitCharge(ctx, into.Charged, admission.High); err != nil {
 			return err
 		}
 	}
@@ -355,8 +355,8 @@ func (c *Call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 	if err := recv(&raw); err != nil {
 		return 0, err
 	}
-	if !c.unary() { // the memory of a unary call is released all at once
-		encodedBytes := c.in.delivered(len(raw))
+	if !c.isUnary() { // the memory of a unary call is released all at once
+		encodedBytes := c.in.takeCharge(len(raw))
 		defer c.memory.Shrink(encodedBytes)
 	}
 

@@ -69,8 +69,8 @@ type meteredConn struct {
 	ended *inbound
 
 	// These fields need no lock, because only one goroutine writes at a time.
-	writing   [frameHeaderBytes]byte
-	have      int // number of header bytes collected so far
+	outHeader [frameHeaderBytes]byte
+	headerLen int // number of header bytes collected so far
 	unwritten int // payload bytes of the current frame that have not been written yet
 
 	mu    sync.Mutex
@@ -121,7 +121,7 @@ func (m *meteredConn) open(c *Call) {
 	}
 }
 
-func (m *meteredConn) call(stream uint32) *Call {
+func (m *meteredConn) findCall(stream uint32) *Call {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.calls[stream]
@@ -181,7 +181,7 @@ func (m *meteredConn) inspect() error {
 		if err != nil {
 			return err
 		}
-		if c := m.call(h.stream); c != nil {
+		if c := m.findCall(h.stream); c != nil {
 			accepted := c.accept(h, b[frameHeaderBytes:])
 			if !accepted {
 				discard(b)
@@ -223,27 +223,27 @@ func (m *meteredConn) trackWritten(p []byte) {
 			continue
 		}
 
-		copied := copy(m.writing[m.have:], p)
-		m.have += copied
+		copied := copy(m.outHeader[m.headerLen:], p)
+		m.headerLen += copied
 		p = p[copied:]
-		if m.have == frameHeaderBytes {
-			h := parseFrameHeader(m.writing[:])
-			m.have = 0
+		if m.headerLen == frameHeaderBytes {
+			h := parseFrameHeader(m.outHeader[:])
+			m.headerLen = 0
 			m.unwritten = h.length
-			m.wrote(h)
+			m.releaseFrame(h)
 		}
 	}
 }
 
-// wrote releases the memory that was charged for an outgoing frame, or for the stream that
+// releaseFrame releases the memory that was charged for an outgoing frame, or for the stream that
 // the frame closes.
-func (m *meteredConn) wrote(h frameHeader) {
+func (m *meteredConn) releaseFrame(h frameHeader) {
 	switch {
 	case h.kind == http2.FrameRSTStream, h.kind == http2.FrameHeaders && h.endsStream():
 		m.closeStream(h.stream)
 	case h.kind == http2.FrameData:
-		if c := m.call(h.stream); c != nil && !c.unary() {
-			charge := c.out.written(int64(h.length))
+		if c := m.findCall(h.stream); c != nil && !c.isUnary() {
+			charge := c.out.takeCharge(int64(h.length))
 			c.memory.Shrink(charge)
 		}
 	}
@@ -272,11 +272,11 @@ type inbound struct {
 	slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
-	finished bool // complete is closed
-	rejected bool // a frame was not admitted, so all later frames are discarded
-	prefix   [prefixBytes]byte
-	have     int   // number of prefix bytes received so far
-	missing  int64 // bytes of the current message that have not arrived yet
+	finished  bool // complete is closed
+	rejected  bool // a frame was not admitted, so all later frames are discarded
+	prefix    [prefixBytes]byte
+	prefixLen int   // number of prefix bytes received so far
+	missing   int64 // bytes of the current message that have not arrived yet
 }
 
 func (in *inbound) finish() {
@@ -286,10 +286,10 @@ func (in *inbound) finish() {
 	}
 }
 
-// delivered returns the number of charged bytes to release after gRPC has delivered a
+// takeCharge returns the number of charged bytes to release after gRPC has delivered a
 // message. The result can be less than size, because a compressed message is charged at its
 // compressed size.
-func (in *inbound) delivered(size int) int64 {
+func (in *inbound) takeCharge(size int) int64 {
 	charged := in.charged.Load() // only this goroutine decreases in.charged and in.slack
 	if charged == 0 {
 		return 0
@@ -334,7 +334,7 @@ func (c *Call) chargeFrame(data []byte, padding int) error {
 		return err
 	}
 
-	endsMidMessage := c.in.missing > 0 || c.in.have > 0
+	endsMidMessage := c.in.missing > 0 || c.in.prefixLen > 0
 	splitsEarly := endsMidMessage && len(data) < maxFrameBytes
 	if splitsEarly || padding > 0 {
 		return c.chargeSlack(frameOverhead + int64(padding))
@@ -375,10 +375,10 @@ func (c *Call) admitMessages(data []byte) error {
 			continue
 		}
 
-		copied := copy(in.prefix[in.have:], data)
-		in.have += copied
+		copied := copy(in.prefix[in.prefixLen:], data)
+		in.prefixLen += copied
 		data = data[copied:]
-		if in.have < prefixBytes {
+		if in.prefixLen < prefixBytes {
 			break
 		}
 
@@ -388,7 +388,7 @@ func (c *Call) admitMessages(data []byte) error {
 		}
 
 		in.charged.Add(messageCost(size))
-		in.have = 0
+		in.prefixLen = 0
 		in.missing = size
 	}
 	return nil
@@ -419,18 +419,18 @@ func (c *Call) admitMessage(size int64) error {
 
 	// Do not pause the connection while another message is incomplete. That message could not
 	// finish, so its memory would never be released.
-	if c.conn.receiving() {
+	if c.conn.hasPartialMessage() {
 		return c.charge(size, admission.High)
 	}
 
 	ctx, cancel := context.WithTimeout(c.server.handlers.Stopping(), sharedWait)
 	defer cancel()
-	return c.await(ctx, size, admission.Normal)
+	return c.awaitCharge(ctx, size, admission.Normal)
 }
 
-// receiving reports whether any admitted message on the connection has only partly
+// hasPartialMessage reports whether any admitted message on the connection has only partly
 // arrived. Only the reading goroutine may call it.
-func (m *meteredConn) receiving() bool {
+func (m *meteredConn) hasPartialMessage() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, c := range m.calls {
@@ -459,9 +459,9 @@ func (o *outbound) add(size int) {
 	o.charged += queuedCost(size)
 }
 
-// written records that n bytes were written, and returns how much charged memory can now
+// takeCharge records that n bytes were written, and returns how much charged memory can now
 // be released.
-func (o *outbound) written(n int64) int64 {
+func (o *outbound) takeCharge(n int64) int64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n = min(n, o.bytes)

@@ -51,7 +51,7 @@ func (s *Server) SetMaxConnections(n int64) {
 func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, error) {
 	c := s.newCall(server.Caller{}, "")
 	c.memory = memory
-	c.started = wire.Mutates(req)
+	c.mustFinish = wire.Mutates(req)
 	return c.respond(req, res)
 }
 

@@ -67,13 +67,13 @@ func (c *Call) DecodeResponse(req any, raw Undecoded, into any) error {
 	}
 
 	if wire.Mutates(req) {
-		c.started = true
+		c.mustFinish = true
 	}
 	if len(raw) > smallResponse {
 		if err := c.ChargeResponse(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
 			return responseError(req, err)
 		}
 	}
-	c.started = true
+	c.mustFinish = true
 	return proto.Unmarshal(raw, m)
 }

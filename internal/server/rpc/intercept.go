@@ -49,7 +49,7 @@ func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 					s.metrics.count(c.Method, err)
 				}
 				return err
-			}, s.unary)
+			}, s.interceptUnary)
 		}
 	}
 	return &d
@@ -94,9 +94,9 @@ func responseError(req any, err error) error {
 	return err
 }
 
-// unary is the interceptor for unary calls. It encodes the response, converts the error to a
+// interceptUnary is the interceptor for unary calls. It encodes the response, converts the error to a
 // status, and records the call in the metrics and the audit log.
-func (s *Server) unary(
+func (s *Server) interceptUnary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (res any, err error) {
 	start := time.Now()
@@ -112,7 +112,7 @@ func (s *Server) unary(
 		s.metrics.observe(info.FullMethod, err, time.Since(start))
 	}()
 
-	c.started = wire.Mutates(req)
+	c.mustFinish = wire.Mutates(req)
 	res, err = s.handlers.Unary(ctx, req, handler)
 	if err != nil {
 		return nil, err
@@ -120,9 +120,14 @@ func (s *Server) unary(
 	return c.respond(req, res)
 }
 
-// stream is the interceptor for streaming calls. It authorizes each message, converts the final
+// interceptStream is the interceptor for streaming calls. It authorizes each message, converts the final
 // error to a status and records metrics.
-func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func (s *Server) interceptStream(
+	srv any,
+	ss grpc.ServerStream,
+	info *grpc.StreamServerInfo,
+	handler grpc.StreamHandler,
+) error {
 	if s.hosted[info.FullMethod] {
 		return handler(srv, ss)
 	}
@@ -135,8 +140,8 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	s.calls.add(c)
 	defer s.calls.remove(c)
 
-	c.started = info.IsClientStream
-	p := &authorizedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
+	c.mustFinish = info.IsClientStream
+	p := &authorizedStream{ServerStream: ss, server: s, call: c, clientStream: info.IsClientStream}
 	// The handler runs in its own goroutine, so that the call can be aborted with a specific error
 	// while the handler is blocked on the peer.
 	ended := make(chan error, 1)
@@ -163,7 +168,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 
 // serveStream authenticates the caller, enforces the connection's limit on watches, and runs the handler.
 func (s *Server) serveStream(srv any, stream *authorizedStream, handler grpc.StreamHandler) error {
-	c := stream.c
+	c := stream.call
 	defer c.stopScan()
 
 	if err := s.authenticate(stream.Context(), c); err != nil {
@@ -186,24 +191,24 @@ func (s *Server) serveStream(srv any, stream *authorizedStream, handler grpc.Str
 // still authorized.
 type authorizedStream struct {
 	grpc.ServerStream
-	s    *Server
-	c    *Call
-	many bool // true if the client can send multiple requests
+	server       *Server
+	call         *Call
+	clientStream bool // true if the client can send multiple requests
 	// first holds the stream's first request, which is recorded in the audit log.
 	first atomic.Value
-	// decoded is the memory charged for the last request.
-	decoded int64
-	// objects is the memory charged for the Go objects of the largest response.
-	objects int64
+	// requestCharge is the memory charged for the last request.
+	requestCharge int64
+	// objectCharge is the memory charged for the Go objects of the largest response.
+	objectCharge int64
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (p *authorizedStream) RecvMsg(m any) error {
-	p.c.memory.Shrink(p.decoded)
-	p.c.receives.startWait()
+	p.call.memory.Shrink(p.requestCharge)
+	p.call.receives.startWait()
 	var err error
-	p.decoded, err = p.c.receive(p.Context(), p.ServerStream.RecvMsg, m)
-	p.c.receives.endWait()
+	p.requestCharge, err = p.call.receive(p.Context(), p.ServerStream.RecvMsg, m)
+	p.call.receives.endWait()
 	if err != nil {
 		return err
 	}
@@ -213,28 +218,29 @@ func (p *authorizedStream) RecvMsg(m any) error {
 	}
 	if p.first.Load() == nil {
 		first := m
-		if r, ok := m.(proto.Message); ok && p.many { // the first message may be large, and the log needs only its type
+		if r, ok := m.(proto.Message); ok &&
+			p.clientStream { // the first message may be large, and the log needs only its type
 			first = r.ProtoReflect().New().Interface()
 		}
 		p.first.Store(first)
 	}
-	return p.s.handlers.AuthorizeMessage(p.Context(), &p.c.Call, m, p.many)
+	return p.server.handlers.AuthorizeMessage(p.Context(), &p.call.Call, m, p.clientStream)
 }
 
 // SendMsg implements grpc.ServerStream. It blocks until flow control accepts the message.
 func (p *authorizedStream) SendMsg(m any) error {
-	if err := p.s.handlers.CheckStillAuthorized(&p.c.Call); err != nil {
+	if err := p.server.handlers.CheckStillAuthorized(&p.call.Call); err != nil {
 		return err
 	}
 
-	scanning := p.c.scanning && !p.many // after a response, a shared stream waits for requests
+	scanning := p.call.scanning && !p.clientStream // after a response, a shared stream waits for requests
 	err := p.send(m)
 	if err == nil && scanning { // the handler's objects stay charged while it waits for a slot
-		err = p.c.startScan(p.Context())
+		err = p.call.startScan(p.Context())
 	}
-	if p.c.Subscription() != nil { // a watch or feed may be idle for a long time
-		p.c.memory.Shrink(p.objects)
-		p.objects = 0
+	if p.call.Subscription() != nil { // a watch or feed may be idle for a long time
+		p.call.memory.Shrink(p.objectCharge)
+		p.objectCharge = 0
 	}
 	return err
 }
@@ -242,23 +248,23 @@ func (p *authorizedStream) SendMsg(m any) error {
 // send charges for a message and sends it. A scan keeps its slot until the message is charged, so the
 // slots also limit the memory that has not been charged yet.
 func (p *authorizedStream) send(m any) error {
-	p.c.sends.startWait()
-	defer p.c.sends.endWait()
+	p.call.sends.startWait()
+	defer p.call.sends.endWait()
 
 	f, err := p.charge(m)
-	p.c.stopScan()
+	p.call.stopScan()
 	if err != nil {
 		return err
 	}
-	p.c.started = true
-	p.c.out.add(f.Size())
+	p.call.mustFinish = true
+	p.call.out.add(f.Size())
 	return p.ServerStream.SendMsg(f)
 }
 
-// await waits for the memory that a queued message needs.
-func (p *authorizedStream) await(size int) error {
-	p.c.stopScan()
-	return p.c.await(p.Context(), queuedCost(size), admission.High)
+// awaitQueueMemory waits for the memory that a queued message needs.
+func (p *authorizedStream) awaitQueueMemory(size int) error {
+	p.call.stopScan()
+	return p.call.awaitCharge(p.Context(), queuedCost(size), admission.High)
 }
 
 // charge encodes a response and charges the call for it. If no memory is available for a large,
@@ -266,7 +272,7 @@ func (p *authorizedStream) await(size int) error {
 // without charging for it.
 func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	if f, ok := m.(server.SharedFrame); ok {
-		err := p.await(server.Frame(f).Size())
+		err := p.awaitQueueMemory(server.Frame(f).Size())
 		return server.Frame(f), err
 	}
 
@@ -278,12 +284,12 @@ func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	size := f.Size()
 	_, encoded := m.(server.Frame)
 	switch {
-	case p.many: // the charge for the request's items already covers the response
-		p.c.memory.Force(queuedCost(size))
+	case p.clientStream: // the charge for the request's items already covers the response
+		p.call.memory.Force(queuedCost(size))
 	case size <= smallResponse:
-		err = p.await(size)
+		err = p.awaitQueueMemory(size)
 	case encoded:
-		err = p.c.charge(queuedCost(size), admission.High)
+		err = p.call.charge(queuedCost(size), admission.High)
 	default:
 		err = p.chargeWithObjects(size)
 	}
@@ -294,14 +300,14 @@ func (p *authorizedStream) charge(m any) (server.Frame, error) {
 // handler keeps in memory while the send blocks. A list stream keeps the charge for the objects between
 // messages. As a result, a list that runs out of memory usually fails at its first message.
 func (p *authorizedStream) chargeWithObjects(size int) error {
-	uncharged := server.ObjectFactor*int64(size) - p.objects
+	uncharged := server.ObjectFactor*int64(size) - p.objectCharge
 	if uncharged > 0 {
-		if err := p.c.charge(uncharged, p.c.responsePriority()); err != nil {
+		if err := p.call.charge(uncharged, p.call.responsePriority()); err != nil {
 			return err
 		}
-		p.objects += uncharged
+		p.objectCharge += uncharged
 	}
 
-	p.c.memory.Force(queuedCost(size))
+	p.call.memory.Force(queuedCost(size))
 	return nil
 }

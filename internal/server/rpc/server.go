@@ -82,7 +82,7 @@ func New(cfg Config) (*Server, error) {
 	s.metrics = newMetrics(s.budgets.memory)
 	inner := cfg.Config
 	inner.Registerer = s.metrics.all
-	inner.Conditions = s.conditions(cfg.Conditions)
+	inner.Conditions = s.addOverloadCondition(cfg.Conditions)
 	s.handlers, err = server.New(inner)
 	if err != nil {
 		return nil, err
@@ -223,7 +223,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		experimental.BufferPool(mem.NopBufferPool{}),
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
-		grpc.ChainStreamInterceptor(s.stream),
+		grpc.ChainStreamInterceptor(s.interceptStream),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(HeaderBytes),
 		grpc.ConnectionTimeout(10 * time.Second),

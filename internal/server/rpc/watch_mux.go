@@ -32,10 +32,10 @@ const (
 // watchMux serves one Watches stream. Each watch on it is a separate call, which passes through the
 // same admission, interceptor and handler as a Watch call. The mux only replaces the transport.
 type watchMux struct {
-	s      *watchService
-	stream grpc.ServerStream
-	call   *Call
-	wake   chan struct{} // signals the sender that the queue is not empty
+	service *watchService
+	stream  grpc.ServerStream
+	call    *Call
+	wake    chan struct{} // signals the sender that the queue is not empty
 
 	mu      sync.Mutex             // protects the fields below, and the flow control of each watch
 	watches map[uint64]*muxedWatch // the open watches
@@ -70,7 +70,7 @@ func (s *watchService) Watches(stream grpc.BidiStreamingServer[pb.WatchesRequest
 	// The stream's context is canceled when the stream closes, which cancels the watches.
 	ctx := stream.Context()
 	m := &watchMux{
-		s: s, stream: stream, call: callOf(ctx), wake: make(chan struct{}, 1), watches: map[uint64]*muxedWatch{},
+		service: s, stream: stream, call: callOf(ctx), wake: make(chan struct{}, 1), watches: map[uint64]*muxedWatch{},
 	}
 	defer m.stop()
 
@@ -159,8 +159,8 @@ func (m *watchMux) control(c *pb.WatchControl, failed error, rejections *sync.Wa
 
 // reject closes a watch that has not started. It adds to rejections until the error has left the queue.
 func (m *watchMux) reject(id uint64, cause error, rejections *sync.WaitGroup) {
-	err := m.s.handlers.StatusError(cause)
-	m.s.metrics.count(pb.Watch_Watch_FullMethodName, err)
+	err := m.service.handlers.StatusError(cause)
+	m.service.metrics.count(pb.Watch_Watch_FullMethodName, err)
 	rejections.Add(1)
 	m.close(id, err, func(int) { rejections.Done() })
 }
@@ -173,25 +173,30 @@ func (m *watchMux) start(id uint64, r *pb.WatchRequest) (*muxedWatch, error) {
 	}
 
 	const method = pb.Watch_Watch_FullMethodName
-	c := m.s.newCall(m.call.Caller, method)
+	c := m.service.newCall(m.call.Caller, method)
 	c.conn = m.call.conn
 	size := int64(len(request))
-	if err := m.s.admit(c, c.conn.socket, c.conn.anonymous, streamBytes+size, admission.Low); err != nil {
+	if err := m.service.admit(c, c.conn.socket, c.conn.anonymous, streamBytes+size, admission.Low); err != nil {
 		return nil, err
 	}
 
 	c.holders.Store(1)
 	c.in.charged.Store(size)
-	w := &muxedWatch{ServerStream: m.stream, m: m, id: id, call: c, request: request, ready: make(chan struct{}, 1)}
+	w := &muxedWatch{ServerStream: m.stream, mux: m, id: id, call: c, request: request, ready: make(chan struct{}, 1)}
 	w.ctx, w.cancel = context.WithCancel(server.WithCall(m.stream.Context(), &c.Call))
-	w.onSent = w.sent
+	w.onSent = w.releaseSent
 	m.mu.Lock()
 	m.watches[id] = w
 	m.mu.Unlock()
 
-	m.s.group.Go(func() {
+	m.service.group.Go(func() {
 		defer w.cancel()
-		err := m.s.stream(m.s, w, &grpc.StreamServerInfo{FullMethod: method, IsServerStream: true}, serveWatch)
+		err := m.service.interceptStream(
+			m.service,
+			w,
+			&grpc.StreamServerInfo{FullMethod: method, IsServerStream: true},
+			serveWatch,
+		)
 		m.close(id, err, func(int) { c.release() })
 	})
 	return w, nil
@@ -358,7 +363,7 @@ func (o *watchOutput) appendHead(b []byte) []byte {
 // muxedWatch is the transport of one watch on a Watches stream.
 type muxedWatch struct {
 	grpc.ServerStream // the shared stream
-	m                 *watchMux
+	mux               *watchMux
 	id                uint64
 	call              *Call
 	ctx               context.Context // a stream lives as long as its context
@@ -367,7 +372,7 @@ type muxedWatch struct {
 	ready             chan struct{} // signals SendMsg that credit or queued has changed
 	onSent            func(int)     // releaseSent, bound once
 
-	// These fields are protected by m.mu.
+	// These fields are protected by mux.mu.
 	credit  int64
 	queued  bool // true while a response is in the queue
 	waiting bool // true while SendMsg is blocked
@@ -387,7 +392,7 @@ func (w *muxedWatch) RecvMsg(into any) error {
 // credit and its previous response has left the queue. The second condition limits the server's
 // memory if a client grants credit but does not read the stream.
 func (w *muxedWatch) SendMsg(message any) error {
-	m := w.m
+	m := w.mux
 	body := message.(server.Frame)
 	for {
 		m.mu.Lock()
@@ -426,18 +431,18 @@ func (w *muxedWatch) SendMsg(message any) error {
 	}
 }
 
-// sent releases the charge for a response that has left the queue.
-func (w *muxedWatch) sent(size int) {
-	charge := w.call.out.written(int64(size) + prefixBytes)
+// releaseSent releases the charge for a response that has left the queue.
+func (w *muxedWatch) releaseSent(size int) {
+	charge := w.call.out.takeCharge(int64(size) + prefixBytes)
 	w.call.memory.Shrink(charge)
 
-	w.m.mu.Lock()
-	defer w.m.mu.Unlock()
+	w.mux.mu.Lock()
+	defer w.mux.mu.Unlock()
 	w.queued = false
 	w.resume()
 }
 
-// resume wakes SendMsg if it is blocked. The caller must hold m.mu.
+// resume wakes SendMsg if it is blocked. The caller must hold mux.mu.
 func (w *muxedWatch) resume() {
 	if w.waiting {
 		w.waiting = false
