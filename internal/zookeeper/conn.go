@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -322,10 +323,10 @@ func (c *conn) readRequest(writes int) (*request, error) {
 		return nil, err
 	}
 
-	d := decoder{in: head}
-	size := int64(d.int32())
-	xid := d.int32()
-	op := opcode(d.int32())
+	d := jute.NewDecoder(head)
+	size := int64(d.ReadInt32())
+	xid := d.ReadInt32()
+	op := opcode(d.ReadInt32())
 	if size < requestHeaderBytes {
 		return nil, fmt.Errorf("a request has %d bytes, want at least %d", size, requestHeaderBytes)
 	}

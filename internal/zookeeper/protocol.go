@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 // opcode is the type of a request.
@@ -120,44 +121,44 @@ func (op opcode) restoresWatches() bool { return op == opSetWatches || op == opS
 // decodeRequest decodes a request. The frame must not include its length prefix. The result shares
 // memory with the frame.
 func decodeRequest(frame []byte) *request {
-	d := &decoder{in: frame}
-	r := &request{xid: d.int32(), op: opcode(d.int32()), size: int64(len(frame))}
+	d := jute.NewDecoder(frame)
+	r := &request{xid: d.ReadInt32(), op: opcode(d.ReadInt32()), size: int64(len(frame))}
 	r.decodeBody(d)
-	if d.failed {
+	if d.Failed() {
 		r.rejected = codeMarshallingError
 	}
 	return r
 }
 
-func (r *request) decodeBody(d *decoder) {
+func (r *request) decodeBody(d *jute.Decoder) {
 	switch r.op {
 	case opPing, opCloseSession, opWhoAmI:
 	case opSASL:
-		r.credentials, _ = d.buffer()
+		r.credentials, _ = d.ReadBuffer()
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL, opDelete, opSetData, opSetACL:
 		r.decodeWrite(d, r.op)
 	case opMulti, opMultiRead:
 		r.decodeMulti(d)
 	case opExists, opGetData, opGetChildren, opGetChildren2:
-		r.path, r.watch = d.string(), d.bool()
+		r.path, r.watch = d.ReadString(), d.ReadBool()
 	case opGetACL, opSync, opGetEphemerals, opGetAllChildrenNumber:
-		r.path = d.string()
+		r.path = d.ReadString()
 	case opAddWatch, opCheckWatches, opRemoveWatches:
-		r.path = d.string()
-		r.watches = decodeWatchTypes(r.op, d.int32())
+		r.path = d.ReadString()
+		r.watches = decodeWatchTypes(r.op, d.ReadInt32())
 		if r.watches == 0 {
 			r.rejected = znode.BadArguments
 		}
 	case opSetWatches, opSetWatches2:
-		paths := func() []string { return vector(d, d.string) }
-		r.restore = &restoredWatches{seen: znode.Zxid(d.int64()), data: paths(), exists: paths(), children: paths()}
+		paths := func() []string { return jute.ReadVector(d, d.ReadString) }
+		r.restore = &restoredWatches{seen: znode.Zxid(d.ReadInt64()), data: paths(), exists: paths(), children: paths()}
 		if r.op == opSetWatches2 {
 			r.restore.persistent, r.restore.recursive = paths(), paths()
 		}
 	case opAuth:
-		d.int32() // the type is always 0
-		r.scheme = d.string()
-		r.credentials, _ = d.buffer()
+		d.ReadInt32() // the type is always 0
+		r.scheme = d.ReadString()
+		r.credentials, _ = d.ReadBuffer()
 	default:
 		r.rejected = codeUnimplemented
 	}
@@ -178,28 +179,28 @@ func decodeWatchTypes(op opcode, value int32) watchTypes {
 }
 
 // decodeWrite appends one operation to r.writes.
-func (r *request) decodeWrite(d *decoder, t opcode) {
-	op := znode.Op{Path: d.string()}
+func (r *request) decodeWrite(d *jute.Decoder, t opcode) {
+	op := znode.Op{Path: d.ReadString()}
 	switch t {
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL:
 		op.Type = znode.Create
-		op.Data, op.NullData = d.buffer()
-		op.ACL, op.Mode = d.acl(), znode.CreateMode(d.int32())
+		op.Data, op.NullData = d.ReadBuffer()
+		op.ACL, op.Mode = d.ReadACL(), znode.CreateMode(d.ReadInt32())
 		if t == opCreateTTL {
-			op.TTL = d.int64()
+			op.TTL = d.ReadInt64()
 		}
 	case opDelete:
-		op.Type, op.Version = znode.Delete, d.int32()
+		op.Type, op.Version = znode.Delete, d.ReadInt32()
 	case opSetData:
 		op.Type = znode.SetData
-		op.Data, op.NullData = d.buffer()
-		op.Version = d.int32()
+		op.Data, op.NullData = d.ReadBuffer()
+		op.Version = d.ReadInt32()
 	case opSetACL:
-		op.Type, op.ACL, op.Version = znode.SetACL, d.acl(), d.int32()
+		op.Type, op.ACL, op.Version = znode.SetACL, d.ReadACL(), d.ReadInt32()
 	case opCheck:
-		op.Type, op.Version = znode.Check, d.int32()
+		op.Type, op.Version = znode.Check, d.ReadInt32()
 	default:
-		d.failed = true
+		d.Fail()
 	}
 
 	r.writes = append(r.writes, op)
@@ -208,12 +209,12 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 
 // decodeMulti decodes the parts of a multi or multiRead request. Each part has a header, and a
 // final header marks the end of the list.
-func (r *request) decodeMulti(d *decoder) {
+func (r *request) decodeMulti(d *jute.Decoder) {
 	const minWriteBytes = 17 // a header, an empty path and a version
-	for !d.failed {
-		t := opcode(d.int32())
-		done := d.bool()
-		_ = d.int32()
+	for !d.Failed() {
+		t := opcode(d.ReadInt32())
+		done := d.ReadBool()
+		_ = d.ReadInt32()
 		switch {
 		case done:
 			return
@@ -222,14 +223,14 @@ func (r *request) decodeMulti(d *decoder) {
 			return
 		case r.op == opMulti && t != opSetACL:
 			if n := len(r.writes); n == cap(r.writes) { // append would copy a large multi five times
-				r.writes = slices.Grow(r.writes, min(3*n, znode.MaxOps-n, len(d.in)/minWriteBytes))
+				r.writes = slices.Grow(r.writes, min(3*n, znode.MaxOps-n, d.Len()/minWriteBytes))
 			}
 			r.decodeWrite(d, t)
 		case r.op == opMultiRead && (t == opGetData || t == opGetChildren):
-			r.reads = append(r.reads, readOp{op: t, path: d.string()})
-			d.bool() // ZooKeeper ignores the watch flag
+			r.reads = append(r.reads, readOp{op: t, path: d.ReadString()})
+			d.ReadBool() // ZooKeeper ignores the watch flag
 		default:
-			d.failed = true
+			d.Fail()
 		}
 	}
 }
@@ -336,13 +337,13 @@ type connectRequest struct {
 }
 
 func decodeConnect(frame []byte) (r connectRequest, ok bool) {
-	d := &decoder{in: frame}
-	d.int32() // the protocol version is always 0
-	d.int64() // the last zxid that the client has seen; see conn.attach
-	r.timeout, r.session = time.Duration(d.int32())*time.Millisecond, catalog.ClientID(d.int64())
-	r.password, _ = d.buffer()
-	r.hasReadOnly = len(d.in) > 0
-	return r, !d.failed
+	d := jute.NewDecoder(frame)
+	d.ReadInt32() // the protocol version is always 0
+	d.ReadInt64() // the last zxid that the client has seen; see conn.attach
+	r.timeout, r.session = time.Duration(d.ReadInt32())*time.Millisecond, catalog.ClientID(d.ReadInt64())
+	r.password, _ = d.ReadBuffer()
+	r.hasReadOnly = d.Len() > 0
+	return r, !d.Failed()
 }
 
 // encodeConnected returns the response to a connect request. The argument contains the negotiated

@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 // The directories in testdata were written by ZooKeeper: see TestZKData_UpdateTestdata in test/interop.
@@ -69,9 +70,9 @@ func records(log []byte) (txns [][]byte, end int) {
 // editLog rewrites a log with valid checksums.
 func (f files) editLog(name string, edit func(txns [][]byte) [][]byte) {
 	txns, _ := records(f[name])
-	e := encoder(slices.Clone(f[name][:16]))
+	e := jute.Record(slices.Clone(f[name][:16]))
 	for _, b := range edit(txns) {
-		e = append(e.int64(int64(adler32.Checksum(b))).buffer(b), recordEnd)
+		e = append(e.Int64(int64(adler32.Checksum(b))).Buffer(b), recordEnd)
 	}
 	f[name] = append(e, make([]byte, 100)...)
 }

@@ -44,18 +44,18 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 		return "is empty, as if the server was killed while creating it", nil
 	}
 
-	d := &decoder{r: r}
-	d.header(logMagic)
-	if d.err != nil {
-		return "", d.err
+	d := newDecoder(r)
+	d.readHeader(logMagic)
+	if d.Err() != nil {
+		return "", d.Err()
 	}
 
 	for {
-		start := d.offset
-		sum := d.int64()
-		b := d.buffer()
-		end := d.fill(d.scratch[:1])[0]
-		if d.err != nil || len(b) == 0 || end != recordEnd || sum != int64(adler32.Checksum(b)) {
+		start := d.Offset()
+		sum := d.ReadInt64()
+		b := d.ReadBuffer()
+		end := d.ReadUint8()
+		if d.Err() != nil || len(b) == 0 || end != recordEnd || sum != int64(adler32.Checksum(b)) {
 			if _, err := file.Seek(start, io.SeekStart); err != nil {
 				return "", err
 			}

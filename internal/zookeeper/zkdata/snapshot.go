@@ -14,6 +14,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 // A snapshot file has these parts, and may be compressed as a whole:
@@ -34,10 +35,10 @@ const (
 // ReadSnapshot reads the body of a snapshot, as a leader sends it to a learner, and nothing after it.
 // The body does not contain its starting zxid, so the tree's Zxid is zero. The tree may be fuzzy.
 func ReadSnapshot(r *bufio.Reader) (*Tree, error) {
-	d := &decoder{r: r}
+	d := newDecoder(r)
 	t, _ := decodeBody(d)
-	if d.err != nil {
-		return nil, fmt.Errorf("read snapshot: %w", d.err)
+	if d.Err() != nil {
+		return nil, fmt.Errorf("read snapshot: %w", d.Err())
 	}
 	return t, nil
 }
@@ -45,16 +46,16 @@ func ReadSnapshot(r *bufio.Reader) (*Tree, error) {
 // decodeBody returns the tree and the highest zxid in it.
 func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 	t = emptyTree()
-	d.each(func() { t.PutSession(d.int64(), d.int32()) })
+	d.ReadEach(func() { t.PutSession(d.ReadInt64(), d.ReadInt32()) })
 	acls := map[int64][]znode.ACL{openACLKey: t.intern(openACL)}
-	d.each(func() {
-		key := d.int64()
-		acls[key] = t.intern(d.acl())
+	d.ReadEach(func() {
+		key := d.ReadInt64()
+		acls[key] = t.intern(d.ReadACL())
 	})
 
 	for {
-		path := d.string()
-		if path == "/" || d.err != nil {
+		path := d.ReadString()
+		if path == "/" || d.Err() != nil {
 			break
 		}
 		if path == "" {
@@ -62,21 +63,21 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 		}
 
 		d.checkPath(path)
-		n := &Node{Data: d.buffer()}
+		n := &Node{Data: d.ReadBuffer()}
 		var known bool
-		n.ACL, known = acls[d.int64()]
+		n.ACL, known = acls[d.ReadInt64()]
 		if !known {
 			n.ACL = missingACL
 		}
 
-		n.Czxid, n.Mzxid, n.CreateTime, n.UpdateTime = d.zxid(), d.zxid(), d.int64(), d.int64()
-		n.Version, n.Sequence, n.ACLVersion, n.Owner, n.Pzxid = d.int32(), d.int32(), d.int32(), d.int64(), d.zxid()
+		n.Czxid, n.Mzxid, n.CreateTime, n.UpdateTime = d.readZxid(), d.readZxid(), d.ReadInt64(), d.ReadInt64()
+		n.Version, n.Sequence, n.ACLVersion, n.Owner, n.Pzxid = d.ReadInt32(), d.ReadInt32(), d.ReadInt32(), d.ReadInt64(), d.readZxid()
 		t.Put(path, n)
 		highest = max(highest, n.Czxid, n.Mzxid, n.Pzxid)
 	}
 
 	if t.nodes["/"] == nil {
-		d.fail("the root znode is missing")
+		d.Failf("the root znode is missing")
 	}
 	return t, highest
 }
@@ -100,18 +101,18 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	}
 
 	sum := adler32.New()
-	d := &decoder{r: io.TeeReader(r, sum)}
+	d := newDecoder(io.TeeReader(r, sum))
 	seal := func() {
 		want := int64(sum.Sum32())
-		if got := d.int64(); got != want {
-			d.fail("stored checksum is %#x, but the preceding bytes have %#x", got, want)
+		if got := d.ReadInt64(); got != want {
+			d.Failf("stored checksum is %#x, but the preceding bytes have %#x", got, want)
 		}
-		if d.string() != "/" {
-			d.fail("invalid marker after the checksum")
+		if d.ReadString() != "/" {
+			d.Failf("invalid marker after the checksum")
 		}
 	}
 
-	d.header(snapshotMagic)
+	d.readHeader(snapshotMagic)
 	s := new(snapshot)
 	s.tree, s.end = decodeBody(d)
 	seal()
@@ -119,10 +120,10 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	// Only their sizes tell the optional parts apart.
 	rest, err := r.Peek(64)
 	if err != nil && !errors.Is(err, io.EOF) {
-		d.fail("%w", err)
+		d.Failf("%w", err)
 	}
-	if len(rest) > 0 && (len(rest) != 8+sealBytes || !bytes.HasSuffix(rest, encoder{}.string("/"))) {
-		if zxid, version, digest := d.zxid(), d.int32(), d.int64(); version == digestVersion {
+	if len(rest) > 0 && (len(rest) != 8+sealBytes || !bytes.HasSuffix(rest, jute.Record{}.String("/"))) {
+		if zxid, version, digest := d.readZxid(), d.ReadInt32(), d.ReadInt64(); version == digestVersion {
 			s.digestZxid = zxid
 			s.digest = uint64(digest)
 			s.end = max(s.end, zxid)
@@ -131,23 +132,23 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	}
 
 	if _, err := r.Peek(1); err == nil {
-		if last := d.zxid(); uint32(last) != 0 { // the start of an epoch is not a transaction
+		if last := d.readZxid(); uint32(last) != 0 { // the start of an epoch is not a transaction
 			s.end = max(s.end, last)
 		}
 		seal()
 	}
 	if _, err := r.Peek(1); err == nil {
-		d.fail("unexpected bytes after the last checksum")
+		d.Failf("unexpected bytes after the last checksum")
 	}
-	return s, d.err
+	return s, d.Err()
 }
 
-// header reads the header of a snapshot or log file.
-func (d *decoder) header(wantMagic int32) {
-	if magic, version := d.int32(), d.int32(); magic != wantMagic || version != formatVersion {
-		d.fail("header has magic number %#x and version %d, want %#x and %d", magic, version, wantMagic, formatVersion)
+// readHeader reads the header of a snapshot or log file.
+func (d *decoder) readHeader(wantMagic int32) {
+	if magic, version := d.ReadInt32(), d.ReadInt32(); magic != wantMagic || version != formatVersion {
+		d.Failf("header has magic number %#x and version %d, want %#x and %d", magic, version, wantMagic, formatVersion)
 	}
-	d.int64() // a database ID that ZooKeeper never sets
+	d.ReadInt64() // a database ID that ZooKeeper never sets
 }
 
 // decompress detects compression by content, because a backup can have any name.
@@ -160,9 +161,9 @@ func decompress(r *bufio.Reader) (*bufio.Reader, error) {
 		}
 		return bufio.NewReaderSize(z, 1<<16), nil
 	case snappyMagic[:1]:
-		d := &decoder{r: r}
-		if header := d.fill(make([]byte, 16)); !bytes.HasPrefix(header, []byte(snappyMagic)) {
-			d.fail("invalid snappy header")
+		d := newDecoder(r)
+		if header := d.Fill(make([]byte, 16)); !bytes.HasPrefix(header, []byte(snappyMagic)) {
+			d.Failf("invalid snappy header")
 		}
 		return bufio.NewReaderSize(&snappyReader{r: r, d: d}, 1<<16), nil
 	}
@@ -178,13 +179,13 @@ type snappyReader struct {
 }
 
 func (s *snappyReader) Read(p []byte) (int, error) {
-	for len(s.block) == 0 && s.d.err == nil {
+	for len(s.block) == 0 && s.d.Err() == nil {
 		if _, err := s.r.Peek(1); err != nil {
 			return 0, err
 		}
 
 		const maxRatio = 22 // Snappy's densest element encodes 64 bytes in 3
-		compressed := s.d.buffer()
+		compressed := s.d.ReadBuffer()
 		n, err := snappy.DecodedLen(compressed)
 		if err == nil && n/maxRatio > len(compressed) {
 			err = snappy.ErrCorrupt
@@ -193,12 +194,12 @@ func (s *snappyReader) Read(p []byte) (int, error) {
 			s.block, err = snappy.Decode(nil, compressed)
 		}
 		if err != nil {
-			s.d.fail("%w", err)
+			s.d.Failf("%w", err)
 		}
 	}
 
-	if s.d.err != nil {
-		return 0, fmt.Errorf("compressed %w", s.d.err)
+	if s.d.Err() != nil {
+		return 0, fmt.Errorf("compressed %w", s.d.Err())
 	}
 
 	n := copy(p, s.block)
@@ -215,47 +216,47 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 
 	buffered := bufio.NewWriterSize(w, 1<<16)
 	sum := adler32.New()
-	var e encoder
-	write := func(b encoder) {
+	var e jute.Record
+	write := func(b jute.Record) {
 		_, _ = buffered.Write(b) // Flush reports the error
 		_, _ = sum.Write(b)
 		e = b[:0]
 	}
 
-	seal := func() { write(e.int64(int64(sum.Sum32())).string("/")) }
+	seal := func() { write(e.Int64(int64(sum.Sum32())).String("/")) }
 
-	write(e.int32(snapshotMagic, formatVersion).int64(-1).int32(int32(len(t.sessions))))
+	write(e.Int32(snapshotMagic, formatVersion).Int64(-1).Int32(int32(len(t.sessions))))
 	for _, id := range slices.Sorted(maps.Keys(t.sessions)) {
-		write(e.int64(id).int32(t.sessions[id]))
+		write(e.Int64(id).Int32(t.sessions[id]))
 	}
 
 	paths := slices.Sorted(maps.Keys(t.nodes)) // a parent sorts before its children
 	keys := make([]int64, len(paths))
 	keyOf := map[string]int64{}
-	var table encoder
+	var table jute.Record
 	for i, path := range paths {
-		e = e[:0].acl(t.nodes[path].ACL)
+		e = e[:0].ACL(t.nodes[path].ACL)
 		keys[i] = keyOf[string(e)]
 		if keys[i] == 0 {
 			keys[i] = int64(len(keyOf) + 1)
 			keyOf[string(e)] = keys[i]
-			table = append(table.int64(keys[i]), e...)
+			table = append(table.Int64(keys[i]), e...)
 		}
 	}
 
-	write(append(e[:0].int32(int32(len(keyOf))), table...))
+	write(append(e[:0].Int32(int32(len(keyOf))), table...))
 	for i, path := range paths {
 		n := t.nodes[path]
-		write(e.string(storedPath(path)).buffer(n.Data).
-			int64(keys[i], int64(n.Czxid), int64(n.Mzxid), n.CreateTime, n.UpdateTime).
-			int32(n.Version, n.Sequence, n.ACLVersion).int64(n.Owner, int64(n.Pzxid)))
+		write(e.String(storedPath(path)).Buffer(n.Data).
+			Int64(keys[i], int64(n.Czxid), int64(n.Mzxid), n.CreateTime, n.UpdateTime).
+			Int32(n.Version, n.Sequence, n.ACLVersion).Int64(n.Owner, int64(n.Pzxid)))
 	}
 
-	write(e.string("/"))
+	write(e.String("/"))
 	seal()
-	write(e.int64(int64(t.Zxid)).int32(digestVersion).int64(int64(t.digest)))
+	write(e.Int64(int64(t.Zxid)).Int32(digestVersion).Int64(int64(t.digest)))
 	seal()
-	write(e.int64(int64(t.Zxid)))
+	write(e.Int64(int64(t.Zxid)))
 	seal()
 	if err := buffered.Flush(); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)

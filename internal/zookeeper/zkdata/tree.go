@@ -17,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 // Encodings of Node.Owner.
@@ -227,7 +228,7 @@ func (t *Tree) Check() error {
 
 // intern returns an equal ACL that other nodes may share.
 func (t *Tree) intern(acl []znode.ACL) []znode.ACL {
-	key := make(encoder, 0, 64).acl(acl)
+	key := make(jute.Record, 0, 64).ACL(acl)
 	if shared, ok := t.acls[string(key)]; ok {
 		return shared
 	}

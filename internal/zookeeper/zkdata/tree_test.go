@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 func childrenOf(nodes map[string]*Node, parent string) (children []string) {
@@ -123,18 +124,18 @@ func TestApply_ReportsEveryChange(t *testing.T) {
 }
 
 func TestDecodeTxn_TellsAPathListFromADigest(t *testing.T) {
-	header := slices.Clip(encoder{}.int64(1).int32(0).int64(2, 3).int32(TxnCloseSession))
+	header := slices.Clip(jute.Record{}.Int64(1).Int32(0).Int64(2, 3).Int32(TxnCloseSession))
 	for _, c := range []struct {
-		b      encoder
+		b      jute.Record
 		paths  int
 		digest bool
 	}{
 		{header, 0, false},
-		{header.int32(0), 0, false},
-		{header.int32(1).string("/abc"), 1, false},
-		{header.int32(digestVersion).int64(9), 0, true},
-		{header.int32(digestVersion + 1).int64(9), 0, false},
-		{header.int32(2).string("/a").string("/b").int32(digestVersion).int64(9), 2, true},
+		{header.Int32(0), 0, false},
+		{header.Int32(1).String("/abc"), 1, false},
+		{header.Int32(digestVersion).Int64(9), 0, true},
+		{header.Int32(digestVersion + 1).Int64(9), 0, false},
+		{header.Int32(2).String("/a").String("/b").Int32(digestVersion).Int64(9), 2, true},
 	} {
 		if x, err := DecodeTxn(c.b); err != nil || len(x.changes) != c.paths || x.HasDigest != c.digest {
 			t.Errorf("DecodeTxn(%x) = %+v, %v; want %d paths and digest: %v", c.b, x, err, c.paths, c.digest)
@@ -179,15 +180,15 @@ func TestReadSnapshot_ConsumesOnlyTheBody(t *testing.T) {
 }
 
 func TestDecoders_DoNotTrustLengths(t *testing.T) {
-	header := func(kind int32) encoder { return encoder{}.int64(1).int32(0).int64(2, 3).int32(kind) }
-	snappyHeader := encoder(snappyMagic).int32(1, 1)
+	header := func(kind int32) jute.Record { return jute.Record{}.Int64(1).Int32(0).Int64(2, 3).Int32(kind) }
+	snappyHeader := jute.Record(snappyMagic).Int32(1, 1)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	for _, b := range []encoder{
-		header(TxnDelete).int32(math.MaxInt32), header(TxnMulti).int32(math.MaxInt32),
-		header(TxnSetACL).string("/").int32(math.MaxInt32),
-		encoder{}.int32(snapshotMagic, formatVersion, 0, 0, math.MaxInt32),
-		slices.Clip(snappyHeader).int32(math.MaxInt32), slices.Clip(snappyHeader).string("\xff\xff\xff\xff\x07"),
+	for _, b := range []jute.Record{
+		header(TxnDelete).Int32(math.MaxInt32), header(TxnMulti).Int32(math.MaxInt32),
+		header(TxnSetACL).String("/").Int32(math.MaxInt32),
+		jute.Record{}.Int32(snapshotMagic, formatVersion, 0, 0, math.MaxInt32),
+		slices.Clip(snappyHeader).Int32(math.MaxInt32), slices.Clip(snappyHeader).String("\xff\xff\xff\xff\x07"),
 	} {
 		_, txnErr := DecodeTxn(b)
 		if _, err := decodeSnapshotFile(bytes.NewReader(b)); err == nil || txnErr == nil {

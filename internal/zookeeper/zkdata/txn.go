@@ -67,30 +67,30 @@ type change struct {
 // from the leader. The result does not refer to b.
 func DecodeTxn(b []byte) (*Txn, error) {
 	r := bytes.NewReader(b)
-	d := &decoder{r: r}
-	x := &Txn{Session: d.int64()}
-	d.int32() // the client's request number
-	x.Zxid, x.Time, x.Type = d.zxid(), d.int64(), d.int32()
+	d := newDecoder(r)
+	x := &Txn{Session: d.ReadInt64()}
+	d.ReadInt32() // the client's request number
+	x.Zxid, x.Time, x.Type = d.readZxid(), d.ReadInt64(), d.ReadInt32()
 	switch x.Type {
 	case TxnCreateSession:
-		x.timeoutMs = d.int32()
+		x.timeoutMs = d.ReadInt32()
 	case TxnCloseSession:
 		// The list of paths is optional. A list cannot be mistaken for a digest, because two paths do not
 		// fit into its size.
-		if rest := b[d.offset:]; len(rest) > 0 && (len(rest) != digestBytes || binary.BigEndian.Uint32(rest) < 2) {
-			d.each(func() { x.changes = append(x.changes, change{kind: TxnDelete, path: d.path()}) })
+		if rest := b[d.Offset():]; len(rest) > 0 && (len(rest) != digestBytes || binary.BigEndian.Uint32(rest) < 2) {
+			d.ReadEach(func() { x.changes = append(x.changes, change{kind: TxnDelete, path: d.readPath()}) })
 		}
 	case TxnMulti:
 		failed := false
-		d.each(func() {
-			kind := d.int32()
-			part := decoderOf(d.buffer())
+		d.ReadEach(func() {
+			kind := d.ReadInt32()
+			part := decoderOf(d.ReadBuffer())
 			// After a failure, the type of a part does not have to match its bytes.
 			failed = failed || kind == TxnError
 			if !failed {
 				x.decodeOperation(part, kind)
-				if part.err != nil {
-					d.fail("operation of type %d: %v", kind, part.err)
+				if part.Err() != nil {
+					d.Failf("operation of type %d: %v", kind, part.Err())
 				}
 			}
 		})
@@ -107,16 +107,16 @@ func DecodeTxn(b []byte) (*Txn, error) {
 	}
 
 	if r.Len() > 0 {
-		if version, digest := d.int32(), d.int64(); version == digestVersion {
+		if version, digest := d.ReadInt32(), d.ReadInt64(); version == digestVersion {
 			x.Digest = uint64(digest)
 			x.HasDigest = true
 		}
 	}
 	if r.Len() > 0 {
-		d.fail("%d unexpected bytes", r.Len())
+		d.Failf("%d unexpected bytes", r.Len())
 	}
-	if d.err != nil {
-		return nil, fmt.Errorf("decode transaction %#x of type %d: %w", uint64(x.Zxid), x.Type, d.err)
+	if d.Err() != nil {
+		return nil, fmt.Errorf("decode transaction %#x of type %d: %w", uint64(x.Zxid), x.Type, d.Err())
 	}
 	return x, nil
 }
@@ -125,32 +125,32 @@ func (x *Txn) decodeOperation(d *decoder, kind int32) {
 	var c change
 	switch kind {
 	case TxnCreate, TxnCreate2, TxnCreateContainer, TxnCreateTTL:
-		c = change{kind: TxnCreate, path: d.path(), data: d.buffer(), acl: d.acl()}
-		if (kind == TxnCreate || kind == TxnCreate2) && d.bool() {
+		c = change{kind: TxnCreate, path: d.readPath(), data: d.ReadBuffer(), acl: d.ReadACL()}
+		if (kind == TxnCreate || kind == TxnCreate2) && d.ReadBool() {
 			c.owner = x.Session
 		}
-		c.version = d.int32()
+		c.version = d.ReadInt32()
 		switch kind {
 		case TxnCreateContainer:
 			c.owner = containerOwner
 		case TxnCreateTTL:
-			c.owner = znode.StoredOwner(0, false, d.int64())
+			c.owner = znode.StoredOwner(0, false, d.ReadInt64())
 		}
 	case TxnDelete, TxnDeleteContainer:
-		c = change{kind: TxnDelete, path: d.path()}
+		c = change{kind: TxnDelete, path: d.readPath()}
 	case TxnSetData, TxnReconfig:
-		c = change{kind: TxnSetData, path: d.path(), data: d.buffer(), version: d.int32()}
+		c = change{kind: TxnSetData, path: d.readPath(), data: d.ReadBuffer(), version: d.ReadInt32()}
 	case TxnSetACL:
-		c = change{kind: TxnSetACL, path: d.path(), acl: d.acl(), version: d.int32()}
+		c = change{kind: TxnSetACL, path: d.readPath(), acl: d.ReadACL(), version: d.ReadInt32()}
 	case TxnCheck:
-		d.string()
-		d.int32()
+		d.ReadString()
+		d.ReadInt32()
 		return
 	case TxnError:
-		d.int32()
+		d.ReadInt32()
 		return
 	default:
-		d.fail("unknown type %d", kind)
+		d.Failf("unknown type %d", kind)
 	}
 	x.changes = append(x.changes, c)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
 const (
@@ -44,7 +45,7 @@ func (c *authConn) Read(p []byte) (int, error) {
 			c.dialer.record(err)
 			return 0, err
 		}
-		c.held = bytes.NewReader(appendBuffer(nil, response))
+		c.held = bytes.NewReader(jute.AppendBuffer(nil, response))
 	}
 	if c.held.Len() > 0 {
 		return c.held.Read(p)
@@ -79,7 +80,8 @@ func (c *authConn) authenticate() error {
 	}
 
 	for _, credential := range c.dialer.Digests {
-		request := appendBuffer(appendBuffer(make([]byte, 4), []byte(znode.SchemeDigest)), []byte(credential))
+		const authType = 0
+		request := jute.Record{}.Int32(authType).String(znode.SchemeDigest).String(credential)
 		if _, err := c.call(xidAuth, opAuth, request); err != nil {
 			return fmt.Errorf("authenticate with digest credentials: %w", err)
 		}
@@ -98,8 +100,8 @@ func (c *authConn) authenticate() error {
 
 func (c *authConn) exchangeSASL() error {
 	send := func(token []byte) ([]byte, error) {
-		body, err := c.call(1, opSASL, appendBuffer(nil, token))
-		token, _ = cutBuffer(body)
+		body, err := c.call(1, opSASL, jute.AppendBuffer(nil, token))
+		token, _ = jute.NewDecoder(body).ReadBuffer() // a null or truncated token is empty
 		return token, err
 	}
 	challenge, err := send(nil)
@@ -124,8 +126,8 @@ func (c *authConn) exchangeSASL() error {
 
 // call sends a request, and returns the body of its response.
 func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
-	header := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(xid)), uint32(op))
-	if _, err := c.Write(appendBuffer(nil, append(header, body...))); err != nil {
+	header := jute.Record{}.Int32(xid, op)
+	if _, err := c.Write(jute.AppendBuffer(nil, append(header, body...))); err != nil {
 		return nil, err
 	}
 
@@ -135,8 +137,10 @@ func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
 			return nil, err
 		}
 
-		got := int32(binary.BigEndian.Uint32(frame))
-		code := int32(binary.BigEndian.Uint32(frame[12:]))
+		d := jute.NewDecoder(frame)
+		got := d.ReadInt32()
+		d.ReadInt64() // the zxid
+		code := d.ReadInt32()
 		switch {
 		case got == xidPing: // Stave sends these while a request is delayed
 			continue
@@ -170,21 +174,4 @@ func (c *authConn) readFrame(minBytes uint32) ([]byte, error) {
 	frame := make([]byte, size)
 	_, err := io.ReadFull(c.Conn, frame)
 	return frame, err
-}
-
-func appendBuffer(out, data []byte) []byte {
-	return append(binary.BigEndian.AppendUint32(out, uint32(len(data))), data...)
-}
-
-// cutBuffer splits off a buffer with a length prefix. A null or truncated buffer is empty.
-func cutBuffer(in []byte) (data, rest []byte) {
-	if len(in) < 4 {
-		return nil, nil
-	}
-	size := max(0, int(int32(binary.BigEndian.Uint32(in))))
-	in = in[4:]
-	if size > len(in) {
-		return nil, nil
-	}
-	return in[:size], in[size:]
 }

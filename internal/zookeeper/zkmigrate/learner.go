@@ -16,6 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
@@ -51,19 +52,8 @@ type packet struct {
 	data []byte
 }
 
-// encode concatenates values in ZooKeeper's encoding. A byte slice gets a length prefix.
-func encode(values ...any) (out []byte) {
-	for _, v := range values {
-		if b, ok := v.([]byte); ok {
-			out = appendBuffer(out, b)
-		} else {
-			out, _ = binary.Append(out, binary.BigEndian, v) // the callers pass fixed-size integers
-		}
-	}
-	return out
-}
-
-// readBuffer reads a byte string with a length prefix. A null string is empty.
+// readBuffer reads a byte string with a length prefix. A null string is empty. Unlike a jute.Reader, it
+// rejects an excessive length at once, and returns the connection's errors unchanged.
 func readBuffer(r io.Reader) ([]byte, error) {
 	var size int32
 	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
@@ -128,7 +118,7 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 // register introduces a learner, and returns the response.
 func (l *link) register(kind int32, id int64) (packet, error) {
 	// The zxid is 0, because a higher epoch would raise that of the ensemble.
-	if err := l.send(packet{kind: kind, data: encode(id, int32(learnerProtocol), int64(0))}); err != nil {
+	if err := l.send(packet{kind: kind, data: jute.Encode(id, int32(learnerProtocol), int64(0))}); err != nil {
 		return packet{}, err
 	}
 	return l.receive()
@@ -148,7 +138,7 @@ func (l *link) send(p packet) error {
 	if err := l.conn.SetWriteDeadline(time.Now().Add(silenceLimit)); err != nil {
 		return err
 	}
-	_, err := l.conn.Write(encode(p.kind, p.zxid, p.data, int32(-1))) // the last field is a null list of identities
+	_, err := l.conn.Write(jute.Encode(p.kind, p.zxid, p.data, int32(-1))) // the last field is a null list of identities
 	return err
 }
 
@@ -158,8 +148,9 @@ func (l *link) receive() (p packet, err error) {
 		return p, err
 	}
 
-	p.kind = int32(binary.BigEndian.Uint32(header[:]))
-	p.zxid = znode.Zxid(binary.BigEndian.Uint64(header[4:]))
+	d := jute.NewDecoder(header[:])
+	p.kind = d.ReadInt32()
+	p.zxid = znode.Zxid(d.ReadInt64())
 	p.data, err = readBuffer(l.in)
 	if err != nil {
 		return p, err
@@ -217,7 +208,9 @@ func (f *follower) run(l *link) error {
 func (f *follower) receiveAll(l *link) error {
 	// With a zxid that is ahead of the leader's, the follower is told to truncate, and gets no snapshot. Its epoch
 	// of 0 keeps it from looking newer than the leader.
-	if err := l.send(packet{kind: packetAckEpoch, zxid: l.epoch | math.MaxUint32, data: encode(int32(0))}); err != nil {
+	if err := l.send(
+		packet{kind: packetAckEpoch, zxid: l.epoch | math.MaxUint32, data: jute.Encode(int32(0))},
+	); err != nil {
 		return err
 	}
 
@@ -308,8 +301,8 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 
 	context.AfterFunc(ctx, func() { _ = conn.Close() }) // reads and writes then fail
 	// A vote from an outdated round is not counted, and makes the server repeat its own.
-	outdated := encode(looking, to.id, int64(0), int64(-1), int64(0), version)
-	if _, err := conn.Write(encode(protocol, as.id, []byte(as.election), outdated)); err != nil {
+	outdated := jute.Encode(looking, to.id, int64(0), int64(-1), int64(0), version)
+	if _, err := conn.Write(jute.Encode(protocol, as.id, []byte(as.election), outdated)); err != nil {
 		return err
 	}
 
@@ -319,14 +312,14 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 		if err != nil {
 			return err
 		}
-		isLooking := len(vote) >= voteBytes && bytes.HasPrefix(vote, encode(looking))
+		isLooking := len(vote) >= voteBytes && bytes.HasPrefix(vote, jute.Encode(looking))
 		if !isLooking || string(vote[:voteBytes]) == echoed {
 			continue
 		}
 
 		echoed = string(vote[:voteBytes])
-		echo := slices.Concat(vote[:voteBytes], encode(version))
-		if _, err := conn.Write(encode(echo)); err != nil {
+		echo := slices.Concat(vote[:voteBytes], jute.Encode(version))
+		if _, err := conn.Write(jute.Encode(echo)); err != nil {
 			return err
 		}
 	}

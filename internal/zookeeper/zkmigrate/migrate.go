@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
@@ -430,7 +431,7 @@ func (m *migration) verify(ctx context.Context) error {
 		// when the client ports are blocked.
 		const unusedSession = int64(-2)
 		if l := m.currentObservation().link; l != nil {
-			request := packet{kind: packetRequest, data: encode(unusedSession, int32(0), zkdata.TxnCloseSession)}
+			request := packet{kind: packetRequest, data: jute.Encode(unusedSession, int32(0), zkdata.TxnCloseSession)}
 			_ = l.send(request) // the next round tries again
 		}
 		if err := m.catchUp(ctx); err != nil {

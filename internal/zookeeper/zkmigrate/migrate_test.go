@@ -20,6 +20,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -113,7 +114,7 @@ func (z *fakeSource) openSession() {
 	defer z.mu.Unlock()
 	zxid := z.epoch + znode.Zxid(len(z.history)) + 1
 	z.history = append(z.history, packet{
-		packetInform, zxid, encode(1<<56+int64(zxid), int32(0), zxid, int64(0), zkdata.TxnCreateSession, int32(30_000)),
+		packetInform, zxid, jute.Encode(1<<56+int64(zxid), int32(0), zxid, int64(0), zkdata.TxnCreateSession, int32(30_000)),
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
@@ -96,7 +97,7 @@ type observerStream struct {
 // receiveAll handles the leader's packets until there is an error.
 func (m *migration) receiveAll(s *observerStream) error {
 	const noEpoch = int32(-1) // it is never counted as a vote
-	if err := s.link.send(packet{kind: packetAckEpoch, zxid: s.applied, data: encode(noEpoch)}); err != nil {
+	if err := s.link.send(packet{kind: packetAckEpoch, zxid: s.applied, data: jute.Encode(noEpoch)}); err != nil {
 		return err
 	}
 
@@ -248,7 +249,7 @@ func (m *migration) renewals() (data []byte) {
 	m.withLock(func() {
 		if m.keepAlive {
 			for id, timeout := range m.tree.Sessions() {
-				data = append(data, encode(id, timeout)...)
+				data = append(data, jute.Encode(id, timeout)...)
 			}
 		}
 	})
@@ -292,7 +293,7 @@ func (m *migration) requestSync() (l *link, ticket int) {
 	}
 
 	const opSync = int32(9)
-	request := encode(int64(0), int32(0), opSync, []byte("/")) // without a session or an xid
+	request := jute.Encode(int64(0), int32(0), opSync, []byte("/")) // without a session or an xid
 	if err := l.send(packet{kind: packetRequest, data: request}); err != nil {
 		return nil, 0
 	}

@@ -390,7 +390,6 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 	return r.executeStep(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Zxid: all.Zxid, Digest: all.Digest})
 }
 
-func (r *replica) flushAll(ctx context.Context) error     { return r.flush(ctx, false) }
 func (r *replica) flushAndStop(ctx context.Context) error { return r.flush(ctx, true) }
 func (r *replica) finish(ctx context.Context) error       { return r.end(ctx, znode.StepFinish) }
 

@@ -285,3 +285,6 @@ func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 		wantTree(t, c, zkdata.NewTree())
 	})
 }
+
+// flushAll is flush in the form that runSteps takes.
+func (r *replica) flushAll(ctx context.Context) error { return r.flush(ctx, false) }

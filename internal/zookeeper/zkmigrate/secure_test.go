@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -177,11 +178,11 @@ func fakeServer(t *testing.T, f func(net.Conn)) string {
 func sending(data []byte) func(net.Conn) { return func(c net.Conn) { _, _ = c.Write(data) } }
 
 // withSession is a connect response with a timeout of 30 s and the session ID 1.
-var session = appendBuffer(nil, appendBuffer([]byte{6: 0x75, 0x30, 15: 1}, make([]byte, 16)))
+var session = jute.AppendBuffer(nil, jute.AppendBuffer([]byte{6: 0x75, 0x30, 15: 1}, make([]byte, 16)))
 
 // response returns a response with the xid 1.
 func response(code int32, body []byte) []byte {
-	return appendBuffer(nil, append(binary.BigEndian.AppendUint32([]byte{3: 1, 11: 0}, uint32(code)), body...))
+	return jute.AppendBuffer(nil, append(binary.BigEndian.AppendUint32([]byte{3: 1, 11: 0}, uint32(code)), body...))
 }
 
 func TestDial_SkipsUnusableAddresses(t *testing.T) {
@@ -189,8 +190,8 @@ func TestDial_SkipsUnusableAddresses(t *testing.T) {
 	t.Parallel()
 	configure, _ := secured(t)
 	good, withoutUsers := newNodes(t, configure)
-	challenge := response(0, appendBuffer(nil, sasl.NewChallenge().Token()))
-	forged := response(0, appendBuffer(nil, []byte("rspauth=0")))
+	challenge := response(0, jute.AppendBuffer(nil, sasl.NewChallenge().Token()))
+	forged := response(0, jute.AppendBuffer(nil, []byte("rspauth=0")))
 	var group sync.WaitGroup
 	defer group.Wait()
 

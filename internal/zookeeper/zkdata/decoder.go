@@ -1,0 +1,32 @@
+package zkdata
+
+import (
+	"bytes"
+	"io"
+	"strings"
+
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/jute"
+)
+
+// decoder adds the values of ZooKeeper's files to a Jute reader.
+type decoder struct{ jute.Reader }
+
+func newDecoder(r io.Reader) *decoder { return &decoder{Reader: jute.NewReader(r)} }
+
+func (d *decoder) readZxid() znode.Zxid { return znode.Zxid(d.ReadInt64()) }
+
+func (d *decoder) readPath() string {
+	path := d.ReadString()
+	d.checkPath(path)
+	return path
+}
+
+// checkPath requires only what the tree relies on. Whether Stave accepts a name is up to the caller.
+func (d *decoder) checkPath(path string) {
+	if path != "/" && (!strings.HasPrefix(path, "/") || strings.HasSuffix(path, "/") || strings.Contains(path, "//")) {
+		d.Failf("invalid path %.100q", path)
+	}
+}
+
+func decoderOf(b []byte) *decoder { return newDecoder(bytes.NewReader(b)) }
