@@ -11,7 +11,7 @@ import (
 // time, and of the cluster's sessions and apply time.
 type account struct {
 	name string
-	// users is the number of connections. It is guarded by Server.accountsMu.
+	// users is the number of connections. It is protected by Server.accountsMu.
 	users int
 	turns turns
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -49,10 +50,13 @@ func (c *conn) closeIfRemoved() {
 	}
 }
 
-// admitted reports whether the connection may send requests other than auth and SASL. A digest
+// isAuthorized reports whether the connection may send requests other than auth and SASL. A digest
 // identity is not enough, because any password yields one.
-func (c *conn) admitted() bool {
-	return !c.server.cfg.RequireAuth || slices.ContainsFunc(c.caller.Load().Identities(), func(id znode.Identity) bool {
+func (c *conn) isAuthorized() bool {
+	if !c.server.cfg.RequireAuth {
+		return true
+	}
+	return slices.ContainsFunc(c.caller.Load().Identities(), func(id znode.Identity) bool {
 		return id.Scheme != znode.SchemeIP && id.Scheme != znode.SchemeDigest
 	})
 }
@@ -79,7 +83,7 @@ func (c *conn) addIdentity(id znode.Identity) error {
 	c.caller.Store(znode.NewCaller(ids))
 	if c.server.namesSuperuser(id) && !slices.Contains(c.server.cfg.Superusers, id) {
 		c.audit("authenticate", id.Scheme+":"+userName(id), znode.AuthFailed)
-	} else if c.admitted() { // otherwise anyone could fill the log; a later record lists the identity
+	} else if c.isAuthorized() { // otherwise anyone could fill the log; a later record lists the identity
 		c.audit("authenticate", "", 0)
 	}
 	return nil
@@ -98,7 +102,7 @@ func (c *conn) deny(r *request, code znode.Code, subject string, err error) {
 	if subject != "" {
 		err = fmt.Errorf("%.128q: %w", subject, err)
 	}
-	c.server.rejected("authentication", c, err)
+	c.server.reportRejection("authentication", c, err)
 	c.audit("authenticate", subject, code)
 	e := newResponse(r.xid, 0, code)
 	if r.op == opSASL { // Java clients read the token before they look at the code
@@ -120,7 +124,8 @@ func (c *conn) audit(action, subject string, code znode.Code) {
 func (c *conn) principal() string {
 	var verified, digests []string
 	for _, id := range c.caller.Load().Identities() {
-		if name := id.Scheme + ":" + userName(id); id.Scheme == znode.SchemeDigest {
+		name := id.Scheme + ":" + userName(id)
+		if id.Scheme == znode.SchemeDigest {
 			digests = append(digests, name)
 		} else if id.Scheme != znode.SchemeIP {
 			verified = append(verified, name)
@@ -142,7 +147,7 @@ func (c *conn) addAuth(r *request) error {
 		}
 		// ZooKeeper accepts a wrong password as just another identity, but it is still a guess.
 		if c.server.namesSuperuser(id) {
-			if err := c.guess(func() bool { return slices.Contains(c.server.cfg.Superusers, id) }); err != nil {
+			if err := c.throttleGuess(func() bool { return slices.Contains(c.server.cfg.Superusers, id) }); err != nil {
 				return err
 			}
 		}
@@ -178,7 +183,7 @@ func (c *conn) continueSASL(r *request) error {
 	switch {
 	case !configured && c.saslRequests == 1:
 		// ZooKeeper responds with success and no token, which a Java client reports as AuthFailed.
-		c.server.rejected("authentication", c, errNoUsers)
+		c.server.reportRejection("authentication", c, errNoUsers)
 	case !configured: // other clients would repeat the request forever
 		denied = errNoUsers
 	case c.saslRequests == 1 && len(r.credentials) == 0:
@@ -188,10 +193,11 @@ func (c *conn) continueSASL(r *request) error {
 		denied = errors.New("the SASL mechanism is not DIGEST-MD5, the only one that is supported")
 	case c.saslRequests == 2:
 		id := znode.Identity{Scheme: znode.SchemeSASL}
-		if err := c.guess(func() bool {
+		verify := func() bool {
 			id.ID, token, denied = c.challenge.Verify(r.credentials, *c.server.users.Load())
 			return denied == nil
-		}); err != nil {
+		}
+		if err := c.throttleGuess(verify); err != nil {
 			return err
 		}
 		subject = id.Scheme + ":" + id.ID
@@ -225,8 +231,8 @@ type guessLimiter struct {
 	slots [1024]time.Time // when the slot's next attempt may be made
 }
 
-// guess calls verify when it is the turn of the connection's host.
-func (c *conn) guess(verify func() bool) error {
+// throttleGuess calls verify when it is the turn of the connection's host.
+func (c *conn) throttleGuess(verify func() bool) error {
 	return c.server.guesses.try(c.ctx, admission.HostName(c.host()), verify)
 }
 
@@ -234,17 +240,30 @@ func (c *conn) guess(verify func() bool) error {
 func (l *guessLimiter) try(ctx context.Context, host string, verify func() bool) error {
 	next := &l.slots[maphash.String(l.seed, host)%uint64(len(l.slots))]
 	for {
-		l.mu.Lock()
-		wait := time.Until(*next)
-		if wait <= 0 && !verify() {
-			*next = time.Now().Add(max(wait, -(guessBurst-1)*guessInterval) + guessInterval)
-		}
-		l.mu.Unlock()
+		wait := l.tryNow(next, verify)
 		if wait <= 0 {
 			return nil
 		}
-		if err := sleep(ctx, wait); err != nil {
+		if err := platform.Sleep(ctx, wait); err != nil {
 			return err
 		}
 	}
+}
+
+// tryNow calls verify and returns 0 if the slot's next attempt is due. Otherwise, it returns the time left.
+func (l *guessLimiter) tryNow(next *time.Time, verify func() bool) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	wait := time.Until(*next)
+	if wait > 0 {
+		return wait
+	}
+
+	if !verify() {
+		// An idle slot saves up attempts, but no more than one burst.
+		const maxSaved = (guessBurst - 1) * guessInterval
+		*next = time.Now().Add(max(wait, -maxSaved) + guessInterval)
+	}
+	return 0
 }

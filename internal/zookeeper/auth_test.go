@@ -77,7 +77,9 @@ func (z *client) login(code int32, user, password string) *client {
 	var token []byte
 	z.want(0, zk.SASL(""), &challenge)
 	z.want(code, zk.DigestResponse(challenge, user, password), &token)
-	if code == 0 && !bytes.HasPrefix(token, []byte("rspauth=")) || code != 0 && token != nil {
+	lacksProof := code == 0 && !bytes.HasPrefix(token, []byte("rspauth="))
+	leaksToken := code != 0 && token != nil
+	if lacksProof || leaksToken {
 		z.t.Errorf("the final token for code %d is %q", code, token)
 	}
 	return z

@@ -56,11 +56,12 @@ type conn struct {
 	account     *account
 	session     catalog.ClientID
 	lease       *lease
-	// unconfirmed is the hash of the password that has replaced an imported one, or nil.
-	unconfirmed []byte
-	// The memory field is the reservation for requests and queued frames. The watchMemory field is
-	// the reservation for watches.
-	memory, watchMemory *admission.Reservation
+	// unconfirmedHash is the hash of the password that has replaced an imported one, or nil.
+	unconfirmedHash []byte
+	// memory is the reservation for requests and queued frames.
+	memory *admission.Reservation
+	// watchMemory is the reservation for watches.
+	watchMemory *admission.Reservation
 
 	// caller holds the connection's authenticated identities.
 	caller atomic.Pointer[znode.Caller]
@@ -72,34 +73,35 @@ type conn struct {
 	closing atomic.Bool
 	// paused is true while the server is not reading the client's requests; see conn.keepAlive.
 	paused atomic.Bool
-	// overdrawn is true if conn.charge has exceeded the account's share.
+	// overdrawn is true if conn.chargeNow has exceeded the account's share.
 	overdrawn atomic.Bool
-	// pending is the number of requests that have been read but have no response yet. The responded
-	// channel is signaled when it decreases.
-	pending   atomic.Int32
+	// pending is the number of requests that have been read but have no response yet.
+	pending atomic.Int32
+	// responded is signaled when pending decreases.
 	responded chan struct{}
-	// These fields count the frames received and sent.
-	received, sent atomic.Int64
+	received  atomic.Int64 // frames
+	sent      atomic.Int64 // frames
 	// socketWrites is incremented before and after each write to the socket.
 	socketWrites atomic.Uint64
 	requests     chan *request
 	out          *outbox
 
-	// Only the execute goroutine uses these fields. The synced field is the number of requests that
-	// had been received when the latest sync started. The watchCredit field is the number of
-	// additional watches that watchMemory covers. The busy field is the time used since the last
-	// call to conn.yield that waited for a turn.
-	busy        time.Duration
-	synced      int64
+	// Only the execute goroutine uses the fields from here to challenge.
+
+	// busy is the time used since the last call to conn.yield that waited for a turn.
+	busy time.Duration
+	// synced is the number of requests that had been received when the latest sync started.
+	synced int64
+	// watchCredit is the number of additional watches that watchMemory covers.
 	watchCredit int
 	writes      writeQueue
-	// These fields are the state of the SASL exchange. Only the execute goroutine uses them.
+	// saslRequests is the number of requests in the SASL exchange so far.
 	saslRequests int
 	challenge    sasl.Challenge
 
-	// watched holds the connection's watches. The delivery field collects its events during
-	// watchTable.trigger. Both fields are guarded by watchTable.mu.
-	watched  compactSet[watchKey]
+	// watched holds the connection's watches. It is protected by watchTable.mu.
+	watched compactSet[watchKey]
+	// delivery collects the connection's events during watchTable.trigger, under the same lock.
 	delivery *delivery
 }
 
@@ -117,7 +119,8 @@ func (s *Server) serve(nc net.Conn, config *tls.Config) {
 	}
 
 	context.AfterFunc(c.ctx, abort)
-	c.close(c.run())
+	err := c.run()
+	c.close(err)
 	abort()
 	_ = raw.Close() // Abort has closed the socket already
 	s.log.Debug("connection closed", "remote", raw.RemoteAddr(), "session", c.session, "reason", context.Cause(c.ctx))
@@ -132,19 +135,9 @@ func (c *conn) run() error {
 		return c.serveWord(word)
 	}
 
-	size := binary.BigEndian.Uint32(first[:])
-	if size > maxConnectBytes {
-		return fmt.Errorf("the connect request has %d bytes, limit %d", size, maxConnectBytes)
-	}
-
-	frame := make([]byte, size)
-	if _, err := io.ReadFull(c.in, frame); err != nil {
+	connect, err := c.readConnect(binary.BigEndian.Uint32(first[:]))
+	if err != nil {
 		return err
-	}
-
-	connect, ok := decodeConnect(frame)
-	if !ok {
-		return errors.New("the connect request is malformed")
 	}
 	if err := c.admit(); err != nil {
 		return err
@@ -153,7 +146,7 @@ func (c *conn) run() error {
 
 	if c.subject != "" {
 		if err := c.addIdentity(znode.Identity{Scheme: znode.SchemeX509, ID: c.subject}); err != nil {
-			c.server.rejected("authentication", c, err)
+			c.server.reportRejection("authentication", c, err)
 			return err
 		}
 	}
@@ -166,12 +159,37 @@ func (c *conn) run() error {
 	}
 
 	c.attached.Store(true)
-	if !c.admitted() {
-		defer time.AfterFunc(authTimeout, func() {
-			if !c.admitted() {
+	c.serveSession()
+	return nil
+}
+
+// readConnect reads a connect request whose length prefix has been read.
+func (c *conn) readConnect(size uint32) (connectRequest, error) {
+	if size > maxConnectBytes {
+		return connectRequest{}, fmt.Errorf("the connect request has %d bytes, limit %d", size, maxConnectBytes)
+	}
+
+	frame := make([]byte, size)
+	if _, err := io.ReadFull(c.in, frame); err != nil {
+		return connectRequest{}, err
+	}
+
+	connect, ok := decodeConnect(frame)
+	if !ok {
+		return connectRequest{}, errors.New("the connect request is malformed")
+	}
+	return connect, nil
+}
+
+// serveSession runs the goroutines of an attached connection until it is closed, and then cleans up.
+func (c *conn) serveSession() {
+	if !c.isAuthorized() {
+		authTimer := time.AfterFunc(authTimeout, func() {
+			if !c.isAuthorized() {
 				c.close(errNotAuthenticated)
 			}
-		}).Stop()
+		})
+		defer authTimer.Stop()
 	}
 
 	var tasks sync.WaitGroup
@@ -183,12 +201,13 @@ func (c *conn) run() error {
 		})
 	}
 
-	c.close(c.keepAlive())
+	err := c.keepAlive()
+	c.close(err)
 	tasks.Wait()
+
 	c.detach()
 	c.auditAbandoned()
 	c.abandonWrites()
-	return nil
 }
 
 // open performs the TLS handshake if TLS is on, determines the connection's initial identities, and
@@ -200,27 +219,37 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 
 	c.caller.Store(znode.NewCaller([]znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}))
 	if c.tls != nil {
-		secure := tls.Server(c.stream, c.tls)
-		err := secure.HandshakeContext(c.ctx)
-		admission.EndHandshake(c.stream)
-		if err != nil {
-			err = fmt.Errorf("the TLS handshake failed: %w", err)
-		} else if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
-			c.subject, err = subjectOf(chains[0][0])
-		}
-		if err != nil {
+		if err := c.startTLS(); err != nil {
 			if !errors.Is(err, io.EOF) { // ignore port probes, which close without sending anything
-				c.server.rejected("tls", c, err)
+				c.server.reportRejection("tls", c, err)
 				c.audit("authenticate", "", znode.AuthFailed)
 			}
 			return first, err
 		}
-		c.stream = secure
 	}
 
 	c.in = bufio.NewReader(c.stream)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
+}
+
+// startTLS performs the TLS handshake, and sets c.subject and c.stream.
+func (c *conn) startTLS() error {
+	secure := tls.Server(c.stream, c.tls)
+	err := secure.HandshakeContext(c.ctx)
+	admission.EndHandshake(c.stream)
+	if err != nil {
+		return fmt.Errorf("the TLS handshake failed: %w", err)
+	}
+
+	if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
+		c.subject, err = subjectOf(chains[0][0])
+		if err != nil {
+			return err
+		}
+	}
+	c.stream = secure
+	return nil
 }
 
 // host returns the client's address without the port.
@@ -259,30 +288,36 @@ func (c *conn) closeWrite() bool {
 		stream = c.raw.Conn
 	}
 	half, ok := stream.(interface{ CloseWrite() error })
-	return ok && half.CloseWrite() == nil
+	if !ok {
+		return false
+	}
+	return half.CloseWrite() == nil
 }
 
 // readRequests reads and queues the client's requests. It responds to pings directly, so that a
 // client stays connected while its other requests wait for a leader.
 func (c *conn) readRequests() error {
-	for writes := 0; ; {
+	writes := 0 // the number of consecutive writes before the next request
+	for {
 		r, err := c.readRequest(writes)
 		if err != nil {
 			return err
 		}
 
-		r.received, r.followed = time.Now(), c.in.Buffered() > 0
+		r.received = time.Now()
+		r.followed = c.in.Buffered() > 0
 		c.lease.touch()
 		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
-		if r.op == opPing && c.admitted() {
+		if r.op == opPing && c.isAuthorized() {
 			c.pinged.Store(true)
 			c.out.ping()
 			continue
 		}
 
-		writes++
-		if !r.isWrite() {
+		if r.isWrite() {
+			writes++
+		} else {
 			writes = 0
 		}
 
@@ -298,15 +333,17 @@ func (c *conn) readRequests() error {
 }
 
 // pause records that the server has stopped reading requests, until resume is called.
-func (c *conn) pause() (resume func()) {
+func (c *conn) pause() {
 	c.paused.Store(true)
 	c.lease.touch()
-	return func() { c.paused.Store(false) }
 }
+
+func (c *conn) resume() { c.paused.Store(false) }
 
 func (c *conn) enqueue(r *request) error {
 	if len(c.requests) == cap(c.requests) {
-		defer c.pause()()
+		c.pause()
+		defer c.resume()
 	}
 	select {
 	case c.requests <- r:
@@ -335,16 +372,18 @@ func (c *conn) readRequest(writes int) (*request, error) {
 	switch {
 	case op == opPing: // a ping needs no reservation and must never wait for memory
 	case size > maxRequestBytes:
-		r.rejected = znode.BadArguments
-		c.server.rejected("limit", c, fmt.Errorf("the request has %d bytes, limit %d", size, maxRequestBytes))
+		r.rejection = znode.BadArguments
+		c.server.reportRejection("limit", c, fmt.Errorf("the request has %d bytes, limit %d", size, maxRequestBytes))
 	default:
-		if err = c.reserveRequest(op, size, writes); err == nil {
+		err := c.reserveRequest(op, size, writes)
+		if err == nil {
 			return c.readBody(size)
-		} else if !errors.As(err, new(*admission.Error)) {
+		}
+		if !errors.As(err, new(*admission.Error)) {
 			return nil, err
 		}
-		r.rejected = znode.BadArguments
-		c.server.rejected("limit", c, explainMemory(err))
+		r.rejection = znode.BadArguments
+		c.server.reportRejection("limit", c, explainMemory(err))
 	}
 
 	_, err = io.CopyN(io.Discard, c.in, lengthBytes+size)
@@ -358,17 +397,20 @@ func (c *conn) readBody(size int64) (*request, error) {
 		return nil, err
 	}
 
-	var r *request
-	if size > heavyBytes {
-		defer c.pause()()
+	heavy := size > heavyBytes
+	if heavy {
+		c.pause()
+		defer c.resume()
 	}
-	if err := c.compute(size > heavyBytes, func() { r = decodeRequest(frame[lengthBytes:]) }); err != nil {
+
+	var r *request
+	if err := c.compute(heavy, func() { r = decodeRequest(frame[lengthBytes:]) }); err != nil {
 		return nil, err
 	}
 
 	r.reserved = requestBytes(size)
-	if r.rejected != 0 && len(r.writes)+len(r.reads) == znode.MaxOps {
-		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", znode.MaxOps))
+	if r.rejection != 0 && len(r.writes)+len(r.reads) == znode.MaxOps {
+		c.server.reportRejection("limit", c, fmt.Errorf("the multi has more than %d operations", znode.MaxOps))
 	}
 	return r, nil
 }
@@ -411,40 +453,54 @@ func (c *conn) execute() error {
 			}
 		}
 
-		err := c.awaitRoom()
-		if err == nil && r.op != opAuth && r.op != opSASL && !c.admitted() {
-			c.deny(r, znode.AuthRequired, "", errNotAuthenticated)
-		} else if err == nil && r.isWrite() {
-			r, err = c.writeBatch(r)
-		} else if err == nil {
-			start := time.Now()
-			if err = c.executeOne(r); err == nil {
-				err = c.yield(r, time.Since(start))
-			}
-			r = nil
-		}
+		following, err := c.dispatch(r)
 		if err != nil {
 			return err
 		}
+		r = following
 	}
 	return nil
+}
+
+// dispatch executes r, together with the writes that can join it. If it dequeues a request that it does
+// not execute, it returns that request.
+func (c *conn) dispatch(r *request) (following *request, err error) {
+	if err := c.awaitRoom(); err != nil {
+		return nil, err
+	}
+
+	authenticates := r.op == opAuth || r.op == opSASL
+	if !authenticates && !c.isAuthorized() {
+		c.deny(r, znode.AuthRequired, "", errNotAuthenticated)
+		return nil, nil
+	}
+	if r.isWrite() {
+		return c.writeBatch(r)
+	}
+
+	start := time.Now()
+	if err := c.executeOne(r); err != nil {
+		return nil, err
+	}
+	return nil, c.yield(r, time.Since(start))
 }
 
 // executeOne runs a request that is not a write.
 func (c *conn) executeOne(r *request) error {
 	switch {
-	case r.rejected != 0 && r.op.restoresWatches():
+	case r.rejection != 0 && r.op.restoresWatches():
 		// Clients ignore an error in this response, so they would miss events.
-		err := fmt.Errorf("the watches cannot be restored: the request failed with code %d", r.rejected)
-		c.server.rejected("watches", c, err)
+		err := fmt.Errorf("the watches cannot be restored: the request failed with code %d", r.rejection)
+		c.server.reportRejection("watches", c, err)
 		return err
-	case r.op == opSASL && r.rejected != 0:
+	case r.op == opSASL && r.rejection != 0:
 		c.deny(r, znode.AuthFailed, "", errors.New("the SASL request is malformed or too large"))
 		return nil
 	case r.op == opPing: // it was queued behind the authentication
 		c.respond(r, newResponse(xidPing, 0, 0).frame())
 		return nil
-	case r.rejected != 0:
+	case r.rejection != 0:
+		return c.read(r) // it responds with the error code
 	case r.op.restoresWatches():
 		if err := c.restoreWatches(r); err != nil {
 			return err
@@ -467,7 +523,7 @@ func (c *conn) executeOne(r *request) error {
 func (c *conn) respond(r *request, frame []byte) {
 	response := item{data: frame, frames: 1}
 	if more := response.bytes() - r.reserved; more > 0 {
-		c.charge(more)
+		c.chargeNow(more)
 	} else {
 		c.memory.Shrink(-more)
 	}
@@ -477,7 +533,8 @@ func (c *conn) respond(r *request, frame []byte) {
 	c.server.stats.observe(r)
 }
 
-// notify queues encoded frames that are not responses to queued requests.
+// notify queues encoded frames that are not responses to queued requests. It never waits for memory,
+// because the caller may hold the view's lock.
 func (c *conn) notify(data []byte, frames int) {
 	i := item{data: data, frames: frames}
 	c.memory.Force(i.bytes())

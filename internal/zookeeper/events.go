@@ -24,8 +24,9 @@ const (
 	// maxRetainedEvents limits the memory of the batches that wait for a writer, in bytes. It holds
 	// the events of more than one of the largest multi requests.
 	maxRetainedEvents = 64 << 20
-	// These are the sizes of a batch and a delivery with their references, and of a slice header.
-	batchBytes, deliveryBytes, sliceBytes = 160, 192, 24
+	batchBytes        = 160 // the size of a batch with its references
+	deliveryBytes     = 192 // the size of a delivery with its references
+	sliceBytes        = 24  // the size of a slice header
 )
 
 // batch holds the events of one published state that match a watch. Connections share it.
@@ -34,7 +35,7 @@ type batch struct {
 	// size is the memory that the batch retains. It is complete once the batch is in an eventStore.
 	size int64
 
-	// These fields are guarded by eventStore.mu.
+	// These fields are protected by eventStore.mu.
 	deliveries []*delivery
 	unreleased int
 	stored     *list.Element
@@ -43,14 +44,18 @@ type batch struct {
 // delivery is one connection's part of a batch.
 type delivery struct {
 	batch *batch
-	// lists has an ascending list of indexes into batch.events for each watch that matched. The
-	// lists are shared with other connections, and may overlap.
+	// lists has one list for each of the connection's watches that matched. A list holds the indexes of
+	// that watch's events in batch.events, in ascending order. All connections with the same watch share
+	// the list, so it must not be modified.
 	lists [][]int32
-	// count and bytes are upper bounds for the number and the encoded size of the events.
-	count, bytes int
+	// count is the total length of the lists. Fewer events may be sent, because an event can be in several
+	// lists, or be hidden by an ACL.
+	count int
+	// bytes is the encoded size of the events in count.
+	bytes int
 	// caller holds the connection's identities at the time of the events.
 	caller *znode.Caller
-	// conn is nil once the delivery has been released. It is guarded by eventStore.mu.
+	// conn is nil once the delivery has been released. It is protected by eventStore.mu.
 	conn *conn
 }
 
@@ -63,11 +68,14 @@ func (d *delivery) next(out []int32) []int32 {
 		first = min(first, l[0])
 	}
 
+	// Merge the heads of the lists into a bitmap, which sorts the indexes and removes duplicates.
 	var window [eventWindow / 64]uint64
 	rest := d.lists[:0]
 	for _, l := range d.lists {
-		for ; len(l) > 0 && l[0]-first < eventWindow; l = l[1:] {
-			window[(l[0]-first)/64] |= 1 << ((l[0] - first) % 64)
+		for len(l) > 0 && l[0]-first < eventWindow {
+			bit := l[0] - first
+			window[bit/64] |= 1 << (bit % 64)
+			l = l[1:]
 		}
 		if len(l) > 0 {
 			rest = append(rest, l)
@@ -76,15 +84,18 @@ func (d *delivery) next(out []int32) []int32 {
 
 	d.lists = rest
 
-	var access *znode.Access
+	// Consecutive events usually share an ACL, which is then checked only once.
+	var checked *znode.Access
 	allowed := true
 	for w, word := range window {
 		for ; word != 0; word &= word - 1 {
 			i := first + int32(64*w+bits.TrailingZeros64(word))
-			if a := d.batch.events[i].Access; a != access && a != nil {
-				access, allowed = a, a.Allows(znode.PermRead, d.caller)
+			access := d.batch.events[i].Access
+			if access != nil && access != checked {
+				checked = access
+				allowed = access.Allows(znode.PermRead, d.caller)
 			}
-			if allowed || d.batch.events[i].Access == nil {
+			if access == nil || allowed {
 				out = append(out, i)
 			}
 		}
@@ -106,7 +117,8 @@ func (s *Server) deliver(deliveries []*delivery) {
 		}
 
 		eager += d.count
-		for indexes = indexes[:0]; len(d.lists) > 0; {
+		indexes = indexes[:0]
+		for len(d.lists) > 0 {
 			indexes = d.next(indexes)
 		}
 
@@ -120,20 +132,25 @@ func (s *Server) deliver(deliveries []*delivery) {
 		}
 	}
 
-	if len(lazy) == 0 {
-		return
+	if len(lazy) > 0 {
+		s.deliverLazily(lazy)
 	}
+}
 
-	for _, c := range s.events.retain(lazy) {
+// deliverLazily queues references to a batch, which the connections' writers encode.
+func (s *Server) deliverLazily(lazy []*delivery) {
+	slow := s.events.retain(lazy)
+	for _, c := range slow {
 		if c.ctx.Err() == nil {
 			c.close(errSlowClient)
-			s.rejected("events", c, errSlowClient)
+			s.reportRejection("events", c, errSlowClient)
 			s.cfg.Limits.Memory.ReportExhausted(c.account.name+" unread events", s.events.limit)
 		}
 	}
 
 	for _, d := range lazy {
-		if i := (item{events: d}); !d.conn.out.add(i) {
+		i := item{events: d}
+		if queued := d.conn.out.add(i); !queued {
 			s.events.release(i)
 		}
 	}
@@ -164,7 +181,7 @@ func (c *conn) writeEvents(w *bufio.Writer, d *delivery) (frames int, err error)
 type eventStore struct {
 	limit int64
 
-	mu      sync.Mutex // guards the fields below
+	mu      sync.Mutex // protects the fields below
 	batches list.List  // holds *batch values, oldest first
 	size    int64
 }
@@ -174,7 +191,7 @@ type eventStore struct {
 // which the caller must close.
 func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 	b := deliveries[0].batch
-	b.size += batchBytes + state.EventSize((&catalog.Event{Znodes: b.events}))
+	b.size += batchBytes + state.EventSize(&catalog.Event{Znodes: b.events})
 	for _, d := range deliveries {
 		b.size += int64(deliveryBytes + sliceBytes*cap(d.lists))
 	}
@@ -192,7 +209,9 @@ func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 		s.removeLocked(oldest)
 	}
 
-	b.deliveries, b.unreleased, b.stored = deliveries, len(deliveries), s.batches.PushBack(b)
+	b.deliveries = deliveries
+	b.unreleased = len(deliveries)
+	b.stored = s.batches.PushBack(b)
 	s.size += b.size
 	return slow
 }
@@ -216,6 +235,6 @@ func (s *eventStore) release(items ...item) {
 
 func (s *eventStore) removeLocked(b *batch) {
 	s.batches.Remove(b.stored)
-	s.size = s.size - b.size
+	s.size -= b.size
 	b.stored = nil
 }

@@ -73,7 +73,8 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 					events = append(events, e)
 					notified := map[*conn]bool{}
 					for w := range model {
-						below := w.typ == watchRecursive && w.path != "" && (w.path == "/" || strings.HasPrefix(e.Path, w.path+"/"))
+						isAncestor := w.path == "/" || strings.HasPrefix(e.Path, w.path+"/")
+						below := w.typ == watchRecursive && w.path != "" && isAncestor
 						if triggeredBy(e.Type)&w.typ != 0 && (w.path == e.Path || below) {
 							notified[w.conn] = true
 							if w.typ&watchOneShot != 0 {

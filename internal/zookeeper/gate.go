@@ -16,7 +16,7 @@ import (
 // The next turn goes to the waiting account that has used the least time (Goyal, Vin and Cheng,
 // "Start-time Fair Queueing", 1996).
 type gate struct {
-	mu   sync.Mutex // guards the fields below, and those of all turns values
+	mu   sync.Mutex // protects the fields below, and those of all turns values
 	free int
 	// waiting lists the accounts that have waiters.
 	waiting []*turns
@@ -36,7 +36,8 @@ func (g *gate) do(ctx context.Context, t *turns, work func()) error {
 	granted := make(chan struct{})
 	g.mu.Lock()
 	if t.waiters.Len() == 0 {
-		t.used, g.waiting = max(t.used, g.floor), append(g.waiting, t)
+		t.used = max(t.used, g.floor)
+		g.waiting = append(g.waiting, t)
 	}
 
 	queued := t.waiters.PushBack(granted)
@@ -83,7 +84,7 @@ func (g *gate) grantLocked() {
 		return
 	}
 	t := slices.MinFunc(g.waiting, func(a, b *turns) int { return cmp.Compare(a.used, b.used) })
-	g.free = g.free - 1
+	g.free--
 	g.floor = max(g.floor, t.used)
 	close(t.waiters.Front().Value.(chan struct{})) // the list holds this type
 	g.removeLocked(t, t.waiters.Front())
@@ -114,7 +115,8 @@ const quantum = 250 * time.Microsecond
 // response never does.
 func (c *conn) yield(r *request, took time.Duration) error {
 	c.busy += took
-	if c.busy < quantum || !r.followed && len(c.requests) == 0 {
+	pipelined := r.followed || len(c.requests) > 0
+	if c.busy < quantum || !pipelined {
 		return nil
 	}
 	c.busy = 0

@@ -9,12 +9,25 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Each account is three principals in the node's memory budget: one for its connections, one for
 // its watches, and one for its requests and responses. Exhausting one of them does not affect the
 // others. In addition, every connection can always execute one small request at a time. Large
 // requests therefore cannot stall an account's other sessions or keep them from reconnecting.
+//
+// The ways to charge memory differ in what they do when the account's share is used up:
+//
+//	method           charges for           waits                 if the amount can never fit
+//	admit            a connection          no; rejects it        rejects the connection
+//	chargeNow        a small frame         no; overdraws         overdraws
+//	reserveRequest   an unread request     up to patience        fails the request
+//	reserveResponse  an unbuilt response   up to patience        fails the request
+//	reserveWatches   new watches           up to stallTimeout    closes the connection
+//
+// reserveRequest and reserveResponse both wait in awaitMemory. A wait that times out closes the
+// connection.
 
 const (
 	// connectionBytes is the memory charged for each connection. It covers four goroutines, the
@@ -45,20 +58,23 @@ var errEvicted = errors.New("the client used more than its share of memory, whic
 // admit charges the connection to its account. If admit returns nil, the caller must call the
 // release method when the connection is closed.
 func (c *conn) admit() error {
-	limits, name := c.server.cfg.Limits, accountName(c.subject, c.host())
+	limits := c.server.cfg.Limits
+	name := accountName(c.subject, c.host())
 	failed, err := c.raw.Admit(admission.Principal{Name: name + " connections"}, []admission.Charge{
 		{Budget: limits.Memory, N: connectionBytes}, {Budget: limits.Connections, N: 1},
 	})
-	if e, ok := errors.AsType[*admission.Error](err); ok && failed == 1 {
+	const connectionsCharge = 1 // the index in the list above
+	if e, ok := errors.AsType[*admission.Error](err); ok && failed == connectionsCharge {
 		err = fmt.Errorf("%s has %d connections, limit %d: raise the open file limit of this node", name, e.Used, e.Limit)
 	}
 	if err != nil {
-		c.server.rejected("overloaded", c, explainMemory(err))
+		c.server.reportRejection("overloaded", c, explainMemory(err))
 		return err
 	}
 
 	c.account = c.server.openAccount(name)
-	c.memory, c.watchMemory = c.openReservation("requests"), c.openReservation("watches")
+	c.memory = c.openReservation("requests")
+	c.watchMemory = c.openReservation("watches")
 	return nil
 }
 
@@ -83,10 +99,10 @@ func explainMemory(err error) error {
 	return err
 }
 
-// charge accounts for a small amount of memory that cannot wait. If it exceeds the account's share,
+// chargeNow accounts for a small amount of memory that cannot wait. If it exceeds the account's share,
 // the connection stops working ahead of its client; see awaitRoom.
-func (c *conn) charge(n int64) {
-	if c.memory.Grow(n, admission.Low) != nil {
+func (c *conn) chargeNow(n int64) {
+	if err := c.memory.Grow(n, admission.Low); err != nil {
 		c.memory.Force(n)
 		c.overdrawn.Store(true)
 	}
@@ -113,16 +129,7 @@ func (c *conn) awaitRoom() error {
 func (c *conn) reserveRequest(op opcode, size int64, writes int) error {
 	n := requestBytes(size)
 	if size <= smallRequest {
-		for c.pending.Load() > 0 {
-			if c.memory.Grow(n, admission.Low) == nil {
-				return nil
-			}
-			if err := c.awaitResponse(); err != nil {
-				return err
-			}
-		}
-		c.charge(n)
-		return nil
+		return c.reserveSmallRequest(n)
 	}
 
 	// An earlier read may need memory for its response. It could wait forever if this request took
@@ -137,16 +144,33 @@ func (c *conn) reserveRequest(op opcode, size int64, writes int) error {
 	if op.restoresWatches() {
 		priority = admission.High
 	}
-	if c.memory.Grow(n, priority) == nil {
+	if err := c.memory.Grow(n, priority); err == nil {
 		return nil
 	}
-	defer c.pause()()
-	return c.reserve(n, priority)
+	c.pause()
+	defer c.resume()
+	return c.awaitMemory(n, priority)
+}
+
+// reserveSmallRequest takes n bytes from the account's share, or waits until the connection is idle, in
+// which case connectionBytes covers the request.
+func (c *conn) reserveSmallRequest(n int64) error {
+	for c.pending.Load() > 0 {
+		if err := c.memory.Grow(n, admission.Low); err == nil {
+			return nil
+		}
+		if err := c.awaitResponse(); err != nil {
+			return err
+		}
+	}
+	c.chargeNow(n)
+	return nil
 }
 
 // awaitResponse pauses reading until a response has been queued.
 func (c *conn) awaitResponse() error {
-	defer c.pause()()
+	c.pause()
+	defer c.resume()
 	select {
 	case <-c.responded:
 		return nil
@@ -169,24 +193,24 @@ func (c *conn) reserveResponse(r *request, size int) (limit int, err error) {
 	most := maxResponseBytes
 	for size <= most {
 		limit = min(size+size/8, most) // the response may grow in the meantime
-		err = c.reserve(int64(limit), admission.High)
+		err = c.awaitMemory(int64(limit), admission.High)
 		e, ok := errors.AsType[*admission.Error](err)
 		if !ok {
 			r.reserved += int64(limit)
 			return limit, err
 		}
-		most = int(e.Limit)
+		most = int(e.Limit) // the response may still fit with less room to grow
 	}
 
-	c.server.rejected("response_size", c, fmt.Errorf("the response has at least %d bytes, limit %d", size, most))
-	r.rejected = codeMarshallingError
+	c.server.reportRejection("response_size", c, fmt.Errorf("the response has at least %d bytes, limit %d", size, most))
+	r.rejection = codeMarshallingError
 	return smallResponse, nil
 }
 
-// reserve waits for n bytes of request memory. It returns an *admission.Error if they can never be
+// awaitMemory waits for n bytes of request memory. It returns an *admission.Error if they can never be
 // available. After any other error, the connection must be closed.
-func (c *conn) reserve(n int64, priority admission.Priority) error {
-	if c.memory.Grow(n, priority) == nil {
+func (c *conn) awaitMemory(n int64, priority admission.Priority) error {
+	if err := c.memory.Grow(n, priority); err == nil {
 		return nil
 	}
 
@@ -199,11 +223,13 @@ func (c *conn) reserve(n int64, priority admission.Priority) error {
 
 	err := alone.Wait(ctx, n, priority)
 	if err == nil {
-		c.memory.Force(n)
-	} else if e, ok := errors.AsType[*admission.Error](err); !ok || !e.Permanent {
-		return c.gaveUp("overloaded", err)
+		c.memory.Force(n) // take over the amount before alone is released
+		return nil
 	}
-	return err
+	if e, ok := errors.AsType[*admission.Error](err); ok && e.Permanent {
+		return err
+	}
+	return c.reportFailedWait("overloaded", err)
 }
 
 // reserveWatches ensures that the connection has memory for n more watches. After an error, the
@@ -212,28 +238,38 @@ func (c *conn) reserveWatches(n int, priority admission.Priority) error {
 	if n <= c.watchCredit {
 		return nil
 	}
-	if bytes := int64(n-c.watchCredit) * c.server.watches.cost; c.watchMemory.Grow(bytes, priority) != nil {
-		ctx, cancel := context.WithTimeout(c.ctx, stallTimeout)
-		defer cancel()
-		if err := c.watchMemory.Wait(ctx, bytes, priority); err != nil {
-			if e, ok := errors.AsType[*admission.Error](err); ok && e.Permanent {
-				c.server.cfg.Limits.Memory.ReportExhausted(e.Principal, e.Used)
-			}
-			return c.gaveUp("watches", err)
-		}
-	}
 
+	bytes := int64(n-c.watchCredit) * c.server.watches.cost
+	if err := c.awaitWatchMemory(bytes, priority); err != nil {
+		return c.reportFailedWait("watches", err)
+	}
 	c.watchCredit = n
 	return nil
 }
 
-// gaveUp reports a failed wait for memory, and returns the reason for closing the connection.
-func (c *conn) gaveUp(reason string, err error) error {
+func (c *conn) awaitWatchMemory(bytes int64, priority admission.Priority) error {
+	if err := c.watchMemory.Grow(bytes, priority); err == nil {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(c.ctx, stallTimeout)
+	defer cancel()
+
+	err := c.watchMemory.Wait(ctx, bytes, priority)
+	if e, ok := errors.AsType[*admission.Error](err); ok && e.Permanent {
+		// The budget does not count this case as a shortage, but the operator must see it.
+		c.server.cfg.Limits.Memory.ReportExhausted(e.Principal, e.Used)
+	}
+	return err
+}
+
+// reportFailedWait reports a failed wait for memory, and returns the reason for closing the connection.
+func (c *conn) reportFailedWait(reason string, err error) error {
 	if c.ctx.Err() != nil {
 		return context.Cause(c.ctx)
 	}
 	err = explainMemory(err)
-	c.server.rejected(reason, c, err)
+	c.server.reportRejection(reason, c, err)
 	return err
 }
 
@@ -244,15 +280,21 @@ var errNotReading = errors.New("the client stopped reading while the node was sh
 // keep other clients waiting for a whole session timeout.
 func (s *Server) closeStalledReaders() {
 	var blocked map[*conn]uint64
-	for sleep(s.ctx, stallTimeout) == nil {
+	for platform.Sleep(s.ctx, stallTimeout) == nil {
 		_, _, short := s.cfg.Limits.Memory.Exhausted()
 		before := blocked
 		blocked = map[*conn]uint64{}
 		for _, c := range s.connections() {
-			if n := c.socketWrites.Load(); n%2 == 1 && short && before[c] == n {
-				s.rejected("overloaded", c, errNotReading)
+			n := c.socketWrites.Load()
+			if writing := n%2 == 1; !writing {
+				continue
+			}
+
+			inSameWrite := before[c] == n
+			if short && inSameWrite {
+				s.reportRejection("overloaded", c, errNotReading)
 				c.close(errNotReading)
-			} else if n%2 == 1 {
+			} else {
 				blocked[c] = n
 			}
 		}

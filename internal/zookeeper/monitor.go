@@ -25,7 +25,7 @@ type stats struct {
 	// at any rate.
 	warnings *rate.Limiter
 
-	mu                        sync.Mutex // guards the fields below
+	mu                        sync.Mutex // protects the fields below
 	completed                 int64
 	fastest, slowest, elapsed time.Duration
 }
@@ -89,20 +89,20 @@ func (st *stats) observe(r *request) {
 
 	st.fastest = min(st.fastest, took)
 	st.slowest = max(st.slowest, took)
-	st.elapsed = st.elapsed + took
+	st.elapsed += took
 }
 
 // latency returns the minimum, mean and maximum duration of the requests in milliseconds.
 func (st *stats) latency() (fastest int64, mean float64, slowest int64) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.fastest.Milliseconds(), 1000 * st.elapsed.Seconds() / float64(max(st.completed,
-		1)), st.slowest.Milliseconds()
+	mean = 1000 * st.elapsed.Seconds() / float64(max(st.completed, 1))
+	return st.fastest.Milliseconds(), mean, st.slowest.Milliseconds()
 }
 
-// rejected counts and logs a connection or request that failed because of a limit or an unsupported
+// reportRejection counts and logs a connection or request that failed because of a limit or an unsupported
 // feature. The protocol has no error messages, so only the log can explain the failure.
-func (s *Server) rejected(reason string, c *conn, err error) {
+func (s *Server) reportRejection(reason string, c *conn, err error) {
 	s.stats.rejections.WithLabelValues(reason).Inc()
 	if s.stats.warnings.Allow() {
 		s.log.Warn("rejected a ZooKeeper client's request", "remote", c.raw.RemoteAddr().String(), "reason", reason,

@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 	"sync"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // maxBacklog limits the total size of a connection's queued frames. Above this limit, the
@@ -41,11 +43,10 @@ type output struct {
 
 // outbox is the queue of a connection's outgoing frames. Adding to it never blocks.
 type outbox struct {
-	// The added channel wakes a goroutine that is blocked in outbox.take. The taken channel wakes a
-	// goroutine that is blocked in outbox.awaitRoom.
-	added, taken chan struct{}
+	added chan struct{} // wakes outbox.take
+	taken chan struct{} // wakes outbox.awaitRoom
 
-	mu     sync.Mutex // guards the fields below
+	mu     sync.Mutex // protects the fields below
 	queued output
 	size   int64 // the sum of item.bytes
 	// If holding is true, the items from index held onward must wait for a response that belongs
@@ -69,11 +70,14 @@ func signal(c chan struct{}) {
 func (o *outbox) add(i item) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.queued.last {
-		o.queued.items, o.size = append(o.queued.items, i), o.size+i.bytes()
-		signal(o.added)
+	if o.queued.last {
+		return false
 	}
-	return !o.queued.last
+
+	o.queued.items = append(o.queued.items, i)
+	o.size += i.bytes()
+	signal(o.added)
+	return true
 }
 
 // ping queues a ping response.
@@ -196,7 +200,8 @@ func (c *conn) writeFrames() (err error) {
 	// A ping response has no zxid. It can overtake a request that restores watches, so the client
 	// may not have received all events up to the current zxid.
 	ping := newResponse(xidPing, 0, 0).frame()
-	for out := (output{}); !out.last; {
+	var out output
+	for !out.last {
 		out, err = c.out.take(c.ctx, out.items)
 		if err != nil {
 			return err
@@ -207,8 +212,9 @@ func (c *conn) writeFrames() (err error) {
 		}
 	}
 
-	if c.closeWrite() && !c.closing.Load() { // wait until readRequests sees the end of the input
-		_ = sleep(c.ctx, lingerTimeout) // the connection is closed in either case
+	halfClosed := c.closeWrite()
+	if halfClosed && !c.closing.Load() { // wait until readRequests sees the end of the input
+		_ = platform.Sleep(c.ctx, lingerTimeout) // the connection is closed in either case
 	}
 	return io.EOF
 }
@@ -226,8 +232,8 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 			frames += n
 		}
 		_, _ = w.Write(i.data) // Flush returns the error
-		frames = frames + i.frames
-		size = size + i.bytes()
+		frames += i.frames
+		size += i.bytes()
 	}
 
 	for range out.pings {
@@ -244,11 +250,11 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 	return nil
 }
 
-type leasedWriter struct{ c *conn }
+type leasedWriter struct{ conn *conn }
 
 // Write implements io.Writer. It writes in chunks, so that a slow client shows progress.
 func (w leasedWriter) Write(p []byte) (total int, err error) {
-	c := w.c
+	c := w.conn
 	for chunk := range slices.Chunk(p, maxBacklog) {
 		if err := c.lease.awaitSendable(c.ctx); err != nil {
 			return total, err

@@ -46,7 +46,7 @@ const (
 	opError opcode = -1
 )
 
-// Error codes, in addition to those in package catalog.
+// Error codes, in addition to those in package znode.
 const (
 	codeRuntimeInconsistency znode.Code = -2
 	codeMarshallingError     znode.Code = -5
@@ -72,25 +72,25 @@ const (
 type request struct {
 	xid int32
 	op  opcode
-	// rejected is an error code, or 0 for a valid request. If the code is not 0, the server
+	// rejection is an error code, or 0 for a valid request. If the code is not 0, the server
 	// responds with it instead of executing the request.
-	rejected znode.Code
-	received time.Time
-	number   int64 // position among the connection's requests, starting at 1
-	followed bool  // the next request had already arrived when this one was read
+	rejection znode.Code
+	received  time.Time
+	number    int64 // position among the connection's requests, starting at 1
+	followed  bool  // the next request had already arrived when this one was read
 	// size is the length of the frame, and reserved is the memory that was reserved for the request.
 	size, reserved int64
 
-	// path is the request's path argument. It is not set for writes. The watch field is true if a
-	// read also sets a watch.
-	path  string
+	// path is the request's path argument. It is not set for writes.
+	path string
+	// watch is true if a read also sets a watch.
 	watch bool
 	// reads contains the parts of a multiRead request.
 	reads []readOp
-	// writes contains the operations of a write or multi request. The types field contains their
-	// opcodes.
+	// writes contains the operations of a write or multi request.
 	writes []znode.Op
-	types  []opcode
+	// types contains the opcodes of writes.
+	types []opcode
 	// watches is the set of watch types to add, check or remove.
 	watches watchTypes
 	restore *restoredWatches
@@ -112,8 +112,8 @@ type restoredWatches struct {
 	data, exists, children, persistent, recursive []string
 }
 
-// isWrite reports whether the request becomes a catalog.WriteZnodes command.
-func (r *request) isWrite() bool { return r.rejected == 0 && (len(r.writes) > 0 || r.op == opMulti) }
+// isWrite reports whether the request becomes a state.WriteZnodes command.
+func (r *request) isWrite() bool { return r.rejection == 0 && (len(r.writes) > 0 || r.op == opMulti) }
 
 // restoresWatches reports whether the opcode is one of the versions of setWatches.
 func (op opcode) restoresWatches() bool { return op == opSetWatches || op == opSetWatches2 }
@@ -122,17 +122,19 @@ func (op opcode) restoresWatches() bool { return op == opSetWatches || op == opS
 // memory with the frame.
 func decodeRequest(frame []byte) *request {
 	d := jute.NewDecoder(frame)
-	r := &request{xid: d.ReadInt32(), op: opcode(d.ReadInt32()), size: int64(len(frame))}
+	r := &request{size: int64(len(frame))}
+	r.xid = d.ReadInt32()
+	r.op = opcode(d.ReadInt32())
 	r.decodeBody(d)
 	if d.Failed() {
-		r.rejected = codeMarshallingError
+		r.rejection = codeMarshallingError
 	}
 	return r
 }
 
 func (r *request) decodeBody(d *jute.Decoder) {
 	switch r.op {
-	case opPing, opCloseSession, opWhoAmI:
+	case opPing, opCloseSession, opWhoAmI: // these have no body
 	case opSASL:
 		r.credentials, _ = d.ReadBuffer()
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL, opDelete, opSetData, opSetACL:
@@ -140,27 +142,32 @@ func (r *request) decodeBody(d *jute.Decoder) {
 	case opMulti, opMultiRead:
 		r.decodeMulti(d)
 	case opExists, opGetData, opGetChildren, opGetChildren2:
-		r.path, r.watch = d.ReadString(), d.ReadBool()
+		r.path = d.ReadString()
+		r.watch = d.ReadBool()
 	case opGetACL, opSync, opGetEphemerals, opGetAllChildrenNumber:
 		r.path = d.ReadString()
 	case opAddWatch, opCheckWatches, opRemoveWatches:
 		r.path = d.ReadString()
 		r.watches = decodeWatchTypes(r.op, d.ReadInt32())
 		if r.watches == 0 {
-			r.rejected = znode.BadArguments
+			r.rejection = znode.BadArguments
 		}
 	case opSetWatches, opSetWatches2:
 		paths := func() []string { return jute.ReadVector(d, d.ReadString) }
-		r.restore = &restoredWatches{seen: znode.Zxid(d.ReadInt64()), data: paths(), exists: paths(), children: paths()}
+		r.restore = &restoredWatches{seen: znode.Zxid(d.ReadInt64())}
+		r.restore.data = paths()
+		r.restore.exists = paths()
+		r.restore.children = paths()
 		if r.op == opSetWatches2 {
-			r.restore.persistent, r.restore.recursive = paths(), paths()
+			r.restore.persistent = paths()
+			r.restore.recursive = paths()
 		}
 	case opAuth:
 		d.ReadInt32() // the type is always 0
 		r.scheme = d.ReadString()
 		r.credentials, _ = d.ReadBuffer()
 	default:
-		r.rejected = codeUnimplemented
+		r.rejection = codeUnimplemented
 	}
 }
 
@@ -185,20 +192,25 @@ func (r *request) decodeWrite(d *jute.Decoder, t opcode) {
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL:
 		op.Type = znode.Create
 		op.Data, op.NullData = d.ReadBuffer()
-		op.ACL, op.Mode = d.ReadACL(), znode.CreateMode(d.ReadInt32())
+		op.ACL = d.ReadACL()
+		op.Mode = znode.CreateMode(d.ReadInt32())
 		if t == opCreateTTL {
 			op.TTL = d.ReadInt64()
 		}
 	case opDelete:
-		op.Type, op.Version = znode.Delete, d.ReadInt32()
+		op.Type = znode.Delete
+		op.Version = d.ReadInt32()
 	case opSetData:
 		op.Type = znode.SetData
 		op.Data, op.NullData = d.ReadBuffer()
 		op.Version = d.ReadInt32()
 	case opSetACL:
-		op.Type, op.ACL, op.Version = znode.SetACL, d.ReadACL(), d.ReadInt32()
+		op.Type = znode.SetACL
+		op.ACL = d.ReadACL()
+		op.Version = d.ReadInt32()
 	case opCheck:
-		op.Type, op.Version = znode.Check, d.ReadInt32()
+		op.Type = znode.Check
+		op.Version = d.ReadInt32()
 	default:
 		d.Fail()
 	}
@@ -214,12 +226,12 @@ func (r *request) decodeMulti(d *jute.Decoder) {
 	for !d.Failed() {
 		t := opcode(d.ReadInt32())
 		done := d.ReadBool()
-		_ = d.ReadInt32()
+		d.ReadInt32() // the error code is only used in responses
 		switch {
 		case done:
 			return
 		case len(r.writes)+len(r.reads) == znode.MaxOps:
-			r.rejected = znode.BadArguments
+			r.rejection = znode.BadArguments
 			return
 		case r.op == opMulti && t != opSetACL:
 			if n := len(r.writes); n == cap(r.writes) { // append would copy a large multi five times
@@ -271,7 +283,7 @@ func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 	case r.op != opMulti:
 		e := newResponse(r.xid, zxid, res.Znodes[0].Code)
 		if res.FailedOp == 0 {
-			e.written(r.op, &res.Znodes[0])
+			e.writeResult(r.op, &res.Znodes[0])
 		}
 		return e.frame()
 	}
@@ -284,7 +296,7 @@ func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 				t = opCreate2
 			}
 			e.partHeader(t, 0)
-			e.written(t, &res.Znodes[i])
+			e.writeResult(t, &res.Znodes[i])
 		case row < res.FailedOp:
 			e.failedPart(0)
 		case row == res.FailedOp:
@@ -298,8 +310,8 @@ func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 	return e.frame()
 }
 
-// written encodes the result of a successful operation.
-func (e *encoder) written(t opcode, res *znode.Result) {
+// writeResult encodes the result of a successful operation.
+func (e *encoder) writeResult(t opcode, res *znode.Result) {
 	if res.Path != "" {
 		e.string(res.Path)
 	}
@@ -340,7 +352,8 @@ func decodeConnect(frame []byte) (r connectRequest, ok bool) {
 	d := jute.NewDecoder(frame)
 	d.ReadInt32() // the protocol version is always 0
 	d.ReadInt64() // the last zxid that the client has seen; see conn.attach
-	r.timeout, r.session = time.Duration(d.ReadInt32())*time.Millisecond, catalog.ClientID(d.ReadInt64())
+	r.timeout = time.Duration(d.ReadInt32()) * time.Millisecond
+	r.session = catalog.ClientID(d.ReadInt64())
 	r.password, _ = d.ReadBuffer()
 	r.hasReadOnly = d.Len() > 0
 	return r, !d.Failed()

@@ -36,7 +36,7 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		decodeConnect(frame)
 		r := decodeRequest(frame)
-		if r.rejected != 0 || len(frame) > maxUnsplitBytes {
+		if r.rejection != 0 || len(frame) > maxUnsplitBytes {
 			return
 		}
 		if !r.isWrite() {

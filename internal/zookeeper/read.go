@@ -1,7 +1,6 @@
 package zookeeper
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -37,7 +36,7 @@ func (c *conn) read(r *request) error {
 
 // scans reports whether the request can visit any number of znodes.
 func (r *request) scans() bool {
-	return r.rejected == 0 && slices.Contains([]opcode{
+	return r.rejection == 0 && slices.Contains([]opcode{
 		opGetChildren, opGetChildren2, opGetAllChildrenNumber, opMultiRead, opGetEphemerals,
 	}, r.op)
 }
@@ -45,7 +44,7 @@ func (r *request) scans() bool {
 // newReadResponse returns an encoder for a response of about the expected size.
 func newReadResponse(r *request, st *state.State, expected, limit int) *encoder {
 	zxid := st.Zxid()
-	if r.op.restoresWatches() && r.rejected == 0 {
+	if r.op.restoresWatches() && r.rejection == 0 {
 		// More requests may follow. If the connection closes before them, the client must restore the
 		// remaining watches from the same point, or it would miss their events.
 		zxid = r.restore.seen
@@ -67,13 +66,13 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 	}
 
 	err = c.server.withView(func(st *state.State) {
-		if r.rejected == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
-			need = 1
+		if r.rejection == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
+			need = 1 // the response is small, but any positive size makes read use scan
 			return
 		}
 
 		e := newReadResponse(r, st, expected, limit)
-		code := r.rejected
+		code := r.rejection
 		if code == 0 {
 			code = c.encodeRead(e, st, r)
 		}
@@ -82,8 +81,13 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 		if need > 0 {
 			return
 		}
-		if r.rejected == 0 && (code == 0 || r.op == opExists && code == znode.NoNode) {
-			code = cmp.Or(c.updateWatches(r), code)
+		// An exists request also watches a znode that does not exist yet.
+		awaitsCreation := r.op == opExists && code == znode.NoNode
+		updatesWatches := code == 0 || awaitsCreation
+		if r.rejection == 0 && updatesWatches {
+			if failure := c.updateWatches(r); failure != 0 {
+				code = failure
+			}
 		}
 		c.respondToRead(r, st, e, code)
 	})
@@ -153,20 +157,25 @@ func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
 		}
 
 		e := newReadResponse(r, st, expected, limit)
-		if code := c.encodeRead(e, st, r); e.need == 0 {
+		code := c.encodeRead(e, st, r)
+		if e.need == 0 {
 			c.respondToRead(r, st, e, code)
 		} else {
 			need = e.need
 			c.out.resume()
 		}
 	})
-	return need, cmp.Or(err, viewErr)
+	if err != nil {
+		return 0, err
+	}
+	return need, viewErr
 }
 
 // addedWatch returns the type of the watch that the request sets if it succeeds, or 0.
 func (r *request) addedWatch() watchTypes {
 	switch {
-	case r.rejected != 0:
+	case r.rejection != 0:
+		return 0
 	case r.op == opAddWatch:
 		return r.watches
 	case r.watch && (r.op == opExists || r.op == opGetData):
@@ -188,8 +197,14 @@ func (c *conn) reserveWatch(r *request) error {
 func (c *conn) updateWatches(r *request) znode.Code {
 	if typ := r.addedWatch(); typ != 0 {
 		c.server.watches.add(c, r.path, typ)
-	} else if (r.op == opCheckWatches || r.op == opRemoveWatches) &&
-		!c.server.watches.check(c, r.path, r.watches, r.op == opRemoveWatches) {
+		return 0
+	}
+	if r.op != opCheckWatches && r.op != opRemoveWatches {
+		return 0
+	}
+
+	remove := r.op == opRemoveWatches
+	if found := c.server.watches.check(c, r.path, r.watches, remove); !found {
 		return codeNoWatcher
 	}
 	return 0

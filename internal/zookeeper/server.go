@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -82,7 +83,7 @@ type Server struct {
 	stop  context.CancelFunc
 	tasks sync.WaitGroup
 
-	// mu orders watch events and responses; see the package documentation. It guards the fields below.
+	// mu orders watch events and responses; see the package documentation. It protects the fields below.
 	mu   sync.RWMutex
 	view *view
 	// sessions holds the connections that have completed their handshake.
@@ -124,7 +125,8 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		})
 		s.tasks.Go(func() {
 			l := admission.NewListener(p.Listener, cfg.Limits.MaxPending, func() {})
-			if err := s.accept(l, p.TLS); s.ctx.Err() == nil {
+			err := s.accept(l, p.TLS)
+			if s.ctx.Err() == nil {
 				failed(err)
 			}
 		})
@@ -146,27 +148,24 @@ func (s *Server) accept(l net.Listener, config *tls.Config) error {
 
 	for {
 		nc, err := l.Accept()
-		var temporary interface{ Temporary() bool } // for example, the process has too many open files
-		if errors.As(err, &temporary) && temporary.Temporary() && sleep(s.ctx, retryInterval) == nil {
+		if isTemporary(err) {
+			if stopped := platform.Sleep(s.ctx, retryInterval); stopped != nil {
+				return err
+			}
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		s.tasks.Go(func() { s.serve(nc, config) })
 	}
 }
 
+// isTemporary reports whether Accept may succeed later, for example because the process had too many open files.
+func isTemporary(err error) bool {
+	var temporary interface{ Temporary() bool }
+	return errors.As(err, &temporary) && temporary.Temporary()
+}
+
 // retryInterval is the delay before a failed call to the node is retried.
 const retryInterval = 10 * time.Millisecond
-
-// sleep waits for d and returns nil. If ctx is done first, it returns context.Cause(ctx).
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}

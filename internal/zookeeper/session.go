@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -34,18 +35,8 @@ const (
 // does not exist.
 func (c *conn) attach(r connectRequest) error {
 	s := c.server
-	// Wait briefly, because the server may be about to publish a view after starting or after a
-	// restore.
-	wait := 2 * resubscribeInterval
-	if s.node.State().Cluster().Import.Phase == znode.Stopped {
-		wait = 3 * time.Second // the import is about to finish, and the source no longer serves
-	}
-
-	soon, stop := context.WithTimeout(c.ctx, wait)
-	defer stop()
-
-	if _, err := s.await(soon, s.acceptsSessions); err != nil {
-		return errNotServing
+	if err := c.awaitServing(); err != nil {
+		return err
 	}
 
 	r.timeout = min(max(r.timeout, s.cfg.MinTimeout), s.cfg.MaxTimeout)
@@ -68,23 +59,26 @@ func (c *conn) attach(r connectRequest) error {
 	switch {
 	case res.Rejection.Code == catalog.ErrSessionExpired:
 		expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
-		return errors.Join(err, c.sendLast(encodeConnected(expired)))
+		sendErr := c.sendLast(encodeConnected(expired))
+		return errors.Join(err, sendErr)
 	case res.Rejection.Code == catalog.ErrTooLarge:
-		s.rejected("sessions", c, err)
+		s.reportRejection("sessions", c, err)
 		return err
 	case err != nil:
 		return err
 	}
 
 	id := res.Client
-	c.session, r.session, c.writes.next = id, id, res.NextSequence
+	c.session = id
+	r.session = id
+	c.writes.next = res.NextSequence
 	st, err := s.awaitRevision(ctx, res.Revision)
 	if err != nil {
 		return err
 	}
 	if session, ok := st.Client(id); ok && session.Offered(freshHash[:]) {
 		r.password = fresh
-		c.unconfirmed = freshHash[:]
+		c.unconfirmedHash = freshHash[:]
 	}
 
 	if err := c.raw.SetDeadline(time.Time{}); err != nil {
@@ -93,6 +87,24 @@ func (c *conn) attach(r connectRequest) error {
 
 	c.notify(encodeConnected(r), 1)
 	return c.register()
+}
+
+// awaitServing returns errNotServing unless the server accepts sessions. It waits briefly, because the
+// server may be about to publish a view after starting or after a restore.
+func (c *conn) awaitServing() error {
+	s := c.server
+	wait := 2 * resubscribeInterval
+	if s.node.State().Cluster().Import.Phase == znode.Stopped {
+		wait = 3 * time.Second // the import is about to finish, and the source no longer serves
+	}
+
+	ctx, cancel := context.WithTimeout(c.ctx, wait)
+	defer cancel()
+
+	if _, err := s.awaitView(ctx, s.acceptsSessions); err != nil {
+		return errNotServing
+	}
+	return nil
 }
 
 // SessionTTL returns the TTL of a session that has the given timeout.
@@ -104,16 +116,24 @@ func SessionTTL(timeout time.Duration) catalog.Millis {
 // requests before they have read the connect response, but none of them sends a ping, or waits for a
 // whole timeout.
 func (c *conn) confirmPassword() error {
-	for late := int64(-1); c.unconfirmed != nil && sleep(c.ctx, 100*time.Millisecond) == nil; {
-		if late < 0 && time.Since(c.established) > handshakeTimeout+c.lease.timeout {
-			late = c.received.Load()
+	if c.unconfirmedHash == nil {
+		return nil
+	}
+
+	early := int64(-1) // the number of requests received within the first timeout, once it has passed
+	for platform.Sleep(c.ctx, 100*time.Millisecond) == nil {
+		if early < 0 && time.Since(c.established) > handshakeTimeout+c.lease.timeout {
+			early = c.received.Load()
 		}
-		if !c.pinged.Load() && (late < 0 || c.received.Load() == late) {
+		sentLater := early >= 0 && c.received.Load() != early
+		if !c.pinged.Load() && !sentLater {
 			continue
 		}
-		if _, err := c.server.node.Propose(c.ctx, state.AttachSession{
-			ID: c.session, PasswordHash: c.unconfirmed, TTL: SessionTTL(c.lease.timeout), Confirm: true,
-		}); err == nil {
+
+		confirm := state.AttachSession{
+			ID: c.session, PasswordHash: c.unconfirmedHash, TTL: SessionTTL(c.lease.timeout), Confirm: true,
+		}
+		if _, err := c.server.node.Propose(c.ctx, confirm); err == nil {
 			break
 		}
 	}
@@ -122,7 +142,12 @@ func (c *conn) confirmPassword() error {
 
 // acceptsSessions reports whether clients may connect while st is the current state.
 func (s *Server) acceptsSessions(st *state.State) bool {
-	return st != nil && !st.Cluster().Import.Active() && (!s.cfg.AwaitRestore || new(st.Cluster()).Restored())
+	if st == nil {
+		return false
+	}
+	cluster := st.Cluster()
+	awaitsRestore := s.cfg.AwaitRestore && !cluster.Restored()
+	return !cluster.Import.Active() && !awaitsRestore
 }
 
 // register records c as the current connection of its session. It fails if the session has been
@@ -168,13 +193,14 @@ func (c *conn) closeSession(r *request) error {
 	}
 
 	// If the session has many ephemeral znodes, later commands delete them in steps.
-	if _, err := c.server.await(c.ctx, func(st *state.State) bool {
+	isDeleted := func(st *state.State) bool {
 		for range st.Ephemerals(c.session, "") {
 			return false
 		}
 		_, open := st.Client(c.session)
 		return !open
-	}); err != nil {
+	}
+	if _, err := c.server.awaitView(c.ctx, isDeleted); err != nil {
 		return err
 	}
 
@@ -203,9 +229,10 @@ func (c *conn) sync() error {
 // documentation.
 type lease struct {
 	timeout time.Duration
-	// The touched channel notifies keepAlive that a request has arrived. The extended channel
-	// notifies awaitSendable that the lease has been extended.
-	touched, extended chan struct{}
+	// touched notifies keepAlive that a request has arrived.
+	touched chan struct{}
+	// extended notifies awaitSendable that the lease has been extended.
+	extended chan struct{}
 
 	mu sync.Mutex
 	// start is the time just before the last successful renewal was submitted.
@@ -221,7 +248,7 @@ func newLease(timeout time.Duration) *lease {
 
 func (l *lease) touch() { signal(l.touched) }
 
-func (l *lease) started() time.Time {
+func (l *lease) startTime() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.start
@@ -236,15 +263,15 @@ func (l *lease) extend(start time.Time) {
 	signal(l.extended)
 }
 
-// sendable returns how much longer it is safe to send.
-func (l *lease) sendable() time.Duration {
-	return l.timeout/3 + expirySlack/2 - time.Since(l.started())
+// sendTimeLeft returns how much longer it is safe to send.
+func (l *lease) sendTimeLeft() time.Duration {
+	return l.timeout/3 + expirySlack/2 - time.Since(l.startTime())
 }
 
 // awaitSendable blocks until it is safe to send a frame. Every frame resets the client's connection
 // timeout. Sending is safe only if the client would still time out before the session can expire.
 func (l *lease) awaitSendable(ctx context.Context) error {
-	for l.sendable() < 0 {
+	for l.sendTimeLeft() < 0 {
 		select {
 		case <-l.extended:
 		case <-ctx.Done():
@@ -274,21 +301,11 @@ func (c *conn) keepAlive() error {
 		progressed time.Time
 	)
 	for {
-		start := c.lease.started()
-		ctx, cancel := context.WithDeadlineCause(c.ctx, start.Add(c.lease.timeout), errNotRenewed)
-		// Data in the socket would keep resetting the client's timer, like any other data.
-		lapsed := time.AfterFunc(c.lease.sendable(), func() {
-			if c.lease.sendable() <= 0 && c.raw.HasUnsent() {
-				c.close(errUnsent)
-			}
-		})
-
-		err := c.renew(ctx, start.Add(min(c.lease.timeout/8, maxRenewInterval)))
-		lapsed.Stop()
-		cancel()
-		if err != nil {
+		if err := c.renewInTime(); err != nil {
 			return err
 		}
+
+		// Only the time during which reading is paused and no request completes counts as a delay.
 		if n := c.received.Load() - int64(c.pending.Load()); n != completed || !paused {
 			completed = n
 			progressed = time.Now()
@@ -299,17 +316,35 @@ func (c *conn) keepAlive() error {
 			continue
 		}
 		if time.Since(progressed) > c.patience() {
-			c.server.rejected("overloaded", c, errNoProgress)
+			c.server.reportRejection("overloaded", c, errNoProgress)
 			return errNoProgress
 		}
 		c.out.ping()
 	}
 }
 
+// renewInTime performs the next renewal, and fails if the session's timeout passes first.
+func (c *conn) renewInTime() error {
+	start := c.lease.startTime()
+	ctx, cancel := context.WithDeadlineCause(c.ctx, start.Add(c.lease.timeout), errNotRenewed)
+	defer cancel()
+
+	// Data in the socket would keep resetting the client's timer, like any other data.
+	lapsed := time.AfterFunc(c.lease.sendTimeLeft(), func() {
+		if c.lease.sendTimeLeft() <= 0 && c.raw.HasUnsent() {
+			c.close(errUnsent)
+		}
+	})
+	defer lapsed.Stop()
+
+	interval := min(c.lease.timeout/8, maxRenewInterval)
+	return c.renew(ctx, start.Add(interval))
+}
+
 // renew renews the session and extends the lease. Before renewing, it waits until the given time,
 // and then until the client has sent a request.
 func (c *conn) renew(ctx context.Context, earliest time.Time) error {
-	if err := sleep(ctx, time.Until(earliest)); err != nil {
+	if err := platform.Sleep(ctx, time.Until(earliest)); err != nil {
 		return err
 	}
 
@@ -321,11 +356,11 @@ func (c *conn) renew(ctx context.Context, earliest time.Time) error {
 
 	for {
 		start := time.Now()
-		if c.server.node.RenewClient(ctx, c.session) == nil {
+		if err := c.server.node.RenewClient(ctx, c.session); err == nil {
 			c.lease.extend(start)
 			return nil
 		}
-		if err := sleep(ctx, 5*retryInterval); err != nil {
+		if err := platform.Sleep(ctx, 5*retryInterval); err != nil {
 			return err
 		}
 	}

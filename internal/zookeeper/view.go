@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // view is the state that requests read. Watch events have been queued for all revisions up to this
@@ -35,10 +36,11 @@ const resubscribeInterval = 50 * time.Millisecond
 func (s *Server) followChanges() {
 	for {
 		err := s.follow()
-		if closed := s.closeSessions(err); closed > 0 && s.ctx.Err() == nil {
+		closed := s.closeSessions(err)
+		if closed > 0 && s.ctx.Err() == nil {
 			s.log.Warn("closed all ZooKeeper connections", "connections", closed, "reason", err)
 		}
-		if sleep(s.ctx, resubscribeInterval) != nil {
+		if err := platform.Sleep(s.ctx, resubscribeInterval); err != nil {
 			return
 		}
 	}
@@ -81,7 +83,8 @@ func (s *Server) publish(st *state.State, events [][]znode.Event) {
 		}
 	}
 
-	s.deliver(s.watches.trigger(events))
+	deliveries := s.watches.trigger(events)
+	s.deliver(deliveries)
 	close(s.view.replaced)
 	s.view = newView(st)
 }
@@ -127,8 +130,8 @@ func (c *conn) computeWithView(heavy bool, f func(*state.State)) error {
 	return viewErr
 }
 
-// await waits until the state of the current view satisfies the condition, and returns that state.
-func (s *Server) await(ctx context.Context, condition func(*state.State) bool) (*state.State, error) {
+// awaitView waits until the state of the current view satisfies the condition, and returns that state.
+func (s *Server) awaitView(ctx context.Context, condition func(*state.State) bool) (*state.State, error) {
 	for {
 		v := s.currentView()
 		if v.state != nil && condition(v.state) {
@@ -143,5 +146,5 @@ func (s *Server) await(ctx context.Context, condition func(*state.State) bool) (
 }
 
 func (s *Server) awaitRevision(ctx context.Context, rev catalog.Revision) (*state.State, error) {
-	return s.await(ctx, func(st *state.State) bool { return st.Revision() >= rev })
+	return s.awaitView(ctx, func(st *state.State) bool { return st.Revision() >= rev })
 }

@@ -1,7 +1,6 @@
 package zookeeper
 
 import (
-	"cmp"
 	"hash/maphash"
 	"iter"
 	"maps"
@@ -43,7 +42,12 @@ func triggeredBy(t znode.EventType) watchTypes {
 
 // each returns an iterator over the individual types in the set.
 func (t watchTypes) each(yield func(watchTypes) bool) {
-	for ; t != 0 && yield(t&-t); t &= t - 1 {
+	for t != 0 {
+		lowest := t & -t
+		if !yield(lowest) {
+			return
+		}
+		t &^= lowest
 	}
 }
 
@@ -102,7 +106,7 @@ type watchTable struct {
 	seeds [2]maphash.Seed
 	cost  int64 // the memory charged for a watch
 
-	mu     sync.Mutex // guards the fields below, as well as conn.watched and conn.delivery
+	mu     sync.Mutex // protects the fields below, as well as conn.watched and conn.delivery
 	groups map[watchKey]watchers
 	paths  map[watchKey]string // of the groups; nil unless keepPaths was called
 	// counts holds the number of watches of each type, indexed by the type.
@@ -138,8 +142,8 @@ func (t *watchTable) countOf(c *conn) int {
 	return len(c.watched.all)
 }
 
-// distinct returns the number of watched paths, counting a path once for each type of watch.
-func (t *watchTable) distinct() int {
+// countPaths returns the number of watched paths, counting a path once for each type of watch.
+func (t *watchTable) countPaths() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.groups)
@@ -165,7 +169,9 @@ func (t *watchTable) hash(prefix watchKey, rest string) (k watchKey) {
 func (t *watchTable) recursiveKeys(path string) iter.Seq[watchKey] {
 	return func(yield func(watchKey) bool) {
 		var k watchKey
-		for rest, n := path, min(1, len(path)); ; {
+		rest := path
+		n := min(1, len(path)) // the length of the next component; the first is the root's slash
+		for {
 			k = t.hash(k, rest[:n])
 			rest = rest[n:]
 			if !yield(k.withType(watchRecursive)) || rest == "" {
@@ -184,7 +190,8 @@ func (t *watchTable) key(path string, typ watchTypes) (k watchKey) {
 	if typ != watchRecursive || len(path) > znode.MaxPathBytes { // no event has a longer path
 		return t.hash(k, path).withType(typ)
 	}
-	for k = range t.recursiveKeys(path) {
+	for next := range t.recursiveKeys(path) {
+		k = next // the last key is that of the path itself
 	}
 	return k
 }
@@ -316,8 +323,8 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 
 			d := c.delivery
 			d.lists = append(d.lists, m.indexes)
-			d.count = d.count + len(m.indexes)
-			d.bytes = d.bytes + m.bytes
+			d.count += len(m.indexes)
+			d.bytes += m.bytes
 			if oneShot {
 				c.watched.remove(m.key)
 				c.watchMemory.Shrink(t.cost)
@@ -340,47 +347,48 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 // matchLocked returns the events that trigger a watch, and the watches that they trigger.
 func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event, matches []match) {
 	positions := map[watchKey]int{} // indexes into matches
-	try := func(k watchKey, e *znode.Event) bool {
+	matched := false                // whether the current event has triggered a watch
+	try := func(k watchKey, e *znode.Event) {
 		if _, ok := t.groups[k]; !ok {
-			return false
+			return
 		}
 
 		i, ok := positions[k]
 		if !ok {
 			i = len(matches)
-			positions[k] = len(matches)
+			positions[k] = i
 			matches = append(matches, match{key: k})
 		} else if k.watchType()&watchOneShot != 0 {
-			return false
+			return // an earlier event has used up the watch
 		}
 
 		m := &matches[i]
 		m.indexes = append(m.indexes, int32(len(events)))
-		m.bytes = m.bytes + eventHeaderBytes + len(e.Path)
-		return true
+		m.bytes += eventHeaderBytes + len(e.Path)
+		matched = true
 	}
 
 	for _, command := range commands {
 		for i := range command {
 			e := &command[i]
-			matched := false
 			if e.Type == znode.SessionDetached {
 				continue
 			}
 
+			matched = false
 			exact := t.hash(watchKey{}, e.Path)
 			for typ := range triggeredBy(e.Type).each {
-				switch {
-				case t.counts[typ] == 0:
-				case typ != watchRecursive:
-					matched = try(exact.withType(typ), e) || matched
-				default:
-					for k := range t.recursiveKeys(e.Path) {
-						matched = try(k, e) || matched
-					}
+				if t.counts[typ] == 0 {
+					continue
+				}
+				if typ != watchRecursive {
+					try(exact.withType(typ), e)
+					continue
+				}
+				for k := range t.recursiveKeys(e.Path) {
+					try(k, e)
 				}
 			}
-
 			if matched {
 				events = append(events, *e)
 			}
@@ -396,39 +404,60 @@ const maxRestoreBytes = 128 << 10
 // so that it never holds the view's lock for long.
 func (c *conn) restoreWatches(r *request) error {
 	w := r.restore
-	for _, group := range []struct {
-		paths  []string
-		typ    watchTypes
-		absent bool
-	}{
-		{w.data, watchData, false},
-		{w.exists, watchData, true},
-		{w.children, watchChildren, false},
-		{w.persistent, watchPersistent, false},
-		{w.recursive, watchRecursive, false},
-	} {
-		for paths := group.paths; len(paths) > 0; {
-			n := 0
-			for bytes := 0; n < min(len(paths), heavyItems) && bytes < maxRestoreBytes; n++ {
-				bytes += len(paths[n])
-			}
-
-			// Restoring has priority over new watches, because the client cannot work without it.
-			if err := cmp.Or(c.awaitRoom(), c.reserveWatches(n, admission.Normal)); err != nil {
-				return err
-			}
-			if err := c.computeWithView(r.size > smallRequest, func(st *state.State) {
-				c.restore(st, paths[:n], group.typ, group.absent, w.seen)
-			}); err != nil {
-				return err
-			}
-			paths = paths[n:]
+	groups := []watchGroup{
+		{paths: w.data, typ: watchData},
+		{paths: w.exists, typ: watchData, absent: true},
+		{paths: w.children, typ: watchChildren},
+		{paths: w.persistent, typ: watchPersistent},
+		{paths: w.recursive, typ: watchRecursive},
+	}
+	for _, group := range groups {
+		if err := c.restoreGroup(r, group); err != nil {
+			return err
 		}
 	}
 
 	c.watchMemory.Shrink(int64(c.watchCredit) * c.server.watches.cost)
 	c.watchCredit = 0
 	return nil
+}
+
+// watchGroup lists watches of one type.
+type watchGroup struct {
+	paths  []string
+	typ    watchTypes
+	absent bool // the znodes did not exist when the watches were set
+}
+
+func (c *conn) restoreGroup(r *request, group watchGroup) error {
+	paths := group.paths
+	for len(paths) > 0 {
+		n := restoreStepLen(paths)
+		if err := c.awaitRoom(); err != nil {
+			return err
+		}
+		// Restoring has priority over new watches, because the client cannot work without it.
+		if err := c.reserveWatches(n, admission.Normal); err != nil {
+			return err
+		}
+
+		step := func(st *state.State) { c.restore(st, paths[:n], group.typ, group.absent, r.restore.seen) }
+		if err := c.computeWithView(r.size > smallRequest, step); err != nil {
+			return err
+		}
+		paths = paths[n:]
+	}
+	return nil
+}
+
+// restoreStepLen returns how many of the paths are restored in the next step.
+func restoreStepLen(paths []string) int {
+	var n, bytes int
+	for n < min(len(paths), heavyItems) && bytes < maxRestoreBytes {
+		bytes += len(paths[n])
+		n++
+	}
+	return n
 }
 
 // restore sets watches of one type. If the znode of a one-shot watch has changed since the given
@@ -442,7 +471,8 @@ func (c *conn) restore(st *state.State, paths []string, typ watchTypes, absent b
 	for _, path := range paths {
 		z, _ := st.Znode(path)
 		if event := missedEvent(z, typ, absent, seen); event != 0 {
-			missed, frames = appendEvent(missed, event, path, -1), frames+1 // as in ZooKeeper, the zxid is unknown
+			missed = appendEvent(missed, event, path, -1) // as in ZooKeeper, the zxid is unknown
+			frames++
 		} else {
 			c.server.watches.add(c, path, typ)
 		}
@@ -459,6 +489,7 @@ func (c *conn) restore(st *state.State, paths []string, typ watchTypes, absent b
 func missedEvent(z *state.Znode, t watchTypes, absent bool, seen znode.Zxid) znode.EventType {
 	switch {
 	case t&watchOneShot == 0, absent && z == nil:
+		return 0
 	case absent:
 		return znode.Created
 	case z == nil:

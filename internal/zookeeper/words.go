@@ -71,13 +71,20 @@ func RespondEarly(nc net.Conn, config *tls.Config) {
 	var word [lengthBytes]byte
 	c.in = bufio.NewReader(c.stream)
 	if _, err := io.ReadFull(c.in, word[:]); err == nil && isFourLetterWord(string(word[:])) {
-		_ = c.sendLast([]byte(withoutState(string(word[:])))) // the probe notices
+		_ = c.sendLast([]byte(statelessOutput(string(word[:])))) // the probe notices
 	}
 }
 
-// withoutState returns the output of a command while the node is not serving.
-func withoutState(word string) string {
-	return cmp.Or(map[string]string{"ruok": "imok", "isro": "null"}[word], notServing)
+// statelessOutput returns the output of a command while the node is not serving.
+func statelessOutput(word string) string {
+	switch word {
+	case "ruok":
+		return "imok"
+	case "isro":
+		return "null"
+	default:
+		return notServing
+	}
 }
 
 // isFourLetterWord reports whether the first four bytes of a connection are an administrative
@@ -103,7 +110,7 @@ func (c *conn) serveWord(word string) error {
 		return err
 	}
 	if err := c.memory.Grow(int64(max(0, len(text)-smallResponse)), admission.High); err != nil {
-		return c.gaveUp("overloaded", err)
+		return c.reportFailedWait("overloaded", err)
 	}
 	return c.sendLast(text)
 }
@@ -124,8 +131,8 @@ func (s *Server) fourLetterWord(word string) string {
 		return word + " is not executed because it is not in the whitelist.\n"
 	case !slices.Contains(restrictedWords, word) && !slices.Contains(openWords, word):
 		return word + " is not supported; use ruok, isro, envi, conf, srvr, stat, mntr or wchs.\n"
-	case word == "ruok" || !s.serving(st, status):
-		return withoutState(word)
+	case word == "ruok" || !s.isServing(st, status):
+		return statelessOutput(word)
 	}
 
 	switch word {
@@ -141,9 +148,10 @@ func (s *Server) fourLetterWord(word string) string {
 	return s.report(word, st, status)
 }
 
-// serving reports whether a client could open a session now.
-func (s *Server) serving(st *state.State, status raftnode.Status) bool {
-	return s.acceptsSessions(st) && status.Leader != "" && (status.Leader != status.ID || status.Role == "leader")
+// isServing reports whether a client could open a session now.
+func (s *Server) isServing(st *state.State, status raftnode.Status) bool {
+	steppedDown := status.Leader == status.ID && status.Role != "leader"
+	return s.acceptsSessions(st) && status.Leader != "" && !steppedDown
 }
 
 // versionLine returns the version and the build time in the format that ZooKeeper's tools parse.
@@ -184,7 +192,7 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 	received := s.stats.received.Load()
 	sent := s.stats.sent.Load()
 	if word == "mntr" {
-		for _, v := range append([]metric{
+		metrics := []metric{
 			{"version", versionLine()},
 			{"server_state", mode(status)},
 			{"avg_latency", fmt.Sprintf("%.4f", mean)},
@@ -202,7 +210,9 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 			{"uptime", time.Since(s.started).Milliseconds()},
 			{"open_file_descriptor_count", openFiles()},
 			{"max_file_descriptor_count", platform.FileLimit()},
-		}, s.quorumMetrics(status)...) {
+		}
+		metrics = append(metrics, s.quorumMetrics(status)...)
+		for _, v := range metrics {
 			fmt.Fprintf(&b, "zk_%s\t%v\n", v.name, v.value)
 		}
 		return b.String()
@@ -246,56 +256,85 @@ const maxSyncedLag = 4096
 
 // quorumMetrics returns the metrics that ZooKeeper only has in an ensemble.
 func (s *Server) quorumMetrics(status raftnode.Status) []metric {
-	peerState, ok := map[string]string{"leader": "leading", "follower": "following", "observer": "observing"}[mode(status)]
-	if !ok {
-		return nil
-	}
-
-	var progress map[string]raftnode.MemberProgress
-	if r := &s.followers; peerState == "leading" {
-		r.mu.Lock()
-		if now := time.Now(); now.After(r.expires) {
-			r.expires = now.Add(time.Second)
-			r.progress = sync.OnceValue(func() map[string]raftnode.MemberProgress { return s.node.QueryMembers(s.ctx) })
-		}
-		query := r.progress
-		r.mu.Unlock()
-		progress = query()
-	}
-
 	voters := 0
-	learners := 0
-	synced := map[bool]int{}
 	for _, m := range status.Members {
 		if m.Suffrage == "voter" {
 			voters++
 		}
+	}
+	common := func(peerState string) []metric {
+		return []metric{{"peer_state", peerState + " - broadcast"}, {"quorum_size", voters}}
+	}
+
+	switch mode(status) {
+	case "leader":
+		return append(common("leading"), s.leaderMetrics(status)...)
+	case "follower":
+		return common("following")
+	case "observer":
+		return common("observing")
+	default:
+		return nil
+	}
+}
+
+// leaderMetrics counts the members that follow this node.
+func (s *Server) leaderMetrics(status raftnode.Status) []metric {
+	progress := s.queryProgress()
+	var learners, syncedFollowers, syncedObservers int
+	for _, m := range status.Members {
 		p := progress[m.ID]
-		if m.ID == status.ID || !p.Reachable || p.LastContact < 0 || p.LastContact > 4*s.node.ElectionTimeout() {
+		inContact := p.Reachable && p.LastContact >= 0 && p.LastContact <= 4*s.node.ElectionTimeout()
+		if m.ID == status.ID || !inContact {
 			continue
 		}
+
 		learners++
-		if p.LogIndex+maxSyncedLag >= status.CommitIndex {
-			synced[m.Suffrage == "voter"]++
+		if p.LogIndex+maxSyncedLag < status.CommitIndex {
+			continue
+		}
+		if m.Suffrage == "voter" {
+			syncedFollowers++
+		} else {
+			syncedObservers++
 		}
 	}
 
-	out := []metric{{"peer_state", peerState + " - broadcast"}, {"quorum_size", voters}}
-	if peerState == "leading" { // zk_followers is the name of zk_learners before ZooKeeper 3.6
-		out = append(out, metric{"learners", learners}, metric{"followers", learners},
-			metric{"synced_followers", synced[true]}, metric{"synced_observers", synced[false]})
+	return []metric{
+		{"learners", learners},
+		{"followers", learners}, // the name before ZooKeeper 3.6
+		{"synced_followers", syncedFollowers},
+		{"synced_observers", syncedObservers},
 	}
-	return out
+}
+
+// queryProgress returns the members' progress. Callers within the same second share one query.
+func (s *Server) queryProgress() map[string]raftnode.MemberProgress {
+	r := &s.followers
+	r.mu.Lock()
+	if now := time.Now(); now.After(r.expires) {
+		r.expires = now.Add(time.Second)
+		r.progress = sync.OnceValue(func() map[string]raftnode.MemberProgress { return s.node.QueryMembers(s.ctx) })
+	}
+	query := r.progress
+	r.mu.Unlock()
+
+	return query()
 }
 
 // configuration returns the output of conf. As in ZooKeeper, a disabled port has the number -1.
 func (s *Server) configuration(status raftnode.Status) string {
-	ports := map[bool]string{}
+	var plain, secure string
 	for _, p := range s.ports {
-		_, ports[p.TLS != nil], _ = net.SplitHostPort(p.Addr().String()) // the port is left empty
+		_, port, _ := net.SplitHostPort(p.Addr().String()) // the port is left empty
+		if p.TLS == nil {
+			plain = port
+		} else {
+			secure = port
+		}
 	}
 	return fmt.Sprintf("clientPort=%s\nsecureClientPort=%s\nminSessionTimeout=%d\nmaxSessionTimeout=%d\nstave.node=%s\n",
-		cmp.Or(ports[false], "-1"), cmp.Or(ports[true], "-1"), s.cfg.MinTimeout.Milliseconds(),
+		cmp.Or(plain, "-1"), cmp.Or(secure, "-1"), s.cfg.MinTimeout.Milliseconds(),
 		s.cfg.MaxTimeout.Milliseconds(), status.ID)
 }
 
@@ -371,7 +410,7 @@ func dump(st *state.State) string {
 func (s *Server) listWatches(word string) string {
 	conns := slices.DeleteFunc(s.sortedConnections(), func(c *conn) bool { return s.watches.countOf(c) == 0 })
 	if word == "wchs" {
-		return fmt.Sprintf("%d connections watching %d paths\nTotal watches:%d\n", len(conns), s.watches.distinct(),
+		return fmt.Sprintf("%d connections watching %d paths\nTotal watches:%d\n", len(conns), s.watches.countPaths(),
 			s.watches.len())
 	}
 

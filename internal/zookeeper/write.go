@@ -1,7 +1,6 @@
 package zookeeper
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -56,10 +56,25 @@ type command struct {
 	request *request
 }
 
+// isLarge reports whether the command or its result can take the catalog's space for large writes.
+func (cmd command) isLarge() bool {
+	if _, isPart := cmd.Command.(state.WriteZnodesPart); isPart {
+		return true
+	}
+	if cmd.request == nil {
+		return false
+	}
+	return len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes
+}
+
 // writeBatch executes the write request r together with the writes that directly follow r in the
 // queue. If writeBatch dequeues a request that cannot join the batch, it returns that request.
 func (c *conn) writeBatch(r *request) (following *request, err error) {
-	for size := int64(0); r != nil && r.isWrite() && size < maxBatchBytes && len(c.writes.commands) < maxQueued; {
+	var size int64
+	for r != nil && r.isWrite() {
+		if full := size >= maxBatchBytes || len(c.writes.commands) >= maxQueued; full {
+			break
+		}
 		if err := c.enqueueWrite(r); err != nil {
 			return nil, err
 		}
@@ -71,10 +86,13 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 		}
 	}
 
-	if err := c.flushWrites(); err != nil || c.writes.stored <= maxStoredBriefly {
+	if err := c.flushWrites(); err != nil {
 		return r, err
 	}
-	return r, c.acknowledge()
+	if c.writes.stored > maxStoredBriefly {
+		return r, c.acknowledge()
+	}
+	return r, nil
 }
 
 // commandSize returns the approximate size of a write in the log, where it includes the identities of
@@ -92,10 +110,11 @@ func (c *conn) enqueueWrite(r *request) error {
 		// During the grace period after a restore, a client from before the restore may still rely
 		// on an ephemeral znode as a lock. ZooKeeper has no error code for this situation, so the
 		// request waits until the grace period ends.
-		if _, err := c.server.await(c.ctx, func(st *state.State) bool {
+		isPastGrace := func(st *state.State) bool {
 			cluster := st.Cluster()
 			return cluster.SessionGrace.Remaining(cluster.Lease) == 0
-		}); err != nil {
+		}
+		if _, err := c.server.awaitView(c.ctx, isPastGrace); err != nil {
 			return err
 		}
 	}
@@ -103,14 +122,17 @@ func (c *conn) enqueueWrite(r *request) error {
 	q := &c.writes
 	write := state.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
-		q.commands = append(q.commands, command{write, c.commandSize(r), r})
+		q.commands = append(q.commands, command{Command: write, size: c.commandSize(r), request: r})
 		return nil
 	}
 
 	var parts []state.WriteZnodesPart
 	var splitErr error
-	if err := c.compute(true, func() { parts, splitErr = write.Split() }); err != nil || splitErr != nil {
-		return cmp.Or(err, splitErr)
+	if err := c.compute(true, func() { parts, splitErr = write.Split() }); err != nil {
+		return err
+	}
+	if splitErr != nil {
+		return splitErr
 	}
 
 	for _, part := range parts {
@@ -143,17 +165,14 @@ func (c *conn) auditAbandoned() {
 func (c *conn) abandonWrites() {
 	q := &c.writes
 	cause := context.Cause(c.ctx)
-	large := q.stored > maxStored || slices.ContainsFunc(q.commands, func(cmd command) bool {
-		_, part := cmd.Command.(state.WriteZnodesPart)
-		return part || cmd.request != nil && (len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes)
-	})
+	large := q.stored > maxStored || slices.ContainsFunc(q.commands, command.isLarge)
 
 	// Every command renews its session, which must not delay an ordinary expiry.
 	if !large || errors.Is(cause, errNotRenewed) || errors.Is(cause, errDetached) {
 		return
 	}
 
-	q.next = q.next + uint64(len(q.commands))
+	q.next += uint64(len(q.commands))
 	q.commands = nil
 	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
 	defer cancel()
@@ -171,17 +190,11 @@ func (c *conn) envelope(i int) state.Envelope {
 // flushWrites submits the queued commands until all have been executed, and queues the responses.
 func (c *conn) flushWrites() error {
 	// While the cluster is busy, the window limits how many commands are sent in vain.
-	window, pause := len(c.writes.commands), retryInterval
-	for q := &c.writes; len(q.commands) > 0; {
-		var list []raftnode.Submission
-		var size int64
-		for len(list) < min(window, len(q.commands)) && size < maxBatchBytes {
-			cmd := q.commands[len(list)]
-			list = append(list, raftnode.Submission{Envelope: c.envelope(len(list)), Command: cmd.Command})
-			size += cmd.size
-		}
-
-		outcomes := c.server.node.SubmitAll(c.ctx, list)
+	window := len(c.writes.commands)
+	pause := retryInterval
+	q := &c.writes
+	for len(q.commands) > 0 {
+		outcomes := c.server.node.SubmitAll(c.ctx, c.nextSubmissions(window))
 		if c.ctx.Err() != nil {
 			return context.Cause(c.ctx)
 		}
@@ -197,8 +210,11 @@ func (c *conn) flushWrites() error {
 		}
 
 		done, err := c.completeWrites(st)
+		if err != nil {
+			return err
+		}
+
 		switch {
-		case err != nil:
 		case done >= len(outcomes):
 			window = min(2*window, len(q.commands))
 			pause = retryInterval
@@ -207,8 +223,8 @@ func (c *conn) flushWrites() error {
 		case done > 0: // the next attempt acknowledges these results, which may make room
 			window = done
 			pause = retryInterval
-		default:
-			err = sleep(c.ctx, pause)
+		default: // the cluster has no room even for the first command
+			err = platform.Sleep(c.ctx, pause)
 			window = 1
 			pause = min(2*pause, maxBusyPause)
 		}
@@ -222,6 +238,20 @@ func (c *conn) flushWrites() error {
 	return nil
 }
 
+// nextSubmissions returns the first queued commands, up to the given number and about maxBatchBytes.
+func (c *conn) nextSubmissions(window int) []raftnode.Submission {
+	var list []raftnode.Submission
+	var size int64
+	for i, cmd := range c.writes.commands {
+		if i >= window || size >= maxBatchBytes {
+			break
+		}
+		list = append(list, raftnode.Submission{Envelope: c.envelope(i), Command: cmd.Command})
+		size += cmd.size
+	}
+	return list
+}
+
 // completeWrites dequeues the commands whose results are stored in st, and queues their responses.
 // It returns the number of dequeued commands. Results are always read from the state, because the
 // state contains a command's result even if the leader failed before it could respond.
@@ -233,7 +263,7 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 
 	q := &c.writes
 	if session.Watermark+1 >= q.next {
-		q.stored = 0
+		q.stored = 0 // all earlier results have been acknowledged
 	}
 
 	for ; done < len(q.commands); done++ {
@@ -242,16 +272,7 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 			break
 		}
 		if r := q.commands[done].request; r != nil {
-			if res.Rejection.Code != catalog.Done {
-				c.server.rejected("limit", c, res.Err())
-			} else if i := int(res.FailedOp) - 1; i >= 0 && i < len(r.writes) {
-				if err := exceededLimit(&r.writes[i], res.Znodes[0].Code, st); err != nil {
-					c.server.rejected("limit", c, err)
-				}
-			}
-			if r.op == opSetACL && len(res.Znodes) > 0 {
-				c.audit("setACL", r.writes[0].Path, res.Znodes[0].Code)
-			}
+			c.reportWrite(r, res, st)
 			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
 		}
 
@@ -273,6 +294,22 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 	return done, nil
 }
 
+// reportWrite logs a write that exceeded a limit, and audits an ACL change.
+func (c *conn) reportWrite(r *request, res catalog.Result, st *state.State) {
+	failed := int(res.FailedOp) - 1
+	if res.Rejection.Code != catalog.Done {
+		c.server.reportRejection("limit", c, res.Err())
+	} else if failed >= 0 && failed < len(r.writes) {
+		if err := exceededLimit(&r.writes[failed], res.Znodes[0].Code, st); err != nil {
+			c.server.reportRejection("limit", c, err)
+		}
+	}
+
+	if r.op == opSetACL && len(res.Znodes) > 0 {
+		c.audit("setACL", r.writes[0].Path, res.Znodes[0].Code)
+	}
+}
+
 // backOff waits before a failed call is retried. If err shows that a retry cannot succeed, backOff
 // returns an error instead. The connection is then closed, which is how ZooKeeper reports an
 // unknown outcome.
@@ -281,7 +318,7 @@ func (c *conn) backOff(err error) error {
 	case errors.Is(err, catalog.ErrAlreadyAcknowledged), errors.Is(err, catalog.ErrClientExpired), err == nil:
 		return errDetached
 	case raftnode.EndsBatch(err):
-		return sleep(c.ctx, retryInterval)
+		return platform.Sleep(c.ctx, retryInterval)
 	}
 	return err
 }

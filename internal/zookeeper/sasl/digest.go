@@ -40,7 +40,7 @@ var ErrPassword = errors.New("unknown user or wrong password")
 // Verify checks a client's response against the users' passwords. It returns the user that the client
 // claims to be, even after an error, and the server's final message.
 func (c Challenge) Verify(response []byte, passwords map[string]string) (user string, token []byte, err error) {
-	d, err := directives(response)
+	d, err := parseDirectives(response)
 	if err != nil {
 		return "", nil, err
 	}
@@ -50,11 +50,11 @@ func (c Challenge) Verify(response []byte, passwords map[string]string) (user st
 		d["qop"] = "auth"
 	}
 
-	for _, want := range [][2]string{
+	for _, want := range []struct{ name, value string }{
 		{"realm", realm}, {"nonce", string(c)}, {"nc", "00000001"}, {"qop", "auth"}, {"digest-uri", digestURI},
 	} {
-		if got := d[want[0]]; got != want[1] {
-			return user, nil, fmt.Errorf("%s is %.64q, want %q", want[0], got, want[1])
+		if got := d[want.name]; got != want.value {
+			return user, nil, fmt.Errorf("%s is %.64q, want %q", want.name, got, want.value)
 		}
 	}
 
@@ -66,7 +66,10 @@ func (c Challenge) Verify(response []byte, passwords map[string]string) (user st
 	// The RFC converts each credential to ISO 8859-1 if possible, but most clients send UTF-8.
 	for _, encode := range []func(string) string{func(s string) string { return s }, latin1} {
 		secret := encode(user) + ":" + realm + ":" + encode(password)
-		if subtle.ConstantTimeCompare([]byte(d["response"]), []byte(proof(secret, "AUTHENTICATE", d))) == 1 && known {
+		// An unknown user takes the same time as a wrong password.
+		want := proof(secret, "AUTHENTICATE", d)
+		matches := subtle.ConstantTimeCompare([]byte(d["response"]), []byte(want)) == 1
+		if matches && known {
 			return user, []byte("rspauth=" + proof(secret, "", d)), nil
 		}
 	}
@@ -79,7 +82,7 @@ type Login struct{ User, Password string }
 // Respond returns the response to a server's challenge. The verify function checks the server's final
 // message, which proves that the server knows the password too.
 func (l *Login) Respond(challenge []byte) (response []byte, verify func(final []byte) error, err error) {
-	offer, err := directives(challenge)
+	offer, err := parseDirectives(challenge)
 	if err != nil || offer["nonce"] == "" {
 		return nil, nil, errors.New("the server did not send a DIGEST-MD5 challenge")
 	}
@@ -92,13 +95,14 @@ func (l *Login) Respond(challenge []byte) (response []byte, verify func(final []
 	response = fmt.Appendf(nil,
 		`charset=utf-8,username="%s",realm="%s",nonce="%s",nc=%s,cnonce="%s",digest-uri="%s",response=%s,qop=auth`,
 		quote(l.User), realm, quote(d["nonce"]), d["nc"], d["cnonce"], digestURI, proof(secret, "AUTHENTICATE", d))
-	return response, func(final []byte) error {
-		got, err := directives(final)
+	verify = func(final []byte) error {
+		got, err := parseDirectives(final)
 		if err != nil || subtle.ConstantTimeCompare([]byte(got["rspauth"]), []byte(proof(secret, "", d))) != 1 {
 			return errors.New("the server did not prove that it knows the password")
 		}
 		return nil
-	}, nil
+	}
+	return response, verify, nil
 }
 
 // proof computes the response value from section 2.1.2.1 of the RFC.
@@ -111,8 +115,9 @@ func proof(secret, method string, d map[string]string) string {
 	if id, ok := d["authzid"]; ok { // as in ZooKeeper, it does not affect the identity
 		a1 = append(a1, id)
 	}
-	return hex.EncodeToString(hash(hex.EncodeToString(hash(a1...)), d["nonce"], d["nc"], d["cnonce"], d["qop"],
-		hex.EncodeToString(hash(method, d["digest-uri"]))))
+	hashA1 := hex.EncodeToString(hash(a1...))
+	hashA2 := hex.EncodeToString(hash(method, d["digest-uri"]))
+	return hex.EncodeToString(hash(hashA1, d["nonce"], d["nc"], d["cnonce"], d["qop"], hashA2))
 }
 
 // latin1 returns s in ISO 8859-1, or unchanged if it has other characters.
@@ -132,8 +137,8 @@ var (
 	quotedPair = regexp.MustCompile(`(?s)\\(.)`)
 )
 
-// directives parses a list of the form name=value,name="value".
-func directives(message []byte) (map[string]string, error) {
+// parseDirectives parses a list of the form name=value,name="value".
+func parseDirectives(message []byte) (map[string]string, error) {
 	if len(message) > maxResponseBytes {
 		return nil, fmt.Errorf("the response has %d bytes, limit %d", len(message), maxResponseBytes)
 	}

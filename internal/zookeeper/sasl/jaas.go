@@ -12,20 +12,27 @@ import (
 // of javax.security.auth.login.Configuration. The users are the options named user_NAME in the section
 // named Server. Errors never quote the text, because it contains passwords.
 func ParseJAAS(text string) (map[string]string, error) {
-	passwords, err := options(text, "Server", func(name string) (string, bool) { return strings.CutPrefix(name, "user_") })
-	if err == nil && len(passwords) == 0 {
+	passwords, err := parseOptions(
+		text,
+		"Server",
+		func(name string) (string, bool) { return strings.CutPrefix(name, "user_") },
+	)
+	if err != nil {
+		return nil, err
+	}
+	if len(passwords) == 0 {
 		return nil, errors.New(`no users: want a section such as Server { MODULE required user_NAME="PASSWORD"; };`)
 	}
-	return passwords, err
+	return passwords, nil
 }
 
 // ParseClientJAAS is like ParseJAAS, but returns the options username and password of the section named
 // Client, or else ZookeeperClient, as in Fluss's Helm chart.
 func ParseClientJAAS(text string) (*Login, error) {
 	credential := func(name string) (string, bool) { return name, name == "username" || name == "password" }
-	o, err := options(text, "Client", credential)
+	o, err := parseOptions(text, "Client", credential)
 	if err == nil && len(o) == 0 {
-		o, err = options(text, "ZookeeperClient", credential)
+		o, err = parseOptions(text, "ZookeeperClient", credential)
 	}
 	if err != nil {
 		return nil, err
@@ -37,22 +44,22 @@ func ParseClientJAAS(text string) (*Login, error) {
 	return &Login{User: o["username"], Password: o["password"]}, nil
 }
 
-// options returns the options of one section. The key function selects and renames them.
-func options(text, wantSection string, key func(name string) (string, bool)) (map[string]string, error) {
+// parseOptions returns the options of one section. The key function selects and renames them.
+func parseOptions(text, wantSection string, key func(name string) (string, bool)) (map[string]string, error) {
 	p := &parser{text: text}
 	p.advance()
 	values := map[string]string{}
 	for p.err == nil && p.token != "" {
-		section := p.value("a section name")
+		section := p.readValue("a section name")
 		p.expect("{")
 		for p.err == nil && p.token != "}" {
-			p.value("a login module")
-			p.value("a flag such as required")
+			p.readValue("a login module")
+			p.readValue("a flag such as required")
 			for p.err == nil && p.token != ";" {
-				name := p.value(`an option or ";"`)
+				name := p.readValue(`an option or ";"`)
 				p.expect("=")
 				line := p.line()
-				value := p.value("a value")
+				value := p.readValue("a value")
 				name, ok := key(name)
 				if !ok || section != wantSection {
 					continue
@@ -109,11 +116,14 @@ func (p *parser) accept(ok bool, want string) {
 
 func (p *parser) expect(symbol string) { p.accept(p.token == symbol, strconv.Quote(symbol)) }
 
-// value consumes a word or a quoted string.
-func (p *parser) value(want string) string {
+// readValue consumes a word or a quoted string.
+func (p *parser) readValue(want string) string {
 	t := p.token
-	p.accept(len(t) > 1 || t != "" && !strings.Contains(`{};="'/`, t), want)
-	if len(t) < 2 || t[0] != '"' && t[0] != '\'' {
+	isSymbol := len(t) == 1 && strings.Contains(`{};="'/`, t)
+	p.accept(t != "" && !isSymbol, want)
+
+	isQuoted := len(t) >= 2 && (t[0] == '"' || t[0] == '\'')
+	if !isQuoted {
 		return t
 	}
 

@@ -26,7 +26,7 @@ const prefix = `charset=utf-8, realm="zk-sasl-md5",nonce="n",nc=00000001,cnonce=
 // respond completes a response. The secret has the form user:realm:password.
 func respond(t *testing.T, message, secret string) []byte {
 	t.Helper()
-	d, err := directives([]byte(message))
+	d, err := parseDirectives([]byte(message))
 	if err != nil {
 		return []byte(message)
 	}
@@ -56,8 +56,8 @@ func TestVerify(t *testing.T) {
 		{app + ",x=" + strings.Repeat("y", 4096), "", "", "limit 4095"},
 	} {
 		user, token, err := Challenge("n").Verify(respond(t, tt.message, tt.secret), users)
-		if user != tt.user || (err == nil) != (tt.err == "") || (err == nil) != (token != nil) ||
-			err != nil && !strings.Contains(err.Error(), tt.err) {
+		wrongMessage := err != nil && !strings.Contains(err.Error(), tt.err)
+		if user != tt.user || (err == nil) != (tt.err == "") || (err == nil) != (token != nil) || wrongMessage {
 			t.Errorf("Verify(%.200s) = %q, %q, %v; want %q and error %q", tt.message, user, token, err, tt.user, tt.err)
 		}
 	}

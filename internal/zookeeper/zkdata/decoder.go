@@ -1,7 +1,6 @@
 package zkdata
 
 import (
-	"bytes"
 	"io"
 	"strings"
 
@@ -24,9 +23,9 @@ func (d *decoder) readPath() string {
 
 // checkPath requires only what the tree relies on. Whether Stave accepts a name is up to the caller.
 func (d *decoder) checkPath(path string) {
-	if path != "/" && (!strings.HasPrefix(path, "/") || strings.HasSuffix(path, "/") || strings.Contains(path, "//")) {
+	hasEmptyName := strings.HasSuffix(path, "/") || strings.Contains(path, "//")
+	isBelowRoot := strings.HasPrefix(path, "/") && !hasEmptyName
+	if path != "/" && !isBelowRoot {
 		d.Failf("invalid path %.100q", path)
 	}
 }
-
-func decoderOf(b []byte) *decoder { return newDecoder(bytes.NewReader(b)) }

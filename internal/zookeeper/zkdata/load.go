@@ -66,7 +66,7 @@ func Load(dirs []string) (*Loaded, error) {
 	l, err := load(servers)
 	// A running server also explains errors that look like damage, so this check takes precedence.
 	for _, s := range servers {
-		if s.changed() {
+		if s.hasChanged() {
 			return nil, fmt.Errorf("the files in %s changed while they were read; stop ZooKeeper first", s.name)
 		}
 	}
@@ -107,6 +107,12 @@ func load(servers []*server) (*Loaded, error) {
 
 	// Clients see the zxid at which an epoch starts even if it has no transaction, and restore their watches with it.
 	l.Tree.Zxid = max(l.Tree.Zxid, znode.Zxid(chosen.epoch<<32))
+	l.warnOfOrphans()
+	l.warnOfMinority(chosen, servers)
+	return l, nil
+}
+
+func (l *Loaded) warnOfOrphans() {
 	orphans := 0
 	for owner, paths := range l.Tree.owned {
 		_, known := l.Tree.sessions[owner]
@@ -118,7 +124,9 @@ func load(servers []*server) (*Loaded, error) {
 	if orphans > 0 {
 		l.warn("%d ephemeral znodes belong to sessions that do not exist", orphans)
 	}
+}
 
+func (l *Loaded) warnOfMinority(chosen *server, servers []*server) {
 	voters := 0
 	if config := l.Tree.Node(configPath); config != nil {
 		voters = len(realVoter.FindAll(config.Data, -1))
@@ -130,7 +138,6 @@ func load(servers []*server) (*Loaded, error) {
 	} else if chosen.replicated && voters == 0 && len(servers) == 1 { // the snapshot is older than the configuration
 		l.warn("only one server of an ensemble was read; %s", unlessMajority)
 	}
-	return l, nil
 }
 
 // realVoter matches the line of a voter, other than those that a migration adds, whose IDs are above a million.
@@ -158,8 +165,8 @@ type file struct {
 	info fs.FileInfo
 }
 
-// changed reports whether a file was added, removed or written since listServer.
-func (s *server) changed() bool {
+// hasChanged reports whether a file was added, removed or written since listServer.
+func (s *server) hasChanged() bool {
 	same := func(a, b file) bool {
 		return a.path == b.path && a.info.Size() == b.info.Size() && a.info.ModTime().Equal(b.info.ModTime())
 	}
@@ -169,13 +176,17 @@ func (s *server) changed() bool {
 
 func listServer(name string) (_ *server, err error) {
 	s := &server{name: name}
-	dataDir, logDir := name, name
-	if info, err := os.Stat(name); err == nil && !info.IsDir() {
+	info, statErr := os.Stat(name)
+	if statErr == nil && !info.IsDir() {
 		zxid, _ := zxidInName(info.Name(), "snapshot")
 		s.backup = true
-		s.snapshots = []file{{name, zxid, info}}
+		s.snapshots = []file{{path: name, zxid: zxid, info: info}}
 		return s, nil
-	} else if before, after, ok := strings.Cut(name, ","); ok && err != nil {
+	}
+
+	// A comma separates two directories, unless it is part of the name of an existing one.
+	dataDir, logDir := name, name
+	if before, after, ok := strings.Cut(name, ","); ok && statErr != nil {
 		dataDir = before
 		logDir = after
 	}
@@ -238,11 +249,13 @@ func zxidInName(name, prefix string) (znode.Zxid, bool) {
 // readPosition finds what the server would propose in an election, without building its tree.
 func (s *server) readPosition() error {
 	for _, log := range slices.Backward(s.logs) {
-		if _, err := readLog(log.path, func(x *Txn) error {
-			s.samples = append(s.samples[:min(len(s.samples), 1)], x)
+		_, err := readLog(log.path, func(x *Txn) error {
+			s.samples = s.samples[:min(len(s.samples), 1)] // keep only the first
+			s.samples = append(s.samples, x)
 			s.logged = max(s.logged, x.Zxid)
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		if len(s.samples) > 0 {
@@ -290,12 +303,13 @@ func (l *Loaded) checkSameEnsemble(chosen, other *server) error {
 		}
 
 		var found *Txn
-		if _, err := readLog(logs[0].path, func(x *Txn) error {
+		_, err := readLog(logs[0].path, func(x *Txn) error {
 			if x.Zxid == sample.Zxid {
 				found = x
 			}
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		if found == nil {
@@ -349,48 +363,15 @@ func (l *Loaded) build(s *server) error {
 		return l.checkBackup(snap)
 	}
 
-	// Only the last digest decides. It covers the whole tree, and earlier ones can differ although nothing
-	// is damaged: see Txn.Digest. Also, a snapshot can be fuzzy beyond snap.end, because deletions and
-	// ACL changes do not always leave a zxid in it.
-	var mismatch error // the first one since the last match
-	transient := 0
-	verify := func(path string, digest uint64) {
-		l.DigestVerified = t.MatchesDigest(digest)
-		if l.DigestVerified && mismatch != nil {
-			mismatch = nil
-			transient++
-		} else if !l.DigestVerified && mismatch == nil && t.Zxid >= snap.end {
-			mismatch = fmt.Errorf("digest mismatch from zxid %#x on: %s has %#x, but the tree has %#x; if ZooKeeper was "+
-				"stopped during writes, start it, connect a client and stop it while it is idle",
-				int64(t.Zxid), path, digest, t.Digest())
-		}
-	}
+	r := &replay{loaded: l, snapshot: snap}
 	if snap.digestZxid != 0 && snap.digestZxid == t.Zxid {
-		verify(l.Snapshot, snap.digest)
+		r.verify(l.Snapshot, snap.digest)
 	} else if snap.digestZxid < t.Zxid { // the snapshot is named after the start of an epoch
 		l.DigestVerified = t.MatchesDigest(snap.digest)
 	}
 
 	for _, log := range s.logsFrom(t.Zxid + 1) {
-		warning, err := readLog(log.path, func(x *Txn) error {
-			if x.Zxid <= t.Zxid { // in the snapshot, or logged again while synchronizing with a leader
-				return nil
-			}
-			if newEpoch := x.Zxid>>32 > t.Zxid>>32 && uint32(x.Zxid) == 1; x.Zxid != t.Zxid+1 && !newEpoch {
-				return fmt.Errorf("the transactions between zxids %#x and %#x are missing", int64(t.Zxid), int64(x.Zxid))
-			}
-
-			t.Apply(x)
-			l.Transactions++
-			l.DigestVerified = l.DigestVerified && len(x.changes) == 0 && x.Type != TxnCloseSession
-			if x.HasDigest {
-				verify(log.path, x.Digest)
-			}
-			if x.Zxid == snap.digestZxid {
-				verify(l.Snapshot, snap.digest)
-			}
-			return nil
-		})
+		warning, err := readLog(log.path, func(x *Txn) error { return r.apply(log.path, x) })
 		if err != nil {
 			return err
 		}
@@ -399,14 +380,70 @@ func (l *Loaded) build(s *server) error {
 		}
 	}
 
-	if transient > 0 {
-		l.warn("ZooKeeper's digests differed from the tree %d times, and then matched again", transient)
+	if r.transient > 0 {
+		l.warn("ZooKeeper's digests differed from the tree %d times, and then matched again", r.transient)
 	}
 	if need := max(snap.end, s.zxid); t.Zxid < need {
 		return fmt.Errorf("the logs of %s end at zxid %#x, but its snapshots have changes up to %#x; "+
 			"a log is missing or truncated", s.name, int64(t.Zxid), int64(need))
 	}
-	return mismatch
+	return r.mismatch
+}
+
+// replay applies transactions to the tree of a snapshot, and compares the digests.
+//
+// Only the last digest decides. It covers the whole tree, and earlier ones can differ although nothing
+// is damaged: see Txn.Digest. Also, a snapshot can be fuzzy beyond snapshot.end, because deletions and
+// ACL changes do not always leave a zxid in it.
+type replay struct {
+	loaded    *Loaded
+	snapshot  *snapshot
+	mismatch  error // the first one since the last match
+	transient int   // the number of mismatches that a match followed
+}
+
+// apply applies a transaction from the log at path.
+func (r *replay) apply(path string, x *Txn) error {
+	t := r.loaded.Tree
+	if x.Zxid <= t.Zxid { // in the snapshot, or logged again while synchronizing with a leader
+		return nil
+	}
+	startsEpoch := x.Zxid>>32 > t.Zxid>>32 && uint32(x.Zxid) == 1
+	if x.Zxid != t.Zxid+1 && !startsEpoch {
+		return fmt.Errorf("the transactions between zxids %#x and %#x are missing", int64(t.Zxid), int64(x.Zxid))
+	}
+
+	t.Apply(x)
+	r.loaded.Transactions++
+	if changesZnodes := len(x.changes) > 0 || x.Type == TxnCloseSession; changesZnodes {
+		r.loaded.DigestVerified = false
+	}
+
+	if x.HasDigest {
+		r.verify(path, x.Digest)
+	}
+	if x.Zxid == r.snapshot.digestZxid {
+		r.verify(r.loaded.Snapshot, r.snapshot.digest)
+	}
+	return nil
+}
+
+// verify compares the tree with a digest from the file at path.
+func (r *replay) verify(path string, digest uint64) {
+	t := r.loaded.Tree
+	matches := t.MatchesDigest(digest)
+	r.loaded.DigestVerified = matches
+
+	fuzzy := t.Zxid < r.snapshot.end
+	switch {
+	case matches && r.mismatch != nil:
+		r.mismatch = nil
+		r.transient++
+	case !matches && r.mismatch == nil && !fuzzy:
+		r.mismatch = fmt.Errorf("digest mismatch from zxid %#x on: %s has %#x, but the tree has %#x; if ZooKeeper was "+
+			"stopped during writes, start it, connect a client and stop it while it is idle",
+			int64(t.Zxid), path, digest, t.Digest())
+	}
 }
 
 // checkBackup verifies a snapshot that has no logs to repair it if it is fuzzy.

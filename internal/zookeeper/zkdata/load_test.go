@@ -225,7 +225,7 @@ func TestDecodeLog_AcceptsEveryTornWriteAndNoFlippedBit(t *testing.T) {
 	complete, next := 0, 16
 	for i := 16; i < end; i++ {
 		if i == next+recordHeaderBytes+len(txns[complete])+1 {
-			complete = complete + 1
+			complete++
 			next = i
 		}
 		if n, err := count(append(log[:i:i], make([]byte, len(log)-i)...)); err != nil || n != complete {
@@ -354,7 +354,7 @@ func TestServer_NoticesWrites(t *testing.T) {
 	} {
 		s := must(listServer(readFiles("3.9").write(t)))
 		must(0, write(s.name))
-		if !s.changed() {
+		if !s.hasChanged() {
 			t.Errorf("%s is not noticed", name)
 		}
 	}

@@ -55,32 +55,39 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 		sum := d.ReadInt64()
 		b := d.ReadBuffer()
 		end := d.ReadUint8()
-		if d.Err() != nil || len(b) == 0 || end != recordEnd || sum != int64(adler32.Checksum(b)) {
-			if _, err := file.Seek(start, io.SeekStart); err != nil {
-				return "", err
-			}
-
-			tail, err := io.ReadAll(file)
-			if err == nil {
-				warning, err = checkTail(tail)
-			}
-			if err != nil {
-				return "", fmt.Errorf("offset %d: %w", start, err)
-			}
-			if warning != "" {
-				warning = fmt.Sprintf("ends at offset %d %s", start, warning)
-			}
-			return warning, nil
+		complete := d.Err() == nil && len(b) > 0 && end == recordEnd
+		if !complete || sum != int64(adler32.Checksum(b)) {
+			return readTail(file, start)
 		}
 
 		x, err := DecodeTxn(b)
-		if err == nil {
-			err = visit(x)
-		}
 		if err != nil {
 			return "", fmt.Errorf("offset %d: %w", start, err)
 		}
+		if err := visit(x); err != nil {
+			return "", fmt.Errorf("offset %d: %w", start, err)
+		}
 	}
+}
+
+// readTail checks the rest of a log, whose last valid record ends at start.
+func readTail(file io.ReadSeeker, start int64) (warning string, err error) {
+	if _, err := file.Seek(start, io.SeekStart); err != nil {
+		return "", err
+	}
+	tail, err := io.ReadAll(file)
+	if err != nil {
+		return "", fmt.Errorf("offset %d: %w", start, err)
+	}
+
+	warning, err = checkTail(tail)
+	if err != nil {
+		return "", fmt.Errorf("offset %d: %w", start, err)
+	}
+	if warning != "" {
+		warning = fmt.Sprintf("ends at offset %d %s", start, warning)
+	}
+	return warning, nil
 }
 
 // checkTail decides whether the bytes after the last valid record can hide an acknowledged write.

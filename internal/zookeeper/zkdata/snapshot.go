@@ -46,7 +46,11 @@ func ReadSnapshot(r *bufio.Reader) (*Tree, error) {
 // decodeBody returns the tree and the highest zxid in it.
 func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 	t = emptyTree()
-	d.ReadEach(func() { t.PutSession(d.ReadInt64(), d.ReadInt32()) })
+	d.ReadEach(func() {
+		id := d.ReadInt64()
+		timeoutMs := d.ReadInt32()
+		t.PutSession(id, timeoutMs)
+	})
 	acls := map[int64][]znode.ACL{openACLKey: t.intern(openACL)}
 	d.ReadEach(func() {
 		key := d.ReadInt64()
@@ -64,14 +68,22 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 
 		d.checkPath(path)
 		n := &Node{Data: d.ReadBuffer()}
+		aclKey := d.ReadInt64()
 		var known bool
-		n.ACL, known = acls[d.ReadInt64()]
+		n.ACL, known = acls[aclKey]
 		if !known {
 			n.ACL = missingACL
 		}
 
-		n.Czxid, n.Mzxid, n.CreateTime, n.UpdateTime = d.readZxid(), d.readZxid(), d.ReadInt64(), d.ReadInt64()
-		n.Version, n.Sequence, n.ACLVersion, n.Owner, n.Pzxid = d.ReadInt32(), d.ReadInt32(), d.ReadInt32(), d.ReadInt64(), d.readZxid()
+		n.Czxid = d.readZxid()
+		n.Mzxid = d.readZxid()
+		n.CreateTime = d.ReadInt64()
+		n.UpdateTime = d.ReadInt64()
+		n.Version = d.ReadInt32()
+		n.Sequence = d.ReadInt32()
+		n.ACLVersion = d.ReadInt32()
+		n.Owner = d.ReadInt64()
+		n.Pzxid = d.readZxid()
 		t.Put(path, n)
 		highest = max(highest, n.Czxid, n.Mzxid, n.Pzxid)
 	}
@@ -122,8 +134,12 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		d.Failf("%w", err)
 	}
-	if len(rest) > 0 && (len(rest) != 8+sealBytes || !bytes.HasSuffix(rest, jute.Record{}.String("/"))) {
-		if zxid, version, digest := d.readZxid(), d.ReadInt32(), d.ReadInt64(); version == digestVersion {
+	onlyLastZxid := len(rest) == 8+sealBytes && bytes.HasSuffix(rest, jute.Record{}.String("/"))
+	if len(rest) > 0 && !onlyLastZxid {
+		zxid := d.readZxid()
+		version := d.ReadInt32()
+		digest := d.ReadInt64()
+		if version == digestVersion {
 			s.digestZxid = zxid
 			s.digest = uint64(digest)
 			s.end = max(s.end, zxid)
@@ -145,7 +161,9 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 
 // readHeader reads the header of a snapshot or log file.
 func (d *decoder) readHeader(wantMagic int32) {
-	if magic, version := d.ReadInt32(), d.ReadInt32(); magic != wantMagic || version != formatVersion {
+	magic := d.ReadInt32()
+	version := d.ReadInt32()
+	if magic != wantMagic || version != formatVersion {
 		d.Failf("header has magic number %#x and version %d, want %#x and %d", magic, version, wantMagic, formatVersion)
 	}
 	d.ReadInt64() // a database ID that ZooKeeper never sets
@@ -165,7 +183,7 @@ func decompress(r *bufio.Reader) (*bufio.Reader, error) {
 		if header := d.Fill(make([]byte, 16)); !bytes.HasPrefix(header, []byte(snappyMagic)) {
 			d.Failf("invalid snappy header")
 		}
-		return bufio.NewReaderSize(&snappyReader{r: r, d: d}, 1<<16), nil
+		return bufio.NewReaderSize(&snappyReader{in: r, decoder: d}, 1<<16), nil
 	}
 	return r, nil
 }
@@ -173,38 +191,45 @@ func decompress(r *bufio.Reader) (*bufio.Reader, error) {
 // snappyReader reads the stream format of snappy-java, in which each block is preceded by its length.
 // That is not Snappy's standard framing.
 type snappyReader struct {
-	r     *bufio.Reader
-	d     *decoder
-	block []byte
+	in      *bufio.Reader
+	decoder *decoder
+	block   []byte
 }
 
 func (s *snappyReader) Read(p []byte) (int, error) {
-	for len(s.block) == 0 && s.d.Err() == nil {
-		if _, err := s.r.Peek(1); err != nil {
+	for len(s.block) == 0 && s.decoder.Err() == nil {
+		if _, err := s.in.Peek(1); err != nil {
 			return 0, err
 		}
 
-		const maxRatio = 22 // Snappy's densest element encodes 64 bytes in 3
-		compressed := s.d.ReadBuffer()
-		n, err := snappy.DecodedLen(compressed)
-		if err == nil && n/maxRatio > len(compressed) {
-			err = snappy.ErrCorrupt
-		}
-		if err == nil {
-			s.block, err = snappy.Decode(nil, compressed)
-		}
+		compressed := s.decoder.ReadBuffer()
+		var err error
+		s.block, err = decodeSnappyBlock(compressed)
 		if err != nil {
-			s.d.Failf("%w", err)
+			s.decoder.Failf("%w", err)
 		}
 	}
 
-	if s.d.Err() != nil {
-		return 0, fmt.Errorf("compressed %w", s.d.Err())
+	if s.decoder.Err() != nil {
+		return 0, fmt.Errorf("compressed %w", s.decoder.Err())
 	}
 
 	n := copy(p, s.block)
 	s.block = s.block[n:]
 	return n, nil
+}
+
+// decodeSnappyBlock rejects an impossible length before it allocates the result.
+func decodeSnappyBlock(compressed []byte) ([]byte, error) {
+	const maxRatio = 22 // Snappy's densest element encodes 64 bytes in 3
+	n, err := snappy.DecodedLen(compressed)
+	if err != nil {
+		return nil, err
+	}
+	if n/maxRatio > len(compressed) {
+		return nil, snappy.ErrCorrupt
+	}
+	return snappy.Decode(nil, compressed)
 }
 
 // WriteSnapshot writes an uncompressed snapshot file, or fails if t.Check does. ZooKeeper takes the
@@ -216,7 +241,7 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 
 	buffered := bufio.NewWriterSize(w, 1<<16)
 	sum := adler32.New()
-	var e jute.Record
+	var e jute.Record // always empty; it lends its capacity to the next write
 	write := func(b jute.Record) {
 		_, _ = buffered.Write(b) // Flush reports the error
 		_, _ = sum.Write(b)
@@ -231,20 +256,8 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 	}
 
 	paths := slices.Sorted(maps.Keys(t.nodes)) // a parent sorts before its children
-	keys := make([]int64, len(paths))
-	keyOf := map[string]int64{}
-	var table jute.Record
-	for i, path := range paths {
-		e = e[:0].ACL(t.nodes[path].ACL)
-		keys[i] = keyOf[string(e)]
-		if keys[i] == 0 {
-			keys[i] = int64(len(keyOf) + 1)
-			keyOf[string(e)] = keys[i]
-			table = append(table.Int64(keys[i]), e...)
-		}
-	}
-
-	write(append(e[:0].Int32(int32(len(keyOf))), table...))
+	table, keys := encodeACLTable(t, paths)
+	write(table)
 	for i, path := range paths {
 		n := t.nodes[path]
 		write(e.String(storedPath(path)).Buffer(n.Data).
@@ -262,4 +275,25 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 		return fmt.Errorf("write snapshot: %w", err)
 	}
 	return nil
+}
+
+// encodeACLTable returns the table of the distinct ACLs, and each path's key in it.
+func encodeACLTable(t *Tree, paths []string) (table jute.Record, keys []int64) {
+	keys = make([]int64, len(paths))
+	keyOf := map[string]int64{}
+	var entries, acl jute.Record
+	for i, path := range paths {
+		acl = acl[:0].ACL(t.nodes[path].ACL)
+		key, known := keyOf[string(acl)]
+		if !known {
+			key = int64(len(keyOf) + 1)
+			keyOf[string(acl)] = key
+			entries = entries.Int64(key)
+			entries = append(entries, acl...)
+		}
+		keys[i] = key
+	}
+
+	table = table.Int32(int32(len(keyOf)))
+	return append(table, entries...), keys
 }

@@ -119,14 +119,14 @@ func (t *Tree) Put(path string, n *Node) {
 	var oldOwner, newOwner int64
 	if old := t.nodes[path]; old != nil {
 		utf, ascii := digests(path, old)
-		t.digest = t.digest - utf
-		t.asciiDigest = t.asciiDigest - ascii
+		t.digest -= utf
+		t.asciiDigest -= ascii
 		oldOwner = old.Owner
 	}
 	if n != nil {
 		utf, ascii := digests(path, n)
-		t.digest = t.digest + utf
-		t.asciiDigest = t.asciiDigest + ascii
+		t.digest += utf
+		t.asciiDigest += ascii
 		newOwner = n.Owner
 		t.nodes[path] = n
 	} else {

@@ -116,7 +116,8 @@ func TestApply_ReportsEveryChange(t *testing.T) {
 			if !maps.Equal(nodes, tree.nodes) || !maps.Equal(sessions, tree.sessions) {
 				t.Fatalf("%s: a change of transaction %+v was not reported", name, x)
 			}
-			if x.HasDigest != (x.Type != TxnError) || x.HasDigest && !tree.MatchesDigest(x.Digest) {
+			wrongDigest := x.HasDigest && !tree.MatchesDigest(x.Digest)
+			if x.HasDigest != (x.Type != TxnError) || wrongDigest {
 				t.Fatalf("%s: transaction %+v does not have digest %#x", name, x, tree.Digest())
 			}
 		}

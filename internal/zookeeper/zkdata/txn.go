@@ -70,34 +70,22 @@ func DecodeTxn(b []byte) (*Txn, error) {
 	d := newDecoder(r)
 	x := &Txn{Session: d.ReadInt64()}
 	d.ReadInt32() // the client's request number
-	x.Zxid, x.Time, x.Type = d.readZxid(), d.ReadInt64(), d.ReadInt32()
+	x.Zxid = d.readZxid()
+	x.Time = d.ReadInt64()
+	x.Type = d.ReadInt32()
 	switch x.Type {
 	case TxnCreateSession:
 		x.timeoutMs = d.ReadInt32()
 	case TxnCloseSession:
 		// The list of paths is optional. A list cannot be mistaken for a digest, because two paths do not
 		// fit into its size.
-		if rest := b[d.Offset():]; len(rest) > 0 && (len(rest) != digestBytes || binary.BigEndian.Uint32(rest) < 2) {
+		rest := b[d.Offset():]
+		onlyDigest := len(rest) == digestBytes && binary.BigEndian.Uint32(rest) >= 2
+		if len(rest) > 0 && !onlyDigest {
 			d.ReadEach(func() { x.changes = append(x.changes, change{kind: TxnDelete, path: d.readPath()}) })
 		}
 	case TxnMulti:
-		failed := false
-		d.ReadEach(func() {
-			kind := d.ReadInt32()
-			part := decoderOf(d.ReadBuffer())
-			// After a failure, the type of a part does not have to match its bytes.
-			failed = failed || kind == TxnError
-			if !failed {
-				x.decodeOperation(part, kind)
-				if part.Err() != nil {
-					d.Failf("operation of type %d: %v", kind, part.Err())
-				}
-			}
-		})
-
-		if failed {
-			x.changes = nil
-		}
+		x.decodeMulti(d)
 	default:
 		x.decodeOperation(d, x.Type)
 		if len(x.changes) == 1 {
@@ -107,7 +95,9 @@ func DecodeTxn(b []byte) (*Txn, error) {
 	}
 
 	if r.Len() > 0 {
-		if version, digest := d.ReadInt32(), d.ReadInt64(); version == digestVersion {
+		version := d.ReadInt32()
+		digest := d.ReadInt64()
+		if version == digestVersion {
 			x.Digest = uint64(digest)
 			x.HasDigest = true
 		}
@@ -121,13 +111,43 @@ func DecodeTxn(b []byte) (*Txn, error) {
 	return x, nil
 }
 
+// decodeMulti decodes the parts of a multi, which changes nothing if one of them has failed.
+func (x *Txn) decodeMulti(d *decoder) {
+	failed := false
+	d.ReadEach(func() {
+		kind := d.ReadInt32()
+		body := d.ReadBuffer()
+		if kind == TxnError {
+			failed = true
+		}
+		if failed {
+			return // the type of a part no longer has to match its bytes
+		}
+
+		part := newDecoder(bytes.NewReader(body))
+		x.decodeOperation(part, kind)
+		if err := part.Err(); err != nil {
+			d.Failf("operation of type %d: %v", kind, err)
+		}
+	})
+
+	if failed {
+		x.changes = nil
+	}
+}
+
 func (x *Txn) decodeOperation(d *decoder, kind int32) {
 	var c change
 	switch kind {
 	case TxnCreate, TxnCreate2, TxnCreateContainer, TxnCreateTTL:
-		c = change{kind: TxnCreate, path: d.readPath(), data: d.ReadBuffer(), acl: d.ReadACL()}
-		if (kind == TxnCreate || kind == TxnCreate2) && d.ReadBool() {
-			c.owner = x.Session
+		c.kind = TxnCreate
+		c.path = d.readPath()
+		c.data = d.ReadBuffer()
+		c.acl = d.ReadACL()
+		if kind == TxnCreate || kind == TxnCreate2 {
+			if ephemeral := d.ReadBool(); ephemeral {
+				c.owner = x.Session
+			}
 		}
 		c.version = d.ReadInt32()
 		switch kind {
@@ -137,17 +157,24 @@ func (x *Txn) decodeOperation(d *decoder, kind int32) {
 			c.owner = znode.StoredOwner(0, false, d.ReadInt64())
 		}
 	case TxnDelete, TxnDeleteContainer:
-		c = change{kind: TxnDelete, path: d.readPath()}
+		c.kind = TxnDelete
+		c.path = d.readPath()
 	case TxnSetData, TxnReconfig:
-		c = change{kind: TxnSetData, path: d.readPath(), data: d.ReadBuffer(), version: d.ReadInt32()}
+		c.kind = TxnSetData
+		c.path = d.readPath()
+		c.data = d.ReadBuffer()
+		c.version = d.ReadInt32()
 	case TxnSetACL:
-		c = change{kind: TxnSetACL, path: d.readPath(), acl: d.ReadACL(), version: d.ReadInt32()}
+		c.kind = TxnSetACL
+		c.path = d.readPath()
+		c.acl = d.ReadACL()
+		c.version = d.ReadInt32()
 	case TxnCheck:
-		d.ReadString()
-		d.ReadInt32()
+		d.ReadString() // the path
+		d.ReadInt32()  // the version
 		return
 	case TxnError:
-		d.ReadInt32()
+		d.ReadInt32() // the error code
 		return
 	default:
 		d.Failf("unknown type %d", kind)
