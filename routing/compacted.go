@@ -20,20 +20,20 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 
 		switch c.kind {
 		case datatype.Boolean, datatype.TinyInt:
-			dst = append(dst, byte(v.i))
+			dst = append(dst, byte(v.num))
 		case datatype.SmallInt:
-			dst = binary.LittleEndian.AppendUint16(dst, uint16(v.i))
+			dst = binary.LittleEndian.AppendUint16(dst, uint16(v.num))
 		case datatype.Int, datatype.Date:
-			dst = binary.AppendUvarint(dst, uint64(uint32(v.i)))
+			dst = binary.AppendUvarint(dst, uint64(uint32(v.num)))
 		case datatype.BigInt:
-			dst = binary.AppendUvarint(dst, uint64(v.i))
+			dst = binary.AppendUvarint(dst, uint64(v.num))
 		case datatype.Float:
-			dst = binary.LittleEndian.AppendUint32(dst, uint32(v.i))
+			dst = binary.LittleEndian.AppendUint32(dst, uint32(v.num))
 		case datatype.Double:
-			dst = binary.LittleEndian.AppendUint64(dst, uint64(v.i))
+			dst = binary.LittleEndian.AppendUint64(dst, uint64(v.num))
 		case datatype.Binary, datatype.Bytes:
-			dst = binary.AppendUvarint(dst, uint64(len(v.b)))
-			dst = append(dst, v.b...)
+			dst = binary.AppendUvarint(dst, uint64(len(v.bytes)))
+			dst = append(dst, v.bytes...)
 		default: // types that need validation
 			if v.violation(c) != "" {
 				return dst[:start], e.reject(i, v)
@@ -48,24 +48,24 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
 	case datatype.Char, datatype.String:
-		dst = binary.AppendUvarint(dst, uint64(len(v.s)))
-		return append(dst, v.s...)
+		dst = binary.AppendUvarint(dst, uint64(len(v.str)))
+		return append(dst, v.str...)
 	case datatype.Decimal:
 		if !c.wide {
-			return binary.AppendUvarint(dst, uint64(v.i))
+			return binary.AppendUvarint(dst, uint64(v.num))
 		}
 		var buf [16]byte
-		raw := v.int128().minimal(&buf)
+		raw := v.int128().minimalBytes(&buf)
 		dst = binary.AppendUvarint(dst, uint64(len(raw)))
 		return append(dst, raw...)
 	case datatype.Timestamp, datatype.TimestampLTZ:
-		dst = binary.AppendUvarint(dst, uint64(v.i))
+		dst = binary.AppendUvarint(dst, uint64(v.num))
 		if c.wide {
-			dst = binary.AppendUvarint(dst, uint64(v.x))
+			dst = binary.AppendUvarint(dst, uint64(v.extra))
 		}
 		return dst
 	default: // TIME columns
-		return binary.AppendUvarint(dst, uint64(v.i))
+		return binary.AppendUvarint(dst, uint64(v.num))
 	}
 }
 

@@ -52,16 +52,20 @@ func (d int128) fits(precision int) bool {
 		return false
 	}
 	limitHi, limitLo := bits.Mul64(pow10[19], pow10[precision-19])
-	return hi < limitHi || hi == limitHi && lo < limitLo
+	if hi != limitHi {
+		return hi < limitHi
+	}
+	return lo < limitLo
 }
 
-// The minimal method returns the shortest big-endian two's complement encoding of d, like Java's
+// minimalBytes returns the shortest big-endian two's complement encoding of d, like Java's
 // BigInteger.toByteArray. The result is a suffix of buf.
-func (d int128) minimal(buf *[16]byte) []byte {
+func (d int128) minimalBytes(buf *[16]byte) []byte {
 	binary.BigEndian.PutUint64(buf[:8], uint64(d.hi))
 	binary.BigEndian.PutUint64(buf[8:], d.lo)
 	i := 0
-	for i < len(buf)-1 && (buf[i] == 0 && buf[i+1] < 0x80 || buf[i] == 0xff && buf[i+1] >= 0x80) {
+	// A leading byte is redundant if it only repeats the sign bit of the next one.
+	for i < len(buf)-1 && int8(buf[i]) == int8(buf[i+1])>>7 {
 		i++
 	}
 	return buf[i:]

@@ -56,7 +56,7 @@ func NewKeyEncoder(f Format, key []catalog.Column) (*KeyEncoder, error) {
 	for i := range src {
 		src[i] = i
 	}
-	return newKeyEncoder(f, key, src, rowWidth{len(key), len(key)})
+	return newKeyEncoder(f, key, src, rowWidth{least: len(key), most: len(key)})
 }
 
 // newKeyEncoder returns an encoder that reads key column i from row[src[i]].

@@ -152,7 +152,10 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		if err != nil {
 			t.Errorf("format %s, key %x, count %d: Bucket() failed: %v", f, key, n, err)
 		}
-		if b, _, err := e.Bucket(nil, row, n); err == nil && b != got[i] || err != nil && !f.hasLakeBuckets() {
+		b, _, err := e.Bucket(nil, row, n)
+		wrongBucket := err == nil && b != got[i]
+		wronglyRejected := err != nil && !f.hasLakeBuckets()
+		if wrongBucket || wronglyRejected {
 			t.Errorf("format %s, row %#v, count %d: KeyEncoder.Bucket() = %d, %v; want %d", f, row, n, b, err, got[i])
 		}
 	}

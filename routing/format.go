@@ -66,7 +66,7 @@ func (f Format) Bucket(key []byte, count int32) (int32, error) {
 		if len(key) != 4 {
 			return 0, fmt.Errorf("%w: hudi needs exactly 4 bytes, not %d", errKeyLength, len(key))
 		}
-	case FormatPaimon:
+	case FormatPaimon: // any key is valid
 	default:
 		return 0, fmt.Errorf("%w: %s", errFormat, f)
 	}
@@ -113,7 +113,8 @@ func primaryKeyFormat(lake Format, version string, defaultBucketKey bool) (Forma
 	if version != "" && version != "1" && version != "2" {
 		return 0, fmt.Errorf("%w: key-value format version %s is not supported; use 1 or 2", errFormat, version)
 	}
-	if lake == FormatHudi || version == "2" && !defaultBucketKey {
+	needsPrefix := version == "2" && !defaultBucketKey
+	if lake == FormatHudi || needsPrefix {
 		return FormatFluss, nil
 	}
 	return bucketKeyFormat(lake), nil

@@ -24,8 +24,8 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 	for len(data) >= 19 && len(cols) < 80 {
 		typ := mustType(t, fuzzTypes[int(data[0])%len(fuzzTypes)])
 		v := Value{
-			kind: valueKind(typ.Root()), i: int64(binary.LittleEndian.Uint64(data[3:])),
-			x: int64(binary.LittleEndian.Uint64(data[11:])),
+			kind: valueKind(typ.Root()), num: int64(binary.LittleEndian.Uint64(data[3:])),
+			extra: int64(binary.LittleEndian.Uint64(data[11:])),
 		}
 		switch data[1] % 8 {
 		case 0:
@@ -33,12 +33,13 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		case 1:
 			v.kind = datatype.Root(data[2]) % (datatype.Row + 1)
 		case 2, 3:
-			v.i, v.x = int64(int16(v.i)), 0 // a value that is in range for most types
+			v.num = int64(int16(v.num)) // a value that is in range for most types
+			v.extra = 0
 		default:
 			if v.kind == datatype.Decimal {
-				v.x >>= 8 // a value of up to about 38 digits
+				v.extra >>= 8 // a value of up to about 38 digits
 			} else {
-				v.x &= 0xfffff
+				v.extra &= 0xfffff
 			}
 		}
 

@@ -26,7 +26,7 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 		v := &row[c.src]
 		var element int32
 		switch {
-		case v.IsNull() && c.notNull && !c.nullObject():
+		case v.IsNull() && c.notNull && !c.alwaysAcceptsNull():
 			return dst, e.reject(i, v)
 		case v.IsNull() && single:
 			element = javahash.String(hudiNull)
@@ -34,10 +34,10 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 		case v.kind != c.value || v.violation(c) != "":
 			return dst, e.reject(i, v)
 		case v.kind == datatype.String:
-			if reason := hudiReserved(v.s); reason != "" && !single {
+			if reason := hudiReserved(v.str); reason != "" && !single {
 				return dst, e.columnError(i, errReservedValue, reason)
 			}
-			element = javahash.String(v.s)
+			element = javahash.String(v.str)
 		default:
 			var buf [64]byte
 			element = javahash.ASCII(appendJavaText(buf[:0], c, v))
@@ -47,9 +47,9 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, h), nil
 }
 
-// nullObject reports whether Fluss accepts a null in this column even if the column is NOT NULL.
+// alwaysAcceptsNull reports whether Fluss accepts a null in this column even if the column is NOT NULL.
 // Fluss computes a bucket for such a null.
-func (c *keyColumn) nullObject() bool {
+func (c *keyColumn) alwaysAcceptsNull() bool {
 	return c.kind == datatype.Decimal || c.kind == datatype.Timestamp || c.kind == datatype.TimestampLTZ
 }
 
@@ -71,7 +71,7 @@ func hudiReserved(s string) string {
 func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
 	case datatype.Boolean:
-		return strconv.AppendBool(dst, v.i != 0)
+		return strconv.AppendBool(dst, v.num != 0)
 	case datatype.Decimal:
 		return v.int128().appendPlain(dst, c.scale)
 	case datatype.Timestamp:
@@ -79,7 +79,7 @@ func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 	case datatype.TimestampLTZ:
 		return append(appendISODateTime(dst, v.instant(), true), 'Z')
 	default: // integers, DATE as days, TIME as milliseconds
-		return strconv.AppendInt(dst, v.i, 10)
+		return strconv.AppendInt(dst, v.num, 10)
 	}
 }
 

@@ -17,19 +17,19 @@ func (e *KeyEncoder) appendIceberg(dst []byte, row []Value) ([]byte, error) {
 
 	switch c.kind {
 	case datatype.Int, datatype.Date, datatype.BigInt, datatype.Double:
-		return binary.LittleEndian.AppendUint64(dst, uint64(v.i)), nil
+		return binary.LittleEndian.AppendUint64(dst, uint64(v.num)), nil
 	case datatype.Float:
-		return binary.LittleEndian.AppendUint32(dst, uint32(v.i)), nil
+		return binary.LittleEndian.AppendUint32(dst, uint32(v.num)), nil
 	case datatype.Time: // microseconds
-		return binary.LittleEndian.AppendUint64(dst, uint64(v.i*1000)), nil
+		return binary.LittleEndian.AppendUint64(dst, uint64(v.num*1000)), nil
 	case datatype.Timestamp: // microseconds
-		return binary.LittleEndian.AppendUint64(dst, uint64(v.i*1000+v.x/1000)), nil
+		return binary.LittleEndian.AppendUint64(dst, uint64(v.num*1000+v.extra/1000)), nil
 	case datatype.Decimal:
 		var buf [16]byte
-		return append(dst, v.int128().minimal(&buf)...), nil
+		return append(dst, v.int128().minimalBytes(&buf)...), nil
 	case datatype.Binary, datatype.Bytes:
-		return append(dst, v.b...), nil
+		return append(dst, v.bytes...), nil
 	default: // CHAR, STRING
-		return append(dst, v.s...), nil
+		return append(dst, v.str...), nil
 	}
 }

@@ -20,7 +20,7 @@ import (
 //     counts as a digit if the exponent estimate was one too high and rounding up would reach it
 //     ("1.0E-323").
 //
-// newer JDKs print the shortest form, so Fluss clients that run on them compute different names for
+// Newer JDKs print the shortest form, so Fluss clients that run on them compute different names for
 // a few partitions.
 
 // appendJavaFloat appends Float.toString(v).
@@ -131,22 +131,22 @@ func newFraction(mantissa uint64, exp int) fraction {
 	half2 := rest2 - precision
 	rest2 -= oddBits - 1
 	shared := min(rest2, scale2)
-	rest2 = rest2 - shared
-	scale2 = scale2 - shared
-	half2 = half2 - shared
+	rest2 -= shared
+	scale2 -= shared
+	half2 -= shared
 	if oddBits == 1 {
 		half2-- // the gap below a power of two is half as large
 	}
 	if half2 < 0 {
-		rest2 = rest2 - half2
-		scale2 = scale2 - half2
+		rest2 -= half2
+		scale2 -= half2
 		half2 = 0
 	}
 
 	f := fraction{
-		rest:  scaled(odd, fives, rest2),
-		scale: scaled(1, scale5, scale2),
-		half:  scaled(1, fives, half2),
+		rest:  scaleByPowers(odd, fives, rest2),
+		scale: scaleByPowers(1, scale5, scale2),
+		half:  scaleByPowers(1, fives, half2),
 		point: point,
 	}
 
@@ -159,8 +159,8 @@ func newFraction(mantissa uint64, exp int) fraction {
 	return f
 }
 
-// The scaled function returns n * 5^fives * 2^twos.
-func scaled(n uint64, fives, twos int) *big.Int {
+// scaleByPowers returns n * 5^fives * 2^twos.
+func scaleByPowers(n uint64, fives, twos int) *big.Int {
 	v := new(big.Int).Exp(big.NewInt(5), big.NewInt(int64(fives)), nil)
 	v.Mul(v, new(big.Int).SetUint64(n))
 	return v.Lsh(v, uint(twos))
@@ -174,7 +174,7 @@ func fiveBits(n int) int {
 	case n > 26:
 		return 3 * n
 	default:
-		return scaled(1, n, 0).BitLen()
+		return scaleByPowers(1, n, 0).BitLen()
 	}
 }
 
@@ -208,7 +208,10 @@ func (f *fraction) next() (digit byte, low, high bool) {
 
 	// The interval includes its upper end only if the JVM uses arbitrary-precision arithmetic.
 	c := sum.Cmp(&tens)
-	return digit, f.rest.Cmp(f.half) < 0, c > 0 || c == 0 && f.width == 0
+	atIncludedEnd := c == 0 && f.width == 0
+	low = f.rest.Cmp(f.half) < 0
+	high = c > 0 || atIncludedEnd
+	return digit, low, high
 }
 
 // wrap simulates integer overflow by truncating v to a signed integer of f.width bits.

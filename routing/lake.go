@@ -61,9 +61,9 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 	}
 
 	for i := range e.recordKey {
-		if c := &e.recordKey[i]; strings.Contains(row[c.src].s, ",") {
+		if c := &e.recordKey[i]; strings.Contains(row[c.src].str, ",") {
 			return &rowError{
-				Column: c.Name, Type: c.Type, Text: strconv.Quote(row[c.src].s), Err: ErrLakeValue,
+				Column: c.Name, Type: c.Type, Text: strconv.Quote(row[c.src].str), Err: ErrLakeValue,
 				Want: "hudi extracts the bucket key from a comma-separated primary key; remove or escape the comma",
 			}
 		}
@@ -77,8 +77,8 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 func hudiRecordKey(t *catalog.Table, bucketKeys []string) []keyColumn {
 	var out []keyColumn
 	for i, c := range t.Schemas[0].Columns {
-		if valueKind(c.Type.Root()) == datatype.String && slices.Contains(t.PrimaryKey, c.Name) &&
-			!slices.Contains(bucketKeys, c.Name) {
+		onlyInPrimaryKey := slices.Contains(t.PrimaryKey, c.Name) && !slices.Contains(bucketKeys, c.Name)
+		if onlyInPrimaryKey && valueKind(c.Type.Root()) == datatype.String {
 			out = append(out, compileColumn(c, i))
 		}
 	}
@@ -100,17 +100,19 @@ func (f Format) lakeViolation(c *keyColumn, v *Value) string {
 
 	switch c.kind {
 	case datatype.Char, datatype.String:
-		if f == FormatHudi && (v.s == "" || hudiReserved(v.s) != "") {
+		if f == FormatHudi && (v.str == "" || hudiReserved(v.str) != "") {
 			return "hudi has no reliable bucket for a string that is empty, contains a comma, or is " + hudiNull + " or " +
 				hudiEmpty + "; replace or escape it"
 		}
 	case datatype.Binary:
-		if len(v.b) != c.precision {
-			return "the value has " + strconv.Itoa(len(v.b)) + " bytes and would be stored with " +
+		if len(v.bytes) != c.precision {
+			return "the value has " + strconv.Itoa(len(v.bytes)) + " bytes and would be stored with " +
 				strconv.Itoa(c.precision) + "; pad or truncate it first"
 		}
 	case datatype.Date:
-		if millis := v.i * millisPerDay; f == FormatIceberg && (millis < startOfYear0 || millis >= startOfYear10000) {
+		millis := v.num * millisPerDay
+		inRange := millis >= startOfYear0 && millis < startOfYear10000
+		if f == FormatIceberg && !inRange {
 			return "the date may not be preserved; use a year in 0..9999"
 		}
 	case datatype.Time:
@@ -124,11 +126,11 @@ func (f Format) lakeViolation(c *keyColumn, v *Value) string {
 
 func (f Format) timestampViolation(c *keyColumn, v *Value) string {
 	switch {
-	case c.precision > 6 && (v.i < startOfYear1678 || v.i >= startOfYear2262):
+	case c.precision > 6 && (v.num < startOfYear1678 || v.num >= startOfYear2262):
 		return "the timestamp may overflow when it is stored in nanoseconds; use a year in 1678..2261"
-	case v.i < startOfYear0 || v.i >= startOfYear10000:
+	case v.num < startOfYear0 || v.num >= startOfYear10000:
 		return "the timestamp may not be preserved; use a year in 0..9999"
-	case f == FormatIceberg && v.i < 0 && v.x%1000 != 0:
+	case f == FormatIceberg && v.num < 0 && v.extra%1000 != 0:
 		return "before 1970, iceberg rounds nanoseconds up and Fluss rounds them down; round the value to microseconds"
 	}
 	return fractionViolation(c, v)
@@ -137,7 +139,9 @@ func (f Format) timestampViolation(c *keyColumn, v *Value) string {
 // fractionViolation rejects a time or timestamp that is more precise than its column. The key would
 // include the extra digits, but the stored value might not.
 func fractionViolation(c *keyColumn, v *Value) string {
-	if nanos := v.i%1000*nanosPerMilli + v.x; nanos%int64(pow10[9-c.precision]) != 0 {
+	nanos := v.num%1000*nanosPerMilli + v.extra
+	unit := int64(pow10[9-c.precision])
+	if nanos%unit != 0 {
 		return "the stored value may lose digits; round it to " + strconv.Itoa(c.precision) +
 			" digits of fractional seconds"
 	}

@@ -24,7 +24,7 @@ type Layout struct {
 	keys        *TableKeys
 	parts       *partitionSet
 	whole       *LayoutPartition // set only for an unpartitioned table
-	// The complete flag is set if the layout contains every partition that existed at the layout's
+	// complete is set if the layout contains every partition that existed at the layout's
 	// revision.
 	complete bool
 	// floor is the revision of the latest complete layout that was merged into this one. If a
@@ -50,7 +50,7 @@ type LayoutPartition struct {
 	// Err wraps catalog.ErrStaleMetadata if the partition's bucket count is unknown. Routing never
 	// guesses a count.
 	Err error
-	// The leaders slice either is empty or has one element per bucket. An element's Server is
+	// leaders either is empty or has one element per bucket. An element's Server is
 	// NoServer if the bucket has no leader.
 	leaders []Leader
 }
@@ -123,7 +123,7 @@ func NewLayout(
 		}, 0)
 	}
 
-	l.parts = e.done()
+	l.parts = e.finish()
 	return l, nil
 }
 
@@ -173,7 +173,7 @@ func (l *Layout) Len() int {
 	if l.whole != nil {
 		return 1
 	}
-	return l.parts.ids.n
+	return l.parts.ids.size
 }
 
 // Partition returns the partition with the given name. For an unpartitioned table, the empty name
@@ -201,7 +201,7 @@ func (l *Layout) Known() []*LayoutPartition {
 	if l.whole != nil {
 		return []*LayoutPartition{l.whole}
 	}
-	out := make([]*LayoutPartition, 0, l.parts.ids.n)
+	out := make([]*LayoutPartition, 0, l.parts.ids.size)
 	l.parts.ids.each(func(_ catalog.PartitionID, p *LayoutPartition) { out = append(out, p) })
 	slices.SortFunc(out, func(a, b *LayoutPartition) int { return cmp.Compare(a.ID, b.ID) })
 	return out

@@ -18,16 +18,16 @@ type partitionSet struct {
 	// floor replaces the per-name floors when there are too many of them. A new partition is only
 	// added if it was read at or after this revision.
 	floor catalog.Revision
-	// The field named "first" is a direct-mapped cache that lets most routes avoid a map lookup.
+	// cache is a direct-mapped cache that lets most routes avoid a map lookup.
 	// Each slot keeps the earliest partition that was stored in it. Invariant: every cached
 	// partition is in the names map.
-	first [recentSlots]atomic.Pointer[LayoutPartition]
+	cache [cacheSlots]atomic.Pointer[LayoutPartition]
 }
 
-const recentSlots = 256
+const cacheSlots = 256
 
-// The recent method is like byName, but checks the direct-mapped cache first.
-func (s *partitionSet) recent(name string) *LayoutPartition {
+// byNameCached is like byName, but checks the direct-mapped cache first.
+func (s *partitionSet) byNameCached(name string) *LayoutPartition {
 	n := len(name)
 	h := uint32(n)
 	if n >= 8 { // names usually differ in their suffix
@@ -39,7 +39,7 @@ func (s *partitionSet) recent(name string) *LayoutPartition {
 		}
 	}
 
-	slot := &s.first[h*0x9e3779b1>>24]
+	slot := &s.cache[h*0x9e3779b1>>24]
 	p := slot.Load()
 	if p != nil && p.Name == name {
 		return p
@@ -60,15 +60,15 @@ type partitionFloor struct {
 }
 
 func (s *partitionSet) byName(name string) *LayoutPartition {
-	return s.names.m[nameShard(name)][name]
+	return s.names.shards[nameShard(name)][name]
 }
 
 func (s *partitionSet) byNameBytes(name []byte) *LayoutPartition {
-	return s.names.m[bytesShard(name)][string(name)]
+	return s.names.shards[bytesShard(name)][string(name)]
 }
 
 func (s *partitionSet) byID(id catalog.PartitionID) *LayoutPartition {
-	return s.ids.m[partitionShard(id)][id]
+	return s.ids.shards[partitionShard(id)][id]
 }
 
 // partitionEdit builds a modified copy of a partitionSet.
@@ -83,8 +83,8 @@ func (s *partitionSet) edit() *partitionEdit {
 	return &partitionEdit{names: s.names.edit(), ids: s.ids.edit(), floors: s.floors.edit(), floor: s.floor}
 }
 
-func (e *partitionEdit) done() *partitionSet {
-	return &partitionSet{names: *e.names.to, ids: *e.ids.to, floors: *e.floors.to, floor: e.floor}
+func (e *partitionEdit) finish() *partitionSet {
+	return &partitionSet{names: *e.names.result, ids: *e.ids.result, floors: *e.floors.result, floor: e.floor}
 }
 
 // put adds a partition unless the set has newer information. IDs increase and are never reused, so
@@ -92,11 +92,11 @@ func (e *partitionEdit) done() *partitionSet {
 // was read. The "complete" argument is the revision of the latest complete layout.
 func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 	h := nameShard(p.Name)
-	switch existing := e.names.to.m[h][p.Name]; {
+	switch existing := e.names.result.shards[h][p.Name]; {
 	case existing == nil:
-		f := e.floors.to.m[h][p.Name]
+		f := e.floors.result.shards[h][p.Name]
 		if p.Revision < max(complete, e.floor, f.revision) || p.ID < f.id {
-			return
+			return // the partition may have been dropped since it was read
 		}
 	case p.ID < existing.ID, p.ID == existing.ID && p.Revision <= existing.Revision:
 		return
@@ -114,21 +114,23 @@ func (e *partitionEdit) remove(p *LayoutPartition) {
 	e.ids.delete(partitionShard(p.ID), p.ID)
 }
 
-// raise raises the floor for a name. If the number of floors exceeds floorLimit, it replaces them
-// with a single floor for all names.
-func (e *partitionEdit) raise(name string, f partitionFloor, now catalog.Revision) {
+// raiseFloor keeps put from adding a partition with this name whose ID or revision is below f.
+//
+// To limit memory, it forgets all names once there are more than floorLimit. From then on, put rejects
+// every unknown partition that was read before now, which is the layout's current revision.
+func (e *partitionEdit) raiseFloor(name string, f partitionFloor, now catalog.Revision) {
 	h := nameShard(name)
-	old := e.floors.to.m[h][name]
-	e.floors.set(h, name, partitionFloor{max(f.id, old.id), max(f.revision, old.revision)})
-	if e.floors.to.n > floorLimit {
+	old := e.floors.result.shards[h][name]
+	e.floors.set(h, name, partitionFloor{id: max(f.id, old.id), revision: max(f.revision, old.revision)})
+	if e.floors.result.size > floorLimit {
 		e.floors = (&shardMap[string, partitionFloor]{}).edit()
 		e.floor = max(e.floor, now)
 	}
 }
 
-// newer reports whether l is newer than o. It compares incarnations, then table IDs, then
+// isNewer reports whether l is newer than o. It compares incarnations, then table IDs, then
 // revisions. The result is only meaningful if both layouts have the same table path.
-func (l *Layout) newer(o *Layout) bool {
+func (l *Layout) isNewer(o *Layout) bool {
 	if o == nil {
 		return true
 	}
@@ -153,14 +155,17 @@ func (l *Layout) newer(o *Layout) bool {
 //
 // The cost is proportional to the size of o. If o is complete, it also depends on the size of l.
 func (l *Layout) With(o *Layout) *Layout {
-	if l.incarnation != o.incarnation || l.table.ID != o.table.ID || l.whole != nil || o.whole != nil {
-		if o.newer(l) {
+	sameTable := l.incarnation == o.incarnation && l.table.ID == o.table.ID
+	partitioned := l.whole == nil && o.whole == nil
+	if !sameTable || !partitioned { // there are no partitions to merge
+		if o.isNewer(l) {
 			return o
 		}
 		return l
 	}
 
-	out, e := *l, l.parts.edit()
+	out := *l
+	e := l.parts.edit()
 	out.floor = max(l.floor, o.floor)
 	if o.revision > l.revision {
 		out.revision = o.revision
@@ -170,7 +175,7 @@ func (l *Layout) With(o *Layout) *Layout {
 	} else if o.revision == l.revision {
 		out.complete = l.complete || o.complete
 	}
-	if o.floor > l.floor {
+	if o.floor > l.floor { // o has seen a later list of all partitions
 		l.parts.ids.each(func(id catalog.PartitionID, p *LayoutPartition) {
 			if p.Revision < o.floor && o.parts.byID(id) == nil {
 				e.remove(p)
@@ -179,12 +184,12 @@ func (l *Layout) With(o *Layout) *Layout {
 	}
 
 	e.floor = max(e.floor, o.parts.floor)
-	if o.parts.floors.n > 0 {
-		o.parts.floors.each(func(name string, f partitionFloor) { e.raise(name, f, out.revision) })
+	if o.parts.floors.size > 0 {
+		o.parts.floors.each(func(name string, f partitionFloor) { e.raiseFloor(name, f, out.revision) })
 	}
 
 	o.parts.ids.each(func(_ catalog.PartitionID, p *LayoutPartition) { e.put(p, l.floor) })
-	out.parts = e.done()
+	out.parts = e.finish()
 	return &out
 }
 
@@ -202,6 +207,8 @@ func (l *Layout) Without(id catalog.PartitionID) *Layout {
 // WithoutAll returns a copy of the layout with no partitions. Merging a layout with a lower
 // revision does not add any partitions, so evicted and dropped partitions do not reappear. For an
 // unpartitioned table, WithoutAll returns l.
+//
+// Unstable: only Stave's own packages may use this method.
 func (l *Layout) WithoutAll() *Layout {
 	if l.whole != nil {
 		return l
@@ -215,6 +222,8 @@ func (l *Layout) WithoutAll() *Layout {
 // WithoutDropped is like Without, but for a partition that was dropped. The layout does not have to
 // contain the partition. A partition with the same ID is never added again, but a new partition
 // with the same name can be added.
+//
+// Unstable: only Stave's own packages may use this method.
 func (l *Layout) WithoutDropped(name string, id catalog.PartitionID) *Layout {
 	if l.whole != nil {
 		return l
@@ -228,16 +237,17 @@ func (l *Layout) Dropped(name string, id catalog.PartitionID) bool {
 	if p := l.parts.byName(name); p != nil {
 		return p.ID > id
 	}
-	return l.parts.floors.m[nameShard(name)][name].id > id
+	return l.parts.floors.shards[nameShard(name)][name].id > id
 }
 
 func (l *Layout) without(name string, id catalog.PartitionID, f partitionFloor) *Layout {
-	out, e := *l, l.parts.edit()
+	out := *l
+	e := l.parts.edit()
 	if gone := l.parts.byID(id); gone != nil {
 		e.remove(gone)
 		out.complete = false
 	}
-	e.raise(name, f, l.revision)
-	out.parts = e.done()
+	e.raiseFloor(name, f, l.revision)
+	out.parts = e.finish()
 	return &out
 }

@@ -188,7 +188,7 @@ func TestLayout_Without_Bounded(t *testing.T) {
 		held = held.WithoutDropped(fmt.Sprint("x", i), catalog.PartitionID(1000+i))
 	}
 
-	if n := held.parts.floors.n; n > floorLimit {
+	if n := held.parts.floors.size; n > floorLimit {
 		t.Errorf("layout has %d floors, want at most floorLimit", n)
 	}
 	if got := names(held.With(old)); got != "b/2 " {
@@ -294,7 +294,7 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 	}
 
 	back := plain.With(old).Without(p.ID).With(w.partial("a"))
-	if n := back.parts.floors.n; n != 0 || names(back) != "a/2 b/2 " {
+	if n := back.parts.floors.size; n != 0 || names(back) != "a/2 b/2 " {
 		t.Errorf("after the refresh: got %d floors and partitions %q, want no floors and partitions a and b", n, names(back))
 	}
 }

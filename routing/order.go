@@ -34,10 +34,10 @@ type KeyOrder struct {
 type Turn struct {
 	order *KeyOrder
 	keys  []string
-	// The behind field counts the queues in which an older turn is ahead of this turn. Guarded by
-	// order.mu.
-	behind int
-	first  chan struct{} // closed when the behind counter reaches 0; nil if it started at 0
+	// blockedQueues counts the queues in which an older turn is ahead of this turn. Protected by
+	// KeyOrder.mu.
+	blockedQueues int
+	ready         chan struct{} // closed when blockedQueues reaches 0; nil if it started at 0
 	// These arrays back keys and the queue of the first key, so that one row needs one allocation.
 	oneKey  [1]string
 	oneTurn [1]*Turn
@@ -60,7 +60,7 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 			if q[n-1] == t {
 				continue // duplicate key
 			}
-			t.behind++
+			t.blockedQueues++
 		} else if len(t.keys) == 0 {
 			q = t.oneTurn[:0]
 		}
@@ -68,8 +68,8 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 		t.keys = append(t.keys, k)
 	}
 
-	if t.behind > 0 {
-		t.first = make(chan struct{})
+	if t.blockedQueues > 0 {
+		t.ready = make(chan struct{})
 	}
 	return t
 }
@@ -77,18 +77,18 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 // Wait blocks until Leave has been called on all older turns for the same keys. If ctx is done
 // first, Wait returns context.Cause(ctx). The caller must call Leave in either case.
 func (t *Turn) Wait(ctx context.Context) error {
-	if t.first == nil {
+	if t.ready == nil {
 		return nil
 	}
 
 	select {
-	case <-t.first:
+	case <-t.ready:
 		return nil
 	default:
 	}
 
 	select {
-	case <-t.first:
+	case <-t.ready:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -115,9 +115,9 @@ func (t *Turn) Leave() {
 			continue // this turn was abandoned while waiting, so later turns must still wait for the older turns
 		}
 
-		q[0].behind--
-		if q[0].behind == 0 {
-			close(q[0].first)
+		q[0].blockedQueues--
+		if q[0].blockedQueues == 0 {
+			close(q[0].ready)
 		}
 	}
 	t.keys = nil

@@ -72,35 +72,35 @@ func appendPaimonValue(dst []byte, start, slot int, c *keyColumn, v *Value) []by
 	s := dst[slot : slot+paimonSlot]
 	switch c.kind {
 	case datatype.Boolean, datatype.TinyInt:
-		s[0] = byte(v.i)
+		s[0] = byte(v.num)
 	case datatype.SmallInt:
-		binary.LittleEndian.PutUint16(s, uint16(v.i))
+		binary.LittleEndian.PutUint16(s, uint16(v.num))
 	case datatype.Int, datatype.Date, datatype.Time, datatype.Float:
-		binary.LittleEndian.PutUint32(s, uint32(v.i))
+		binary.LittleEndian.PutUint32(s, uint32(v.num))
 	case datatype.BigInt, datatype.Double:
-		binary.LittleEndian.PutUint64(s, uint64(v.i))
+		binary.LittleEndian.PutUint64(s, uint64(v.num))
 	case datatype.Char, datatype.String:
-		return appendPaimonData(dst, start, slot, v.s)
+		return appendPaimonData(dst, start, slot, v.str)
 	case datatype.Binary, datatype.Bytes:
-		return appendPaimonData(dst, start, slot, v.b)
+		return appendPaimonData(dst, start, slot, v.bytes)
 	case datatype.Decimal:
 		if !c.wide {
-			binary.LittleEndian.PutUint64(s, uint64(v.i))
+			binary.LittleEndian.PutUint64(s, uint64(v.num))
 			return dst
 		}
 		var buf [16]byte
-		raw := v.int128().minimal(&buf)
+		raw := v.int128().minimalBytes(&buf)
 		offset := len(dst)
 		putPaimonSlot(s, offset-start, uint32(len(raw)))
 		dst = appendZeros(dst, paimonDecimal)
 		copy(dst[offset:], raw)
 	default: // TIMESTAMP, TIMESTAMP_LTZ
 		if !c.wide {
-			binary.LittleEndian.PutUint64(s, uint64(v.i))
+			binary.LittleEndian.PutUint64(s, uint64(v.num))
 			return dst
 		}
-		putPaimonSlot(s, len(dst)-start, uint32(v.x))
-		return binary.LittleEndian.AppendUint64(dst, uint64(v.i))
+		putPaimonSlot(s, len(dst)-start, uint32(v.extra))
+		return binary.LittleEndian.AppendUint64(dst, uint64(v.num))
 	}
 	return dst
 }

@@ -43,6 +43,15 @@ func partitionSupports(k datatype.Root) bool {
 	return k != datatype.Invalid && k != datatype.Decimal && k < datatype.Array
 }
 
+// isPlainString reports whether the row's partition key is a single string, which is then the partition name.
+func (n *partitionNamer) isPlainString(row []Value) bool {
+	if len(n.cols) != 1 || !n.width.fits(row) {
+		return false
+	}
+	c := &n.cols[0]
+	return c.value == datatype.String && row[c.src].kind == datatype.String
+}
+
 // Append appends the row's partition name to dst. The name consists of the partition values joined
 // by "$". Each value must pass catalog.CheckPartitionValue, which guarantees that different
 // partition specs have different names. On error, dst is returned with its original length.
@@ -81,7 +90,7 @@ func (n *partitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 // valid.
 func partitionValueViolation(v string) string {
 	err := catalog.CheckPartitionValue(v, false)
-	if rejection := (*catalog.Error)(nil); errors.As(err, &rejection) {
+	if rejection, ok := errors.AsType[*catalog.Error](err); ok {
 		return rejection.Message
 	}
 	return ""
@@ -103,13 +112,13 @@ func partitionValueViolation(v string) string {
 func appendPartitionValue(dst []byte, k datatype.Root, v *Value) []byte {
 	switch k {
 	case datatype.Char, datatype.String:
-		return append(dst, v.s...)
+		return append(dst, v.str...)
 	case datatype.Boolean:
-		return strconv.AppendBool(dst, v.i != 0)
+		return strconv.AppendBool(dst, v.num != 0)
 	case datatype.Binary, datatype.Bytes:
-		return hex.AppendEncode(dst, v.b)
+		return hex.AppendEncode(dst, v.bytes)
 	case datatype.Date:
-		at := time.Unix(v.i*secondsPerDay, 0).UTC()
+		at := time.Unix(v.num*secondsPerDay, 0).UTC()
 		return appendPartitionDate(dst, at.Year(), at)
 	case datatype.Time:
 		dst = v.instant().AppendFormat(dst, "15-04-05.000")
@@ -118,13 +127,13 @@ func appendPartitionValue(dst []byte, k datatype.Root, v *Value) []byte {
 	case datatype.Timestamp, datatype.TimestampLTZ:
 		return appendPartitionTimestamp(dst, v.instant())
 	case datatype.Float:
-		f := math.Float32frombits(uint32(v.i))
+		f := math.Float32frombits(uint32(v.num))
 		return appendPartitionFloat(dst, float64(f), func(b []byte) []byte { return appendJavaFloat(b, f) })
 	case datatype.Double:
-		f := math.Float64frombits(uint64(v.i))
+		f := math.Float64frombits(uint64(v.num))
 		return appendPartitionFloat(dst, f, func(b []byte) []byte { return appendJavaDouble(b, f) })
 	default:
-		return strconv.AppendInt(dst, v.i, 10)
+		return strconv.AppendInt(dst, v.num, 10)
 	}
 }
 

@@ -44,7 +44,10 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		}
 
 		name, err := n.Name([]Value{v})
-		if r.Invalid == nil && (err != nil || name != text) || r.Invalid != nil && err == nil {
+		hasName := err == nil && name == text
+		wrongName := r.Invalid == nil && !hasName
+		wronglyAccepted := r.Invalid != nil && err == nil
+		if wrongName || wronglyAccepted {
 			t.Errorf("Name() = %q, %v, which is wrong for partition value %q", name, err, text)
 		}
 	}

@@ -68,7 +68,7 @@ func TestPublishedVectors(t *testing.T) {
 				if err != nil {
 					break
 				}
-				_, hash := f.function(key)
+				_, hash := f.describeHash(key)
 				v.Key = hex.EncodeToString(key)
 				v.Hash = &hash
 				v.Buckets = append(v.Buckets, b)
@@ -114,21 +114,21 @@ func mustJSON(t *testing.T, v any) []byte {
 // valueJSON converts one value to JSON. It is the inverse of RowFromJSON.
 func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 	t.Helper()
-	at := time.UnixMilli(v.i).Add(time.Duration(v.x)).UTC()
+	at := time.UnixMilli(v.num).Add(time.Duration(v.extra)).UTC()
 	var out any
 	switch {
 	case v.IsNull():
 	case c.Type.Root() == datatype.Boolean:
-		out = v.i != 0
+		out = v.num != 0
 	case c.Type.Root() == datatype.BigInt:
-		out = strconv.FormatInt(v.i, 10)
+		out = strconv.FormatInt(v.num, 10)
 	case c.Type.Root() == datatype.Float || c.Type.Root() == datatype.Double:
 		out = floatJSON(c, v)
 	case c.Type.Root() == datatype.Decimal:
 		_, scale := c.Type.Params()
 		out = string(v.int128().appendPlain(nil, scale))
 	case c.Type.Root() == datatype.Date:
-		out = time.Unix(v.i*86400, 0).UTC().Format("2006-01-02")
+		out = time.Unix(v.num*86400, 0).UTC().Format("2006-01-02")
 	case c.Type.Root() == datatype.Time:
 		out = at.Format("15:04:05.999")
 	case c.Type.Root() == datatype.Timestamp:
@@ -136,11 +136,11 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 	case c.Type.Root() == datatype.TimestampLTZ:
 		out = at.Format("2006-01-02T15:04:05.999999999Z")
 	case c.Type.Root() == datatype.String || c.Type.Root() == datatype.Char:
-		out = v.s
+		out = v.str
 	case c.Type.Root() == datatype.Bytes || c.Type.Root() == datatype.Binary:
-		out = base64.StdEncoding.EncodeToString(v.b)
+		out = base64.StdEncoding.EncodeToString(v.bytes)
 	default:
-		out = v.i
+		out = v.num
 	}
 
 	text := mustJSON(t, out)
@@ -154,10 +154,10 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 // floatJSON always writes a number with a decimal point or an exponent, so that no reader parses
 // -0.0 as an integer.
 func floatJSON(c *catalog.Column, v Value) any {
-	f := math.Float64frombits(uint64(v.i))
+	f := math.Float64frombits(uint64(v.num))
 	bits := 64
 	if c.Type.Root() == datatype.Float {
-		f = float64(math.Float32frombits(uint32(v.i)))
+		f = float64(math.Float32frombits(uint32(v.num)))
 		bits = 32
 	}
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // Route is the destination of a row. Count is the bucket count from which Bucket was computed.
@@ -19,7 +18,7 @@ type Route struct {
 	Bucket      int32
 	Count       int32
 	Epoch       catalog.Epoch // the table's layout epoch when the route was computed
-	// The In field points to the partition's entry in the layout. It provides the partition's name
+	// In points to the partition's entry in the layout. It provides the partition's name
 	// and bucket leaders as of the time when the route was computed.
 	In *LayoutPartition
 }
@@ -133,6 +132,8 @@ func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartitio
 // partitioned by one string column, and the row's partition must be in the layout. On success,
 // RouteShort stores the route in *out and returns true. If it returns false, *out is unchanged and
 // the caller must fall back to RouteAny.
+//
+// Unstable: only Stave's own packages may use this method.
 func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	e := l.keys.bucket
 	if e == nil || e.maxLen == 0 || !e.width.fits(row) {
@@ -141,7 +142,7 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	if len(e.text) > 0 {
 		n := e.maxLen
 		for _, i := range e.text {
-			n += len(row[i].s) + len(row[i].b)
+			n += len(row[i].str) + len(row[i].bytes)
 		}
 		if n > shortKey {
 			return false
@@ -151,11 +152,10 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	p := l.whole
 	if p == nil {
 		n := l.keys.partition
-		c := &n.cols[0]
-		if len(n.cols) != 1 || c.value != datatype.String || !n.width.fits(row) || row[c.src].kind != datatype.String {
+		if !n.isPlainString(row) {
 			return false
 		}
-		p = l.parts.recent(row[c.src].s)
+		p = l.parts.byNameCached(row[n.cols[0].src].str)
 		if p == nil {
 			return false
 		}
@@ -215,11 +215,9 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 	}
 
 	n := l.keys.partition
-	// If the partition key is a single string column, the value is the partition name. A known name
-	// needs no validation; other names are validated below.
-	if c := &n.cols[0]; len(n.cols) == 1 && c.value == datatype.String && n.width.fits(row) &&
-		row[c.src].kind == datatype.String {
-		if p := l.parts.byName(row[c.src].s); p != nil {
+	// A known name needs no validation; other names are validated below.
+	if n.isPlainString(row) {
+		if p := l.parts.byName(row[n.cols[0].src].str); p != nil {
 			return p, p.Err
 		}
 	}
@@ -265,7 +263,7 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	out := Explanation{
 		Route: r, PartitionName: p.Name, Format: e.format.String(), Key: hex.EncodeToString(s.key), Legacy: p.Legacy,
 	}
-	out.Function, out.Hash = e.format.function(s.key)
+	out.Function, out.Hash = e.format.describeHash(s.key)
 	for _, c := range e.Columns() {
 		out.KeyColumns = append(out.KeyColumns, c.Name)
 	}
@@ -286,9 +284,9 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	return out, nil
 }
 
-// Format.function returns the name of the format's hash algorithm and the hash of key. The caller
+// describeHash returns the name of the format's hash algorithm and the hash of key. The caller
 // must pass a key that Format.Bucket accepts.
-func (f Format) function(key []byte) (string, int32) {
+func (f Format) describeHash(key []byte) (string, int32) {
 	switch f {
 	case FormatPaimon:
 		return "murmur3_42(key)", murmur42(key)

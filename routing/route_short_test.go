@@ -75,7 +75,7 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 				row := []Value{values[rnd.IntN(len(values))], Int(rnd.Int32()), String(name)}
 				if e := l.keys.bucket; e.maxLen == 0 {
 					t.Fatalf("type %s: maxLen = 0, want the fast path to be enabled", typ)
-				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.maxLen+len(row[0].s)+len(row[0].b) {
+				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.maxLen+len(row[0].str)+len(row[0].bytes) {
 					t.Fatalf("type %s: key has %d bytes (error %v), want at most %d", typ, len(key), err, e.maxLen)
 				}
 				var short Route
@@ -103,7 +103,7 @@ func TestRouteShort_UnsupportedRows(t *testing.T) {
 	e := l.parts.edit()
 	e.put(&unknown, 0)
 	broken := *l
-	broken.parts = e.done()
+	broken.parts = e.finish()
 	ts := Timestamp(1, 1)
 	for name, tc := range map[string]struct {
 		l   *Layout

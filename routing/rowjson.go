@@ -112,8 +112,8 @@ func checkJSONText(data []byte) error {
 
 	for i := bytes.IndexByte(data, '\\'); i >= 0 && i+1 < len(data); {
 		step := 2
-		if r := escaped(data[i:]); utf16.IsSurrogate(r) {
-			if utf16.DecodeRune(r, escaped(data[i+6:])) == utf8.RuneError {
+		if r := parseEscape(data[i:]); utf16.IsSurrogate(r) {
+			if utf16.DecodeRune(r, parseEscape(data[i+6:])) == utf8.RuneError {
 				return fmt.Errorf("%s at byte %d is an unpaired surrogate", data[i:i+6], i)
 			}
 			step = 12
@@ -127,9 +127,9 @@ func checkJSONText(data []byte) error {
 	return nil
 }
 
-// The escaped function returns the code unit of the \uXXXX escape at the start of data, or -1 if
+// parseEscape returns the code unit of the \uXXXX escape at the start of data, or -1 if
 // there is none.
-func escaped(data []byte) rune {
+func parseEscape(data []byte) rune {
 	if len(data) < 6 || data[0] != '\\' || data[1] != 'u' {
 		return -1
 	}
@@ -161,7 +161,7 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	}
 
 	k := compileColumn(*c, 0)
-	v, want, sentinel := cell.value(&k)
+	v, want, sentinel := cell.parse(&k)
 	if want == "" {
 		want = v.violation(&k)
 		if want == "" {
@@ -172,9 +172,9 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	return Value{}, &rowError{Column: c.Name, Type: c.Type, Text: string(raw), Want: want, Err: sentinel}
 }
 
-// value converts the cell. On failure, it returns a description of the expected value and a
+// parse converts the cell. On failure, it returns a description of the expected value and a
 // sentinel error.
-func (j jsonCell) value(c *keyColumn) (Value, string, error) {
+func (j jsonCell) parse(c *keyColumn) (Value, string, error) {
 	switch c.kind {
 	case datatype.Boolean:
 		if !j.quoted && (j.text == "true" || j.text == "false") {
@@ -182,13 +182,13 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 		}
 		return Value{}, "expected true or false", errValueKind
 	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.BigInt:
-		return j.whole(c.kind)
+		return j.parseInteger(c.kind)
 	case datatype.Float, datatype.Double:
-		return j.float(c.kind)
+		return j.parseFloat(c.kind)
 	case datatype.Decimal:
-		return j.decimal(c)
+		return j.parseDecimal(c)
 	case datatype.Date, datatype.Time, datatype.Timestamp, datatype.TimestampLTZ:
-		return j.time(c)
+		return j.parseTemporal(c)
 	case datatype.Char, datatype.String:
 		if j.quoted {
 			return String(j.text), "", nil
@@ -204,7 +204,7 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 	}
 }
 
-func (j jsonCell) whole(k datatype.Root) (Value, string, error) {
+func (j jsonCell) parseInteger(k datatype.Root) (Value, string, error) {
 	bits := map[datatype.Root]int{
 		datatype.TinyInt: 8, datatype.SmallInt: 16, datatype.Int: 32, datatype.BigInt: 64,
 	}[k]
@@ -216,10 +216,10 @@ func (j jsonCell) whole(k datatype.Root) (Value, string, error) {
 		limit := int64(1)<<(bits-1) - 1
 		return Value{}, fmt.Sprintf("expected a number in %d..%d", -limit-1, limit), errValueRange
 	}
-	return Value{kind: k, i: n}, "", nil
+	return Value{kind: k, num: n}, "", nil
 }
 
-func (j jsonCell) float(k datatype.Root) (Value, string, error) {
+func (j jsonCell) parseFloat(k datatype.Root) (Value, string, error) {
 	special := j.text == "NaN" || j.text == "Infinity" || j.text == "-Infinity"
 	bits := 64
 	if k == datatype.Float {
@@ -238,7 +238,7 @@ func (j jsonCell) float(k datatype.Root) (Value, string, error) {
 	return Double(f), "", nil
 }
 
-func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
+func (j jsonCell) parseDecimal(c *keyColumn) (Value, string, error) {
 	whole, frac, _ := strings.Cut(j.text, ".")
 	digits := strings.TrimPrefix(whole, "-")
 	notDigit := func(r rune) bool { return r < '0' || r > '9' }
@@ -279,15 +279,20 @@ var timeLayouts = map[datatype.Root][]string{
 	datatype.TimestampLTZ: {"2006-01-02T15:04:05Z07:00", "2006-01-02 15:04:05Z07:00"},
 }
 
-func (j jsonCell) time(c *keyColumn) (Value, string, error) {
-	layouts := timeLayouts[c.kind]
-	at := time.Time{}
-	err := errors.New("not a string")
-	for i := 0; j.quoted && err != nil && i < len(layouts); i++ {
-		at, err = time.Parse(layouts[i], j.text)
+// parseTime parses text with the first layout that matches.
+func parseTime(layouts []string, text string) (time.Time, bool) {
+	for _, layout := range layouts {
+		if at, err := time.Parse(layout, text); err == nil {
+			return at, true
+		}
 	}
+	return time.Time{}, false
+}
 
-	if err != nil {
+func (j jsonCell) parseTemporal(c *keyColumn) (Value, string, error) {
+	layouts := timeLayouts[c.kind]
+	at, ok := parseTime(layouts, j.text)
+	if !j.quoted || !ok {
 		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), errValueKind
 	}
 

@@ -57,7 +57,8 @@ func TestRowFromJSON_Values(t *testing.T) {
 	} {
 		cols := []catalog.Column{{Name: "c", Type: mustType(t, tt.kind)}}
 		row, err := RowFromJSON(cols, []byte(`{"c": `+tt.text+`}`))
-		if !errors.Is(err, tt.err) || err == nil && !row[0].Equal(tt.want) {
+		wrongValue := err == nil && !row[0].Equal(tt.want)
+		if !errors.Is(err, tt.err) || wrongValue {
 			t.Errorf("type %s, JSON %s: got %#v, %v; want %#v, %v", tt.kind, tt.text, row, err, tt.want, tt.err)
 		}
 	}
@@ -128,7 +129,11 @@ func TestRowFromJSON_Surrogates(t *testing.T) {
 		{`\\\ufffd`, "\\\ufffd"},
 	} {
 		row, err := RowFromJSON(cols, []byte(`{"c":"`+tt.text+`"}`))
-		if tt.want == "" && !errors.Is(err, ErrRow) || tt.want != "" && (err != nil || !row[0].Equal(String(tt.want))) {
+		ok := errors.Is(err, ErrRow)
+		if tt.want != "" {
+			ok = err == nil && row[0].Equal(String(tt.want))
+		}
+		if !ok {
 			t.Errorf("RowFromJSON(%s) = %#v, %v; want %q", tt.text, row, err, tt.want)
 		}
 	}

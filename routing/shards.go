@@ -11,53 +11,53 @@ import (
 const shardCount = 256
 
 // shardMap is a copy-on-write map in which copies share all unmodified shards. It is immutable once
-// its shardEdit is finished. Readers look up a key directly, as m[shard][key].
+// its shardEdit is finished. Readers look up a key directly, as shards[shard][key].
 type shardMap[K comparable, V any] struct {
-	m [shardCount]map[K]V
-	n int
+	shards [shardCount]map[K]V
+	size   int
 }
 
 // shardEdit builds a modified copy of a shardMap. It is not safe for concurrent use, and must not
 // be used after the map is published.
 type shardEdit[K comparable, V any] struct {
-	to  *shardMap[K, V]
-	own [shardCount / 64]uint64 // bitmap of the shards that have already been copied
+	result *shardMap[K, V]
+	copied [shardCount / 64]uint64 // bitmap of the shards that have already been copied
 }
 
 func (s *shardMap[K, V]) edit() shardEdit[K, V] {
 	c := *s
-	return shardEdit[K, V]{to: &c}
+	return shardEdit[K, V]{result: &c}
 }
 
 // shard returns a writable shard, copying it on first use.
 func (e *shardEdit[K, V]) shard(h uint8) map[K]V {
-	if bit := uint64(1) << (h % 64); e.own[h/64]&bit == 0 {
-		e.own[h/64] |= bit
-		e.to.m[h] = maps.Clone(e.to.m[h])
-		if e.to.m[h] == nil {
-			e.to.m[h] = map[K]V{}
+	if bit := uint64(1) << (h % 64); e.copied[h/64]&bit == 0 {
+		e.copied[h/64] |= bit
+		e.result.shards[h] = maps.Clone(e.result.shards[h])
+		if e.result.shards[h] == nil {
+			e.result.shards[h] = map[K]V{}
 		}
 	}
-	return e.to.m[h]
+	return e.result.shards[h]
 }
 
 func (e *shardEdit[K, V]) set(h uint8, k K, v V) {
 	m := e.shard(h)
 	before := len(m)
 	m[k] = v
-	e.to.n += len(m) - before
+	e.result.size += len(m) - before
 }
 
 func (e *shardEdit[K, V]) delete(h uint8, k K) {
-	if _, ok := e.to.m[h][k]; ok {
+	if _, ok := e.result.shards[h][k]; ok {
 		delete(e.shard(h), k)
-		e.to.n--
+		e.result.size--
 	}
 }
 
-// The "each" method calls f for every entry, in random order.
+// each calls f for every entry, in random order.
 func (s *shardMap[K, V]) each(f func(K, V)) {
-	for _, m := range s.m {
+	for _, m := range s.shards {
 		for k, v := range m {
 			f(k, v)
 		}

@@ -69,7 +69,7 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		if err != nil {
 			return nil, err
 		}
-		k.partition, err = newPartitionNamer(cols, src, rowWidth{len(columns), math.MaxInt})
+		k.partition, err = newPartitionNamer(cols, src, rowWidth{least: len(columns), most: math.MaxInt})
 		if err != nil {
 			return nil, err
 		}
@@ -86,7 +86,7 @@ func encoderOf(columns []catalog.Column, what string, f Format, names []string) 
 	if err != nil {
 		return nil, err
 	}
-	e, err := newKeyEncoder(f, cols, src, rowWidth{len(columns), math.MaxInt})
+	e, err := newKeyEncoder(f, cols, src, rowWidth{least: len(columns), most: math.MaxInt})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}

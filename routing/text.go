@@ -22,22 +22,29 @@ func (r Request) String() string {
 
 // ParseRequest parses the result of Request.String. Its error wraps catalog.ErrInvalidArgument.
 func ParseRequest(text string) (Request, error) {
-	if f := strings.SplitN(text, ".", 4); len(f) == 4 {
-		table, errTable := strconv.ParseUint(f[0], 10, 64)
-		partition := uint64(NoPartition)
-		errPartition := error(nil)
-		if f[1] != "-" {
-			partition, errPartition = strconv.ParseUint(f[1], 10, 64)
-		}
-		bucket, errBucket := strconv.ParseUint(f[2], 10, 31)
-		count, errCount := strconv.ParseUint(f[3], 10, 31)
-		if errors.Join(errTable, errPartition, errBucket, errCount) == nil {
-			b := TableBucket{Table: catalog.TableID(table), Partition: catalog.PartitionID(partition), Bucket: int32(bucket)}
-			return Request{Bucket: b, Count: int32(count)}, nil
-		}
+	fields := strings.SplitN(text, ".", 4)
+	if len(fields) != 4 {
+		return Request{}, malformedRequestError(text)
 	}
 
-	return Request{}, &catalog.Error{
+	table, errTable := strconv.ParseUint(fields[0], 10, 64)
+	partition := uint64(NoPartition)
+	var errPartition error
+	if fields[1] != "-" {
+		partition, errPartition = strconv.ParseUint(fields[1], 10, 64)
+	}
+	bucket, errBucket := strconv.ParseUint(fields[2], 10, 31)
+	count, errCount := strconv.ParseUint(fields[3], 10, 31)
+	if errors.Join(errTable, errPartition, errBucket, errCount) != nil {
+		return Request{}, malformedRequestError(text)
+	}
+
+	b := TableBucket{Table: catalog.TableID(table), Partition: catalog.PartitionID(partition), Bucket: int32(bucket)}
+	return Request{Bucket: b, Count: int32(count)}, nil
+}
+
+func malformedRequestError(text string) error {
+	return &catalog.Error{
 		Code:    catalog.ErrInvalidArgument,
 		Message: fmt.Sprintf("routing request is %.80q, want table.partition.bucket.count", text),
 	}

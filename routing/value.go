@@ -16,11 +16,11 @@ import (
 // values. The zero value is null. A Value created from a byte slice aliases that slice, which must
 // not be modified while the Value is in use.
 type Value struct {
-	kind datatype.Root // the value's type, as returned by Value.Kind
-	i    int64         // an integer, date, time or timestamp (ms); a float's IEEE bits; or a decimal's low half
-	x    int64         // nanoseconds within the millisecond, or the high half of a decimal
-	s    string
-	b    []byte
+	kind  datatype.Root // the value's type, as returned by Value.Kind
+	num   int64         // an integer, date, time or timestamp (ms); a float's IEEE bits; or a decimal's low half
+	extra int64         // nanoseconds within the millisecond, or the high half of a decimal
+	str   string
+	bytes []byte
 }
 
 // Null returns the null value, which is also the zero Value.
@@ -29,25 +29,25 @@ func Null() Value { return Value{} }
 // Boolean returns a BOOLEAN.
 func Boolean(v bool) Value {
 	if v {
-		return Value{kind: datatype.Boolean, i: 1}
+		return Value{kind: datatype.Boolean, num: 1}
 	}
 	return Value{kind: datatype.Boolean}
 }
 
 // TinyInt returns a TINYINT.
-func TinyInt(v int8) Value { return Value{kind: datatype.TinyInt, i: int64(v)} }
+func TinyInt(v int8) Value { return Value{kind: datatype.TinyInt, num: int64(v)} }
 
 // SmallInt returns a SMALLINT.
-func SmallInt(v int16) Value { return Value{kind: datatype.SmallInt, i: int64(v)} }
+func SmallInt(v int16) Value { return Value{kind: datatype.SmallInt, num: int64(v)} }
 
 // Int returns an INT.
-func Int(v int32) Value { return Value{kind: datatype.Int, i: int64(v)} }
+func Int(v int32) Value { return Value{kind: datatype.Int, num: int64(v)} }
 
 // BigInt returns a BIGINT.
-func BigInt(v int64) Value { return Value{kind: datatype.BigInt, i: v} }
+func BigInt(v int64) Value { return Value{kind: datatype.BigInt, num: v} }
 
 // Float returns a FLOAT. NaN bit patterns are preserved.
-func Float(v float32) Value { return Value{kind: datatype.Float, i: int64(math.Float32bits(v))} }
+func Float(v float32) Value { return Value{kind: datatype.Float, num: int64(math.Float32bits(v))} }
 
 // Double returns a DOUBLE. NaN bit patterns are preserved, except that math.NaN() is converted to
 // Java's Double.NaN.
@@ -56,41 +56,41 @@ func Double(v float64) Value {
 	if b == goNaN {
 		b = javaNaN
 	}
-	return Value{kind: datatype.Double, i: int64(b)}
+	return Value{kind: datatype.Double, num: int64(b)}
 }
 
 const goNaN, javaNaN = 0x7ff8000000000001, 0x7ff8000000000000
 
 // String returns a Value for a CHAR or STRING column. Encoders reject the value if v is not valid
 // UTF-8.
-func String(v string) Value { return Value{kind: datatype.String, s: v} }
+func String(v string) Value { return Value{kind: datatype.String, str: v} }
 
 // Bytes returns a Value for a BINARY or BYTES column. The slice is not copied.
-func Bytes(v []byte) Value { return Value{kind: datatype.Bytes, b: v} }
+func Bytes(v []byte) Value { return Value{kind: datatype.Bytes, bytes: v} }
 
 // Date returns the DATE that is the given number of days after 1970-01-01.
-func Date(days int32) Value { return Value{kind: datatype.Date, i: int64(days)} }
+func Date(days int32) Value { return Value{kind: datatype.Date, num: int64(days)} }
 
 // TimeOfDay returns the TIME that is millis milliseconds after midnight. The valid range is 0 to
 // 86399999.
-func TimeOfDay(millis int32) Value { return Value{kind: datatype.Time, i: int64(millis)} }
+func TimeOfDay(millis int32) Value { return Value{kind: datatype.Time, num: int64(millis)} }
 
 // Timestamp returns a TIMESTAMP without a time zone. millis is the wall-clock time in milliseconds
 // since 1970-01-01T00:00:00, rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func Timestamp(millis int64, nanos int32) Value {
-	return Value{kind: datatype.Timestamp, i: millis, x: int64(nanos)}
+	return Value{kind: datatype.Timestamp, num: millis, extra: int64(nanos)}
 }
 
 // TimestampLTZ returns a TIMESTAMP_LTZ. millis is the time in milliseconds since the Unix epoch,
 // rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func TimestampLTZ(millis int64, nanos int32) Value {
-	return Value{kind: datatype.TimestampLTZ, i: millis, x: int64(nanos)}
+	return Value{kind: datatype.TimestampLTZ, num: millis, extra: int64(nanos)}
 }
 
 // Decimal returns a DECIMAL with the given unscaled value. For example, Decimal(1420) is 14.20 in a
 // DECIMAL(5, 2) column.
 func Decimal(unscaled int64) Value {
-	return Value{kind: datatype.Decimal, i: unscaled, x: unscaled >> 63}
+	return Value{kind: datatype.Decimal, num: unscaled, extra: unscaled >> 63}
 }
 
 // BigDecimal returns a DECIMAL with the given unscaled value. It returns ErrRow if the value
@@ -112,7 +112,7 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	if !d.fits(maxDecimalPrecision) {
 		return Value{}, fmt.Errorf("%w: unscaled decimal exceeds %d digits", errValueRange, maxDecimalPrecision)
 	}
-	return Value{kind: datatype.Decimal, i: int64(d.lo), x: d.hi}, nil
+	return Value{kind: datatype.Decimal, num: int64(d.lo), extra: d.hi}, nil
 }
 
 // Kind returns the root of the value's type. It returns datatype.String for both CHAR and
@@ -125,7 +125,7 @@ func (v Value) IsNull() bool { return v.kind == datatype.Invalid }
 // Equal reports whether v and w have the same kind and the same content. Floating-point values are
 // compared by their bits, so a NaN equals itself.
 func (v Value) Equal(w Value) bool {
-	return v.kind == w.kind && v.i == w.i && v.x == w.x && v.s == w.s && bytes.Equal(v.b, w.b)
+	return v.kind == w.kind && v.num == w.num && v.extra == w.extra && v.str == w.str && bytes.Equal(v.bytes, w.bytes)
 }
 
 // GoString returns the kind and content of v for use in tests and error messages. The format may
@@ -135,23 +135,23 @@ func (v Value) GoString() string {
 	case datatype.Invalid:
 		return "NULL"
 	case datatype.String:
-		return "STRING " + strconv.Quote(v.s)
+		return "STRING " + strconv.Quote(v.str)
 	case datatype.Bytes:
-		return fmt.Sprintf("BYTES %x", v.b)
+		return fmt.Sprintf("BYTES %x", v.bytes)
 	case datatype.Float:
-		return fmt.Sprintf("FLOAT %v", math.Float32frombits(uint32(v.i)))
+		return fmt.Sprintf("FLOAT %v", math.Float32frombits(uint32(v.num)))
 	case datatype.Double:
-		return fmt.Sprintf("DOUBLE %v", math.Float64frombits(uint64(v.i)))
+		return fmt.Sprintf("DOUBLE %v", math.Float64frombits(uint64(v.num)))
 	default:
-		return fmt.Sprintf("%s %d:%d", v.kind, v.x, v.i)
+		return fmt.Sprintf("%s %d:%d", v.kind, v.extra, v.num)
 	}
 }
 
 // int128 returns a decimal's unscaled value.
-func (v *Value) int128() int128 { return int128{hi: v.x, lo: uint64(v.i)} }
+func (v *Value) int128() int128 { return int128{hi: v.extra, lo: uint64(v.num)} }
 
 // instant converts a timestamp value to a time.Time. A time of day is placed on 1970-01-01.
-func (v *Value) instant() time.Time { return time.UnixMilli(v.i).Add(time.Duration(v.x)).UTC() }
+func (v *Value) instant() time.Time { return time.UnixMilli(v.num).Add(time.Duration(v.extra)).UTC() }
 
 const (
 	secondsPerDay = 86_400
@@ -177,16 +177,16 @@ func valueKind(root datatype.Root) datatype.Root {
 func (v *Value) violation(c *keyColumn) string {
 	switch c.kind {
 	case datatype.Char, datatype.String:
-		if !utf8.ValidString(v.s) {
+		if !utf8.ValidString(v.str) {
 			return "valid UTF-8 is required"
 		}
 	case datatype.Time:
-		if v.i < 0 || v.i >= millisPerDay {
-			return "milliseconds of day must be in 0..86399999, not " + strconv.FormatInt(v.i, 10)
+		if v.num < 0 || v.num >= millisPerDay {
+			return "milliseconds of day must be in 0..86399999, not " + strconv.FormatInt(v.num, 10)
 		}
 	case datatype.Timestamp, datatype.TimestampLTZ:
-		if v.x < 0 || v.x >= nanosPerMilli {
-			return "nanoseconds of millisecond must be in 0..999999, not " + strconv.FormatInt(v.x, 10)
+		if v.extra < 0 || v.extra >= nanosPerMilli {
+			return "nanoseconds of millisecond must be in 0..999999, not " + strconv.FormatInt(v.extra, 10)
 		}
 	case datatype.Decimal:
 		if !v.int128().fits(c.precision) {

@@ -29,14 +29,15 @@ func TestDecimal_AgainstBig(t *testing.T) {
 		}
 
 		var buf [16]byte
-		raw := v.int128().minimal(&buf)
+		raw := v.int128().minimalBytes(&buf)
 		back := new(big.Int).SetBytes(raw)
 		if raw[0] >= 0x80 {
 			back.Sub(back, new(big.Int).Lsh(big.NewInt(1), uint(8*len(raw))))
 		}
 
-		shortest := len(raw) == 1 || raw[0] != 0 && raw[0] != 0xff || raw[0] == 0 && raw[1] >= 0x80 ||
-			raw[0] == 0xff && raw[1] < 0x80
+		extraZeros := len(raw) > 1 && raw[0] == 0 && raw[1] < 0x80
+		extraOnes := len(raw) > 1 && raw[0] == 0xff && raw[1] >= 0x80
+		shortest := len(raw) > 0 && !extraZeros && !extraOnes
 		if back.Cmp(n) != 0 || !shortest {
 			t.Fatalf("decimal %s was encoded as %x, want its shortest two's complement form", n, raw)
 		}
@@ -112,11 +113,11 @@ func TestValue_NaN(t *testing.T) {
 		columns := []catalog.Column{{Name: "k", Type: typ}}
 		row, err := RowFromJSON(columns, []byte(`{"k":"NaN"}`))
 		if err != nil || !row[0].Equal(want) {
-			t.Errorf("%s NaN from JSON has bits %x (error %v), want %x", typ, row[0].i, err, want.i)
+			t.Errorf("%s NaN from JSON has bits %x (error %v), want %x", typ, row[0].num, err, want.num)
 		}
 	}
-	if got := Double(math.NaN()); got.i != 0x7ff8000000000000 {
-		t.Errorf("Double(math.NaN()) has bits %x, want the bits of Java's NaN", got.i)
+	if got := Double(math.NaN()); got.num != 0x7ff8000000000000 {
+		t.Errorf("Double(math.NaN()) has bits %x, want the bits of Java's NaN", got.num)
 	}
 }
 

@@ -1,7 +1,6 @@
 package sink
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
@@ -95,7 +94,10 @@ func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.Table
 			if !ok {
 				continue // the partition was dropped
 			}
-			if err := cmp.Or(p.Err, checkBucket(o.Bucket.Bucket, p.Count)); err != nil {
+			if p.Err != nil {
+				return nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, p.Err)
+			}
+			if err := checkBucket(o.Bucket.Bucket, p.Count); err != nil {
 				return nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, err)
 			}
 			if first, ok := baselines[o.Bucket]; ok && first != o.Offset {

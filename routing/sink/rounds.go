@@ -42,8 +42,9 @@ type Round struct {
 //   - ErrRestoreState if the previous round has a negative offset, a duplicate bucket or an
 //     out-of-range bucket. For an out-of-range bucket, the error also wraps ErrBucketRange.
 func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset, err error) {
+	isFirstRound := len(last.Offsets) == 0 && last.Incarnation.IsZero()
 	switch {
-	case (len(last.Offsets) > 0 || !last.Incarnation.IsZero()) && last.Incarnation != l.Incarnation():
+	case !isFirstRound && last.Incarnation != l.Incarnation():
 		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s",
 			catalog.ErrRestored, last.Incarnation, l.Incarnation())
 	case last.Revision > l.Revision():
