@@ -331,7 +331,8 @@ func TestCredentials_Server(t *testing.T) {
 		conf.ServerName = host
 		err = tls.Client(a, conf).HandshakeContext(t.Context())
 		_ = a.Close()
-		if serr := <-served; err == nil {
+		serr := <-served
+		if err == nil {
 			err = serr
 		}
 		return certs.Caller(s.ConnectionState()), err

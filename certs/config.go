@@ -9,8 +9,8 @@ import (
 	"net"
 )
 
-// base returns the TLS settings that all configurations share.
-func (m *material) base() *tls.Config {
+// baseConfig returns the TLS settings that all configurations share.
+func (m *material) baseConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		RootCAs:    m.roots, ClientCAs: m.roots,
@@ -30,7 +30,7 @@ func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: protocols,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			t := c.loaded.Load().base()
+			t := c.loaded.Load().baseConfig()
 			t.ClientAuth = auth
 			t.NextProtos = protocols
 			return t, nil
@@ -40,7 +40,7 @@ func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.
 
 // Client returns the TLS configuration for one connection to an API or HTTP port. It does not pick
 // up certificates that are loaded later.
-func (c *Credentials) Client() *tls.Config { return c.loaded.Load().base() }
+func (c *Credentials) Client() *tls.Config { return c.loaded.Load().baseConfig() }
 
 // Caller returns the common name in a connection's verified client certificate, or "" if there is
 // none.
@@ -68,7 +68,7 @@ var errNotNodeCert = errors.New("the certificate is not a node certificate: it h
 // AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
 // IDs in the peer's certificate.
 func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
-	t := c.loaded.Load().base()
+	t := c.loaded.Load().baseConfig()
 	t.DynamicRecordSizingDisabled = true
 	t.ClientAuth = tls.RequireAndVerifyClientCert
 	t.VerifyConnection = verifyNode
@@ -79,7 +79,7 @@ func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn,
 // in the peer's certificate, and does not verify the peer's address.
 func (c *Credentials) DialPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	m := c.loaded.Load()
-	t := m.base()
+	t := m.baseConfig()
 	t.DynamicRecordSizingDisabled = true
 	t.InsecureSkipVerify = true // nodes are identified by ID, not by address; VerifyConnection does all other checks
 	t.VerifyConnection = func(s tls.ConnectionState) error {
@@ -98,10 +98,13 @@ func (c *Credentials) DialPeer(ctx context.Context, conn net.Conn) (*tls.Conn, [
 // verifyNode returns an error unless the peer presented a node certificate.
 func verifyNode(s tls.ConnectionState) error {
 	nodes, err := nodesOf(s.PeerCertificates[0])
-	if err == nil && len(nodes) == 0 {
+	if err != nil {
+		return err
+	}
+	if len(nodes) == 0 {
 		return errNotNodeCert
 	}
-	return err
+	return nil
 }
 
 func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn, []string, error) {

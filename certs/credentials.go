@@ -50,12 +50,19 @@ type Credentials struct {
 
 // material is an immutable copy of the credentials, as loaded from the files.
 type material struct {
-	pem   [3][]byte // CA bundle, certificate and key
+	pem   fileContents
 	cert  tls.Certificate
 	roots *x509.CertPool
 	nodes []string
 	// The whole certificate chain is valid between these two times.
-	from, to time.Time
+	notBefore, notAfter time.Time
+}
+
+// fileContents holds the contents of Files. A field is nil if its file is not used.
+type fileContents struct{ ca, cert, key []byte }
+
+func (c fileContents) equal(other fileContents) bool {
+	return bytes.Equal(c.ca, other.ca) && bytes.Equal(c.cert, other.cert) && bytes.Equal(c.key, other.key)
 }
 
 // Open loads credentials from files. If a file is unusable, the error includes its path and the
@@ -103,8 +110,13 @@ func (c *Credentials) Refresh() (changed bool, err error) {
 
 	old := c.loaded.Load()
 	m, err := read(c.files, c.serverOnly)
-	if err == nil && !m.valid() && old.valid() {
-		err = fmt.Errorf("certificates: %s is only valid from %s to %s", c.files.Cert, date(m.from), date(m.to))
+	if err == nil && !m.isValid() && old.isValid() {
+		err = fmt.Errorf(
+			"certificates: %s is only valid from %s to %s",
+			c.files.Cert,
+			formatDate(m.notBefore),
+			formatDate(m.notAfter),
+		)
 	}
 	if err != nil {
 		c.refreshErr.Store(&err)
@@ -112,7 +124,7 @@ func (c *Credentials) Refresh() (changed bool, err error) {
 	}
 
 	c.refreshErr.Store(nil)
-	if slices.EqualFunc(m.pem[:], old.pem[:], bytes.Equal) {
+	if m.pem.equal(old.pem) {
 		return false, nil
 	}
 
@@ -121,11 +133,11 @@ func (c *Credentials) Refresh() (changed bool, err error) {
 }
 
 // Valid reports whether the certificate and its CA are within their validity periods.
-func (c *Credentials) Valid() bool { return c.loaded.Load().valid() }
+func (c *Credentials) Valid() bool { return c.loaded.Load().isValid() }
 
-func (m *material) valid() bool {
+func (m *material) isValid() bool {
 	now := time.Now()
-	return !now.Before(m.from) && !now.After(m.to)
+	return !now.Before(m.notBefore) && !now.After(m.notAfter)
 }
 
 // Name returns the certificate's common name.
@@ -135,7 +147,7 @@ func (c *Credentials) Name() string { return c.loaded.Load().cert.Leaf.Subject.C
 func (c *Credentials) Nodes() []string { return c.loaded.Load().nodes }
 
 // Expiry returns the earliest expiration time in the certificate's chain.
-func (c *Credentials) Expiry() time.Time { return c.loaded.Load().to }
+func (c *Credentials) Expiry() time.Time { return c.loaded.Load().notAfter }
 
 // String describes the certificate for use in error messages.
 func (c *Credentials) String() string {
@@ -150,16 +162,16 @@ func (c *Credentials) Problem(addresses ...string) string {
 	now := time.Now()
 	var out []string
 	switch {
-	case now.After(m.to):
+	case now.After(m.notAfter):
 		out = append(out, fmt.Sprintf("certificate %s expired on %s and is no longer accepted; replace the file",
-			c.files.Cert, date(m.to)))
-	case now.Before(m.from):
+			c.files.Cert, formatDate(m.notAfter)))
+	case now.Before(m.notBefore):
 		out = append(out,
 			fmt.Sprintf("certificate %s is not valid until %s, but the local time is %s; check the system clock", c.files.Cert,
-				date(m.from), date(now)))
-	case m.to.Sub(now) < expiryWarning:
+				formatDate(m.notBefore), formatDate(now)))
+	case m.notAfter.Sub(now) < expiryWarning:
 		out = append(out, fmt.Sprintf("certificate %s expires on %s; replace the file, which is reloaded without a restart",
-			c.files.Cert, date(m.to)))
+			c.files.Cert, formatDate(m.notAfter)))
 	}
 
 	for _, a := range addresses {
@@ -176,39 +188,52 @@ func (c *Credentials) Problem(addresses ...string) string {
 	return strings.Join(out, "; ")
 }
 
-func date(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 MST") }
+func formatDate(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 MST") }
+
+func readFiles(f Files, serverOnly bool) (c fileContents, err error) {
+	if needsCA := !serverOnly || f.CA != ""; needsCA {
+		c.ca, err = os.ReadFile(f.CA)
+		if err != nil {
+			return c, err
+		}
+	}
+	if f.Cert == "" && f.Key == "" { // the client authenticates with a token
+		return c, nil
+	}
+
+	c.cert, err = os.ReadFile(f.Cert)
+	if err != nil {
+		return c, err
+	}
+	c.key, err = os.ReadFile(f.Key)
+	return c, err
+}
 
 func read(f Files, serverOnly bool) (*material, error) {
-	m := &material{roots: x509.NewCertPool()}
-	for i, path := range []string{f.CA, f.Cert, f.Key} {
-		if i > 0 && f.Cert == "" && f.Key == "" || serverOnly && path == "" {
-			continue
-		}
-		var err error
-		m.pem[i], err = os.ReadFile(path)
-		if err != nil {
-			return nil, fmt.Errorf("certificates: %w", err)
-		}
+	contents, err := readFiles(f, serverOnly)
+	if err != nil {
+		return nil, fmt.Errorf("certificates: %w", err)
 	}
 
-	if f.CA != "" && !m.roots.AppendCertsFromPEM(m.pem[0]) {
+	m := &material{pem: contents, roots: x509.NewCertPool()}
+	hasRoots := m.roots.AppendCertsFromPEM(contents.ca)
+	if f.CA != "" && !hasRoots {
 		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
 	}
-	if m.pem[1] == nil { // without a certificate, nothing can expire
+	if contents.cert == nil { // without a certificate, nothing can expire
 		m.cert.Leaf = &x509.Certificate{}
-		m.to = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
+		m.notAfter = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 		return m, nil
 	}
 
-	var err error
-	m.cert, err = tls.X509KeyPair(m.pem[1], m.pem[2])
+	m.cert, err = tls.X509KeyPair(contents.cert, contents.key)
 	if err != nil {
 		return nil, fmt.Errorf("certificates: %s with %s: %w", f.Cert, f.Key, err)
 	}
 
 	leaf := m.cert.Leaf
-	m.from = leaf.NotBefore
-	m.to = leaf.NotAfter
+	m.notBefore = leaf.NotBefore
+	m.notAfter = leaf.NotAfter
 	if serverOnly {
 		return m, nil
 	}
@@ -221,35 +246,43 @@ func read(f Files, serverOnly bool) (*material, error) {
 		return nil, fmt.Errorf("certificates: %s: %w", f.Cert, err)
 	}
 
+	if err := m.verifyOwnChain(); err != nil {
+		return nil, fmt.Errorf("certificates: %s cannot be verified with the CA bundle %s: %w", f.Cert, f.CA, err)
+	}
+	return m, nil
+}
+
+// verifyOwnChain verifies the certificate for each of its uses, and limits its validity to that of its chain.
+func (m *material) verifyOwnChain() error {
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if len(m.nodes) > 0 {
 		usages = append(usages, x509.ExtKeyUsageServerAuth)
 	}
 
 	for _, usage := range usages {
-		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
-		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
+		chains, err := m.verify(m.cert.Leaf, m.cert.Certificate[1:], usage)
+		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 			m.limitValidity(invalid.Cert)
 			continue // the Problem method reports a certificate that is expired or not yet valid
 		}
 		if err != nil {
-			return nil, fmt.Errorf("certificates: %s cannot be verified with the CA bundle %s: %w", f.Cert, f.CA, err)
+			return err
 		}
 		for _, signer := range chains[0][1:] {
 			m.limitValidity(signer)
 		}
 	}
-	return m, nil
+	return nil
 }
 
 // limitValidity narrows the validity period so that it lies within the validity period of the given
 // certificate.
 func (m *material) limitValidity(c *x509.Certificate) {
-	if c.NotBefore.After(m.from) {
-		m.from = c.NotBefore
+	if c.NotBefore.After(m.notBefore) {
+		m.notBefore = c.NotBefore
 	}
-	if c.NotAfter.Before(m.to) {
-		m.to = c.NotAfter
+	if c.NotAfter.Before(m.notAfter) {
+		m.notAfter = c.NotAfter
 	}
 }
 

@@ -24,7 +24,7 @@ func IsAlert(b []byte) bool { return len(b) > 1 && b[0] == alertRecord && b[1] =
 // RejectPlaintext sends a TLS alert if the handshake error err shows that the peer does not use
 // TLS. For any other error, it does nothing.
 func RejectPlaintext(err error) {
-	if h := (tls.RecordHeaderError{}); errors.As(err, &h) && h.Conn != nil {
+	if h, ok := errors.AsType[tls.RecordHeaderError](err); ok && h.Conn != nil {
 		const fatal, protocolVersion = 2, 70
 		_ = h.Conn.SetWriteDeadline(time.Now().Add(time.Second)) // if this fails, the write fails too
 		_, _ = h.Conn.Write([]byte{alertRecord, 3, 3, 0, 2, fatal, protocolVersion})
@@ -41,6 +41,7 @@ func (c *Credentials) Explain(err error) error {
 		host      x509.HostnameError
 		remote    *net.OpError
 	)
+	isPeerAlert := errors.As(err, &remote) && remote.Op == "remote error"
 	switch {
 	case err == nil:
 		return nil
@@ -51,18 +52,17 @@ func (c *Credentials) Explain(err error) error {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return fmt.Errorf("the peer's certificate is valid from %s to %s, but the local time is %s; "+
 			"replace the certificate or correct the clock: %w",
-			date(invalid.Cert.NotBefore), date(invalid.Cert.NotAfter), date(time.Now()), err)
+			formatDate(invalid.Cert.NotBefore), formatDate(invalid.Cert.NotAfter), formatDate(time.Now()), err)
 	case errors.As(err, &host):
 		return fmt.Errorf("the certificate of %q is not valid for the dialed address; "+
 			"use an address that it includes, or issue a new certificate: %w",
 			host.Certificate.Subject.CommonName, err)
-	case errors.As(err, &remote) && remote.Op == "remote error" &&
-		strings.Contains(remote.Err.Error(), "application protocol"):
+	case isPeerAlert && strings.Contains(remote.Err.Error(), "application protocol"):
 		return fmt.Errorf("the port uses a different protocol; is it the HTTP port instead of the API port? %w", err)
 	// gRPC returns this error if the peer selected no ALPN protocol
 	case strings.Contains(err.Error(), "missing selected ALPN property"):
 		return errors.New("the port uses a different protocol; is it the Raft port instead of the API port?")
-	case errors.As(err, &remote) && remote.Op == "remote error" && strings.Contains(remote.Err.Error(), "certificate"):
+	case isPeerAlert && strings.Contains(remote.Err.Error(), "certificate"):
 		why := fmt.Errorf("the peer rejected the certificate of %q in %s: %w", c.Name(), c.files.Cert, remote.Err)
 		if p := c.Problem(); p != "" {
 			return fmt.Errorf("%w; %s", why, p)
@@ -76,7 +76,7 @@ func (c *Credentials) Explain(err error) error {
 
 // nameOf returns the common name of the certificate that failed verification in err.
 func nameOf(err error) string {
-	if v := (*tls.CertificateVerificationError)(nil); errors.As(err, &v) && len(v.UnverifiedCertificates) > 0 {
+	if v, ok := errors.AsType[*tls.CertificateVerificationError](err); ok && len(v.UnverifiedCertificates) > 0 {
 		return v.UnverifiedCertificates[0].Subject.CommonName
 	}
 	return ""
@@ -88,6 +88,9 @@ func Loopback(addr string) bool {
 	if err != nil {
 		return false
 	}
+	if host == "localhost" {
+		return true
+	}
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return ip != nil && ip.IsLoopback()
 }

@@ -18,6 +18,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // CAKeyFile is the name of the CA's private key file in the CA directory. Anyone who has this key
@@ -131,7 +133,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 		t.NotAfter = ca.Leaf.NotAfter
 	}
 	if time.Now().After(ca.Leaf.NotAfter) {
-		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, date(ca.Leaf.NotAfter))
+		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, formatDate(ca.Leaf.NotAfter))
 	}
 
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -145,11 +147,10 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	}
 
 	dir = filepath.Join(i.Dir, name)
-	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil &&
-		i.Overwrite && isNode(old.Leaf) != isNode(t) {
-		return "", fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, map[bool]string{
-			true: "a node", false: "a client",
-		}[isNode(old.Leaf)])
+	if i.Overwrite {
+		if err := checkSameKind(dir, t); err != nil {
+			return "", err
+		}
 	}
 	if err := i.write(dir, KeyFile, CertFile, key, certPEM(der)); err != nil {
 		return "", err
@@ -160,6 +161,21 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 		return "", err
 	}
 	return dir, replace(filepath.Join(dir, CAFile), trusted, 0o644)
+}
+
+// checkSameKind keeps a client certificate from replacing a node certificate in dir, and vice versa.
+func checkSameKind(dir string, replacement *x509.Certificate) error {
+	old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile))
+	conflicts := err == nil && isNode(old.Leaf) != isNode(replacement)
+	if !conflicts {
+		return nil
+	}
+
+	owner := "a client"
+	if isNode(old.Leaf) {
+		owner = "a node"
+	}
+	return fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, owner)
 }
 
 func isNode(c *x509.Certificate) bool {
@@ -190,8 +206,8 @@ func (i Issue) write(dir, keyFile, certFile string, key *ecdsa.PrivateKey, cert 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := replace(filepath.Join(dir, keyFile), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
-		0o600); err != nil {
+	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	if err := replace(filepath.Join(dir, keyFile), keyPEM, 0o600); err != nil {
 		return err
 	}
 	return replace(filepath.Join(dir, certFile), cert, 0o644)
@@ -199,18 +215,5 @@ func (i Issue) write(dir, keyFile, certFile string, key *ecdsa.PrivateKey, cert 
 
 // replace atomically writes data to a file, overwriting any existing file.
 func replace(path string, data []byte, mode fs.FileMode) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*") // the file is created with mode 0600
-	if err != nil {
-		return err
-	}
-
-	_, err = f.Write(data)
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name()) // the first error is more useful
-	}
-	return err
+	return platform.AtomicFile{Path: path, Mode: mode}.Replace(data)
 }
