@@ -121,7 +121,9 @@ func ErrorToProto(err error) *pb.Error {
 	// Truncate a long message in the middle. The middle only quotes the request, whereas the end
 	// contains the limit and the suggested fix.
 	if len(message) > maxErrorBytes {
-		message = strings.ToValidUTF8(message[:maxErrorBytes/2]+"..."+message[len(message)-maxErrorBytes/2:], "")
+		head := message[:maxErrorBytes/2]
+		tail := message[len(message)-maxErrorBytes/2:]
+		message = strings.ToValidUTF8(head+"..."+tail, "")
 	}
 	return &pb.Error{Name: code.String(), Message: message, Detail: d}
 }

@@ -64,7 +64,7 @@ func ErrorTable() []ErrorRow { return slices.Clone(errorRows[:]) }
 func LookupError(c catalog.Code) ErrorRow {
 	i, ok := slices.BinarySearchFunc(errorRows[:], c, func(r ErrorRow, c catalog.Code) int { return int(r.Code) - int(c) })
 	if !ok {
-		return ErrorRow{c, codes.Unknown, RetryNone}
+		return ErrorRow{Code: c, Status: codes.Unknown, Retry: RetryNone}
 	}
 	return errorRows[i]
 }

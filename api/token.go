@@ -42,10 +42,16 @@ func ParseToken(text string) (principal string, hash []byte, err error) {
 	}
 
 	e := base64.RawURLEncoding.Strict()
-	decodedName, err1 := e.DecodeString(name)
-	decodedSecret, err2 := e.DecodeString(secret)
-	if err1 != nil || err2 != nil || len(decodedName) == 0 || !utf8.Valid(decodedName) ||
-		len(decodedSecret) != secretBytes || encodeToken(string(decodedName), decodedSecret) != text {
+	decodedName, err := e.DecodeString(name)
+	if err != nil || len(decodedName) == 0 || !utf8.Valid(decodedName) {
+		return "", nil, errToken
+	}
+	decodedSecret, err := e.DecodeString(secret)
+	if err != nil || len(decodedSecret) != secretBytes {
+		return "", nil, errToken
+	}
+	// Even strict decoding ignores line breaks, but a token must have only one spelling.
+	if encodeToken(string(decodedName), decodedSecret) != text {
 		return "", nil, errToken
 	}
 

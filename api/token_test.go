@@ -32,7 +32,8 @@ func FuzzParseToken(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		decodedName, hash, err := ParseToken(text)
 		if err != nil {
-			if decodedName != "" || hash != nil || len(text) > 6 && strings.Contains(err.Error(), text) {
+			leaksToken := len(text) > 6 && strings.Contains(err.Error(), text)
+			if decodedName != "" || hash != nil || leaksToken {
 				t.Errorf("%q: %q, %x, %v", text, decodedName, hash, err)
 			}
 			return

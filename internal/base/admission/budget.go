@@ -78,7 +78,7 @@ func (e *Error) Error() string {
 type Budget struct {
 	capacity int64
 
-	mu       sync.Mutex // guards the fields below, and those of all accounts and reservations
+	mu       sync.Mutex // protects the fields below, and those of all accounts and reservations
 	used     int64
 	accounts map[Principal]*account
 	queues   map[queueKey]*list.List // each list is non-empty and holds *waiter values in arrival order
@@ -87,18 +87,16 @@ type Budget struct {
 
 // shortage describes the most recent time that a budget was exhausted.
 type shortage struct {
-	at time.Time
-	// The largest field names the account that had the highest usage at the time in the measured
-	// field.
-	largest  string
-	used     int64
-	measured time.Time
+	occurredAt time.Time
+	largest    string    // the account with the highest usage
+	used       int64     // the usage of that account
+	measuredAt time.Time // when all accounts were last compared
 }
 
 type account struct {
 	Principal
 	used int64
-	// The evicted field is the total size of the reservations that have been evicted but not
+	// evicted is the total size of the reservations that have been evicted but not
 	// released yet. These reservations still count toward the account's usage.
 	evicted      int64
 	reservations map[*Reservation]struct{}
@@ -110,9 +108,9 @@ type queueKey struct {
 }
 
 type waiter struct {
-	r       *Reservation
-	n       int64
-	granted chan struct{}
+	reservation *Reservation
+	need        int64
+	granted     chan struct{}
 }
 
 // NewBudget returns an unused budget.
@@ -139,7 +137,7 @@ func (b *Budget) Exhausted() (largest string, used int64, ok bool) {
 	for key := range b.queues {
 		b.recordShortageLocked(key.account)
 	}
-	if s := b.shortage; !s.at.IsZero() && time.Since(s.at) <= time.Minute {
+	if s := b.shortage; !s.occurredAt.IsZero() && time.Since(s.occurredAt) <= time.Minute {
 		return s.largest, s.used, true
 	}
 	return "", 0, false
@@ -150,16 +148,16 @@ func (b *Budget) Exhausted() (largest string, used int64, ok bool) {
 func (b *Budget) ReportExhausted(consumer string, used int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.shortage = shortage{at: time.Now(), largest: consumer, used: used}
+	b.shortage = shortage{occurredAt: time.Now(), largest: consumer, used: used}
 }
 
 // recordShortageLocked records that an account did not get what it requested. It scans all accounts
 // at most once per second, because clients can cause rejections at any rate.
 func (b *Budget) recordShortageLocked(starved *account) {
 	s := &b.shortage
-	s.at = time.Now()
-	if s.at.Sub(s.measured) >= time.Second {
-		s.measured = s.at
+	s.occurredAt = time.Now()
+	if s.occurredAt.Sub(s.measuredAt) >= time.Second {
+		s.measuredAt = s.occurredAt
 		s.used = -1
 		for _, a := range b.accounts {
 			if a.used > s.used {
@@ -176,10 +174,10 @@ func (b *Budget) recordShortageLocked(starved *account) {
 
 // Reservation is a part of a budget. After Release, all of its methods have no effect.
 type Reservation struct {
-	b                 *Budget
+	budget            *Budget
 	account           *account
 	evict             func()
-	n                 int64
+	size              int64
 	evicted, released bool
 }
 
@@ -214,7 +212,7 @@ func (b *Budget) openLocked(p Principal, evict func()) *Reservation {
 		a = &account{Principal: p, reservations: map[*Reservation]struct{}{}}
 		b.accounts[p] = a
 	}
-	r := &Reservation{b: b, account: a, evict: evict}
+	r := &Reservation{budget: b, account: a, evict: evict}
 	a.reservations[r] = struct{}{}
 	return r
 }
@@ -222,9 +220,9 @@ func (b *Budget) openLocked(p Principal, evict func()) *Reservation {
 // Grow adds n to the reservation, or returns an *Error. To avoid overtaking earlier requests, it
 // fails while any call to Wait is blocked for the same principal and priority.
 func (r *Reservation) Grow(n int64, priority Priority) error {
-	r.b.mu.Lock()
+	r.budget.mu.Lock()
 	victims, err := r.growLocked(n, priority)
-	r.b.mu.Unlock()
+	r.budget.mu.Unlock()
 	if err != nil {
 		evictAll(victims)
 		return err
@@ -235,7 +233,7 @@ func (r *Reservation) Grow(n int64, priority Priority) error {
 // Wait is like Grow, but blocks until the amount is granted or ctx is done. If the amount can never
 // fit, Wait immediately returns an *Error whose Permanent field is true.
 func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) error {
-	b := r.b
+	b := r.budget
 	b.mu.Lock()
 	victims, err := r.growLocked(n, priority)
 	if err == nil {
@@ -247,8 +245,8 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 		return err
 	}
 
-	key := queueKey{r.account, priority}
-	w := &waiter{r: r, n: n, granted: make(chan struct{})}
+	key := queueKey{account: r.account, priority: priority}
+	w := &waiter{reservation: r, need: n, granted: make(chan struct{})}
 	if b.queues[key] == nil {
 		b.queues[key] = list.New()
 	}
@@ -263,7 +261,8 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 			return nil
 		case <-ctx.Done():
 		case <-time.After(starvedAfter):
-			evictAll(b.victimsFor(key, queued))
+			victims = b.victimsFor(key, queued)
+			evictAll(victims)
 		}
 	}
 
@@ -284,8 +283,8 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 // Force adds n to the reservation regardless of the limits. Use it to account for memory that is
 // already allocated and is limited by other means.
 func (r *Reservation) Force(n int64) {
-	r.b.mu.Lock()
-	defer r.b.mu.Unlock()
+	r.budget.mu.Lock()
+	defer r.budget.mu.Unlock()
 	r.addLocked(n)
 }
 
@@ -294,29 +293,29 @@ func (r *Reservation) Shrink(n int64) {
 	if n == 0 {
 		return
 	}
-	r.b.mu.Lock()
-	defer r.b.mu.Unlock()
-	r.addLocked(-min(n, r.n))
-	r.b.wakeLocked()
+	r.budget.mu.Lock()
+	defer r.budget.mu.Unlock()
+	r.addLocked(-min(n, r.size))
+	r.budget.wakeLocked()
 }
 
 // Release returns the whole reservation to the budget.
 func (r *Reservation) Release() {
-	r.b.mu.Lock()
-	defer r.b.mu.Unlock()
+	r.budget.mu.Lock()
+	defer r.budget.mu.Unlock()
 	r.releaseLocked()
-	r.b.wakeLocked()
+	r.budget.wakeLocked()
 }
 
 func (r *Reservation) releaseLocked() {
 	if r.released {
 		return
 	}
-	r.addLocked(-r.n)
+	r.addLocked(-r.size)
 	r.released = true
 	delete(r.account.reservations, r)
 	if len(r.account.reservations) == 0 {
-		delete(r.b.accounts, r.account.Principal)
+		delete(r.budget.accounts, r.account.Principal)
 	}
 }
 
@@ -324,9 +323,9 @@ func (r *Reservation) addLocked(n int64) {
 	if r.released {
 		return
 	}
-	r.n += n
+	r.size += n
 	r.account.used += n
-	r.b.used += n
+	r.budget.used += n
 	if r.evicted {
 		r.account.evicted += n
 	}
@@ -335,20 +334,22 @@ func (r *Reservation) addLocked(n int64) {
 // growLocked adds n to the reservation if the amount fits. If the amount does not fit, growLocked
 // returns an error and any reservations that the caller must evict after unlocking.
 func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *Error) {
-	b := r.b
+	b := r.budget
 	a := r.account
 	limit := b.limit(a, b.used-a.used, priority)
-	if r.released || a.used+n <= limit && b.queues[queueKey{a, priority}] == nil {
+	fits := a.used+n <= limit
+	grantable := fits && b.queues[queueKey{account: a, priority: priority}] == nil
+	if r.released || grantable {
 		r.addLocked(n)
 		return nil, nil
 	}
-	if most := b.limit(a, 0, priority); r.n+n > most {
-		return nil, &Error{Principal: a.Name, Used: r.n, Need: n, Limit: most, Permanent: true}
+	if most := b.limit(a, 0, priority); r.size+n > most {
+		return nil, &Error{Principal: a.Name, Used: r.size, Need: n, Limit: most, Permanent: true}
 	}
 
 	b.recordShortageLocked(a)
 	err := &Error{Principal: a.Name, Used: a.used, Need: n, Limit: limit}
-	if a.used+n <= limit {
+	if fits { // only earlier waiters are in the way
 		return nil, err
 	}
 	return b.victimsLocked(a, n), err
@@ -372,13 +373,14 @@ func (b *Budget) wakeLocked() {
 
 	now := time.Now()
 	for key, queue := range b.queues {
-		b.shortage.at = now
-		for a := key.account; queue.Len() > 0; {
+		b.shortage.occurredAt = now
+		a := key.account
+		for queue.Len() > 0 {
 			w := queue.Front().Value.(*waiter)
-			if !w.r.released && a.used+w.n > b.limit(a, b.used-a.used, key.priority) {
+			if !w.reservation.released && a.used+w.need > b.limit(a, b.used-a.used, key.priority) {
 				break
 			}
-			w.r.addLocked(w.n)
+			w.reservation.addLocked(w.need)
 			queue.Remove(queue.Front())
 			close(w.granted)
 		}
@@ -408,7 +410,7 @@ func (b *Budget) victimsFor(key queueKey, queued *list.Element) []*Reservation {
 	if queue := b.queues[key]; queue == nil || queue.Front() != queued {
 		return nil
 	}
-	return b.trimLargestLocked(key.account, key.account.used+queued.Value.(*waiter).n)
+	return b.trimLargestLocked(key.account, key.account.used+queued.Value.(*waiter).need)
 }
 
 // trimLargestLocked selects reservations of the account with the highest usage, starting with the
@@ -419,7 +421,9 @@ func (b *Budget) trimLargestLocked(starved *account, share int64) []*Reservation
 		if a.evicted > 0 {
 			return nil // an earlier eviction is in progress
 		}
-		if (starved.Privileged || !a.Privileged) && (largest == nil || a.used > largest.used) {
+		evictable := starved.Privileged || !a.Privileged
+		isLargest := largest == nil || a.used > largest.used
+		if evictable && isLargest {
 			largest = a
 		}
 	}
@@ -435,13 +439,13 @@ func (b *Budget) trimLargestLocked(starved *account, share int64) []*Reservation
 		}
 	}
 
-	slices.SortFunc(candidates, func(x, y *Reservation) int { return cmp.Compare(y.n, x.n) })
+	slices.SortFunc(candidates, func(x, y *Reservation) int { return cmp.Compare(y.size, x.size) })
 	for i, r := range candidates {
 		if largest.used-largest.evicted <= share {
 			return candidates[:i]
 		}
 		r.evicted = true
-		largest.evicted += r.n
+		largest.evicted += r.size
 	}
 	return candidates
 }

@@ -29,7 +29,7 @@ func LimitHandshakes(l net.Listener) net.Listener {
 		h.slots <- minQuantum
 	}
 	for i := range h.hosts {
-		h.hosts[i] = hostQueues{make(chan struct{}, cap(h.slots)), make(chan struct{}, cap(h.slots))}
+		h.hosts[i] = hostQueues{fresh: make(chan struct{}, cap(h.slots)), responded: make(chan struct{}, cap(h.slots))}
 	}
 	return h
 }
@@ -73,8 +73,10 @@ type handshakeConn struct {
 	*Conn
 	limiter *handshakeListener
 
-	scheduled, responded, ended atomic.Bool
-	endTurn                     atomic.Pointer[func()] // nil unless the connection is computing
+	scheduled atomic.Bool            // the connection has had a place in a queue
+	responded atomic.Bool            // the server has written to the connection
+	ended     atomic.Bool            // EndHandshake has been called
+	endTurn   atomic.Pointer[func()] // nil unless the connection is computing
 }
 
 func (c *handshakeConn) Read(p []byte) (int, error) {
@@ -82,7 +84,8 @@ func (c *handshakeConn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	c.release()
-	return c.resume(c.Conn.Read(p))
+	n, err := c.Conn.Read(p)
+	return c.resume(n, err)
 }
 
 func (c *handshakeConn) Write(p []byte) (int, error) {
@@ -91,7 +94,8 @@ func (c *handshakeConn) Write(p []byte) (int, error) {
 	}
 	c.responded.Store(true)
 	c.release()
-	return c.resume(c.Conn.Write(p)) // the peer's next message may be buffered already
+	n, err := c.Conn.Write(p)
+	return c.resume(n, err) // the peer's next message may be buffered already
 }
 
 func (c *handshakeConn) Close() error {
@@ -123,7 +127,7 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 	}
 
 	if !c.scheduled.Swap(true) {
-		c.l.extend(c.Conn, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
+		c.listener.extend(c.Conn, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
 	}
 
 	c.beginTurn(queue)
@@ -164,7 +168,11 @@ func (c *handshakeConn) release() {
 // EndHandshake lifts the limit of LimitHandshakes from c. It has no effect on other connections, or
 // if it is called again.
 func EndHandshake(c net.Conn) {
-	if h, ok := c.(*handshakeConn); ok && !h.ended.Swap(true) {
+	h, ok := c.(*handshakeConn)
+	if !ok {
+		return
+	}
+	if hadEnded := h.ended.Swap(true); !hadEnded {
 		h.release()
 	}
 }

@@ -27,12 +27,12 @@ type Limits struct {
 // connections therefore cannot lock out other clients.
 type Listener struct {
 	net.Listener
-	limit    int
-	replaced func()
+	limit     int
+	onReplace func()
 
 	mu      sync.Mutex
-	pending list.List      // holds *Conn values ordered by Conn.protected, and is guarded by mu
-	hosts   map[string]int // the number of pending connections of each host; guarded by mu
+	pending list.List      // holds *Conn values ordered by Conn.replaceableAt, and is protected by mu
+	hosts   map[string]int // the number of pending connections of each host; protected by mu
 	room    chan struct{}  // signaled when a connection is removed from the pending list
 }
 
@@ -40,7 +40,7 @@ type Listener struct {
 // time it closes a pending connection to make room for a new one. Accept must be called by one
 // goroutine at a time.
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
-	return &Listener{Listener: l, limit: limit, replaced: replaced, hosts: map[string]int{}, room: make(chan struct{}, 1)}
+	return &Listener{Listener: l, limit: limit, onReplace: replaced, hosts: map[string]int{}, room: make(chan struct{}, 1)}
 }
 
 // Accept implements net.Listener.
@@ -51,19 +51,9 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 
 	limitUnsent(raw)
-	for oldest, wait := l.oldestIfFull(); oldest != nil; oldest, wait = l.oldestIfFull() {
-		if wait > 0 {
-			select {
-			case <-l.room:
-			case <-time.After(wait):
-			}
-		} else if l.remove(oldest) {
-			l.replaced()
-			oldest.Abort()
-		}
-	}
+	l.makeRoom()
 
-	c := &Conn{Conn: raw, l: l, host: hostOf(raw), protected: time.Now().Add(minPending)}
+	c := &Conn{Conn: raw, listener: l, host: hostOf(raw), replaceableAt: time.Now().Add(minPending)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,6 +61,28 @@ func (l *Listener) Accept() (net.Conn, error) {
 	c.pending = l.pending.PushBack(c)
 	l.hosts[c.host]++
 	return c, nil
+}
+
+// makeRoom blocks until the pending list is not full. It closes connections whose time to authenticate has passed.
+func (l *Listener) makeRoom() {
+	for {
+		oldest, wait := l.oldestIfFull()
+		if oldest == nil {
+			return
+		}
+		if wait > 0 {
+			select {
+			case <-l.room:
+			case <-time.After(wait):
+			}
+			continue
+		}
+
+		if wasPending := l.remove(oldest); wasPending {
+			l.onReplace()
+			oldest.Abort()
+		}
+	}
 }
 
 func hostOf(c net.Conn) string {
@@ -96,7 +108,7 @@ func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 		}
 		e = e.Next()
 	}
-	return c, time.Until(c.protected)
+	return c, time.Until(c.replaceableAt)
 }
 
 // extend protects a pending connection for longer, because the server has kept it waiting.
@@ -106,9 +118,13 @@ func (l *Listener) extend(c *Conn, waited time.Duration) {
 	if c.pending == nil {
 		return
 	}
-	c.protected = c.protected.Add(min(waited, minPending))
-	for e := c.pending.Next(); e != nil && e.Value.(*Conn).protected.Before(c.protected); e = c.pending.Next() {
-		l.pending.MoveAfter(c.pending, e)
+	c.replaceableAt = c.replaceableAt.Add(min(waited, minPending))
+	for { // restore the order of the list
+		next := c.pending.Next()
+		if next == nil || !next.Value.(*Conn).replaceableAt.Before(c.replaceableAt) {
+			return
+		}
+		l.pending.MoveAfter(c.pending, next)
 	}
 }
 
@@ -118,7 +134,7 @@ func (l *Listener) demote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c.pending != nil {
-		c.protected = time.Now()
+		c.replaceableAt = time.Now()
 		c.rejected = true
 		l.pending.MoveToFront(c.pending)
 	}
@@ -150,17 +166,17 @@ func (l *Listener) remove(c *Conn) bool {
 // Conn is a connection accepted by a Listener.
 type Conn struct {
 	net.Conn
-	l         *Listener
-	host      string
-	ctx       context.Context // done after Abort
-	cancel    func()
-	rejected  bool          // guarded by l.mu
-	protected time.Time     // guarded by l.mu
-	pending   *list.Element // guarded by l.mu
-	admitted  atomic.Bool
-	received  atomic.Int64 // bytes read before admission
+	listener      *Listener
+	host          string
+	ctx           context.Context // done after Abort
+	cancel        func()
+	rejected      bool          // protected by Listener.mu
+	replaceableAt time.Time     // protected by Listener.mu
+	pending       *list.Element // protected by Listener.mu
+	admitted      atomic.Bool
+	received      atomic.Int64 // bytes read before admission
 
-	mu           sync.Mutex // guards the fields below
+	mu           sync.Mutex // protects the fields below
 	reservations []*Reservation
 	closed       bool
 }
@@ -209,14 +225,14 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 		r, err := charge.Budget.Reserve(p, charge.N, Low, c.Abort)
 		if err != nil {
 			c.releaseLocked()
-			c.l.demote(c)
+			c.listener.demote(c)
 			return i, err
 		}
 		c.reservations = append(c.reservations, r)
 	}
 
 	c.admitted.Store(true)
-	c.l.remove(c)
+	c.listener.remove(c)
 	return 0, nil
 }
 
@@ -236,7 +252,7 @@ func (c *Conn) Abort() {
 
 // Close implements net.Conn.
 func (c *Conn) Close() error {
-	c.l.remove(c)
+	c.listener.remove(c)
 	c.mu.Lock()
 	c.closed = true
 	c.releaseLocked()

@@ -26,13 +26,18 @@ func limitUnsent(c net.Conn) {
 }
 
 func hasUnsent(c net.Conn) (unsent bool) {
-	if tcp, ok := c.(*net.TCPConn); ok {
-		if raw, err := tcp.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { // a closed socket has no data
-				n, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
-				unsent = err == nil && n > 0
-			})
-		}
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return false
 	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return false
+	}
+
+	_ = raw.Control(func(fd uintptr) { // a closed socket has no data
+		n, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
+		unsent = err == nil && n > 0
+	})
 	return unsent
 }

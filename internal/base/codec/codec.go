@@ -145,10 +145,13 @@ func Decode(data []byte, v any) (rest []byte, err error) {
 // Unmarshal is like [Decode], but data must contain exactly one value.
 func Unmarshal(data []byte, v any) error {
 	rest, err := Decode(data, v)
-	if err == nil && len(rest) > 0 {
+	if err != nil {
+		return err
+	}
+	if len(rest) > 0 {
 		return fmt.Errorf("%d trailing bytes", len(rest))
 	}
-	return err
+	return nil
 }
 
 // Version returns the oldest format version that can represent v. This is the highest "since" tag

@@ -28,6 +28,20 @@ const (
 	negFix   = 0xe0
 )
 
+func isFixInt(tag byte) bool      { return tag <= math.MaxInt8 || tag >= negFix }
+func isSizedInt(tag byte) bool    { return tag >= uint8Tag && tag < int8Tag+4 }
+func isBool(tag byte) bool        { return tag == boolNo || tag == boolYes }
+func isBinary(tag byte) bool      { return tag >= bin8 && tag <= bin32 }
+func isSizedString(tag byte) bool { return tag >= str8 && tag <= str32 }
+func isString(tag byte) bool      { return tag&0xe0 == fixStr || isSizedString(tag) }
+func isArray(tag byte) bool       { return tag&0xf0 == fixArray || tag == array16 || tag == array32 }
+
+// The range of the next shorter form, for integers of 1, 2, 4 and 8 bytes.
+var (
+	shorterMax = [...]uint64{math.MaxInt8, math.MaxUint8, math.MaxUint16, math.MaxUint32}
+	shorterMin = [...]int64{-32, math.MinInt8, math.MinInt16, math.MinInt32}
+)
+
 var errLongForm = errors.New("number or length is not in its shortest form")
 
 // normalizer checks one encoded value against a schema and copies it in canonical form. It works on
@@ -41,12 +55,12 @@ type normalizer struct {
 // normalize appends the first value of data to n.out, and leaves the remaining bytes in n.in.
 func (n *normalizer) normalize(s *schema, data []byte) error {
 	n.in = data
-	_, err := n.value(s)
+	_, err := n.copyValue(s)
 	return err
 }
 
-// The value method copies one encoded value and reports whether it is the zero value of its type.
-func (n *normalizer) value(s *schema) (zero bool, err error) {
+// copyValue copies one encoded value and reports whether it is the zero value of its type.
+func (n *normalizer) copyValue(s *schema) (zero bool, err error) {
 	if len(n.in) == 0 {
 		return false, io.ErrUnexpectedEOF
 	}
@@ -54,29 +68,29 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 	start := n.in
 	tag := n.in[0]
 	n.in = n.in[1:]
-	switch integer := s.shape == shapeInt || s.shape == shapeUint; {
-	case integer && (tag <= math.MaxInt8 || tag >= negFix), s.shape == shapeBool && (tag == boolNo || tag == boolYes):
+	integer := s.shape == shapeInt || s.shape == shapeUint
+	switch {
+	case integer && isFixInt(tag), s.shape == shapeBool && isBool(tag):
 		n.out = append(n.out, tag)
 		return tag == 0 || tag == boolNo, nil
-	case integer && tag >= uint8Tag && tag < int8Tag+4:
-		err = n.integer(s, tag)
-	case tag == nilByte && (s.shape == shapeBytes || s.shape == shapeList || s.optional):
-		return n.null()
-	case s.shape == shapeString && (tag&0xe0 == fixStr || tag >= str8 && tag <= str32),
-		s.shape == shapeBytes && tag >= bin8 && tag <= bin32:
-		zero, err = n.payload(s, tag)
+	case integer && isSizedInt(tag):
+		err = n.skipInteger(s, tag)
+	case tag == nilByte && s.isNullable():
+		return n.writeNull()
+	case s.shape == shapeString && isString(tag), s.shape == shapeBytes && isBinary(tag):
+		zero, err = n.skipPayload(s, tag)
 		if zero && s.shape == shapeBytes {
-			return n.null()
+			return n.writeNull()
 		}
-	case s.shape >= shapeList && (tag&0xf0 == fixArray || tag == array16 || tag == array32):
-		count, err := n.length(s, tag)
+	case s.shape >= shapeList && isArray(tag):
+		count, err := n.readLength(s, tag)
 		if err != nil {
 			return false, err
 		}
 		if s.shape == shapeList {
-			return n.list(s, count)
+			return n.copyList(s, count)
 		}
-		return n.record(s, count)
+		return n.copyRecord(s, count)
 	default:
 		return false, fmt.Errorf("unexpected MessagePack type %#02x", tag)
 	}
@@ -85,13 +99,13 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 	return zero, err
 }
 
-func (n *normalizer) null() (zero bool, err error) {
+func (n *normalizer) writeNull() (zero bool, err error) {
 	n.out = append(n.out, nilByte)
 	return true, nil
 }
 
-// number reads a big-endian number that is the given number of bytes long.
-func (n *normalizer) number(size int) (v uint64, err error) {
+// readNumber reads a big-endian number that is the given number of bytes long.
+func (n *normalizer) readNumber(size int) (v uint64, err error) {
 	if len(n.in) < size {
 		return 0, io.ErrUnexpectedEOF
 	}
@@ -102,43 +116,49 @@ func (n *normalizer) number(size int) (v uint64, err error) {
 	return v, nil
 }
 
-// integer validates and skips an integer that is encoded in more than one byte. It does not check
+// skipInteger validates and skips an integer that is encoded in more than one byte. It does not check
 // the range of Go types narrower than 64 bits, because the MessagePack library does that.
-func (n *normalizer) integer(s *schema, tag byte) error {
+func (n *normalizer) skipInteger(s *schema, tag byte) error {
 	width := (tag - uint8Tag) % 4
 	size := 1 << width
-	v, err := n.number(size)
-	switch signed := int64(v) << (64 - 8*size) >> (64 - 8*size); {
-	case err != nil:
+	v, err := n.readNumber(size)
+	if err != nil {
 		return err
-	case tag < int8Tag && v <= [...]uint64{math.MaxInt8, math.MaxUint8, math.MaxUint16, math.MaxUint32}[width],
-		tag >= int8Tag && signed >= [...]int64{-32, math.MinInt8, math.MinInt16, math.MinInt32}[width]:
+	}
+
+	unsigned := tag < int8Tag
+	unusedBits := 64 - 8*size
+	signExtended := int64(v) << unusedBits >> unusedBits
+	switch {
+	case unsigned && v <= shorterMax[width]:
 		return errLongForm
-	case tag < int8Tag && s.shape == shapeInt && v > math.MaxInt64:
+	case !unsigned && signExtended >= shorterMin[width]: // this includes all positive values
+		return errLongForm
+	case unsigned && s.shape == shapeInt && v > math.MaxInt64:
 		return fmt.Errorf("%d overflows int64", v)
 	}
 	return nil
 }
 
-// length reads the length of a string, byte slice or array. Each element takes at least one byte,
+// readLength reads the length of a string, byte slice or array. Each element takes at least one byte,
 // so a length beyond the end of the input is an error.
-func (n *normalizer) length(s *schema, tag byte) (int, error) {
+func (n *normalizer) readLength(s *schema, tag byte) (int, error) {
 	var v, shortest uint64
 	var err error
 	switch tag {
 	case bin8:
-		v, err = n.number(1)
+		v, err = n.readNumber(1)
 	case str8:
-		v, err = n.number(1)
+		v, err = n.readNumber(1)
 		shortest = 32
 	case array16:
-		v, err = n.number(2)
+		v, err = n.readNumber(2)
 		shortest = 16
 	case bin8 + 1, str8 + 1:
-		v, err = n.number(2)
+		v, err = n.readNumber(2)
 		shortest = 1 << 8
 	case bin32, str32, array32:
-		v, err = n.number(4)
+		v, err = n.readNumber(4)
 		shortest = 1 << 16
 	default:
 		v = uint64(tag - fixArray)
@@ -158,9 +178,9 @@ func (n *normalizer) length(s *schema, tag byte) (int, error) {
 	return int(v), nil
 }
 
-// payload validates and skips the content of a string or byte slice.
-func (n *normalizer) payload(s *schema, tag byte) (empty bool, err error) {
-	size, err := n.length(s, tag)
+// skipPayload validates and skips the content of a string or byte slice.
+func (n *normalizer) skipPayload(s *schema, tag byte) (empty bool, err error) {
+	size, err := n.readLength(s, tag)
 	if err != nil {
 		return false, err
 	}
@@ -171,20 +191,20 @@ func (n *normalizer) payload(s *schema, tag byte) (empty bool, err error) {
 	return size == 0, nil
 }
 
-func (n *normalizer) list(s *schema, count int) (zero bool, err error) {
+func (n *normalizer) copyList(s *schema, count int) (zero bool, err error) {
 	if count == 0 {
-		return n.null()
+		return n.writeNull()
 	}
 	n.out = appendArrayHeader(n.out, count)
 	for i := range count {
-		if _, err := n.value(s.elem); err != nil {
+		if _, err := n.copyValue(s.elem); err != nil {
 			return false, fmt.Errorf("element %d: %w", i, err)
 		}
 	}
 	return false, nil
 }
 
-func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
+func (n *normalizer) copyRecord(s *schema, count int) (zero bool, err error) {
 	if count < s.required || count > len(s.fields) {
 		return false, fmt.Errorf("record has %d fields, want %d", count, len(s.fields))
 	}
@@ -197,7 +217,7 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	zero = true
 	for i := range count {
 		f := &s.fields[i]
-		fieldZero, err := n.value(f)
+		fieldZero, err := n.copyValue(f)
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", f.name, err)
 		}
@@ -210,10 +230,10 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	}
 
 	switch {
-	case s.optional && n.out[len(n.out)-1] == boolNo:
+	case s.optional && n.out[len(n.out)-1] == boolNo: // the presence field is false
 		n.out = n.out[:start]
 		n.version = version
-		return n.null()
+		return n.writeNull()
 	case kept < count:
 		n.out = slices.Replace(n.out[:end], start, body, appendArrayHeader(nil, kept)...)
 	}

@@ -35,12 +35,17 @@ type schema struct {
 
 	elem   *schema  // element schema of a list
 	fields []schema // field schemas of a record
-	// The required field counts the record's fields that exist in all versions.
+	// required counts the record's fields that exist in all versions.
 	required int
 	// optional is true if the record's last field has the "presence" tag.
 	optional bool
 	// versioned is true if any field, including a nested field, has a "since" tag.
 	versioned bool
+}
+
+// isNullable reports whether the type's zero value is encoded as nil.
+func (s *schema) isNullable() bool {
+	return s.shape == shapeBytes || s.shape == shapeList || s.optional
 }
 
 var schemas sync.Map // maps reflect.Type to *schema
@@ -110,6 +115,7 @@ func (s *schema) addFields(t reflect.Type, parent []int) error {
 		var err error
 		switch {
 		case f.Tag.Get("codec") == "-":
+			continue
 		case f.Anonymous && f.Type.Kind() == reflect.Struct:
 			err = s.addFields(f.Type, f.Index)
 		case f.IsExported():
@@ -133,7 +139,8 @@ func (s *schema) addField(f reflect.StructField) error {
 	field.name = f.Name
 	field.limit = int(limit)
 	field.since = since
-	field.index, field.unhashed = f.Index, f.Tag.Get("hash") == "-"
+	field.index = f.Index
+	field.unhashed = f.Tag.Get("hash") == "-"
 	if n := len(s.fields); n > 0 && since < s.fields[n-1].since {
 		return errors.New("field follows a field of a later version")
 	}

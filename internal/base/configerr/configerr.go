@@ -19,7 +19,7 @@ func (f Field) String() string { return "Config." + string(f) }
 // Errorf is like fmt.Errorf, but keeps the arguments so that Rename can replace those of type
 // Field.
 func Errorf(format string, args ...any) error {
-	return &fieldError{fmt.Errorf(format, args...), format, args}
+	return &fieldError{err: fmt.Errorf(format, args...), format: format, args: args}
 }
 
 type fieldError struct {
@@ -39,12 +39,13 @@ func Rename[N ~string](err error, names map[Field]N) error {
 	if err == nil {
 		return nil
 	}
-	return &renamedError{err, func(arg any) any {
+	rename := func(arg any) any {
 		if f, ok := arg.(Field); ok && names[f] != "" {
 			return names[f]
 		}
 		return arg
-	}}
+	}
+	return &renamedError{err: err, rename: rename}
 }
 
 type renamedError struct {
@@ -66,7 +67,7 @@ func message(err error, rename func(any) any) string {
 		args := slices.Clone(e.args)
 		for i, arg := range args {
 			if inner, ok := arg.(error); ok {
-				args[i] = &renamedError{inner, rename}
+				args[i] = &renamedError{err: inner, rename: rename}
 			} else {
 				args[i] = rename(arg)
 			}

@@ -90,30 +90,33 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 	if h.done == nil && time.Since(h.finished) >= maxAge && c.ctx.Err() == nil {
 		h.done = make(chan struct{})
 		h.started = time.Now()
-		go func() {
-			ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
-			defer cancel()
-
-			addrs, err := c.lookup(ctx, name)
-			if err == nil && len(addrs) == 0 {
-				err = &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
-			}
-
-			c.mu.Lock()
-			defer c.mu.Unlock()
-
-			if err == nil {
-				h.addrs = addrs
-			}
-
-			close(h.done)
-			h.err = err
-			h.took = time.Since(h.started)
-			h.finished = time.Now()
-			h.done = nil
-		}()
+		go c.resolve(name, h)
 	}
 	return *h
+}
+
+// resolve performs the lookup that refresh has started, and stores its result in h.
+func (c *Cache) resolve(name string, h *host) {
+	ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
+	defer cancel()
+
+	addrs, err := c.lookup(ctx, name)
+	if err == nil && len(addrs) == 0 {
+		err = &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if err == nil {
+		h.addrs = addrs
+	}
+
+	close(h.done)
+	h.err = err
+	h.took = time.Since(h.started)
+	h.finished = time.Now()
+	h.done = nil
 }
 
 // Dial connects to addr. It tries the known addresses at once, and also any new ones from a lookup that it starts.
@@ -133,7 +136,8 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	results := make(chan attempt)
 	running := 0
 	defer func() {
-		for cancel(); running > 0; running-- {
+		cancel()
+		for range running {
 			if a := <-results; a.err == nil {
 				_ = a.conn.Close() // another address was faster
 			}
@@ -150,11 +154,11 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		case i >= 0:
 			ip := h.addrs[i]
 			tried = append(tried, ip)
-			running = running + 1
+			running++
 			next = time.After(nextAddress)
 			go func() {
 				conn, err := c.dial(ctx, net.JoinHostPort(ip, port))
-				results <- attempt{conn, err}
+				results <- attempt{conn: conn, err: err}
 			}()
 		case running == 0 && failure != nil:
 			return nil, failure
@@ -202,11 +206,16 @@ func (c *Cache) Problem() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range c.tracked {
-		switch h := c.hosts[name]; {
-		case h == nil:
-		case h.err != nil && !h.finished.IsZero():
+		h := c.hosts[name]
+		if h == nil {
+			continue
+		}
+		if h.err != nil && !h.finished.IsZero() {
 			return h.err
-		case h.took > slowLookup || h.done != nil && time.Since(h.started) > slowLookup:
+		}
+
+		overdue := h.done != nil && time.Since(h.started) > slowLookup
+		if h.took > slowLookup || overdue {
 			return errors.New("the lookup of " + name + " takes more than " + slowLookup.String())
 		}
 	}

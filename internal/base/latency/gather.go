@@ -11,11 +11,14 @@ const maxGather = time.Millisecond
 // Gather yields the processor while the size of a batch keeps growing, so that callers that are already
 // runnable can join it. Unlike a timer, it does not delay a lone caller.
 func Gather(size func() int) {
-	for seen, start := 0, time.Now(); time.Since(start) < maxGather; runtime.Gosched() {
-		last := seen
-		seen = size()
-		if seen == last {
+	start := time.Now()
+	previous := 0
+	for time.Since(start) < maxGather {
+		current := size()
+		if current == previous {
 			return
 		}
+		previous = current
+		runtime.Gosched()
 	}
 }

@@ -15,8 +15,12 @@ func Abs(path string) (string, error) {
 		return filepath.Abs(path)
 	}
 	dir, err := os.Getwd()
-	if err == nil {
-		dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
+		return "", err
 	}
-	return filepath.Join(dir, path), err
+	dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(dir, path), nil
 }
