@@ -249,7 +249,8 @@ var generators = map[Kind]func(g *gen) Command{
 		c := MirrorZnodes{Step: znode.StepWrite, Token: uint64(g.s.Revision())}
 		g.before = append(g.before, MirrorZnodes{Step: znode.StepClaim, Token: c.Token})
 		paths := g.znodes()
-		switch n := g.count(MaxImportZnodes); {
+		n := g.count(MaxImportZnodes)
+		switch {
 		case g.on("delete"):
 			c.Deletes = paths[max(0, len(paths)-n):]
 		case g.on("sessions"):
@@ -294,7 +295,7 @@ func (g *gen) createPartitions() CreatePartitions {
 		for _, key := range t.PartitionKeys {
 			value := g.name(199) + strings.Repeat("X", g.n("uppercase", 0, 1))
 			spec = append(spec, Property{Key: key, Value: value})
-			g.room = g.room - len(key)
+			g.room -= len(key)
 		}
 		return spec
 	})}

@@ -44,7 +44,10 @@ func (r *runner) generator(s step, state *state.State, repetition int) *gen {
 // It also returns the entry of the last command.
 func (g *gen) commands() ([]catalog.Command, []byte) {
 	for room := fsm.MaxEntryBytes; room > 1024; {
-		g.room, g.names, g.before, g.clocks = room, 0, nil, g.s.Cluster().Clocks
+		g.room = room
+		g.names = 0
+		g.before = nil
+		g.clocks = g.s.Cluster().Clocks
 		cmd := generators[g.kind](g)
 		if cmd == nil {
 			break
@@ -116,8 +119,8 @@ func (g *gen) name(high int) string {
 
 // wait advances both clocks.
 func (g *gen) wait(d catalog.Millis) catalog.Clocks {
-	g.clocks.Lease = g.clocks.Lease + d
-	g.clocks.Wall = g.clocks.Wall + d
+	g.clocks.Lease += d
+	g.clocks.Wall += d
 	return g.clocks
 }
 
@@ -125,7 +128,7 @@ func (g *gen) wait(d catalog.Millis) catalog.Clocks {
 func list[T any](g *gen, n int, element func(i int) T) (out []T) {
 	for i := 0; i < n && (i == 0 || g.room > 0); i++ {
 		out = append(out, element(i))
-		g.room = g.room - 4
+		g.room -= 4
 	}
 	return out
 }
@@ -210,7 +213,8 @@ func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
 		if p != nil {
 			skip--
 		}
-		for i, end := 0, min(len(out)+perRow, count); skip < 0 && i < p.Len() && len(out) < end; i++ {
+		end := min(len(out)+perRow, count)
+		for i := 0; skip < 0 && i < p.Len() && len(out) < end; i++ {
 			ref.Bucket = catalog.BucketID((first + i) % p.Len())
 			if b := (bucket{p.Bucket(int(ref.Bucket)), ref}); want == nil || want(b) {
 				out = append(out, b)
@@ -376,7 +380,8 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 			if op.Mode >= znode.ModeTTL {
 				op.TTL = 1
 			}
-			op.ACL, op.Data = g.acl(), []byte(g.text("dataBytes", znode.MaxDataBytes))
+			op.ACL = g.acl()
+			op.Data = []byte(g.text("dataBytes", znode.MaxDataBytes))
 		case op.Type == znode.SetData:
 			op.Data = []byte(g.text("dataBytes", znode.MaxDataBytes))
 		case op.Type == znode.SetACL:
@@ -390,7 +395,7 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 		}
 
 		last = op
-		g.room = g.room - len(op.Path)
+		g.room -= len(op.Path)
 		if op.Type == znode.SetACL || g.wireBytes > znode.MaxDataBytes {
 			g.room = 0 // a multi cannot set ACLs, and a request cannot be longer
 		}

@@ -195,7 +195,9 @@ func (r *runner) execute(tx *state.Txn, s step, repetition int) (costs []cost) {
 		if part, ok := cmd.(state.RestorePart); ok && part.More {
 			parts = c.request
 		}
-		c.changed = c.changed || c.kind == opcode.CancelWrite && g.session != 0 // it stores a result
+		if c.kind == opcode.CancelWrite && g.session != 0 {
+			c.changed = true // it stores a result
+		}
 		costs = append(costs, c)
 	}
 	return costs
@@ -218,7 +220,8 @@ func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	c.changed = res.Changed
 	c.rejected = res.Rejection.Code != catalog.Done ||
 		res.FailedOp > 0
-	c.public, c.work = state.IsPublic(list[0].Command), tx.Work()
+	c.public = state.IsPublic(list[0].Command)
+	c.work = tx.Work()
 	return c
 }
 

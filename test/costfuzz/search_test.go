@@ -111,7 +111,7 @@ func (s *search) try(state *state.State, setup program, last step) []cost {
 		if !confirmed && (wins || e.exceeds()) {
 			s.confirm(state, costs)
 			confirmed = true
-			i = i - 1
+			i--
 			continue
 		}
 		if e.exceeds() {

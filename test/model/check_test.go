@@ -29,7 +29,7 @@ func fault(text string, args ...uint8) step {
 	return s
 }
 
-func (s step) in(nodes []string) string {
+func (s step) format(nodes []string) string {
 	var b strings.Builder
 	args := s.args[:]
 	for i, part := range strings.Split(s.text, "%") {
@@ -55,15 +55,14 @@ type system[S comparable] struct {
 	start S
 	// next calls emit for every possible step in a state, in a fixed order.
 	next func(s S, emit func(step, S))
-	// The broken function returns the property that a state violates, or the constant named intact
-	// if there is no violation.
+	// broken returns the property that a state violates, or intact.
 	broken func(S) property
-	// If the recovered function is set, the checker also checks liveness. From every state for
-	// which mustRecover is true, a recovered state must be reachable without fault steps. If no
-	// such state is reachable, the checker reports that the property in the stuck field is
-	// violated.
-	recovered, mustRecover func(S) bool
-	stuck                  property
+	// recovered, if set, enables the liveness check, and reports whether a state is its goal.
+	recovered func(S) bool
+	// mustRecover reports whether a recovered state must be reachable from a state without faults.
+	mustRecover func(S) bool
+	// stuck is the property that is violated if no such state is reachable.
+	stuck property
 }
 
 // change returns a helper that emits one step from state s. The helper applies an edit to a copy of
@@ -88,16 +87,19 @@ type outcome struct {
 // probability of a collision, which would skip a state, is about 1 in 100,000.
 type search[S comparable] struct {
 	system[S]
-	seed   maphash.Seed
-	index  map[uint64]uint32 // keyed by state hash
-	hashes []uint64
-	parent []uint32
-	queue  []S         // discovered states that have not been expanded yet
-	edges  [][2]uint32 // every transition that is not a fault (recorded only for a liveness check)
-	good   []uint32    // the recovered states
-	must   []uint32    // the states that must recover
-	bad    property
+	seed            maphash.Seed
+	index           map[uint64]uint32 // keyed by state hash
+	hashes          []uint64
+	parent          []uint32
+	queue           []S      // discovered states that have not been expanded yet
+	edges           []edge   // every transition that is not a fault (recorded only for a liveness check)
+	recoveredStates []uint32 // the recovered states
+	obligedStates   []uint32 // the states that must recover
+	violation       property
 }
+
+// edge is a transition between the states with two indexes.
+type edge struct{ from, to uint32 }
 
 // explore visits all states breadth first, so that a counterexample is as short as possible.
 func explore[S comparable](sys system[S]) outcome {
@@ -105,29 +107,30 @@ func explore[S comparable](sys system[S]) outcome {
 	e.add(sys.start, 0)
 	depth := 0
 	at := uint32(0)
-	for ; len(e.queue) > 0 && e.bad == intact; depth++ {
+	for ; len(e.queue) > 0 && e.violation == intact; depth++ {
 		level := e.queue
 		e.queue = nil
 		for _, s := range level {
 			e.next(s, func(st step, to S) {
-				if i := e.add(to, at); e.recovered != nil && !st.fault {
-					e.edges = append(e.edges, [2]uint32{at, i})
+				i := e.add(to, at)
+				if e.recovered != nil && !st.fault {
+					e.edges = append(e.edges, edge{from: at, to: i})
 				}
 			})
 			at++
-			if e.bad != intact {
+			if e.violation != intact {
 				break
 			}
 		}
 	}
 
-	out := outcome{states: len(e.hashes), depth: depth - 1, broken: e.bad}
+	out := outcome{states: len(e.hashes), depth: depth - 1, broken: e.violation}
 	end := uint32(len(e.hashes) - 1)
-	if e.bad == intact && e.recovered != nil {
-		found := e.recovering()
-		if i := slices.IndexFunc(e.must, func(i uint32) bool { return !found[i] }); i >= 0 {
+	if e.violation == intact && e.recovered != nil {
+		found := e.findRecoverable()
+		if i := slices.IndexFunc(e.obligedStates, func(i uint32) bool { return !found[i] }); i >= 0 {
 			out.broken = e.stuck
-			end = e.must[i]
+			end = e.obligedStates[i]
 		}
 	}
 	if out.broken != intact {
@@ -141,7 +144,7 @@ func explore[S comparable](sys system[S]) outcome {
 func (e *search[S]) add(s S, from uint32) uint32 {
 	h := maphash.Comparable(e.seed, s)
 	i, known := e.index[h]
-	if known || e.bad != intact {
+	if known || e.violation != intact {
 		return i
 	}
 
@@ -151,21 +154,21 @@ func (e *search[S]) add(s S, from uint32) uint32 {
 	e.parent = append(e.parent, from)
 	e.queue = append(e.queue, s)
 	if e.recovered != nil && e.recovered(s) {
-		e.good = append(e.good, i)
+		e.recoveredStates = append(e.recoveredStates, i)
 	} else if e.recovered != nil && e.mustRecover(s) {
-		e.must = append(e.must, i)
+		e.obligedStates = append(e.obligedStates, i)
 	}
 
-	e.bad = e.broken(s)
+	e.violation = e.broken(s)
 	return i
 }
 
-// recovering reports, for each state, whether a recovered state is reachable from it without
+// findRecoverable reports, for each state, whether a recovered state is reachable from it without
 // faults. It walks the edges backward.
-func (e *search[S]) recovering() []bool {
+func (e *search[S]) findRecoverable() []bool {
 	into := make([]uint32, len(e.hashes)+1) // the predecessors of state i are from[into[i]:into[i+1]]
 	for _, w := range e.edges {
-		into[w[1]]++
+		into[w.to]++
 	}
 
 	for i := range e.hashes {
@@ -174,16 +177,16 @@ func (e *search[S]) recovering() []bool {
 
 	from := make([]uint32, len(e.edges))
 	for _, w := range e.edges {
-		into[w[1]]--
-		from[into[w[1]]] = w[0]
+		into[w.to]--
+		from[into[w.to]] = w.from
 	}
 
 	found := make([]bool, len(e.hashes))
-	for _, i := range e.good {
+	for _, i := range e.recoveredStates {
 		found[i] = true
 	}
 
-	for queue := e.good; len(queue) > 0; {
+	for queue := e.recoveredStates; len(queue) > 0; {
 		i := queue[len(queue)-1]
 		queue = queue[:len(queue)-1]
 		for _, f := range from[into[i]:into[i+1]] {
@@ -211,7 +214,7 @@ func (e *search[S]) trace(end uint32) []string {
 		e.next(from, func(st step, to S) {
 			if at == from && maphash.Comparable(e.seed, to) == want {
 				at = to
-				out = append(out, st.in(e.nodes))
+				out = append(out, st.format(e.nodes))
 			}
 		})
 	}

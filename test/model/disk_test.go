@@ -1,6 +1,6 @@
 package model
 
-// diskRules are the guards for entries that the leader has not synced yet. The leader sends such
+// diskRules are the rules for entries that the leader has not synced yet. The leader sends such
 // entries to followers, and Raft already counts them as stored on the leader.
 type diskRules struct {
 	// If AppliesSynced is true, a leader applies an entry and responds to the client only after the
@@ -38,7 +38,7 @@ func (r diskRules) next(s disk, b bounds, do func(step, func(*disk))) {
 	elections(s.trio, func(s *disk) *trio { return &s.trio }, b, do)
 	for d, m := range s.trio {
 		name := uint8(d)
-		if m.elected() {
+		if m.isElected() {
 			do(action("%s becomes leader in term %d", name, m.term), func(s *disk) { s.trio[d].lead(d, d) })
 		}
 		if m.role == leader {
@@ -71,7 +71,7 @@ func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 		do(action("%s replicates to %s", uint8(l), uint8(f)), func(s *disk) {
 			if index := appendEntries(&s.trio[l], &s.trio[f]); index > 0 {
 				s.synced[f] = s.trio[f].log.n // writes are ordered, so earlier entries are synced too
-				r.acknowledged(s, l, f, index)
+				r.handleAck(s, l, f, index)
 			}
 		})
 
@@ -79,15 +79,15 @@ func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 		if has > s.trio[l].acked[f] && s.trio[f].term <= s.trio[l].term && !s.trio[f].excluded {
 			do(action("%s sends %s entry %d, which it already has", uint8(l), uint8(f), has), func(s *disk) {
 				s.trio[f].follow(s.trio[l].term)
-				r.acknowledged(s, l, f, has)
+				r.handleAck(s, l, f, has)
 			})
 		}
 	}
 }
 
-// acknowledged handles a successful append. The append has confirmed that the follower's log
+// handleAck handles a successful append. The append has confirmed that the follower's log
 // matches the leader's log up to the given index.
-func (r diskRules) acknowledged(s *disk, l, f int, index uint8) {
+func (r diskRules) handleAck(s *disk, l, f int, index uint8) {
 	commit := s.trio[l].commit
 	if r.AnnouncesSynced {
 		commit = min(commit, s.synced[l])
@@ -96,7 +96,7 @@ func (r diskRules) acknowledged(s *disk, l, f int, index uint8) {
 		commit = min(commit, index)
 	}
 	s.apply(f, commit)
-	s.trio[l].acknowledged(f, index, allThree)
+	s.trio[l].recordAck(f, index, allThree)
 	r.leaderApplies(s, l)
 }
 

@@ -16,11 +16,11 @@
 // function visits every reachable state.
 //
 // Each rule that Stave adds to Raft, and each rule of bucket replication, is represented by a
-// guard, which is a boolean field in the model's rules. With all guards on, every property must
-// hold. With any one guard off, the tests expect a violation of the property that the guard
+// boolean field, such as diskRules.AppliesSynced. With all rules on, every property must
+// hold. With any one rule off, the tests expect a violation of the property that the rule
 // protects. The shortest counterexamples are in testdata.
 //
 // By default, the tests use small bounds. 'make suite NAME=model' (go test -full) uses larger bounds and takes
-// minutes. docs/internals/model.md describes the limits of the models and where each guard is
+// minutes. docs/internals/model.md describes the limits of the models and where each rule is
 // implemented.
 package model

@@ -1,6 +1,6 @@
 package model
 
-// installRules are the guards of a follower that receives snapshots.
+// installRules are the rules of a follower that receives snapshots.
 type installRules struct {
 	// If SkipsCovered is true, a follower does not install a snapshot whose last entry it has
 	// already applied or stored. It still acknowledges the snapshot.
@@ -11,7 +11,7 @@ type installRules struct {
 	// covers.
 	CutsAtSnapshot bool
 	// ReplacesDeleted applies to an entry that a snapshot installation deleted but that Raft still
-	// has cached. If the guard is true, an append treats such an entry as a conflict rather than as
+	// has cached. If it is true, an append treats such an entry as a conflict rather than as
 	// an error.
 	ReplacesDeleted bool
 	// If ClearsMismatchedLog is true, a follower clears its log on startup if the log does not
@@ -42,7 +42,8 @@ type receiver struct {
 	term           uint8
 	log            terms
 	last, lastTerm uint8 // the last index and term as cached by Raft
-	snapshot, of   uint8 // the last index and term of the snapshot
+	snapshot       uint8 // the last index of the snapshot
+	snapshotTerm   uint8 // the term of that entry
 	applied        uint8
 }
 
@@ -68,7 +69,7 @@ func (r installRules) system(b bounds) system[install] {
 					return lostEntries
 				}
 			}
-			if f := s.follower; f.last > max(f.stored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
+			if f := s.follower; f.last > max(f.lastStored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
 				// The follower could be elected although it lacks committed entries, or could deny
 				// its vote to a candidate that has them.
 				return claimsDeleted
@@ -82,7 +83,7 @@ func (r installRules) system(b bounds) system[install] {
 }
 
 func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
-	m := s.leader.message()
+	m := s.leader.nextMessage()
 	f := s.follower
 	text := "the leader sends the entries after %d up to %d"
 	if m.isSnapshot {
@@ -91,7 +92,7 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 
 	do(action(text, m.prev, m.last), func(s *install) {
 		ok, last := r.receive(&s.follower, m)
-		s.leader.responded(m, ok, last)
+		s.leader.handleResponse(m, ok, last)
 		s.owed = max(s.owed, min(s.leader.match, s.leader.commit))
 	})
 
@@ -110,14 +111,14 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last),
 			func(s *install) {
 				s.follower.snapshot = m.last
-				s.follower.of = m.log[m.last]
+				s.follower.snapshotTerm = m.log[m.last]
 				r.open(s)
 			})
 	}
 	if f.applied > f.snapshot {
 		do(fault("the follower takes a snapshot up to %d and compacts its log", f.applied), func(s *install) {
 			s.follower.snapshot = f.applied
-			s.follower.of = f.log[f.applied]
+			s.follower.snapshotTerm = f.log[f.applied]
 			clear(s.follower.log[:f.applied+1])
 		})
 	}
@@ -155,10 +156,10 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	}
 }
 
-// The message method returns the next message that Raft sends. This normally contains the entries
+// nextMessage returns the next message that Raft sends. This normally contains the entries
 // starting at the follower's nextIndex. If those entries or the preceding entry have been
 // compacted, it contains the snapshot instead.
-func (l sender) message() message {
+func (l sender) nextMessage() message {
 	m := message{term: l.term, prev: l.next - 1, last: l.last, commit: l.commit, log: l.log}
 	if m.prev < l.snapshot {
 		m.isSnapshot = true
@@ -167,7 +168,7 @@ func (l sender) message() message {
 	return m
 }
 
-func (l *sender) responded(m message, ok bool, last uint8) {
+func (l *sender) handleResponse(m message, ok bool, last uint8) {
 	if !ok {
 		l.next = max(min(l.next-1, last+1), 1)
 		return
@@ -194,11 +195,12 @@ func (r installRules) receive(f *receiver, m message) (ok bool, last uint8) {
 }
 
 func (r installRules) install(f *receiver, m message) {
-	if r.SkipsCovered && (f.applied >= m.last || f.log[m.last] == m.log[m.last]) {
+	covered := f.applied >= m.last || f.log[m.last] == m.log[m.last]
+	if r.SkipsCovered && covered {
 		return
 	}
 	f.snapshot = m.last
-	f.of = m.log[m.last]
+	f.snapshotTerm = m.log[m.last]
 	f.applied = m.last
 	f.log = terms{} // Raft keeps its cached last index
 }
@@ -211,7 +213,7 @@ func (r installRules) append(f *receiver, m message) bool {
 		if m.prev == f.last && f.last >= f.snapshot {
 			have = f.lastTerm
 		} else if m.prev == f.snapshot && f.last < f.snapshot {
-			have = f.of
+			have = f.snapshotTerm
 		}
 		if have != m.log[m.prev] {
 			return false
@@ -219,12 +221,17 @@ func (r installRules) append(f *receiver, m message) bool {
 	}
 
 	from := m.prev + 1
-	for ; r.SkipsPresent && from <= min(m.last, f.last) && f.log[from] == m.log[from]; from++ {
+	for r.SkipsPresent && from <= min(m.last, f.last) && f.log[from] == m.log[from] {
+		from++
 	}
 
 	if from <= m.last {
-		if !r.ReplacesDeleted && from <= f.last && f.log[from] == 0 || f.stored() > 0 && from > f.stored()+1 {
-			return false // Raft cannot find an entry that it has cached, or the store rejects a gap
+		cachedButDeleted := from <= f.last && f.log[from] == 0
+		if cachedButDeleted && !r.ReplacesDeleted {
+			return false // Raft cannot find the entry
+		}
+		if f.lastStored() > 0 && from > f.lastStored()+1 {
+			return false // the store rejects a gap
 		}
 		clear(f.log[from:])
 		copy(f.log[from:m.last+1], m.log[from:])
@@ -235,8 +242,8 @@ func (r installRules) append(f *receiver, m message) bool {
 	return true
 }
 
-// stored returns the last index in the log, or 0 if the log is empty.
-func (f *receiver) stored() uint8 {
+// lastStored returns the last index in the log, or 0 if the log is empty.
+func (f *receiver) lastStored() uint8 {
 	i := uint8(maxEntries)
 	for i > 0 && f.log[i] == 0 {
 		i--
@@ -247,8 +254,10 @@ func (f *receiver) stored() uint8 {
 // open starts Raft from the data on disk. Messages in flight to the old instance are lost.
 func (r installRules) open(s *install) {
 	f := &s.follower
-	last := f.stored()
-	if r.ClearsMismatchedLog && (last < f.snapshot || f.log[f.snapshot] != 0 && f.log[f.snapshot] != f.of) {
+	last := f.lastStored()
+	conflicts := f.log[f.snapshot] != 0 && f.log[f.snapshot] != f.snapshotTerm
+	mismatched := last < f.snapshot || conflicts
+	if r.ClearsMismatchedLog && mismatched {
 		f.log = terms{}
 		last = 0
 	}

@@ -96,8 +96,8 @@ func TestExpiry(t *testing.T) {
 	})
 }
 
-// check explores a model with all guards on, and expects every property to hold. It then turns off
-// one guard at a time, and expects a violation of the property listed for that guard. The guards
+// check explores a model with all rules on, and expects every property to hold. It then turns off
+// one rule at a time, and expects a violation of the property listed for that rule. The rules
 // are the fields of R. The counterexamples are compared with golden files. Without the -full flag,
 // only the first of the given bounds is used.
 func check[R any, S comparable](
@@ -105,18 +105,18 @@ func check[R any, S comparable](
 ) {
 	for i, b := range within {
 		if i == 0 || *full {
-			checkHolds(t, fmt.Sprintf("%+v", b), build(allGuards[R](), b))
+			checkHolds(t, fmt.Sprintf("%+v", b), build(allRules[R](), b))
 		}
 	}
-	checkGuards(t, func(rules R, guard string) (system[S], property) { return build(rules, within[0]), want[guard] })
+	checkRules(t, func(rules R, rule string) (system[S], property) { return build(rules, within[0]), want[rule] })
 }
 
-// allGuards returns the rules in which every guard is on.
-func allGuards[R any]() R {
+// allRules returns the rules in which every rule is on.
+func allRules[R any]() R {
 	var all R
-	guards := reflect.ValueOf(&all).Elem()
-	for i := range guards.NumField() {
-		guards.Field(i).SetBool(true)
+	rules := reflect.ValueOf(&all).Elem()
+	for i := range rules.NumField() {
+		rules.Field(i).SetBool(true)
 	}
 	return all
 }
@@ -126,31 +126,31 @@ func checkHolds[S comparable](t *testing.T, name string, sys system[S]) {
 	begin := time.Now()
 	o := explore(sys)
 	elapsed := time.Since(begin).Round(time.Millisecond)
-	t.Logf("all guards on, %s: %d states, depth %d, %s", name, o.states, o.depth, elapsed)
+	t.Logf("all rules on, %s: %d states, depth %d, %s", name, o.states, o.depth, elapsed)
 	if o.broken != intact {
-		t.Errorf("a property is violated with all guards on: %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
+		t.Errorf("a property is violated with all rules on: %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
 	}
 }
 
-// checkGuards turns off one guard at a time. The build function returns the system without that
-// guard, and the property that it must violate.
-func checkGuards[R any, S comparable](t *testing.T, build func(rules R, guard string) (system[S], property)) {
-	all := allGuards[R]()
-	guards := reflect.ValueOf(&all).Elem()
+// checkRules turns off one rule at a time. The build function returns the system without that
+// rule, and the property that it must violate.
+func checkRules[R any, S comparable](t *testing.T, build func(rules R, rule string) (system[S], property)) {
+	all := allRules[R]()
+	rules := reflect.ValueOf(&all).Elem()
 	table, err := os.ReadFile("../../docs/internals/model.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	var found strings.Builder
-	for i := range guards.NumField() {
-		name := guards.Type().Field(i).Name
-		guards.Field(i).SetBool(false)
+	for i := range rules.NumField() {
+		name := rules.Type().Field(i).Name
+		rules.Field(i).SetBool(false)
 		sys, want := build(all, name)
 		o := exploreUntil(sys, want)
-		guards.Field(i).SetBool(true)
+		rules.Field(i).SetBool(true)
 		if o.broken != want || o.broken == intact {
-			t.Errorf("without guard %s: violated property = %q, want %q", name, o.broken, want)
+			t.Errorf("without rule %s: violated property = %q, want %q", name, o.broken, want)
 		}
 
 		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))

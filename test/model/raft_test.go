@@ -77,7 +77,7 @@ const (
 	configuration entry = 1 << 4 // a configuration; the low bits are the set of voting directories
 )
 
-func in(term uint8, content entry) entry { return entry(term)<<5 | content }
+func newEntry(term uint8, content entry) entry { return entry(term)<<5 | content }
 
 // entries is a log. Indexes start at 1.
 type entries struct {
@@ -127,6 +127,9 @@ func (l entries) upToDate(o entries) bool {
 	return l.n >= o.n
 }
 
+// hasBit reports whether a bit set contains i.
+func hasBit[I int | uint8](set uint8, i I) bool { return (set>>i)&1 != 0 }
+
 // member is the Raft state of one directory.
 type member struct {
 	term, vote uint8 // vote is the chosen directory's index plus 1, or 0 if the member has not voted
@@ -166,7 +169,7 @@ func (m *member) lead(directory, node int) {
 
 // store appends an entry to the leader's own log. Raft counts it as stored immediately.
 func (m *member) store(content entry, node int) {
-	m.log.add(in(m.term, content))
+	m.log.add(newEntry(m.term, content))
 	m.acked[node] = m.log.n
 }
 
@@ -182,7 +185,8 @@ func requestVote(c, voter *member, directory, node int) {
 	if voter.term < c.term {
 		voter.follow(c.term)
 	}
-	if (voter.vote == 0 || voter.vote == uint8(directory)+1) && c.log.upToDate(voter.log) {
+	mayVote := voter.vote == 0 || voter.vote == uint8(directory)+1
+	if mayVote && c.log.upToDate(voter.log) {
 		voter.vote = uint8(directory) + 1
 		c.votes |= 1 << node
 	}
@@ -209,15 +213,15 @@ func appendEntries(l, f *member) uint8 {
 	return index
 }
 
-// acknowledged records an acknowledgment and reports whether the commit index advanced. A leader
+// recordAck records an acknowledgment and reports whether the commit index advanced. A leader
 // counts replicas only to commit entries of its own term (Raft paper, section 5.4.2).
-func (m *member) acknowledged(node int, index, voters uint8) bool {
+func (m *member) recordAck(node int, index, voters uint8) bool {
 	m.acked[node] = max(m.acked[node], index)
 	have := uint8(0)
 	for i := m.log.n; i > 0 && have == 0; i-- {
 		n := 0
 		for node, a := range m.acked {
-			if voters>>node&1 == 1 && a >= i {
+			if hasBit(voters, node) && a >= i {
 				n++
 			}
 		}
@@ -258,7 +262,7 @@ func elections[S any](t trio, of func(*S) *trio, b bounds, do func(step, func(*S
 			do(action("%s starts an election in term %d", uint8(d), m.term+1), func(s *S) { of(s)[d].campaign(d, d) })
 		}
 		for to := range t {
-			if m.role == candidate && m.votes>>to&1 == 0 {
+			if m.role == candidate && !hasBit(m.votes, to) {
 				do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *S) {
 					requestVote(&of(s)[d], &of(s)[to], d, to)
 				})
@@ -267,5 +271,5 @@ func elections[S any](t trio, of func(*S) *trio, b bounds, do func(step, func(*S
 	}
 }
 
-// elected reports whether a candidate in a trio has a majority of the votes.
-func (m *member) elected() bool { return m.role == candidate && bits.OnesCount8(m.votes) > 1 }
+// isElected reports whether a candidate in a trio has a majority of the votes.
+func (m *member) isElected() bool { return m.role == candidate && bits.OnesCount8(m.votes) > 1 }

@@ -2,7 +2,7 @@ package model
 
 import "math/bits"
 
-// readRules are the guards of linearizable reads.
+// readRules are the rules of linearizable reads.
 type readRules struct {
 	// If WaitsForOpening is true, a leader does not choose a read index until an entry of its term
 	// is committed.
@@ -31,16 +31,18 @@ type reads struct {
 }
 
 type round struct {
-	phase     uint8
+	phase     roundPhase
 	leader    uint8
 	term      uint8
 	index     uint8
-	must      uint8 // the commit index when the reader joined
+	minIndex  uint8 // the commit index when the reader joined
 	confirmed uint8 // bit set of voters
 }
 
+type roundPhase uint8
+
 const (
-	noRound uint8 = iota
+	noRound roundPhase = iota
 	begun
 	joined  // a reader has joined the round
 	indexed // the round has its index
@@ -61,7 +63,7 @@ func (r readRules) next(s reads, b bounds, do func(step, func(*reads))) {
 	elections(s.trio, func(s *reads) *trio { return &s.trio }, b, do)
 	for d, m := range s.trio {
 		name := uint8(d)
-		if m.elected() {
+		if m.isElected() {
 			do(action("%s becomes leader in term %d", name, m.term), func(s *reads) {
 				s.trio[d].lead(d, d)
 				s.leads[d] = m.term
@@ -87,7 +89,7 @@ func (r readRules) next(s reads, b bounds, do func(step, func(*reads))) {
 func (s *reads) replicate(l, f int) {
 	index := appendEntries(&s.trio[l], &s.trio[f])
 	s.commit[f] = max(s.commit[f], min(s.commit[l], index)) // the append was sent before its response was counted
-	if index > 0 && s.trio[l].acknowledged(f, index, allThree) {
+	if index > 0 && s.trio[l].recordAck(f, index, allThree) {
 		s.commit[l] = max(s.commit[l], s.trio[l].commit)
 		if s.commit[l] > s.committed.n {
 			s.committed = s.trio[l].log.upTo(s.commit[l])
@@ -112,7 +114,7 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 	case begun:
 		do(action("a reader joins; %d entries are committed", s.committed.n), func(s *reads) {
 			s.round.phase = joined
-			s.round.must = s.committed.n
+			s.round.minIndex = s.committed.n
 		})
 	case joined:
 		if !r.WaitsForOpening || m.log.term(index) >= q.term {
@@ -122,17 +124,21 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 			})
 		}
 	case indexed:
-		if bits.OnesCount8(q.confirmed) > 1 && (!r.ChecksItself || m.role == leader && m.term == q.term) {
+		stillLeads := m.role == leader && m.term == q.term
+		passesOwnCheck := stillLeads || !r.ChecksItself
+		if bits.OnesCount8(q.confirmed) > 1 && passesOwnCheck {
 			do(action("the reader gets the state at entry %d", q.index), func(s *reads) {
 				s.round.phase = responded
-				if q.index < q.must {
+				if q.index < q.minIndex {
 					s.broken = staleRead
 				}
 			})
 		}
 	}
 
-	if q.phase == indexed || !r.ConfirmsAfterIndex && (q.phase == begun || q.phase == joined) {
+	beforeIndex := q.phase == begun || q.phase == joined
+	queriesEarly := beforeIndex && !r.ConfirmsAfterIndex
+	if q.phase == indexed || queriesEarly {
 		r.queryVoters(s, do)
 	}
 }
@@ -140,7 +146,7 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 func (r readRules) queryVoters(s reads, do func(step, func(*reads))) {
 	q := s.round
 	for d, m := range s.trio {
-		if q.confirmed>>d&1 == 0 && (m.term == q.term || !r.RequiresExactTerm) {
+		if !hasBit(q.confirmed, d) && (m.term == q.term || !r.RequiresExactTerm) {
 			do(action("%s responds to %s with term %d", uint8(d), q.leader, m.term), func(s *reads) {
 				s.round.confirmed |= 1 << d
 			})

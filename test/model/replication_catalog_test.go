@@ -72,7 +72,9 @@ func (m *replicationModel) setISR(b *bucket, isr serverSet) {
 	if m.KeepsEligible || isr == 0 {
 		b.eligible |= b.isr
 	}
-	b.isr, b.eligible, b.suspect = isr, b.eligible&^isr, b.suspect&^isr
+	b.isr = isr
+	b.eligible &^= isr
+	b.suspect &^= isr
 	if isr.size() >= m.minISR {
 		b.eligible = 0
 		b.suspect = 0
@@ -101,16 +103,18 @@ func (m *replicationModel) settle(s *replication) {
 		b.discardReports(affected)
 	}
 
-	if suspects := b.eligible&e.unclean | (b.eligible|b.suspect)&e.lossy; suspects != 0 {
+	unclean := b.eligible & e.unclean
+	lossy := (b.eligible | b.suspect) & e.lossy
+	if suspects := unclean | lossy; suspects != 0 {
 		need := recoverQuorum
-		if m.AwaitsAllLogs && suspects&e.lossy != 0 {
+		if m.AwaitsAllLogs && lossy != 0 {
 			need = recoverAll
 		}
 		if m.KeepsStricter {
 			need = max(need, b.recovery)
 		}
-		b.eligible = b.eligible &^ suspects
-		b.suspect = b.suspect | suspects
+		b.eligible &^= suspects
+		b.suspect |= suspects
 		b.recovery = need
 	}
 
@@ -236,7 +240,7 @@ func (m *replicationModel) changeISR(s *replication, f uint8, do replicationStep
 	if s.inFlight.has(f) && (b.isr|only(f))&^s.live == 0 {
 		do(action("the catalog adds %s to the ISR", f), func(s *replication) { m.setISR(&s.bucket, b.isr|only(f)) })
 	}
-	if m.FencesProposals && s.serving(l) && (s.servers[l].lead.proposed &^ s.running).has(f) {
+	if m.FencesProposals && s.isServing(l) && (s.servers[l].lead.proposed &^ s.running).has(f) {
 		do(action("%s withdraws its proposal to add %s", l, f), func(*replication) {})
 	}
 	if b.isr.has(f) && s.left.lags > 0 {
@@ -267,7 +271,7 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 	if s.left.adds > 0 && (s.live &^ b.replicas).has(x) {
 		do(fault("a move adds %s", x), func(s *replication) {
 			s.left.adds--
-			s.bucket.replicaList = replicaList{b.replicas | only(x), assignment}
+			s.bucket.replicaList = replicaList{replicas: b.replicas | only(x), assignment: assignment}
 			if m.SuspectsAdded && b.recovery == recoverRestored {
 				s.bucket.suspect |= only(x)
 			}
@@ -278,14 +282,16 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 	if (b.isr | b.eligible | b.suspect).has(x) {
 		checked = m.KeepsMinISR
 	}
-	if s.left.removes > 0 && b.replicas.has(x) && (!checked || ((b.isr|b.eligible)&^only(x)).size() >= m.minISR) {
+	remaining := (b.isr | b.eligible) &^ only(x)
+	allowed := !checked || remaining.size() >= m.minISR
+	if s.left.removes > 0 && b.replicas.has(x) && allowed {
 		do(fault("a move removes %s", x), func(s *replication) {
 			s.left.removes--
 			to := &s.bucket
 			m.setISR(to, b.isr&^only(x))
-			to.replicaList = replicaList{b.replicas &^ only(x), assignment}
-			to.eligible = to.eligible &^ only(x)
-			to.suspect = to.suspect &^ only(x)
+			to.replicaList = replicaList{replicas: b.replicas &^ only(x), assignment: assignment}
+			to.eligible &^= only(x)
+			to.suspect &^= only(x)
 			to.discardReports(only(x))
 		})
 	}
@@ -319,6 +325,7 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 
 	switch {
 	case usesSnapshot && from.replicas == 0:
+		return // no snapshot has been taken
 	case !m.newCluster:
 		do(fault("the snapshot is restored into the same cluster"), func(s *replication) {
 			spend(s)
@@ -336,29 +343,33 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 				s.left.abandons = 0
 			}
 
-			for x := range s.running.all {
-				s.stop(x)
-			}
-
-			suspect := from.replicas
-			for n := from.status.size(); m.CountsEarlierLosses && n < m.minISR; n++ {
-				suspect &^= only((suspect &^ from.status).first())
-			}
-
-			if m.KeepsMissing && from.restored {
-				suspect = from.status
-			}
-
-			s.bucket = bucket{
-				replicaList: from.replicaList, leader: noServer, epoch: s.bucket.epoch,
-				suspect: suspect &^ from.wiped, recovery: recoverRestored,
-			}
-
-			// The servers without a replica may have joined after the snapshot.
-			s.live = 0
-			s.registered = from.replicas
-			s.inFlight = 0
-			s.unsettled = serverEvents{}
+			m.restoreIntoNewCluster(s, from)
 		})
 	}
+}
+
+func (m *replicationModel) restoreIntoNewCluster(s *replication, from bucketSnapshot) {
+	for x := range s.running.all {
+		s.stop(x)
+	}
+
+	suspect := from.replicas
+	for n := from.status.size(); m.CountsEarlierLosses && n < m.minISR; n++ {
+		suspect &^= only((suspect &^ from.status).first())
+	}
+
+	if m.KeepsMissing && from.restored {
+		suspect = from.status
+	}
+
+	s.bucket = bucket{
+		replicaList: from.replicaList, leader: noServer, epoch: s.bucket.epoch,
+		suspect: suspect &^ from.wiped, recovery: recoverRestored,
+	}
+
+	// The servers without a replica may have joined after the snapshot.
+	s.live = 0
+	s.registered = from.replicas
+	s.inFlight = 0
+	s.unsettled = serverEvents{}
 }

@@ -8,8 +8,8 @@ import (
 // This file contains the state, the faults and the properties of the bucket replication model. The
 // rules are those of docs/internals/replication.md.
 
-// replicationRules are the guards of bucket replication. Each comment states the rule that applies
-// if the guard is true.
+// replicationRules are the rules of bucket replication. Each comment states the rule that applies
+// if the field is true.
 type replicationRules struct {
 	// Leaders and followers.
 	SyncsBeforeFetch    bool // a follower syncs its log before it sends its offset
@@ -100,7 +100,10 @@ func (s serverSet) size() uint8      { return uint8(bits.OnesCount8(uint8(s))) }
 func (s serverSet) first() uint8 { return uint8(bits.TrailingZeros8(uint8(s | only(noServer)))) }
 
 func (s serverSet) all(yield func(uint8) bool) {
-	for ; s != 0 && yield(s.first()); s &= s - 1 {
+	for ; s != 0; s &= s - 1 {
+		if !yield(s.first()) {
+			return
+		}
 	}
 }
 
@@ -130,7 +133,7 @@ type replicationSteps func(step, func(*replication))
 func (r replicationRules) system(sc scenario) system[replication] {
 	sc.replicas = cmp.Or(sc.replicas, 3)
 	sc.minISR = cmp.Or(sc.minISR, 2)
-	m := &replicationModel{r, sc}
+	m := &replicationModel{replicationRules: r, scenario: sc}
 	replicas := only(sc.replicas) - 1
 	all := only(sc.replicas+sc.spares) - 1
 	isr := cmp.Or(sc.loaded, replicas)
@@ -146,7 +149,7 @@ func (r replicationRules) system(sc scenario) system[replication] {
 	lead := &start.servers[isr.first()].lead
 	lead.fetched = isr &^ only(isr.first())
 	for x := range sc.loaded.all {
-		start.committed = entries{n: 1, at: [maxEntries]entry{in(1, write)}}
+		start.committed = entries{n: 1, at: [maxEntries]entry{newEntry(1, write)}}
 		start.servers[x].log = start.committed
 		start.servers[x].highWatermark = 1
 		lead.offsets[x] = 1
@@ -154,8 +157,8 @@ func (r replicationRules) system(sc scenario) system[replication] {
 	}
 
 	return system[replication]{
-		nodes: []string{"n1", "n2", "n3", "n4"}, start: start, next: m.next, broken: m.broken,
-		recovered: m.recovered, mustRecover: m.mustRecover, stuck: neverRecovers,
+		nodes: []string{"n1", "n2", "n3", "n4"}, start: start, next: m.next, broken: m.check,
+		recovered: m.isRecovered, mustRecover: m.mustRecover, stuck: neverRecovers,
 	}
 }
 
@@ -283,24 +286,26 @@ func (m *replicationModel) mayLose(s *replication, x, end uint8) bool {
 		return true
 	}
 	for y := range s.bucket.replicas.all {
-		if s.complete(y) && (y != x || end >= s.committed.n) {
+		if s.isComplete(y) && (y != x || end >= s.committed.n) {
 			return true
 		}
 	}
 	return false
 }
 
-func (s *replication) complete(x uint8) bool {
+func (s *replication) isComplete(x uint8) bool {
 	return s.servers[x].log.common(s.committed) == s.committed.n
 }
 
-// serving reports whether a server acts as the leader in the bucket's current epoch.
-func (s *replication) serving(x uint8) bool {
+// isServing reports whether a server acts as the leader in the bucket's current epoch.
+func (s *replication) isServing(x uint8) bool {
 	return x != noServer && s.leads(x) && s.live.has(x) && s.servers[x].view.epoch == s.bucket.epoch
 }
 
-func (m *replicationModel) broken(s replication) property {
-	if l := s.bucket.leader; s.contradicted || s.serving(l) && !s.complete(l) {
+func (m *replicationModel) check(s replication) property {
+	l := s.bucket.leader
+	leaderLacksRows := s.isServing(l) && !s.isComplete(l)
+	if s.contradicted || leaderLacksRows {
 		return lostRow
 	}
 	return intact
@@ -319,17 +324,19 @@ func (m *replicationModel) mustRecover(s replication) bool {
 	if m.newCluster && s.left.restores < m.restores {
 		return lost < m.minISR && s.running.size() == m.replicas+m.spares
 	}
-	if m.nonSyncing != 0 && s.left.crashes < m.crashes || s.left.oldCopies < m.oldCopies {
+	lostUnsynced := m.nonSyncing != 0 && s.left.crashes < m.crashes
+	usedOldCopy := s.left.oldCopies < m.oldCopies
+	if lostUnsynced || usedOldCopy {
 		return lost < m.minISR && down&s.registered == 0 && down != b.replicas
 	}
 	return lost+down.size() < m.minISR && (b.replicas&s.running).size() >= m.minISR
 }
 
-// recovered reports whether the ISR consists of the running replicas, and the leader has committed
+// isRecovered reports whether the ISR consists of the running replicas, and the leader has committed
 // its whole log if MinISR allows that.
-func (m *replicationModel) recovered(s replication) bool {
+func (m *replicationModel) isRecovered(s replication) bool {
 	b := &s.bucket
-	if !s.serving(b.leader) || b.isr != b.replicas&s.running || s.unsettled != (serverEvents{}) {
+	if !s.isServing(b.leader) || b.isr != b.replicas&s.running || s.unsettled != (serverEvents{}) {
 		return false
 	}
 	t := &s.servers[b.leader]

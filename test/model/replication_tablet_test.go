@@ -80,7 +80,7 @@ func (m *replicationModel) refresh(s *replication, x uint8) {
 	case old.isr == 0 || old.epoch != t.view.epoch:
 		t.lead = leadership{start: t.log.n}
 		if m.CommitsOwnEpoch && t.highWatermark < t.log.n {
-			t.log.add(in(t.view.epoch, opening))
+			t.log.add(newEntry(t.view.epoch, opening))
 		}
 	case old.assignment != t.view.assignment && m.ChecksAssignment:
 		t.lead.fetched = 0
@@ -98,7 +98,8 @@ func (m *replicationModel) serve(s *replication, x uint8, do replicationSteps) {
 	if !s.leads(x) {
 		for l := range s.running.all {
 			follows := t.view.leader == l && t.view.epoch == s.servers[l].view.epoch
-			if s.leads(l) && t.view.epoch != 0 && (follows || !m.FencesFetches) {
+			fenced := m.FencesFetches && !follows
+			if s.leads(l) && t.view.epoch != 0 && !fenced {
 				m.fetch(s, x, l, do)
 			}
 		}
@@ -107,7 +108,7 @@ func (m *replicationModel) serve(s *replication, x uint8, do replicationSteps) {
 	if s.left.writes > 0 {
 		do(fault("%s appends a row as record %d", x, t.log.n+1), func(s *replication) {
 			s.left.writes--
-			s.servers[x].log.add(in(t.view.epoch, write))
+			s.servers[x].log.add(newEntry(t.view.epoch, write))
 		})
 	}
 
@@ -129,7 +130,9 @@ func epochEnd(log entries, epoch uint8) uint8 {
 func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps) {
 	own := s.servers[f].log
 	source := s.servers[l].log
-	if last := own.term(own.n); own.n > source.n || m.TruncatesByEpoch && source.term(own.n) != last {
+	last := own.term(own.n)
+	diverges := m.TruncatesByEpoch && source.term(own.n) != last
+	if own.n > source.n || diverges {
 		end := source.n
 		if m.TruncatesByEpoch {
 			end = epochEnd(source, last)
@@ -177,8 +180,9 @@ func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) 
 		end = min(end, t.lead.offsets[f])
 	}
 
-	if end <= t.highWatermark || m.EnforcesMinISR && t.view.isr.size() < m.minISR ||
-		m.CommitsOwnEpoch && t.log.term(end) != t.view.epoch {
+	belowMinISR := m.EnforcesMinISR && t.view.isr.size() < m.minISR
+	earlierEpoch := m.CommitsOwnEpoch && t.log.term(end) != t.view.epoch
+	if end <= t.highWatermark || belowMinISR || earlierEpoch {
 		return
 	}
 
@@ -198,8 +202,10 @@ func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) 
 func (m *replicationModel) propose(s *replication, l uint8, do replicationSteps) {
 	t := &s.servers[l]
 	for f := range (t.lead.fetched & t.view.replicas &^ t.view.isr).all {
-		at := t.lead.offsets[f]
-		if m.AwaitsHighWatermark && at < t.highWatermark || m.AwaitsEpochStart && at < t.lead.start {
+		offset := t.lead.offsets[f]
+		belowHighWatermark := m.AwaitsHighWatermark && offset < t.highWatermark
+		beforeEpochStart := m.AwaitsEpochStart && offset < t.lead.start
+		if belowHighWatermark || beforeEpochStart {
 			continue
 		}
 		do(action("%s proposes to add %s to the ISR", l, f), func(s *replication) {

@@ -64,7 +64,7 @@ var largeScenarios = []scenario{
 	{deployment{replicas: 2, spares: 2, newCluster: true}, budget{writes: 1, restores: 1, adds: 2, removes: 2}},
 }
 
-// failure is a scenario in which a property depends on certain guards.
+// failure is a scenario in which a property depends on certain rules.
 type failure struct {
 	want property
 	deployment
@@ -131,12 +131,12 @@ func TestReplication(t *testing.T) {
 	if *full {
 		scenarios = append(scenarios, largeScenarios...)
 	}
-	all := allGuards[replicationRules]()
+	all := allRules[replicationRules]()
 	for _, sc := range scenarios {
 		checkHolds(t, sc.String(), all.system(sc))
 	}
-	checkGuards(t, func(rules replicationRules, guard string) (system[replication], property) {
-		f := replicationFailures[guard]
+	checkRules(t, func(rules replicationRules, rule string) (system[replication], property) {
+		f := replicationFailures[rule]
 		return f.system(t, rules), f.want
 	})
 }
@@ -157,7 +157,7 @@ func TestPlainISR(t *testing.T) {
 		{"a dead server stays in the ISR", true, failure{neverRecovers, together, budget{stops: 2}}},
 		{"the last ISR member loses its disk", true, failure{neverRecovers, inSync, budget{stops: 3, wipes: 1}}},
 	} {
-		r := allGuards[replicationRules]()
+		r := allRules[replicationRules]()
 		r.EnforcesMinISR = false
 		r.NamesIncarnation = false
 		r.DetectsOldCopy = false
@@ -174,8 +174,9 @@ func TestPlainISR(t *testing.T) {
 		mustRecover := sys.mustRecover
 		sys.mustRecover = func(s replication) bool {
 			l := s.bucket.leader
-			proposes := s.serving(l) && s.servers[l].lead.proposed&s.running != 0
-			return s.left == budget{} && (s.running == s.bucket.replicas || proposes) && mustRecover(s)
+			proposes := s.isServing(l) && s.servers[l].lead.proposed&s.running != 0
+			selected := s.running == s.bucket.replicas || proposes
+			return s.left == budget{} && selected && mustRecover(s)
 		}
 
 		sys.broken = func(s replication) property {
@@ -197,11 +198,11 @@ func TestPlainISR(t *testing.T) {
 }
 
 // system returns the scenario under the given rules. With -full, it first checks that the scenario
-// has no violation with all guards on.
+// has no violation with all rules on.
 func (f failure) system(t *testing.T, rules replicationRules) system[replication] {
 	sc := scenario{f.deployment, f.budget}
 	if *full {
-		checkHolds(t, sc.String(), allGuards[replicationRules]().system(sc))
+		checkHolds(t, sc.String(), allRules[replicationRules]().system(sc))
 	}
 	sys := rules.system(sc)
 	sys.setup = sc.String()

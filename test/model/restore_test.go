@@ -1,6 +1,6 @@
 package model
 
-// restoreRules are the guards of a restore that is replicated as log entries: a begin entry, the
+// restoreRules are the rules of a restore that is replicated as log entries: a begin entry, the
 // parts, and a commit entry.
 type restoreRules struct {
 	// If SwapsInLogOrder is true, every node, including the leader, starts serving the restored
@@ -16,7 +16,7 @@ type restoreRules struct {
 	KeepsStaged bool
 }
 
-// The restore type models two nodes that share one log. There are two restores, each with two
+// restore models two nodes that share one log. There are two restores, each with two
 // parts. Elections are covered by other models. In this model, the next leader has all committed
 // entries and any prefix of the uncommitted ones. The sender of a restore does not notice a leader
 // change and keeps sending.
@@ -56,16 +56,18 @@ func (r restoreRules) system(b bounds) system[restore] {
 
 func (r restoreRules) apply(m *machine, c command) {
 	m.applied++
+	superseded := r.IdentifiesRestore && m.staging != c.restore
 	switch {
 	case c.number == 0:
 		m.staging = c.restore
 		m.staged = content{}
-	case m.staging == 0 || r.IdentifiesRestore && m.staging != c.restore:
+	case m.staging == 0 || superseded:
 		// The command is rejected because another restore has started or this one has finished.
 	case c.number <= parts:
 		m.staged[c.number-1] = c.restore
 	default:
-		if !r.ChecksParts || m.staged[0] != 0 && m.staged[1] != 0 {
+		complete := m.staged[0] != 0 && m.staged[1] != 0
+		if complete || !r.ChecksParts {
 			m.served = m.staged
 		}
 		m.staging = 0
@@ -76,7 +78,7 @@ func (r restoreRules) apply(m *machine, c command) {
 func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 	for i, number := range s.sent {
 		if s.n < b.entries && number < parts+2 {
-			c := command{uint8(i) + 1, number}
+			c := command{restore: uint8(i) + 1, number: number}
 			text := [...]string{"the begin entry", "part 1", "part 2", "the commit"}[number]
 			do(action("%s stores "+text+" of restore %d as entry %d", s.leader, c.restore, s.n+1), func(s *restore) {
 				r.store(s, c)

@@ -1,6 +1,6 @@
 package model
 
-// orderRules are the guards that keep the writes of a ZooKeeper session in order.
+// orderRules are the rules that keep the writes of a ZooKeeper session in order.
 type orderRules struct {
 	// If RequiresNextSequence is true, the state machine executes a session's command only when its
 	// sequence number directly follows the last one used.
@@ -65,8 +65,9 @@ func (r orderRules) next(s order, b bounds, do func(step, func(*order))) {
 		for write := range s.sent[c] {
 			sequence := s.first[c] + write
 			duplicate := s.executed>>sequence&1 != 0
-			if sequence <= s.watermark || duplicate && r.SkipsDuplicates ||
-				!duplicate && r.RequiresNextSequence && sequence != s.last()+1 {
+			skipped := duplicate && r.SkipsDuplicates
+			outOfTurn := !duplicate && r.RequiresNextSequence && sequence != s.last()+1
+			if sequence <= s.watermark || skipped || outOfTurn {
 				continue
 			}
 
@@ -92,7 +93,7 @@ func (s *order) last() uint8 {
 	return last
 }
 
-// expiryRules are the guards for session expiry. They ensure that a ZooKeeper client stops relying
+// expiryRules are the rules for session expiry. They ensure that a ZooKeeper client stops relying
 // on its session before the session expires.
 type expiryRules struct {
 	// If HoldsOutput is true, a node sends nothing to the client once the lease's age reaches
@@ -110,22 +111,24 @@ type expiryRules struct {
 // can be lost, including the notification that the connection is closed. A renewal can take any
 // amount of time.
 type expiry struct {
-	// These fields count the ticks since an event. For the renewed field, the event is the
-	// cluster's last renewal of the session. For the leased field, it is the start of the node's
-	// lease. For the received field, it is the arrival of the last frame at the client.
-	renewed, leased, received uint8
-	// submitted counts the ticks since the in-flight renewal was submitted. It is meaningful only
-	// if the phase field is not idle.
-	submitted, phase uint8
-	gaveUp, expired  bool
+	renewed   uint8 // ticks since the cluster last renewed the session
+	leased    uint8 // ticks since the start of the node's lease
+	received  uint8 // ticks since the last frame arrived at the client
+	submitted uint8 // ticks since the in-flight renewal was submitted; meaningless while idle
+	phase     renewalPhase
+	gaveUp    bool // the client no longer relies on the session
+	expired   bool // the cluster has expired the session
 }
 
+type renewalPhase uint8
+
 const (
-	idle uint8 = iota
+	idle renewalPhase = iota
 	submitted
 	applied
-	slack = 2
 )
+
+const slack = 2
 
 func (r expiryRules) system(b bounds) system[expiry] {
 	return system[expiry]{
@@ -156,7 +159,9 @@ func (r expiryRules) next(s expiry, timeout uint8, do func(step, func(*expiry)))
 		s.gaveUp = s.received > 2*timeout/3 // the extra tick is the delay of the last message
 	})
 
-	if !r.HoldsOutput && s.leased < timeout || s.leased < timeout/3+slack/2 {
+	safeToSend := s.leased < timeout/3+slack/2
+	sendsAnyway := !r.HoldsOutput && s.leased < timeout
+	if safeToSend || sendsAnyway {
 		do(action("the client receives a frame"), func(s *expiry) { s.received = 0 })
 	}
 

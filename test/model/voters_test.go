@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// voterRules are the guards for elections and membership changes.
+// voterRules are the rules for elections and membership changes.
 type voterRules struct {
 	// If RequiresDirectory is true, a message to a member reaches only the directory listed in the
 	// sender's configuration, never another directory of the same node.
@@ -29,7 +29,7 @@ type voterRules struct {
 	WithholdsRemoval bool
 }
 
-// The voters type models membership changes in a cluster of n1, n2 and n3. Node n3 has two
+// voters models membership changes in a cluster of n1, n2 and n3. Node n3 has two
 // directories, one on its old machine and one on its new machine. Removed machines keep running
 // with their last state, and all nodes can reach each other.
 type voters struct {
@@ -60,13 +60,18 @@ func (r voterRules) id(d int) int {
 func (r voterRules) ids(set uint8) uint8 {
 	ids := uint8(0)
 	for d := range directories {
-		ids |= set >> d & 1 << r.id(d)
+		if hasBit(set, d) {
+			ids |= 1 << r.id(d)
+		}
 	}
 	return ids
 }
 
-// voting returns the set of directories in the log's latest configuration.
-func voting(l entries) uint8 {
+// isVoter reports whether the log's latest configuration contains a Raft server ID.
+func (r voterRules) isVoter(l entries, id int) bool { return hasBit(r.ids(votersOf(l)), id) }
+
+// votersOf returns the set of directories in the log's latest configuration.
+func votersOf(l entries) uint8 {
 	for i := l.n; i > 0; i-- {
 		if e := l.at[i-1]; e&configuration != 0 {
 			return uint8(e & 0xf)
@@ -79,7 +84,7 @@ func (r voterRules) system(b bounds) system[voters] {
 	s := voters{delays: b.delays > 0}
 	for d := range 3 {
 		s.dir[d].term = 1
-		s.dir[d].log.add(in(1, configuration|0b0111))
+		s.dir[d].log.add(newEntry(1, configuration|0b0111))
 	}
 
 	s.committed = s.dir[0].log
@@ -113,13 +118,15 @@ func (s voters) canElect(b bounds) bool {
 
 	enough := func(set uint8) bool { return 2*bits.OnesCount8(set&running) > bits.OnesCount8(set) }
 	for d, m := range s.dir {
-		later := m.log.n > s.committed.n
-		if m.term == b.terms || m.log.n == b.entries ||
-			!m.excluded && later && voting(m.log)>>d&1 == 1 && !enough(voting(m.log)) {
+		if m.term == b.terms || m.log.n == b.entries {
+			return false
+		}
+		votesInLater := !m.excluded && m.log.n > s.committed.n && hasBit(votersOf(m.log), d)
+		if votesInLater && !enough(votersOf(m.log)) {
 			return false
 		}
 	}
-	return enough(voting(s.committed))
+	return enough(votersOf(s.committed))
 }
 
 func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
@@ -129,10 +136,11 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 		if m.excluded {
 			continue
 		}
-		if m.role != leader && r.ids(voting(m.log))>>r.id(d)&1 == 1 && m.term < b.terms && m.log.n < b.entries {
+		withinBounds := m.term < b.terms && m.log.n < b.entries
+		if m.role != leader && withinBounds && r.isVoter(m.log, r.id(d)) {
 			do(action("%s starts an election in term %d", name, m.term+1), func(s *voters) { s.dir[d].campaign(d, r.id(d)) })
 		}
-		if s.unsynced>>d&1 == 1 {
+		if hasBit(s.unsynced, d) {
 			do(action("%s syncs entry %d", name, m.log.n), func(s *voters) {
 				s.unsynced &^= 1 << d
 				s.acknowledge(d)
@@ -156,7 +164,7 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 				})
 			}
 			r.replicate(s, d, do)
-			if m.log.n < b.entries && s.unsynced>>d&1 == 0 {
+			if m.log.n < b.entries && !hasBit(s.unsynced, d) {
 				r.propose(s, d, do)
 			}
 		}
@@ -174,11 +182,12 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 // directory that can respond, and passes f the ID of the member that was called.
 func (r voterRules) call(d int, members uint8, f func(to, id int)) {
 	for m := range directories {
-		if members>>m&1 == 0 || r.id(m) == r.id(d) {
+		if !hasBit(members, m) || r.id(m) == r.id(d) {
 			continue
 		}
 		for to := range directories {
-			if to == m || !r.RequiresDirectory && nodeOf[to] == nodeOf[m] {
+			reachedByMistake := !r.RequiresDirectory && nodeOf[to] == nodeOf[m]
+			if to == m || reachedByMistake {
 				f(to, r.id(m))
 			}
 		}
@@ -187,17 +196,17 @@ func (r voterRules) call(d int, members uint8, f func(to, id int)) {
 
 func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	m := s.dir[d]
-	members := voting(m.log)
-	if 2*bits.OnesCount8(m.votes) > bits.OnesCount8(members) && s.unsynced>>d&1 == 0 {
+	members := votersOf(m.log)
+	if 2*bits.OnesCount8(m.votes) > bits.OnesCount8(members) && !hasBit(s.unsynced, d) {
 		do(action("%s becomes leader in term %d", uint8(d), m.term), func(s *voters) {
 			s.dir[d].lead(d, r.id(d))
-			r.stored(s, d)
+			r.afterAppend(s, d)
 		})
 	}
 
 	r.call(d, members, func(to, id int) {
-		known := r.VotesForAnyone || s.dir[to].log.n == 0 || r.ids(voting(s.dir[to].log))>>r.id(d)&1 == 1
-		if m.votes>>id&1 == 0 && known {
+		known := r.VotesForAnyone || s.dir[to].log.n == 0 || r.isVoter(s.dir[to].log, r.id(d))
+		if !hasBit(m.votes, id) && known {
 			do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *voters) {
 				requestVote(&s.dir[d], &s.dir[to], d, id)
 			})
@@ -223,8 +232,9 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	}
 
 	r.call(d, members, func(to, id int) {
-		if next := m.log.common(s.dir[to].log); r.WithholdsRemoval && next < m.log.n && next >= m.commit &&
-			m.log.term(next+1) == m.term && m.log.at[next]&configuration != 0 && m.log.at[next]>>to&1 == 0 {
+		next := m.log.common(s.dir[to].log)
+		ownUncommitted := next < m.log.n && next >= m.commit && m.log.term(next+1) == m.term
+		if r.WithholdsRemoval && ownUncommitted && m.log.at[next].removes(to) {
 			return
 		}
 
@@ -234,10 +244,13 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 			if s.dir[to].log != had {
 				s.unsynced &^= 1 << to // a follower syncs the entries that it stores, and all earlier ones
 			}
-			return response{uint8(d), m.term, uint8(id), index}
+			return response{leader: uint8(d), term: m.term, from: uint8(id), index: index}
 		}
 
-		do(action("%s replicates to %s", uint8(d), uint8(to)), func(s *voters) { r.count(s, send(s)) })
+		do(action("%s replicates to %s", uint8(d), uint8(to)), func(s *voters) {
+			ack := send(s)
+			r.count(s, ack)
+		})
 		if s.delays && s.late.term == 0 {
 			do(action("%s replicates to %s, whose response is delayed", uint8(d), uint8(to)), func(s *voters) {
 				if a := send(s); a.index > 0 {
@@ -248,6 +261,9 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	})
 }
 
+// removes reports whether the entry is a configuration without directory d.
+func (e entry) removes(d int) bool { return e&configuration != 0 && !hasBit(uint8(e), d) }
+
 // propose emits the entries that a leader can append. A write is always possible. A new
 // configuration is possible once both the latest configuration and an entry of the leader's term
 // are committed.
@@ -257,13 +273,13 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 	store := func(st step, content entry) {
 		do(st, func(s *voters) {
 			s.dir[d].store(content, r.id(d))
-			r.stored(s, d)
+			r.afterAppend(s, d)
 		})
 	}
 
 	store(action("%s appends a write as entry %d", name, m.log.n+1), write|entry(d))
-	members := voting(m.log)
-	if m.log.term(m.commit) != m.term || members != voting(m.log.upTo(m.commit)) {
+	members := votersOf(m.log)
+	if m.log.term(m.commit) != m.term || members != votersOf(m.log.upTo(m.commit)) {
 		return
 	}
 
@@ -276,8 +292,9 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 			}
 		}
 
+		keptAsLeader := r.KeepsLeader && to == d
 		switch {
-		case members&bit != 0 && members != bit && (to != d || !r.KeepsLeader):
+		case members&bit != 0 && members != bit && !keptAsLeader:
 			store(action("%s removes %s", name, uint8(to)), configuration|entry(members&^bit))
 		case members&bit == 0 && others == 0:
 			store(action("%s adds %s", name, uint8(to)), configuration|entry(members|bit))
@@ -287,14 +304,14 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 	}
 }
 
-// stored updates the state after a leader has appended an entry to its log.
-func (r voterRules) stored(s *voters, d int) {
+// afterAppend updates the state after a leader has appended an entry to its log.
+func (r voterRules) afterAppend(s *voters, d int) {
 	m := &s.dir[d]
 	if m.log.at[m.log.n-1]&configuration != 0 && !r.SyncsConfigurations {
 		s.unsynced |= 1 << d
 	}
 	for id := range m.acked {
-		if r.ids(voting(m.log))>>id&1 == 0 {
+		if !r.isVoter(m.log, id) {
 			m.acked[id] = 0 // Raft drops the acknowledgments of removed voters
 		}
 	}
@@ -305,14 +322,14 @@ func (r voterRules) stored(s *voters, d int) {
 // the leader.
 func (r voterRules) count(s *voters, a response) {
 	m := &s.dir[a.leader]
-	if m.role == leader && m.term == a.term && r.ids(voting(m.log))>>a.from&1 == 1 {
+	if m.role == leader && m.term == a.term && r.isVoter(m.log, int(a.from)) {
 		r.commit(s, int(a.leader), int(a.from), a.index)
 	}
 }
 
 func (r voterRules) commit(s *voters, d, from int, index uint8) {
 	m := &s.dir[d]
-	if m.acknowledged(from, index, r.ids(voting(m.log))) {
+	if m.recordAck(from, index, r.ids(votersOf(m.log))) {
 		s.acknowledge(d)
 	}
 }
@@ -320,7 +337,12 @@ func (r voterRules) commit(s *voters, d, from int, index uint8) {
 // acknowledge responds to clients once their entries are committed and on the leader's disk.
 func (s *voters) acknowledge(d int) {
 	m := &s.dir[d]
-	log := m.log.upTo(min(m.commit, m.log.n-s.unsynced>>d&1))
+	synced := m.log.n
+	if hasBit(s.unsynced, d) {
+		synced--
+	}
+
+	log := m.log.upTo(min(m.commit, synced))
 	if log.contradicts(s.committed) {
 		s.broken = lostWrite
 		for other, o := range s.dir {
@@ -344,10 +366,10 @@ func (s voters) check() property {
 			continue
 		}
 
-		members := voting(m.log)
+		members := votersOf(m.log)
 		confirm := 0
 		for d, o := range s.dir {
-			if members>>d&1 == 1 && o.term <= m.term {
+			if hasBit(members, d) && o.term <= m.term {
 				confirm++
 			}
 		}
