@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The partial method returns an incomplete layout of the current state. The layout contains only
+// partial returns an incomplete layout of the current state. The layout contains only
 // the named partitions.
 func (w *testCatalog) partial(names ...string) *Layout {
 	w.t.Helper()

@@ -85,7 +85,7 @@ type client struct {
 	t *testing.T
 }
 
-// The want method executes a request and checks the response's error code. If any pointers are
+// want executes a request and checks the response's error code. If any pointers are
 // given, it decodes the response body into them and checks that no bytes remain.
 func (z *client) want(code int32, r zk.Request, pointers ...any) zk.Frame {
 	z.t.Helper()

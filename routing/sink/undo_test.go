@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 )
@@ -62,7 +63,7 @@ func (j *sumJob) set(b routing.TableBucket, key int32, value int) {
 	j.sums[b][key] = value
 }
 
-// The ends method returns the log end offset of every bucket.
+// ends returns the log end offset of every bucket.
 func (j *sumJob) ends() (map[routing.TableBucket]int64, *routing.Layout, error) {
 	l := j.w.Layout()
 	buckets, err := l.TableBuckets()
@@ -131,7 +132,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 	return err
 }
 
-// The beginning method returns the end offsets that the buckets had when the job first started. It
+// beginning returns the end offsets that the buckets had when the job first started. It
 // stores the offsets with a put-if-absent, so that a restarted job reads the original offsets.
 func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]int64) (*Fragment, error) {
 	const key = "producers/sum"
@@ -242,13 +243,6 @@ func (j *sumJob) diff(before map[string]int) string {
 	return cmp.Diff(want, got)
 }
 
-func must(t testing.TB, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // frozenCount returns the same bucket count for all partitions. It simulates a job that only reads
 // the table's count when the job is created.
 type frozenCount struct {
@@ -282,15 +276,17 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 					want = ErrConflictingOffsets
 				}
 
-				must(t, j.start(tt.writers, 0))
+				testkit.NoError(t, j.start(tt.writers, 0))
 				j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
 				j.w.Create("new")
-				must(t, j.write(60), j.save(), j.write(30))
+				testkit.NoError(t, j.write(60))
+				testkit.NoError(t, j.save())
+				testkit.NoError(t, j.write(30))
 				if !wantError(t, j.start(tt.writers, 1000), want) || frozen {
 					return
 				}
 
-				must(t, j.write(50))
+				testkit.NoError(t, j.write(50))
 				if diff := j.diff(nil); diff != "" {
 					t.Errorf("sums (-want +got):\n%s", diff)
 				}
@@ -307,16 +303,17 @@ func TestUndo_NoCheckpoint(t *testing.T) {
 	j.w.Create("old")
 	r := j.w.Route(3, "old")
 	j.set(r.TableBucket(), 3, 1000)
-	must(t, j.start(4, 0))
+	testkit.NoError(t, j.start(4, 0))
 	j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	j.w.Create("new")
-	must(t, j.write(40), j.start(3, 1000))
+	testkit.NoError(t, j.write(40))
+	testkit.NoError(t, j.start(3, 1000))
 	before := map[string]int{"old/3": 1000}
 	if diff := j.diff(before); diff != "" || j.written != 0 {
 		t.Errorf("%d rows written, sums after the restart (-want +got):\n%s", j.written, diff)
 	}
 
-	must(t, j.write(70))
+	testkit.NoError(t, j.write(70))
 	if diff := j.diff(before); diff != "" {
 		t.Errorf("sums (-want +got):\n%s", diff)
 	}
@@ -330,7 +327,10 @@ func TestUndo_SecondFailure(t *testing.T) {
 		j.w.Create("old")
 		j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 		j.w.Create("new")
-		must(t, j.start(2, 0), j.write(20), j.save(), j.write(20))
+		testkit.NoError(t, j.start(2, 0))
+		testkit.NoError(t, j.write(20))
+		testkit.NoError(t, j.save())
+		testkit.NoError(t, j.write(20))
 		err := j.start(2, undone)
 		if err == nil {
 			if undone < 10 {
@@ -340,7 +340,8 @@ func TestUndo_SecondFailure(t *testing.T) {
 		}
 
 		wantError(t, err, errCrashed)
-		must(t, j.start(3, 1000), j.write(30))
+		testkit.NoError(t, j.start(3, 1000))
+		testkit.NoError(t, j.write(30))
 		if diff := j.diff(nil); diff != "" {
 			t.Fatalf("failed after %d undone rows: sums (-want +got):\n%s", undone, diff)
 		}
@@ -369,12 +370,12 @@ func TestUndo_Histories(t *testing.T) {
 			"start 2": start,
 			"write": func(rt *rapid.T) {
 				if running {
-					must(t, j.write(rapid.IntRange(1, 12).Draw(rt, "rows")))
+					testkit.NoError(t, j.write(rapid.IntRange(1, 12).Draw(rt, "rows")))
 				}
 			},
 			"save": func(*rapid.T) {
 				if running {
-					must(t, j.save())
+					testkit.NoError(t, j.save())
 				}
 			},
 		})
@@ -383,7 +384,7 @@ func TestUndo_Histories(t *testing.T) {
 			rt.Fatal(err)
 		}
 
-		must(t, j.write(5))
+		testkit.NoError(t, j.write(5))
 		if diff := j.diff(nil); diff != "" {
 			rt.Fatalf("sums (-want +got):\n%s", diff)
 		}
