@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,12 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -41,15 +37,13 @@ type sim struct {
 	background sync.WaitGroup // all tablet servers, including killed ones
 }
 
+// simNode is one run of a node in virtual time.
 type simNode struct {
-	cancel context.CancelFunc
-	opened chan struct{} // closed once either the node field or the err field is set
-	node   *raftnode.Node
-	srv    *rpc.Server
-	zk     *zookeeper.Server
-	served chan error
-	err    error
-	disk   *Disk
+	disk        *Disk
+	cancelStart context.CancelFunc
+	started     chan struct{} // closed once server and startErr have the results of stave.Start
+	server      *stave.Server
+	startErr    error
 }
 
 func newSim(cfg Config, ids []string, dns *DNS) *sim {
@@ -114,61 +108,38 @@ func (s *sim) start(id string) error {
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	n := &simNode{cancel: cancel, opened: make(chan struct{}), served: make(chan error, 1), disk: NewDisk()}
+	n := &simNode{disk: NewDisk(), cancelStart: cancel, started: make(chan struct{})}
 	s.nodes[id] = n
-	clock := s.clocks[id]
+
+	ctx = seams.With(ctx, seams.Set{
+		Network: s.net.Host(id), LookupHost: s.dns.LookupHost, Clock: s.clocks[id], Faults: n.disk,
+	})
 	go func() {
-		defer close(n.opened)
-		n.err = s.open(ctx, id, n, clock)
+		defer close(n.started)
+		n.server, n.startErr = s.startServer(ctx, id)
 	}()
 	return nil
 }
 
-func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (err error) {
+func (s *sim) startServer(ctx context.Context, id string) (*stave.Server, error) {
 	cert, err := s.cfg.credentials(id)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	n.node, err = raftnode.Open(ctx, raftnode.Config{
-		ID: id, Dir: s.dir(id), RaftAddr: s.cfg.peerIP(id) + raftPort, AdvertiseRaft: s.raftAddr(id),
-		APIAddr: s.apiAddr(id), InitialCluster: s.initial, LookupHost: s.dns.LookupHost,
-		SnapshotThreshold: s.cfg.SnapshotThreshold, SnapshotInterval: s.cfg.SnapshotInterval,
-		Network: s.net.Host(id), TLS: cert, Faults: n.disk, Clock: clock, Logger: s.cfg.logger(id),
+	return stave.Start(ctx, stave.Config{
+		ID:                id,
+		Dir:               s.dir(id),
+		Peers:             s.initial,
+		RaftAddr:          s.cfg.peerIP(id) + raftPort,
+		AdvertiseRaft:     s.raftAddr(id),
+		APIAddr:           s.apiAddr(id),
+		ZooKeeper:         stave.ZooKeeperConfig{Addr: s.zooKeeperAddr(id)},
+		TLS:               cert,
+		SnapshotThreshold: s.cfg.SnapshotThreshold,
+		SnapshotInterval:  s.cfg.SnapshotInterval,
+		Logger:            s.cfg.logger(id),
 	})
-	if err != nil {
-		return err
-	}
-
-	n.srv, err = rpc.New(rpc.Config{Config: server.Config{Node: n.node, SpoolDir: s.cfg.Dir}})
-	if err != nil {
-		return errors.Join(err, n.node.Close())
-	}
-
-	l, err := s.net.Host(id).Listen(s.apiAddr(id))
-	if err != nil {
-		n.served <- nil
-		return err
-	}
-
-	go func() { n.served <- n.srv.Serve(l) }()
-	zk, err := s.net.Host(id).Listen(s.zooKeeperAddr(id))
-	if err != nil {
-		return err
-	}
-
-	cfg := zookeeper.Config{
-		Node: n.node, Limits: n.srv.Limits(), MinTimeout: zookeeper.MinTimeout, MaxTimeout: zookeeper.MaxTimeout,
-		Logger: s.cfg.logger(id), Registerer: prometheus.NewRegistry(),
-	}
-	port := zookeeper.Port{Listener: zk}
-	if cert != nil {
-		port.TLS = cert.Server(tls.RequireAndVerifyClientCert)
-	}
-
-	// The listener fails only when the node is killed.
-	n.zk, err = zookeeper.Start([]zookeeper.Port{port}, cfg, func(error) {})
-	return err
 }
 
 func (s *sim) take(id string) (*simNode, error) {
@@ -182,25 +153,21 @@ func (s *sim) take(id string) (*simNode, error) {
 	return n, nil
 }
 
-// shutdown closes the node. It waits for in-flight requests until ctx is done.
-func (n *simNode) shutdown(ctx context.Context) error {
-	n.cancel()
-	<-n.opened
-	if n.node == nil || n.srv == nil {
+// shutdown closes the node, even if it is still starting or its disk is stalled.
+func (n *simNode) shutdown() error {
+	if err := n.disk.Set(DiskHealthy); err != nil {
+		return err
+	}
+
+	n.cancelStart()
+	<-n.started
+	if n.server == nil {
 		return nil
 	}
-	if n.zk != nil {
-		n.zk.Close()
-	}
-
-	err := n.srv.Close(ctx)
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		err = nil
-	}
-	return errors.Join(err, <-n.served, n.node.Close())
+	return n.server.Close()
 }
 
-func (s *sim) stop(ctx context.Context, id string) error {
+func (s *sim) stop(_ context.Context, id string) error {
 	if s.cfg.isTablet(id) {
 		return s.stopTablet(id)
 	}
@@ -208,9 +175,7 @@ func (s *sim) stop(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	return errors.Join(n.disk.Set(DiskHealthy), n.shutdown(ctx))
+	return n.shutdown()
 }
 
 func (s *sim) kill(id string) error {
@@ -223,19 +188,24 @@ func (s *sim) kill(id string) error {
 		return err
 	}
 
-	// Like a killed process, the node must not send anything while it shuts down.
+	// The node loses its connections and links before it learns of the shutdown. Like a killed
+	// process, it can neither respond to the calls in flight nor transfer its leadership.
 	s.freeze(id, true)
 	s.net.Crash(id)
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	err = n.disk.Set(DiskHealthy)
-	_ = n.shutdown(ctx) // the error of a killed node does not matter
+	_ = n.shutdown() // the error of a killed node does not matter
 	s.freeze(id, false)
-	return err
+	return nil
 }
 
-func (s *sim) pause(id string) error  { s.freeze(id, true); return nil }
-func (s *sim) resume(id string) error { s.freeze(id, false); return nil }
+func (s *sim) pause(id string) error {
+	s.freeze(id, true)
+	return nil
+}
+
+func (s *sim) resume(id string) error {
+	s.freeze(id, false)
+	return nil
+}
 
 func (s *sim) powerLoss(string) error { return s.supports(PowerLoss) }
 
@@ -344,15 +314,23 @@ func (s *sim) status(ctx context.Context, id string) (Status, error) {
 	}
 
 	select {
-	case <-n.opened:
+	case <-n.started:
 	case <-ctx.Done():
 		return Status{}, fmt.Errorf("%s is not open yet", id)
 	}
 
-	if n.err != nil {
-		return Status{}, fmt.Errorf("%s: %w", id, n.err)
+	if n.startErr != nil {
+		return Status{}, fmt.Errorf("%s: %w", id, n.startErr)
 	}
-	return statusOf(ctx, n.node, n.disk)
+
+	node := n.server.Node()
+	if node != nil {
+		return statusOf(ctx, node, n.disk)
+	}
+	if err := n.server.Err(); err != nil {
+		return Status{}, fmt.Errorf("%s: %w", id, err)
+	}
+	return Status{}, fmt.Errorf("%s is not open yet", id)
 }
 
 // statusOf returns the status of a node in this process.
