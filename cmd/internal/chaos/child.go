@@ -15,7 +15,6 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/replica"
-	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
 	"github.com/stavedb/stave/cmd/internal/cli"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
@@ -27,8 +26,6 @@ func RunIfChild() {
 	child, inCluster, err := cluster.NodeSeams()
 	switch {
 	case err != nil:
-	case inCluster && os.Args[1] == testtablet.Subcommand:
-		err = testtablet.Serve(child.Network.Dial, os.Args[2:])
 	case inCluster && os.Args[1] == replica.Subcommand:
 		err = serveReplica(child, os.Args[2])
 	case inCluster:

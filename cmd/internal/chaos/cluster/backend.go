@@ -61,10 +61,13 @@ type Config struct {
 	// Nodes is the number of initial voters. The default is 3. Spares is the number of additional
 	// nodes that can be started and added later.
 	Nodes, Spares int
-	// Tablets is the number of replicating tablet servers, which run on the hosts t0, t1 and so on.
-	// NoSync is their tablet.Config.NoSync.
+	// Tablets is the number of tablet servers, which run on the hosts t0, t1 and so on.
 	Tablets int
-	NoSync  bool
+	// NoSync is their tablet.Config.NoSync.
+	NoSync bool
+	// SharedStorage makes them keep their rows in one directory instead of replicating them. The sim
+	// backend does not support it.
+	SharedStorage bool
 	// NoArchive omits the archive, which saves CPU time but leaves no reference log.
 	NoArchive bool
 	// Dir is the parent of all node directories. It is required.

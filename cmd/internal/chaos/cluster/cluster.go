@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -220,17 +219,6 @@ func (c *Cluster) DialZooKeeper(ctx context.Context, id string) (net.Conn, error
 		return nil, errors.Join(err, conn.Close())
 	}
 	return secure, nil
-}
-
-// ClientProcess returns a command for a client process. If the process uses the network returned by
-// NodeSeams, it is affected by faults between ClientHost and the nodes. The sim backend returns an
-// error that wraps ErrUnsupported.
-func (c *Cluster) ClientProcess(args ...string) (*exec.Cmd, error) {
-	p, ok := c.b.(*proc)
-	if !ok {
-		return nil, fmt.Errorf("client process: %w: the sim backend uses virtual time", ErrUnsupported)
-	}
-	return p.command(ClientHost, args...), nil
 }
 
 // Client creates a client for the given nodes, or for all nodes if no nodes are given. The caller

@@ -32,11 +32,18 @@ func (c Config) isTablet(host string) bool { return slices.Contains(c.TabletIDs(
 
 func (c Config) delayFile() string { return filepath.Join(c.Dir, "delayed-isr-changes") }
 
+func (c Config) sharedDir() string {
+	if !c.SharedStorage {
+		return ""
+	}
+	return filepath.Join(c.Dir, "buckets")
+}
+
 // tablet returns the configuration of a tablet server.
 func (c Config) tablet(b backend, id string) replica.Config {
 	cfg := replica.Config{
 		ID: catalog.ServerID(slices.Index(c.TabletIDs(), id)), Dir: b.dir(id), Addr: b.apiAddr(id), NoSync: c.NoSync,
-		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(),
+		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(), SharedDir: c.sharedDir(),
 	}
 	for i := range c.Nodes {
 		cfg.Endpoints = append(cfg.Endpoints, b.apiAddr(nodeID(i)))
@@ -47,6 +54,12 @@ func (c Config) tablet(b backend, id string) replica.Config {
 // Tablets returns the host names of the tablet servers. Start, Stop, Kill, Pause, PowerLoss and the
 // network faults accept them like node IDs.
 func (c *Cluster) Tablets() []string { return c.cfg.TabletIDs() }
+
+// SharedDir returns the directory that the tablet servers share, or "" if there is none.
+func (c *Cluster) SharedDir() string { return c.cfg.sharedDir() }
+
+// ReplicatesRows reports whether the cluster has tablet servers that replicate their rows.
+func (c *Cluster) ReplicatesRows() bool { return c.cfg.Tablets > 0 && !c.cfg.SharedStorage }
 
 // NoSync reports whether the tablet servers acknowledge rows that they have not synced.
 func (c *Cluster) NoSync() bool { return c.cfg.NoSync }

@@ -39,9 +39,9 @@ type RowCall struct {
 }
 
 // CreateRowTable waits for the tablet servers of a new cluster, and creates RowTable on them. It
-// does nothing if the cluster has no tablet servers.
+// does nothing if the cluster has no replicating tablet servers.
 func CreateRowTable(ctx context.Context, c *cluster.Cluster) error {
-	if len(c.Tablets()) == 0 {
+	if !c.ReplicatesRows() {
 		return nil
 	}
 
@@ -199,8 +199,8 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 
 // appends writes unique rows to one bucket, and sometimes reads the latest rows.
 func (c *caller) appends(ctx context.Context) {
-	if len(c.l.cluster.Tablets()) == 0 {
-		c.l.H.Violation("the workload %s needs a cluster with tablet servers", Appends)
+	if !c.l.cluster.ReplicatesRows() {
+		c.l.H.Violation("the workload %s needs a cluster with replicating tablet servers", Appends)
 		return
 	}
 
@@ -230,7 +230,7 @@ func (c *caller) appends(ctx context.Context) {
 // recoverBuckets delivers the delayed ISR changes of a healed cluster, and waits until every bucket
 // has a full ISR.
 func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
-	if len(c.Tablets()) == 0 {
+	if !c.ReplicatesRows() {
 		return nil
 	}
 
@@ -249,7 +249,7 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 // readAllRows reads every bucket completely. It first appends a row, which shows that the bucket is
 // writable.
 func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
-	if len(c.Tablets()) == 0 {
+	if !c.ReplicatesRows() {
 		return nil
 	}
 

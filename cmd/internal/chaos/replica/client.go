@@ -59,19 +59,40 @@ func (c Client) Started(ctx context.Context, addr string) error {
 // Append appends a row.
 func (c Client) Append(ctx context.Context, r routing.Route, value string) (ack Ack, err error) {
 	response, err := c.post(ctx, r.Addr()+"/append", r.Request().String(), []byte(value))
-	if err == nil {
-		err = json.Unmarshal(response, &ack)
+	if err != nil {
+		return Ack{}, err
 	}
+	err = json.Unmarshal(response, &ack)
 	return ack, err
 }
 
 // Read returns the committed rows, starting at an offset.
 func (c Client) Read(ctx context.Context, r routing.Route, from catalog.LogOffset) (scan Scan, err error) {
 	response, err := c.post(ctx, r.Addr()+"/read", r.Request().String(), strconv.AppendInt(nil, int64(from), 10))
-	if err == nil {
-		err = json.Unmarshal(response, &scan)
+	if err != nil {
+		return Scan{}, err
 	}
+	err = json.Unmarshal(response, &scan)
 	return scan, err
+}
+
+// Put raises the value of a key on shared storage. It is idempotent.
+func (c Client) Put(ctx context.Context, r routing.Route, key int32, value int) error {
+	body, err := json.Marshal(keyValue{Key: key, Value: value})
+	if err != nil {
+		return err
+	}
+	_, err = c.post(ctx, r.Addr()+"/put", r.Request().String(), body)
+	return err
+}
+
+// Get returns the highest value that was put for a key, or 0 if there is none.
+func (c Client) Get(ctx context.Context, r routing.Route, key int32) (int, error) {
+	response, err := c.post(ctx, r.Addr()+"/get", r.Request().String(), strconv.AppendInt(nil, int64(key), 10))
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(string(response))
 }
 
 func (c Client) post(ctx context.Context, target, bucket string, body []byte) ([]byte, error) {

@@ -1,6 +1,6 @@
-// Package replica implements the replicating tablet server of the fault tests, and its client.
-// The same code runs as a process and in virtual time. Package cluster starts the servers and
-// injects their faults.
+// Package replica implements the tablet server of the fault tests, and its client. A server either
+// replicates its own logs, as a process or in virtual time, or is a process that uses shared storage.
+// Package cluster starts the servers and injects their faults.
 package replica
 
 import (
@@ -33,10 +33,14 @@ const TTL = 2 * time.Second
 
 // Config configures a server.
 type Config struct {
-	ID catalog.ServerID
+	ID   catalog.ServerID
+	Addr string
 	// Dir holds all files that a disk failure destroys.
-	Dir, Addr string
-	NoSync    bool
+	Dir    string
+	NoSync bool
+	// SharedDir, if not empty, holds the rows of all servers. The server then replicates nothing, and
+	// serves Client.Put and Client.Get instead of Client.Append and Client.Read.
+	SharedDir string
 	// Endpoints lists the API addresses of the cluster. CertsDir is empty if it does not use TLS.
 	Endpoints []string
 	CertsDir  string
@@ -75,13 +79,20 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	}
 	defer func() { _ = c.Close() }()
 
-	logs := &store{dir: cfg.Dir, peers: NewClient(network.Dial)}
-	defer logs.peers.Close()
+	peers := NewClient(network.Dial)
+	defer peers.Close()
 
-	s, err := tablet.Start(ctx, c, tablet.Config{
-		ID: cfg.ID, Addr: cfg.Addr, Dir: filepath.Join(cfg.Dir, "tablet"), Logs: logs, NoSync: cfg.NoSync,
-		TTL: TTL, MaxLag: TTL, DrainTimeout: TTL, Logger: log,
-	})
+	settings := tablet.Config{ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, MaxLag: TTL, DrainTimeout: TTL, Logger: log}
+	if cfg.SharedDir != "" {
+		h.shared = &sharedStore{dir: cfg.SharedDir, server: cfg.ID, led: map[routing.TableBucket]*sharedBucket{}}
+		settings.Store = h.shared
+	} else {
+		settings.Dir = filepath.Join(cfg.Dir, "tablet")
+		settings.Logs = &store{dir: cfg.Dir, peers: peers}
+		settings.NoSync = cfg.NoSync
+	}
+
+	s, err := tablet.Start(ctx, c, settings)
 	if err != nil {
 		if errors.Is(err, context.Canceled) {
 			return nil
@@ -105,6 +116,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 // handler serves the requests of a Client.
 type handler struct {
 	server atomic.Pointer[tablet.Server] // nil until the server has started
+	shared *sharedStore                  // set before server, if the storage is shared
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -123,10 +135,14 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	}
 
 	body, err := io.ReadAll(r.Body)
-	switch {
-	case err != nil || r.URL.Path == "/started":
+	if err != nil {
 		return nil, err
-	case r.URL.Path == "/fetch":
+	}
+
+	switch r.URL.Path {
+	case "/started":
+		return nil, nil
+	case "/fetch":
 		return s.ServeFetch(r.Context(), body)
 	}
 
@@ -139,21 +155,55 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.URL.Path == "/append" {
+	switch r.URL.Path {
+	case "/append":
 		offset, err := s.Append(r.Context(), req, body)
 		if err != nil {
 			return nil, err
 		}
-		return json.Marshal(Ack{offset, epoch})
+		return json.Marshal(Ack{Offset: offset, Epoch: epoch})
+	case "/read":
+		return h.read(r.Context(), req, epoch, body)
+	case "/put":
+		return nil, h.put(req, epoch, body)
+	case "/get":
+		return h.get(req, epoch, body)
 	}
+	return nil, errors.ErrUnsupported
+}
 
-	scan := Scan{Epoch: epoch}
-	if err := json.Unmarshal(body, &scan.From); err != nil {
+func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byte) error {
+	var row keyValue
+	if err := json.Unmarshal(body, &row); err != nil {
+		return err
+	}
+	return h.shared.put(req.Bucket, epoch, row)
+}
+
+func (h *handler) get(req routing.Request, epoch catalog.LeaderEpoch, body []byte) ([]byte, error) {
+	var key int32
+	if err := json.Unmarshal(body, &key); err != nil {
 		return nil, err
 	}
 
-	scan.Next, err = s.Read(r.Context(), req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
-		scan.Rows = append(scan.Rows, Row{offset, string(data)})
+	value, err := h.shared.get(req.Bucket, epoch, key)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(value)
+}
+
+func (h *handler) read(
+	ctx context.Context, req routing.Request, epoch catalog.LeaderEpoch, body []byte,
+) ([]byte, error) {
+	scan := Scan{Epoch: epoch}
+	err := json.Unmarshal(body, &scan.From)
+	if err != nil {
+		return nil, err
+	}
+
+	scan.Next, err = h.server.Load().Read(ctx, req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
+		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
 		return true
 	})
 	if err != nil {

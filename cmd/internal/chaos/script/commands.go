@@ -16,14 +16,14 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
 	"github.com/stavedb/stave/cmd/internal/cli"
 )
 
 // clusterCommands returns the commands that create a cluster, use it and check its history.
 func (x *run) clusterCommands() map[string]command {
 	return map[string]command{
-		"cluster": action("N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [tls|plain] [power] [tablets=N] [nosync]",
+		"cluster": action(
+			"N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [tls|plain] [power] [tablets=N] [nosync|shared]",
 			x.cluster).in(beforeCluster),
 		"stave": x.cli("SUBCOMMAND ARGS...", nil, func(args []string) ([]string, []string, error) {
 			return x.c.Endpoints(), args, nil
@@ -67,6 +67,8 @@ func (x *run) cluster(args []string) (step, error) {
 			cfg.Tablets = int(n)
 		case a == "nosync":
 			cfg.NoSync = true
+		case a == "shared":
+			cfg.SharedStorage = true
 		case key == "snapshot" && nerr == nil:
 			cfg.SnapshotThreshold = n
 		case key == "interval":
@@ -76,12 +78,19 @@ func (x *run) cluster(args []string) (step, error) {
 			}
 		default:
 			return nil, fmt.Errorf("option %q: want spares=N (at most 7), snapshot=N, interval=DURATION, tls, plain, "+
-				"power, tablets=N (3 to 7) or nosync", a)
+				"power, tablets=N (3 to 7), nosync or shared", a)
 		}
+	}
+
+	if cfg.SharedStorage && cfg.Tablets == 0 {
+		return nil, errors.New("option shared requires tablets=N")
 	}
 
 	x.cfg = &cfg
 	return func() error {
+		if x.Kind == cluster.Sim && cfg.SharedStorage {
+			return fmt.Errorf("shared: %w: the file locks need separate processes", cluster.ErrUnsupported)
+		}
 		if x.Kind == cluster.Netns && slices.Contains(args, "plain") {
 			return fmt.Errorf("plain: %w: the netns backend always uses TLS", cluster.ErrUnsupported)
 		}
@@ -96,7 +105,6 @@ func (x *run) open() (err error) {
 	}
 
 	x.h = history.New(x.c.StartTime())
-	x.tablets = testtablet.New(x.c)
 	x.load = history.NewLoad(x.c, x.h, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
 	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do

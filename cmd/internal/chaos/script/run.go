@@ -19,7 +19,6 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
 )
 
 // Runner runs scripts on one backend.
@@ -60,7 +59,6 @@ type run struct {
 	lastLeader    string
 	stopObserving func()
 	report        *history.Report
-	tablets       *testtablet.Servers
 	unsupported   error // the reason why the backend could not perform a command
 }
 
@@ -126,9 +124,6 @@ func (x *run) finish() {
 	if x.stopObserving != nil { // otherwise, the cluster did not start
 		converged = history.Converge(context.WithoutCancel(x.ctx), x.c, x.h)
 		x.stopObserving()
-	}
-	if err := x.tablets.Close(); err != nil {
-		x.h.Violation("%v", err)
 	}
 	x.report = history.Check(x.c, x.h)
 	if x.stopObserving != nil {
