@@ -60,9 +60,12 @@ func explain(name string, ops []porcupine.Operation) Anomaly {
 	cause := ""
 	ordered := map[int]bool{}
 	for _, i := range longest {
-		op, before := ops[i], state
+		op := ops[i]
 		ordered[i] = true
-		if _, state = model.Step(state, op.Input, op.Output); state != before {
+
+		before := state
+		_, state = model.Step(state, op.Input, op.Output)
+		if state != before {
 			cause = fmt.Sprintf(" after [%s] by caller %d", model.DescribeOperation(op.Input, op.Output), op.ClientId)
 		}
 	}

@@ -67,25 +67,31 @@ func (h *History) clients() []clientCalls {
 // outages yields the periods between a client's successful calls. Each period excludes any initial
 // time during which the client had no call in flight.
 func (calls clientCalls) outages(yield func(Interval) bool) {
-	pending, end := Never, calls[len(calls)-1].Return // pending is the earliest start time among the calls visited so far
+	pending := Never // the earliest start time among the calls visited so far
+	end := calls[len(calls)-1].Return
 	for _, op := range slices.Backward(calls) {
 		if op.Outcome == Acked {
-			if pending < end && !yield(Interval{max(op.Return, pending), end}) {
-				return
+			if pending < end {
+				if !yield(Interval{From: max(op.Return, pending), To: end}) {
+					return
+				}
 			}
 			end = op.Return
 		}
 		pending = min(pending, op.Call)
 	}
-	yield(Interval{pending, end})
+	yield(Interval{From: pending, To: end})
 }
 
 // recovery returns how long the client took, from the given time, to start and successfully
 // complete a new call.
 func (calls clientCalls) recovery(at time.Duration) time.Duration {
 	i, _ := slices.BinarySearchFunc(calls, at, func(op *Op, at time.Duration) int { return cmp.Compare(op.Return, at) })
-	if i == len(calls) || i == 0 && calls[0].Call > at+time.Second {
-		return Unmeasured // the workload has stopped, or starts much later
+	if i == len(calls) {
+		return Unmeasured // the workload has stopped
+	}
+	if i == 0 && calls[0].Call > at+time.Second {
+		return Unmeasured // the workload starts much later
 	}
 
 	for _, op := range calls[i:] {
@@ -102,13 +108,13 @@ func (calls clientCalls) recovery(at time.Duration) time.Duration {
 
 // withMajority returns the periods during which the clients could reach a majority, in order.
 func (h *History) withMajority() []Interval {
-	out := []Interval{{0, Never}}
+	out := []Interval{{From: 0, To: Never}}
 	for _, e := range h.Events {
 		switch last := &out[len(out)-1]; {
 		case e.NoMajority && last.To == Never:
 			last.To = e.At
 		case !e.NoMajority && last.To != Never:
-			out = append(out, Interval{e.At, Never})
+			out = append(out, Interval{From: e.At, To: Never})
 		}
 	}
 	return out
@@ -121,11 +127,13 @@ func (h *History) faults() (out []Fault) {
 	open := false
 	for _, e := range h.Events {
 		fault := !slices.Contains(repairs, e.Kind)
-		if !open && fault {
-			out = append(out, Fault{Interval: Interval{From: e.At}})
-		} else if !open {
-			continue
+		if !open && !fault {
+			continue // there was nothing to repair
 		}
+		if !open {
+			out = append(out, Fault{Interval: Interval{From: e.At}})
+		}
+
 		last := &out[len(out)-1]
 		last.To = e.At
 		open = e.Faulty
@@ -140,10 +148,29 @@ func (h *History) faults() (out []Fault) {
 	return out
 }
 
+// longestOutage returns the longest part of any client's outage that is within one of the served periods.
+func longestOutage(clients []clientCalls, served []Interval) Interval {
+	var longest Interval
+	for _, calls := range clients {
+		for outage := range calls.outages {
+			if outage.Length() <= longest.Length() {
+				continue
+			}
+			for _, s := range served {
+				overlap := Interval{From: max(outage.From, s.From), To: min(outage.To, s.To)}
+				if overlap.Length() > longest.Length() {
+					longest = overlap
+				}
+			}
+		}
+	}
+	return longest
+}
+
 // availability measures the longest outage and the recovery times.
 func (j *checker) availability() {
 	clients := j.h.clients()
-	served := j.h.withMajority()
+	j.Outage = longestOutage(clients, j.h.withMajority())
 	j.Faults = j.h.faults()
 	for i := range j.Faults {
 		f := &j.Faults[i]
@@ -152,19 +179,6 @@ func (j *checker) availability() {
 		for _, calls := range clients {
 			f.Recovery = max(f.Recovery, calls.recovery(f.From))
 			f.HealRecovery = max(f.HealRecovery, calls.recovery(f.To))
-		}
-	}
-
-	for _, calls := range clients {
-		for outage := range calls.outages {
-			if outage.Length() <= j.Outage.Length() {
-				continue
-			}
-			for _, s := range served {
-				if both := (Interval{max(outage.From, s.From), min(outage.To, s.To)}); both.Length() > j.Outage.Length() {
-					j.Outage = both
-				}
-			}
 		}
 	}
 

@@ -27,9 +27,16 @@ type checker struct {
 	r *Replay // nil if there is no reference log
 	// found contains the problems that the current checker has found.
 	found []string
-	seqs  map[[2]uint64]uint64 // maps each (client, sequence) pair to the first revision with that pair
+	// firstRevisions maps each write to the first revision at which the log contains it.
+	firstRevisions map[writeID]uint64
 	// values maps the unique value of each znode write to the revision that executed the write.
 	values map[string]uint64
+}
+
+// writeID identifies a write across its retries.
+type writeID struct {
+	client   catalog.ClientID
+	sequence uint64
 }
 
 // maxProblems is the maximum number of problems that each checker reports.
@@ -60,7 +67,8 @@ func (j *checker) verdictOn(items int, name, format string, args ...any) {
 // Check shuts down the cluster and runs all checkers on a history. The load must have stopped.
 func Check(c *cluster.Cluster, h *History) *Report {
 	err := c.Finish()
-	h.Events, h.Virtual = c.Events(), c.Kind() == cluster.Sim
+	h.Events = c.Events()
+	h.Virtual = c.Kind() == cluster.Sim
 	if c.Archived() {
 		logs, readErr := cluster.ReadLog(c.LogDir(cluster.ArchiveHost))
 		h.Log = logs[:min(uint64(len(logs)), c.Applied())]
@@ -140,7 +148,9 @@ func (j *checker) clients() {
 }
 
 func (h *History) newChecker(faults map[string]int) *checker {
-	return &checker{Report: h.newReport(faults), h: h, seqs: map[[2]uint64]uint64{}, values: map[string]uint64{}}
+	return &checker{
+		Report: h.newReport(faults), h: h, firstRevisions: map[writeID]uint64{}, values: map[string]uint64{},
+	}
 }
 
 // replay executes the reference log, and compares all responses and reads with the results of the
@@ -152,7 +162,8 @@ func (j *checker) replay() {
 		j.found = nil
 		j.Skip("reference-log", err.Error())
 		return
-	} else if err != nil {
+	}
+	if err != nil {
 		j.problem("%v", err)
 		j.verdict("reference-log", "the archive has the whole log")
 		return
@@ -162,11 +173,10 @@ func (j *checker) replay() {
 	j.Repeats = j.r.Repeats
 	j.Events = j.r.Events
 	for i := range j.r.Entries {
-		if e := &j.r.Entries[i]; e.Client != 0 {
-			key := [2]uint64{uint64(e.Client), e.Sequence}
-			if j.seqs[key] == 0 {
-				j.seqs[key] = uint64(i)
-			}
+		e := &j.r.Entries[i]
+		id := writeID{client: e.Client, sequence: e.Sequence}
+		if e.Client != 0 && j.firstRevisions[id] == 0 {
+			j.firstRevisions[id] = uint64(i)
 		}
 	}
 
@@ -187,7 +197,7 @@ func (j *checker) executed(op *Op) uint64 {
 	if value := registerValue(op.Command); value != "" {
 		return j.values[value]
 	}
-	at := j.seqs[[2]uint64{uint64(op.Client), op.Sequence}]
+	at := j.firstRevisions[writeID{client: op.Client, sequence: op.Sequence}]
 	if _, canceled := j.r.Entries[at].Command.(catalog.CancelWrite); canceled {
 		return 0
 	}
@@ -203,7 +213,7 @@ func (j *checker) readChecks() []stateCheck {
 		if op.Read == nil {
 			continue
 		}
-		out = append(out, stateCheck{op.Revision, func(s *state.State) {
+		out = append(out, stateCheck{at: op.Revision, do: func(s *state.State) {
 			if want := expectedRead(s, op); want != *op.Read {
 				j.problem("caller %d read %s at revision %d: got %+v, want %+v from the log", op.Caller,
 					cmp.Or(op.Object, op.Read.Value), op.Revision, *op.Read, want)
@@ -211,7 +221,7 @@ func (j *checker) readChecks() []stateCheck {
 		}})
 	}
 
-	slices.SortStableFunc(out, func(a, b stateCheck) int { return int(int64(a.at) - int64(b.at)) })
+	slices.SortStableFunc(out, func(a, b stateCheck) int { return cmp.Compare(a.at, b.at) })
 	return out
 }
 
@@ -254,12 +264,16 @@ func bankSum(s *state.State) uint64 {
 	return 0
 }
 
-// The calls method compares every response with the result of replaying the call's log entry.
+// calls compares every response with the result of replaying the call's log entry.
 func (j *checker) calls() {
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if op.Outcome != Acked || op.Command == nil || op.Result.Revision == 0 || registerValue(op.Command) != "" {
+		isLoggedWrite := op.Outcome == Acked && op.Command != nil && op.Result.Revision != 0
+		if !isLoggedWrite {
 			continue
+		}
+		if registerValue(op.Command) != "" {
+			continue // see checkZnodeWrites
 		}
 		if uint64(op.Result.Revision) >= uint64(len(j.r.Entries)) {
 			j.problem("acknowledged command lost: caller %d got a response to %s at revision %d, but the log ends at %d",
@@ -301,7 +315,12 @@ func (j *checker) outcomes() {
 			continue
 		}
 		op := byValue[c.Key+" "+string(c.Value)]
-		if op != nil && (op.Outcome == Failed || op.Client != e.Client || op.Sequence != e.Sequence) {
+		if op == nil {
+			continue
+		}
+
+		sameID := op.Client == e.Client && op.Sequence == e.Sequence
+		if op.Outcome == Failed || !sameID {
 			j.problem("revision %d (term %d) has a write by client %d, sequence %d, "+
 				"but the call of caller %d from %s to %s (client %d, sequence %d) returned: %v",
 				e.Revision, e.Term, e.Client, e.Sequence, op.Caller, op.Call, op.Return, op.Client, op.Sequence, op.Err)
@@ -321,16 +340,31 @@ func sameCommand(a, b catalog.Command) bool {
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
-// realTime checks that if one call returns before another starts, the later call does not have an
-// earlier revision.
-func (j *checker) realTime() {
-	type edge struct {
-		at  time.Duration
-		op  *Op
-		rev catalog.Revision
-		end bool
-	}
+// edge is the start or the return of a call that has a revision.
+type edge struct {
+	time     time.Duration
+	op       *Op
+	revision catalog.Revision
+	isReturn bool
+}
 
+// compareEdges orders edges by time. On a tie, a start precedes a return, so that the calls count as
+// concurrent.
+func compareEdges(a, b edge) int {
+	switch {
+	case a.time != b.time:
+		return cmp.Compare(a.time, b.time)
+	case a.isReturn == b.isReturn:
+		return 0
+	case b.isReturn:
+		return -1
+	default:
+		return 1
+	}
+}
+
+// sortedEdges returns the edges of all calls that took effect. A call with an unknown outcome never returns.
+func (j *checker) sortedEdges() []edge {
 	var edges []edge
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
@@ -345,38 +379,39 @@ func (j *checker) realTime() {
 			continue
 		}
 
-		edges = append(edges, edge{op.Call, op, rev, false})
+		edges = append(edges, edge{time: op.Call, op: op, revision: rev})
 		if op.Outcome == Acked {
-			edges = append(edges, edge{op.Return, op, rev, true})
+			edges = append(edges, edge{time: op.Return, op: op, revision: rev, isReturn: true})
 		}
 	}
 
-	slices.SortStableFunc(edges, func(a, b edge) int {
-		if a.at != b.at {
-			return int(int64(a.at) - int64(b.at))
-		}
-		if a.end == b.end {
-			return 0
-		} else if b.end { // on a tie, sort a start before a return, so that the calls count as concurrent
-			return -1
-		}
-		return 1
-	})
+	slices.SortStableFunc(edges, compareEdges)
+	return edges
+}
 
-	floor := catalog.Revision(0)
-	var by *Op
-	for _, e := range edges {
-		switch {
-		case e.end && e.rev > floor:
-			floor = e.rev
-			by = e.op
-		case !e.end && (e.rev < floor || e.rev == floor && e.op.Command != nil):
-			what := "read"
-			if e.op.Command != nil {
-				what = e.op.Command.Kind().String()
+// realTime checks that if one call returns before another starts, the later call does not have an
+// earlier revision.
+func (j *checker) realTime() {
+	var highest edge // the return with the highest revision so far
+	for _, e := range j.sortedEdges() {
+		if e.isReturn {
+			if e.revision > highest.revision {
+				highest = e
 			}
+			continue
+		}
+
+		// A read can see the same revision again, but a write needs a new one.
+		what := "read"
+		minRevision := highest.revision
+		if e.op.Command != nil {
+			what = e.op.Command.Kind().String()
+			minRevision++
+		}
+
+		if e.revision < minRevision {
 			j.problem("caller %d started a %s at %s and got revision %d, but caller %d had already received revision %d at %s",
-				e.op.Caller, what, seconds(e.at), e.rev, by.Caller, floor, seconds(by.Return))
+				e.op.Caller, what, seconds(e.time), e.revision, highest.op.Caller, highest.revision, seconds(highest.time))
 		}
 	}
 }
@@ -384,23 +419,29 @@ func (j *checker) realTime() {
 // allocations checks that the log does not contain more allocations than the callers requested. This
 // shows that failed calls had no effect and that retried calls executed once.
 func (j *checker) allocations() {
-	made := 0
+	requested := 0
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if _, ok := op.Command.(catalog.AllocateIDs); ok && (op.Outcome == Acked ||
-			op.Outcome == Unknown && j.executed(op) != 0) {
-			made++
+		if _, ok := op.Command.(catalog.AllocateIDs); !ok {
+			continue
+		}
+
+		lostResponse := op.Outcome == Unknown && j.executed(op) != 0
+		if op.Outcome == Acked || lostResponse {
+			requested++
 		}
 	}
 
+	logged := 0
 	for i := range j.r.Entries {
-		if _, ok := j.r.Entries[i].Command.(catalog.AllocateIDs); ok && !j.r.Entries[i].Repeat {
-			made--
+		e := &j.r.Entries[i]
+		if _, ok := e.Command.(catalog.AllocateIDs); ok && !e.Repeat {
+			logged++
 		}
 	}
 
-	if made < 0 {
-		j.problem("the log has %d allocations that no caller accounts for", -made)
+	if logged > requested {
+		j.problem("the log has %d allocations that no caller accounts for", logged-requested)
 	}
 }
 
@@ -410,19 +451,18 @@ func (j *checker) ids() {
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		c, ok := op.Command.(catalog.AllocateIDs)
-		if !ok || op.Outcome != Acked {
+		if !ok || op.Outcome != Acked || !op.Result.Changed {
 			continue
 		}
 		if given[c.Counter] == nil {
 			given[c.Counter] = map[uint64]bool{}
 		}
-		if op.Result.Changed {
-			for k := range c.Count {
-				if given[c.Counter][op.Result.FirstID+k] {
-					j.problem("ID %d of counter %s was allocated twice", op.Result.FirstID+k, c.Counter)
-				}
-				given[c.Counter][op.Result.FirstID+k] = true
+		for k := range c.Count {
+			id := op.Result.FirstID + k
+			if given[c.Counter][id] {
+				j.problem("ID %d of counter %s was allocated twice", id, c.Counter)
 			}
+			given[c.Counter][id] = true
 		}
 	}
 }

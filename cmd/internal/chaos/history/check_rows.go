@@ -31,7 +31,7 @@ func (j *checker) rows() {
 	for _, bucket := range slices.Sorted(maps.Keys(buckets)) {
 		calls := buckets[bucket]
 		slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
-		b := bucketChecker{j, bucket, calls, map[string]*Op{}}
+		b := bucketChecker{checker: j, id: bucket, calls: calls, writes: map[string]*Op{}}
 		for _, op := range calls {
 			if op.Rows.Append != nil {
 				b.writes[op.Rows.Append.Value] = op
@@ -78,12 +78,22 @@ func (b bucketChecker) lost() {
 		found[row.Value] = true
 	}
 
-	acked := slices.DeleteFunc(slices.Clone(b.calls), func(op *Op) bool {
-		return op.Rows.Append == nil || op.Outcome != Acked || op.Return >= last.Call
-	})
-	lost := slices.DeleteFunc(slices.Clone(acked), func(op *Op) bool { return found[op.Rows.Append.Value] })
+	acked := 0
+	var lost []*Op
+	for _, op := range b.calls {
+		ackedBeforeRead := op.Rows.Append != nil && op.Outcome == Acked && op.Return < last.Call
+		if !ackedBeforeRead {
+			continue
+		}
+
+		acked++
+		if !found[op.Rows.Append.Value] {
+			lost = append(lost, op)
+		}
+	}
+
 	if len(lost) > 0 {
-		b.problem("bucket %d lost %d of %d acknowledged rows; the first was %+v at %s", b.id, len(lost), len(acked),
+		b.problem("bucket %d lost %d of %d acknowledged rows; the first was %+v at %s", b.id, len(lost), acked,
 			*lost[0].Rows.Append, seconds(lost[0].Return))
 	}
 }
@@ -96,9 +106,13 @@ func (b bucketChecker) merge() (log []replica.Row) {
 	for _, op := range b.calls {
 		for _, row := range observed(op) {
 			value, taken := values[row.Offset]
+			if taken && value == row.Value {
+				continue // an earlier call observed the same row
+			}
+
 			offset, twice := offsets[row.Value]
-			switch write := b.writes[row.Value]; {
-			case taken && value == row.Value:
+			write := b.writes[row.Value]
+			switch {
 			case taken:
 				b.problem("offset %d of bucket %d changed from row %s to row %s at %s", row.Offset, b.id, value, row.Value,
 					seconds(op.Return))
@@ -160,7 +174,12 @@ func (b bucketChecker) scans(log []replica.Row) {
 			continue
 		}
 
-		earlier := sort.Search(i, func(k int) bool { return b.calls[k].Return >= op.Call || epochs[k+1] > op.Rows.Epoch })
+		// The read must reflect the calls up to the first one that overlaps it or saw a later leader.
+		earlier := sort.Search(i, func(k int) bool {
+			overlaps := b.calls[k].Return >= op.Call
+			sawLaterLeader := epochs[k+1] > op.Rows.Epoch
+			return overlaps || sawLaterLeader
+		})
 		next := max(scan.From, scan.Next, ends[earlier])
 		if want := log[index(scan.From):index(next)]; !slices.Equal(scan.Rows, want) {
 			b.problem("a read of bucket %d at %s returned %d rows for offsets %d to %d, which differ from the %d rows "+

@@ -69,7 +69,9 @@ func (h *History) Write(w io.Writer) (err error) {
 		}
 	}
 
-	put(line{Header: &fileHeader{fileVersion, h.started, h.MaxOutage, h.Virtual, len(h.Restores)}})
+	put(line{Header: &fileHeader{
+		Version: fileVersion, Started: h.started, MaxOutage: h.MaxOutage, Virtual: h.Virtual, Restores: len(h.Restores),
+	}})
 	for i := range h.Events {
 		put(line{Event: &h.Events[i]})
 	}
@@ -99,7 +101,7 @@ func (h *History) Write(w io.Writer) (err error) {
 	}
 
 	for _, l := range h.Log {
-		put(line{Entry: &fileEntry{l.Index, l.Term, l.Type, l.Data}})
+		put(line{Entry: &fileEntry{Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data}})
 	}
 
 	put(line{Lines: lines})
@@ -118,28 +120,42 @@ func Read(r io.Reader) (*History, error) {
 	}
 
 	h := New(time.Time{})
-	for dec, n := json.NewDecoder(r), 1; ; n++ {
-		var l line
-		err := dec.Decode(&l)
-		switch {
-		case errors.Is(err, io.EOF):
-			err = errors.New("the history is truncated")
-		case err != nil:
-		case (n == 1) != (l.Header != nil):
-			err = errors.New("a history has one header, in its first line")
-		case l.Lines == n-1 && n > 1:
+	dec := json.NewDecoder(r)
+	for n := 1; ; n++ {
+		l, err := readLine(dec, n == 1)
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %w", n, err)
+		}
+
+		isLast := n > 1 && l.Lines == n-1
+		if isLast {
 			if _, err := dec.Token(); !errors.Is(err, io.EOF) {
 				return nil, errors.Join(fmt.Errorf("line %d: the file must end after the count of lines", n), err)
 			}
 			return h, nil
-		default:
-			err = h.addLine(&l)
 		}
 
-		if err != nil {
+		if err := h.addLine(l); err != nil {
 			return nil, fmt.Errorf("line %d: %w", n, err)
 		}
 	}
+}
+
+func readLine(dec *json.Decoder, isFirst bool) (*line, error) {
+	var l line
+	err := dec.Decode(&l)
+	if errors.Is(err, io.EOF) {
+		return nil, errors.New("the history is truncated")
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	isHeader := l.Header != nil
+	if isHeader != isFirst {
+		return nil, errors.New("a history has one header, in its first line")
+	}
+	return &l, nil
 }
 
 func (h *History) addLine(l *line) error {

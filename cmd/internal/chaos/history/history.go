@@ -128,8 +128,7 @@ type History struct {
 	Errors []string
 	// Resent counts the requests that were deliberately sent again.
 	Resent int
-	// The direct field counts the calls made by direct readers, which query each node without a
-	// client.
+	// direct counts the calls made by direct readers, which query each node without a client.
 	direct int
 	// effects counts the notable situations that callers encountered, by name.
 	effects map[string]int
@@ -230,9 +229,11 @@ func (h *History) Objects(n int) []string {
 func (h *History) readingAt(kind string) int {
 	n := 0
 	for _, e := range h.Events {
-		if e.Kind == kind && slices.ContainsFunc(h.Ops, func(op Op) bool {
-			return op.Command == nil && op.Rows == nil && op.Call < e.At && e.At < op.Return
-		}) {
+		isReadInFlight := func(op Op) bool {
+			isRead := op.Command == nil && op.Rows == nil
+			return isRead && op.Call < e.At && e.At < op.Return
+		}
+		if e.Kind == kind && slices.ContainsFunc(h.Ops, isReadInFlight) {
 			n++
 		}
 	}

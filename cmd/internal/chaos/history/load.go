@@ -35,10 +35,8 @@ type Load struct {
 	Pause time.Duration
 	Seed  uint64
 
-	// The cluster field is nil if the load runs against a remote cluster. In that case, the scope
-	// field is the name of the scratch database. For a local cluster, scope is empty.
-	cluster *cluster.Cluster
-	scope   string
+	cluster *cluster.Cluster // nil if the cluster is remote
+	scope   string           // the name of the scratch database in a remote cluster, and otherwise empty
 
 	mu      sync.Mutex
 	callers int
@@ -103,8 +101,10 @@ var steadyKinds = []string{"kv", "layout", "ids", "partitions", "bank"}
 // KindNames lists the workload names.
 var KindNames = slices.Concat(slices.Sorted(maps.Keys(kinds)), slices.Sorted(maps.Keys(znodeKinds)))
 
-// Run runs n callers of the given workload until ctx is done, and waits for them to return. Up to 8
-// callers share one client.
+// callersPerClient is the maximum number of callers that share a client.
+const callersPerClient = 8
+
+// Run runs n callers of the given workload until ctx is done, and waits for them to return.
 func (l *Load) Run(ctx context.Context, kind string, n int) error {
 	l.H.mu.Lock()
 	if !slices.Contains(l.H.Workloads, kind) {
@@ -127,13 +127,16 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 	}
 
 	var wg sync.WaitGroup
-	for i := 0; i < n; i += 8 {
-		first := l.addCallers(min(8, n-i))
+	for i := 0; i < n; i += callersPerClient {
+		callers := min(callersPerClient, n-i)
+		first := l.addCallers(callers)
+		clientIndex := first / callersPerClient
 		// Every third client is configured with a single endpoint, so that some clients initially
 		// depend on one node.
 		var nodes []string
-		if ids := l.C.Nodes(); first/8%3 == 2 {
-			nodes = []string{ids[first/24%len(ids)]}
+		if clientIndex%3 == 2 {
+			ids := l.C.Nodes()
+			nodes = []string{ids[clientIndex/3%len(ids)]}
 		}
 
 		cl, err := l.C.Client(nodes, client.WithName("load-"+kind), client.WithTimeout(l.Timeout))
@@ -149,7 +152,7 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 			group.Go(func() { c.readEverywhere(ctx) })
 		}
 
-		for k := range min(8, n-i) {
+		for k := range callers {
 			c := &caller{l: l, id: first + k, c: cl, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
 			if slices.Contains(steadyKinds, kind) {
 				c.group = first + 1
@@ -182,7 +185,9 @@ func (l *Load) Observe(every time.Duration) (stop func()) {
 	observer.Go(func() {
 		for ; ctx.Err() == nil; cluster.Sleep(ctx, every) {
 			for id, st := range l.C.Statuses(ctx) {
-				l.H.sample(Sample{l.H.now(), id, st.Role == "leader", st.Revision, st.Hash, st.Term})
+				l.H.sample(Sample{
+					At: l.H.now(), Node: id, Leader: st.Role == "leader", Revision: st.Revision, Hash: st.Hash, Term: st.Term,
+				})
 			}
 		}
 	})
@@ -193,7 +198,7 @@ func (l *Load) Observe(every time.Duration) (stop func()) {
 	}
 }
 
-// The once method runs a workload's setup commands unless another caller has already run them. It
+// once runs a workload's setup commands unless another caller has already run them. It
 // retries each command until the command is acknowledged.
 func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
 	select {
@@ -247,13 +252,16 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 	res, err := c.c.Do(ctx, cmd)
 	op.Return = c.l.H.now()
 	var rejection *catalog.Error
-	var call *client.CallError
+	hasCode := errors.As(err, &rejection)
+	call, callFailed := errors.AsType[*client.CallError](err)
+	rejected := hasCode && !callFailed
+
 	switch {
-	case err == nil, errors.As(err, &rejection) && !errors.As(err, &call):
+	case err == nil, rejected:
 		op.Result = res
 	case errors.Is(err, catalog.ErrOutcomeUnknown):
 		op.Outcome = Unknown
-		if errors.As(err, &call) {
+		if callFailed {
 			op.Client = call.Client
 			op.Sequence = call.Sequence
 		}

@@ -62,10 +62,9 @@ var objectModel = porcupine.Model{
 
 // write applies a write to the model, and reports whether the model allows the observed output.
 func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
-	conflict := func(e catalog.Opt[uint64]) bool { return e.Set && e.V != s.Version }
 	switch c := cmd.(type) {
 	case catalog.PutKV:
-		if conflict(c.ExpectedVersion) {
+		if c.ExpectedVersion.Set && c.ExpectedVersion.V != s.Version {
 			return o.code == catalog.ErrVersionConflict, s
 		}
 		s = Seen{Version: s.Version + 1, Value: string(c.Value)}
@@ -81,8 +80,11 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 		if c.ExpectedEpoch.Set && uint64(c.ExpectedEpoch.V) != s.Version {
 			return o.code == catalog.ErrVersionConflict, s
 		}
-		made := s == Seen{} // a new table has one bucket
-		if n := strconv.Itoa(int(c.Buckets)); n != s.Value && !(made && n == "1") {
+		current := s.Value
+		if s == (Seen{}) {
+			current = "1" // a new table has one bucket
+		}
+		if n := strconv.Itoa(int(c.Buckets)); n != current {
 			s = Seen{Version: s.Version + 1, Value: n}
 		}
 		return o.code == catalog.Done && o.version == s.Version && o.count == c.Buckets, s
@@ -116,12 +118,12 @@ func (j *checker) bounds() (after, before []int64) {
 	return after, before
 }
 
-// objects checks each object with Porcupine.
+// operationsByObject converts the calls to Porcupine's input.
 //
 // A call with an unknown outcome took effect if it appears in the reference log. Its revision then
 // determines the time window in which it took effect. Without the log, such a call may take effect
 // at any time after it starts, or never.
-func (j *checker) objects() {
+func (j *checker) operationsByObject() map[string][]porcupine.Operation {
 	byObject := map[string][]porcupine.Operation{}
 	var after, before []int64
 	if j.r != nil {
@@ -130,11 +132,14 @@ func (j *checker) objects() {
 
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if op.Object == "" || op.Outcome == Failed || op.Read == nil && op.Command == nil {
+		readsOrWrites := op.Read != nil || op.Command != nil
+		if op.Object == "" || op.Outcome == Failed || !readsOrWrites {
 			continue
 		}
 
-		res, call, back := op.Result, int64(op.Call), latest(op.Outcome, op.Return)
+		res := op.Result
+		call := int64(op.Call)
+		back := latest(op.Outcome, op.Return)
 		if op.Outcome == Unknown && j.r != nil {
 			at := j.executed(op)
 			if at == 0 || j.r.Entries[at].Result.Rejection.Code != catalog.Done {
@@ -161,13 +166,21 @@ func (j *checker) objects() {
 		})
 	}
 
+	return byObject
+}
+
+// objects checks each object with Porcupine.
+func (j *checker) objects() {
+	byObject := j.operationsByObject()
 	timeouts := 0
 	for _, name := range slices.Sorted(maps.Keys(byObject)) {
 		if timeouts == maxTimeouts {
 			j.problem("%d objects were not checked after %d timeouts", len(byObject)-j.Objects, timeouts)
 			break
 		}
-		if j.linearizable(name, append(byObject[name], j.restores(name)...)) == porcupine.Unknown {
+		ops := slices.Concat(byObject[name], j.restores(name))
+		result := j.linearizable(name, ops)
+		if result == porcupine.Unknown {
 			timeouts++
 		}
 		j.Objects++

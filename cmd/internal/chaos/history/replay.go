@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/raft"
 
@@ -56,9 +57,8 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 	r := &Replay{Entries: make([]Entry, 0, len(logs)+1)}
 	r.Entries = append(r.Entries, Entry{})
 	var decoder fsm.Decoder
-	executed := map[[2]uint64]bool{}
-	state := state.New()
-	tx := state.Begin()
+	executed := map[writeID]bool{}
+	tx := state.New().Begin()
 	for i, l := range logs {
 		if l.Index != uint64(i)+1 {
 			return nil, fmt.Errorf("log has a gap: entry %d follows entry %d", l.Index, i)
@@ -75,7 +75,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 		var work int64
 		for _, s := range list {
 			if work >= fsm.MaxEntryWork {
-				break
+				break // the nodes do not execute the rest of the entry either
 			}
 
 			for len(readChecks) > 0 && readChecks[0].at <= tx.View().Revision() {
@@ -92,7 +92,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 			e := Entry{
 				Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd,
 			}
-			key := [2]uint64{uint64(env.Client), env.Sequence}
+			key := writeID{client: env.Client, sequence: env.Sequence}
 			e.Repeat = env.Client != 0 && executed[key]
 			if e.Repeat {
 				r.Repeats++
@@ -100,7 +100,8 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 
 			executed[key] = true
 			r.execute(&e, tx, env, cmd)
-			e.Hash, work = tx.View().Hash(), work+tx.Work()
+			e.Hash = tx.View().Hash()
+			work += tx.Work()
 			r.Entries = append(r.Entries, e)
 		}
 
@@ -128,8 +129,9 @@ func (r *Replay) problem(format string, args ...any) {
 	}
 }
 
+// execute applies a command, and checks it against rules that are written independently of the state machine.
 func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalog.Command) {
-	dead := r.leases(tx.View(), env, cmd)
+	leased := leasedServers(tx.View(), env, cmd)
 	expirable := expirableClients(tx.View(), env, cmd)
 	fenced := staleChanges(tx.View(), cmd)
 	var event *catalog.Event
@@ -148,7 +150,7 @@ func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalo
 		}
 	}
 
-	for _, id := range dead {
+	for _, id := range leased {
 		if v, ok := tx.View().Server(id); ok && !v.Live {
 			r.problem("revision %d expired tablet server %d while its lease was still valid", e.Revision, id)
 		}
@@ -183,12 +185,12 @@ func (r *Replay) liveISRs(s *state.State) {
 
 func prefixed(o catalog.Object) bool {
 	kv, ok := o.(*catalog.KeyValue)
-	return ok && kv != nil && len(kv.Key) >= len(watchPrefix) && kv.Key[:len(watchPrefix)] == watchPrefix
+	return ok && kv != nil && strings.HasPrefix(kv.Key, watchPrefix)
 }
 
-// leases returns the servers that an ExpireServers command must not expire, because their leases
+// leasedServers returns the servers that an ExpireServers command must not expire, because their leases
 // are still valid according to the entry's lease clock.
-func (r *Replay) leases(s *state.State, env state.Envelope, cmd catalog.Command) []catalog.ServerID {
+func leasedServers(s *state.State, env state.Envelope, cmd catalog.Command) []catalog.ServerID {
 	x, ok := cmd.(state.ExpireServers)
 	if !ok {
 		return nil
@@ -236,13 +238,13 @@ func staleChanges(s *state.State, cmd catalog.Command) []int {
 
 // sameResult compares the result fields that callers can rely on.
 func sameResult(a, b catalog.Result) bool {
-	return a.Rejection.Code == b.Rejection.Code && a.BucketCount == b.BucketCount && a.LayoutEpoch == b.LayoutEpoch &&
-		a.Version == b.Version &&
-		slices.Equal(a.Partitions, b.Partitions) && a.Table == b.Table && a.FirstID == b.FirstID &&
-		a.Client == b.Client && a.ServerIncarnation == b.ServerIncarnation && a.Deleted == b.Deleted &&
-		a.LedBuckets == b.LedBuckets &&
-		a.Moves == b.Moves &&
-		a.Rejection.Existing == b.Rejection.Existing &&
-		slices.Equal(a.Buckets, b.Buckets) &&
+	sameRejection := a.Rejection.Code == b.Rejection.Code && a.Rejection.Existing == b.Rejection.Existing &&
 		a.Rejection.Current == b.Rejection.Current
+	sameLayout := a.Table == b.Table && a.BucketCount == b.BucketCount && a.LayoutEpoch == b.LayoutEpoch &&
+		slices.Equal(a.Partitions, b.Partitions)
+	samePlacement := a.ServerIncarnation == b.ServerIncarnation && a.LedBuckets == b.LedBuckets && a.Moves == b.Moves &&
+		slices.Equal(a.Buckets, b.Buckets)
+	sameKeys := a.Version == b.Version && a.Deleted == b.Deleted
+	sameIDs := a.FirstID == b.FirstID && a.Client == b.Client
+	return sameRejection && sameLayout && samePlacement && sameKeys && sameIDs
 }

@@ -199,7 +199,8 @@ func (r *Report) RequireProperties(names ...string) error {
 	}
 	var errs []error
 	for _, name := range names {
-		checker, seen := name, true
+		checker := name
+		seen := true
 		switch name {
 		case "converged":
 			checker = "convergence"
@@ -211,7 +212,9 @@ func (r *Report) RequireProperties(names ...string) error {
 				checker = "clients"
 			}
 		case "leases":
-			checker, seen = "clients", ran("locks", "servers", "isr") && r.Acked > 0 || r.Counts["znode-locked"] > 0
+			checker = "clients"
+			heldLeases := ran("locks", "servers", "isr") && r.Acked > 0
+			seen = heldLeases || r.Counts["znode-locked"] > 0
 		case "session-order":
 			checker = "clients"
 			seen = r.Counts["znode-ordered"] > 0

@@ -47,7 +47,8 @@ func RunScratch(ctx context.Context, c *cluster.Remote, h *History, database str
 		err = fmt.Errorf("put key %s: %w", l.key("started"), err)
 	} else {
 		var all sync.WaitGroup
-		defer l.Observe(200 * time.Millisecond)()
+		stopObserving := l.Observe(200 * time.Millisecond)
+		defer stopObserving()
 		for kind, n := range scratchCallers {
 			all.Go(func() {
 				if err := l.Run(ctx, kind, n); err != nil {
@@ -69,8 +70,14 @@ func (l *Load) deleteScope(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	rows, _, err := cl.KeyValues(ctx, l.key(""))
-	for i := 0; i < len(rows) && err == nil; i++ {
-		_, err = cl.Do(ctx, catalog.DeleteKV{Key: rows[i].Key, IfExists: true})
+	if err != nil {
+		return err
 	}
-	return err
+
+	for _, row := range rows {
+		if _, err := cl.Do(ctx, catalog.DeleteKV{Key: row.Key, IfExists: true}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -26,7 +26,7 @@ const watchPrefix = "r/"
 
 // keyOf returns the key for the next call. Callers that share a client share the key.
 func (c *caller) keyOf(of string) string {
-	return fmt.Sprintf("%s%d/%d", of, c.id/8, c.seq*8/opsPerObject)
+	return fmt.Sprintf("%s%d/%d", of, c.id/callersPerClient, c.seq*callersPerClient/opsPerObject)
 }
 
 // kv writes, deletes and reads a sequence of keys.
@@ -235,7 +235,10 @@ func (c *caller) readPartitions(path string) {
 	})
 }
 
-const accounts, deposit = 6, 100
+const (
+	accounts = 6
+	deposit  = 100 // the initial balance of each account
+)
 
 func account(i int) string { return fmt.Sprintf("bank/%d", i) }
 
@@ -267,7 +270,8 @@ func (c *caller) bank(ctx context.Context) {
 			continue
 		}
 
-		from, to := rows[c.r.IntN(accounts)], rows[c.r.IntN(accounts)]
+		from := rows[c.r.IntN(accounts)]
+		to := rows[c.r.IntN(accounts)]
 		have, _ := strconv.Atoi(string(from.Value)) // as above
 		other, _ := strconv.Atoi(string(to.Value))  // as above
 		if from == to || have == 0 {

@@ -108,11 +108,13 @@ func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range l.writes[name] {
-		if w.revision < at && w.token > token || w.revision > at && w.token < token {
+		followsNewerToken := w.revision < at && w.token > token
+		precedesOlderToken := w.revision > at && w.token < token
+		if followsNewerToken || precedesOlderToken {
 			l.h.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
 				name, at, token,
 				w.revision, w.token)
 		}
 	}
-	l.writes[name] = append(l.writes[name], lockedWrite{at, token})
+	l.writes[name] = append(l.writes[name], lockedWrite{revision: at, token: token})
 }

@@ -76,8 +76,9 @@ func AwaitISR(ctx context.Context, c *cluster.Cluster, size int, within time.Dur
 		}
 
 		for i, b := range t.Placement.Buckets() {
-			if b.Leader == catalog.NoServer || len(b.ISR) != size || len(b.Replicas) != RowReplicas ||
-				slices.ContainsFunc(b.ISR, func(id catalog.ServerID) bool { return !started[id] }) {
+			isMoving := len(b.Replicas) != RowReplicas
+			hasOldMember := slices.ContainsFunc(b.ISR, func(id catalog.ServerID) bool { return !started[id] })
+			if b.Leader == catalog.NoServer || len(b.ISR) != size || isMoving || hasOldMember {
 				return fmt.Errorf("bucket %d is %+v, want a leader and %d started servers in the ISR; started: %v", i, b,
 					size, started)
 			}
@@ -116,9 +117,14 @@ func pollTablets(
 	started := make([]bool, len(c.Tablets()))
 	return cluster.Until(ctx, within, func(ctx context.Context) string {
 		for i, id := range c.Tablets() {
+			if started[i] || c.IsDown(id) {
+				continue
+			}
+
 			call, cancel := context.WithTimeout(ctx, time.Second)
-			started[i] = started[i] || !c.IsDown(id) && servers.Started(call, c.APIAddr(id)) == nil
+			err := servers.Started(call, c.APIAddr(id))
 			cancel()
+			started[i] = err == nil
 		}
 		if err := check(ctx, cl, started); err != nil {
 			cluster.Sleep(ctx, 200*time.Millisecond) // frequent polls would dominate a simulation
@@ -143,7 +149,9 @@ func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *His
 		return nil, err
 	}
 
-	r := &rowClient{h, id, router, replica.NewClient(c.Dial), map[int32][]routing.Value{}}
+	r := &rowClient{
+		h: h, caller: id, router: router, servers: replica.NewClient(c.Dial), keys: map[int32][]routing.Value{},
+	}
 	for k := int32(0); len(r.keys) < RowBuckets; k++ {
 		key := []routing.Value{routing.Int(k)}
 		route, err := router.Route(ctx, key)
@@ -186,6 +194,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	op.Return = r.h.now()
 	switch {
 	case op.Err == nil:
+		op.Outcome = Acked
 	case call.Append != nil && errors.Is(op.Err, catalog.ErrOutcomeUnknown):
 		op.Outcome = Unknown
 	default:
@@ -197,6 +206,13 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	return op.Err
 }
 
+func (r *rowClient) appendAndReadAll(bucket int32, value string) error {
+	if err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &replica.Row{Value: value}}); err != nil {
+		return err
+	}
+	return r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &replica.Scan{}})
+}
+
 // appends writes unique rows to one bucket, and sometimes reads the latest rows.
 func (c *caller) appends(ctx context.Context) {
 	if !c.l.cluster.ReplicatesRows() {
@@ -205,10 +221,11 @@ func (c *caller) appends(ctx context.Context) {
 	}
 
 	var r *rowClient
-	for err := errors.ErrUnsupported; err != nil; r, err = openRows(ctx, c.l.cluster, c.c, c.l.H, c.id) {
+	for r == nil {
 		if !c.next(ctx) {
 			return
 		}
+		r, _ = openRows(ctx, c.l.cluster, c.c, c.l.H, c.id) // fails while the cluster is unavailable
 	}
 	defer r.close()
 
@@ -216,12 +233,14 @@ func (c *caller) appends(ctx context.Context) {
 	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
 		if c.r.IntN(4) > 0 {
 			row := &replica.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
-			if r.do(c.l.Timeout, RowCall{Bucket: bucket, Append: row}) == nil {
+			if err := r.do(c.l.Timeout, RowCall{Bucket: bucket, Append: row}); err == nil {
 				end = row.Offset
 			}
-		} else if scan := (&replica.Scan{From: max(0, end-10)}); r.do(c.l.Timeout,
-			RowCall{Bucket: bucket, Scan: scan}) == nil {
-			end = scan.Next
+		} else {
+			scan := &replica.Scan{From: max(0, end-10)}
+			if err := r.do(c.l.Timeout, RowCall{Bucket: bucket, Scan: scan}); err == nil {
+				end = scan.Next
+			}
 		}
 		cluster.Sleep(ctx, time.Duration(c.r.Float64()*float64(2*c.l.Pause))) // the callers must not run in step
 	}
@@ -237,10 +256,11 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 	err := pollTablets(ctx, c, isrTimeout, func(ctx context.Context, _ *client.Client, _ []bool) error {
 		return c.DeliverISRChanges(ctx)
 	})
-	if err == nil {
-		err = AwaitISR(ctx, c, RowReplicas, isrTimeout)
-	}
 	if err != nil {
+		return fmt.Errorf("the buckets did not recover: %w", err)
+	}
+
+	if err := AwaitISR(ctx, c, RowReplicas, isrTimeout); err != nil {
 		return fmt.Errorf("the buckets did not recover: %w", err)
 	}
 	return nil
@@ -264,11 +284,7 @@ func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
 
 		for ; bucket < RowBuckets; bucket++ {
 			attempt++
-			err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &replica.Row{Value: fmt.Sprint("last.", attempt)}})
-			if err == nil {
-				err = r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &replica.Scan{}})
-			}
-			if err != nil {
+			if err := r.appendAndReadAll(bucket, fmt.Sprint("last.", attempt)); err != nil {
 				return fmt.Errorf("write and read bucket %d: %w", bucket, err)
 			}
 		}

@@ -90,10 +90,13 @@ func (c *caller) isr(ctx context.Context) {
 	}
 
 	inc, ok := c.register(ctx, id, 10*time.Minute)
+	if !ok {
+		return
+	}
+
 	path := fmt.Sprintf("isr.t%d", c.id)
-	if !ok || !c.once(ctx, path, newTable(path, 4), catalog.CreatePartitions{
-		Table: path, Specs: []catalog.PartitionSpec{dt(0)},
-	}) {
+	partition := catalog.CreatePartitions{Table: path, Specs: []catalog.PartitionSpec{dt(0)}}
+	if !c.once(ctx, path, newTable(path, 4), partition) {
 		return
 	}
 
@@ -147,33 +150,45 @@ func (c *caller) echo(ctx context.Context) {
 	}
 
 	for seq := uint64(1); c.next(ctx); seq++ {
-		cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
-		req := &pb.AllocateIDsRequest{
-			Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count,
-		}
-		op := Op{Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown}
-		sent := 0
-		for try := 0; try < 20 && (op.Outcome != Acked || sent < 3); try++ {
-			results := c.sendTwice(stubs, req)
-			sent += 2
-			for _, r := range results {
-				if op.Outcome != Acked {
-					op.Outcome, op.Result, op.Return = Acked, r, c.l.H.now()
-				} else if !sameResult(op.Result, r) || op.Result.Revision != r.Revision {
-					c.l.H.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
-				}
-			}
-			if len(results) == 0 {
-				cluster.Sleep(ctx, 100*time.Millisecond)
-			}
-		}
-
-		c.l.H.resent(sent - 1)
-		if op.Outcome != Acked {
-			op.Return = c.l.H.now()
-		}
-		c.l.H.Add(op)
+		c.echoWrite(ctx, stubs, me, seq)
 	}
+}
+
+// echoWrite sends one write until it has been acknowledged and sent at least three times, and records it.
+func (c *caller) echoWrite(ctx context.Context, stubs []pb.KVClient, me, seq uint64) {
+	cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
+	req := &pb.AllocateIDsRequest{
+		Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count,
+	}
+	op := Op{
+		Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown,
+	}
+	sent := 0
+	for range 20 {
+		if op.Outcome == Acked && sent >= 3 {
+			break
+		}
+		results := c.sendTwice(stubs, req)
+		sent += 2
+		for _, r := range results {
+			if op.Outcome != Acked {
+				op.Outcome = Acked
+				op.Result = r
+				op.Return = c.l.H.now()
+			} else if !sameResult(op.Result, r) || op.Result.Revision != r.Revision {
+				c.l.H.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
+			}
+		}
+		if len(results) == 0 {
+			cluster.Sleep(ctx, 100*time.Millisecond)
+		}
+	}
+
+	c.l.H.resent(sent - 1)
+	if op.Outcome != Acked {
+		op.Return = c.l.H.now()
+	}
+	c.l.H.Add(op)
 }
 
 // sendTwice sends a request to two nodes concurrently and returns the successful responses.

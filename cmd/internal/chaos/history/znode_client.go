@@ -56,7 +56,9 @@ type ZnodeLoad struct {
 func (l *ZnodeLoad) Run(ctx context.Context, kind string, caller int, pause time.Duration) {
 	r := rand.New(rand.NewPCG(l.Seed, uint64(1000+caller)))
 	for ctx.Err() == nil {
-		z := &znodeClient{l: l, id: caller, r: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout}}
+		z := &znodeClient{
+			l: l, id: caller, r: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout},
+		}
 		z.onEvent = func(e zk.Event) { z.violation("received event %+v, but no matching watch is set", e) }
 		znodeKinds[kind].run(z, ctx)
 		z.do(zk.CloseSession())
@@ -76,14 +78,13 @@ type znodeClient struct {
 	onEvent func(zk.Event)
 
 	session zk.Session
-	// conn is nil while the client is disconnected. The abandoned field is a previous connection
-	// that the client no longer uses. The node may still be executing requests from that
-	// connection.
-	conn, abandoned *zk.Conn
-	// The connections field counts the connections made so far, and the values field counts the
-	// unique values generated. The xid field counts the responses received on conn.
-	connections, values int
-	xid                 int32
+	// conn is nil while the client is disconnected.
+	conn *zk.Conn
+	// abandoned is a previous connection, whose requests the node may still be executing.
+	abandoned   *zk.Conn
+	connections int   // the number of connections made so far
+	values      int   // the number of unique values generated
+	xid         int32 // the number of responses received on conn
 	// zxid is the highest zxid seen in any response.
 	zxid int64
 }
@@ -149,7 +150,9 @@ func (z *znodeClient) attach(ctx context.Context) error {
 	}
 
 	z.disconnect()
-	z.conn, z.session, z.xid = conn, conn.Session, 0
+	z.conn = conn
+	z.session = conn.Session
+	z.xid = 0
 	return nil
 }
 
@@ -165,10 +168,14 @@ func (z *znodeClient) disconnect() {
 
 // send pipelines requests. It returns false if the client is disconnected.
 func (z *znodeClient) send(requests ...zk.Request) bool {
-	if z.conn != nil && z.conn.Send(requests...) != nil {
-		z.disconnect()
+	if z.conn == nil {
+		return false
 	}
-	return z.conn != nil
+	if err := z.conn.Send(requests...); err != nil {
+		z.disconnect()
+		return false
+	}
+	return true
 }
 
 // receive returns the next response, or false if the client is disconnected. It checks that
@@ -211,16 +218,20 @@ func (z *znodeClient) do(requests ...zk.Request) (f zk.Frame, ok bool) {
 	return f, ok
 }
 
-// The must method executes a request that is expected to succeed, and decodes the response. It
+// must executes a request that is expected to succeed, and decodes the response. It
 // returns false if the request fails or its outcome is unknown.
 func (z *znodeClient) must(r zk.Request, pointers ...any) bool {
 	f, ok := z.do(r)
-	if ok && f.Code != 0 {
-		z.violation("a request with opcode %d failed with code %d", r.Op, f.Code)
-	} else if ok {
-		zk.Decode(f.Body, pointers...)
+	if !ok {
+		return false
 	}
-	return ok && f.Code == 0
+	if f.Code != 0 {
+		z.violation("a request with opcode %d failed with code %d", r.Op, f.Code)
+		return false
+	}
+
+	zk.Decode(f.Body, pointers...)
+	return true
 }
 
 // ensure creates the given znodes if they do not exist. It returns false if the session has expired

@@ -32,7 +32,9 @@ func (z *znodeClient) registers(ctx context.Context) {
 		set := func(version int32) znode.Op {
 			return znode.Op{Type: znode.SetData, Path: path, Data: []byte(z.unique()), Version: version}
 		}
-		switch version, x := int32(last.Version)-1, z.r.IntN(10); {
+		version := int32(last.Version) - 1 // see SeeZnode
+
+		switch x := z.r.IntN(10); {
 		case x < 4:
 			last = z.readRegister(path)
 		case last.Version == 0:
@@ -187,7 +189,12 @@ func (j *checker) znodeWrites() {
 		at := j.executed(op)
 		got := outputOf(op.Result)
 		want := outputOf(j.r.Entries[at].Result)
-		if at != uint64(op.Result.Revision) || got.znode != want.znode || got.znode == 0 && got != want {
+		sameOutput := got == want
+		if got.znode != 0 {
+			sameOutput = got.znode == want.znode // an error response has no version
+		}
+
+		if at != uint64(op.Result.Revision) || !sameOutput {
 			j.problem("caller %d got %+v at zxid %d for its write of %s, want %+v at revision %d from the log", op.Caller,
 				got, op.Result.Revision, op.Object, want, at)
 		}

@@ -53,8 +53,10 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 		children = append(children, fmt.Sprintf("%s%010d", prefix, len(children)))
 	}
 
-	if z.send(requests...) && z.r.IntN(4) == 0 { // make the pending requests race with the resumption of the session
-		z.conn, z.abandoned = nil, z.conn
+	sent := z.send(requests...)
+	if sent && z.r.IntN(4) == 0 { // make the pending requests race with the resumption of the session
+		z.abandoned = z.conn
+		z.conn = nil
 	}
 
 	for ; acked < len(children); acked++ {
@@ -70,7 +72,10 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 
 	var got []string
 	for !z.must(zk.GetChildren(parent, false), &got) {
-		if z.conn != nil || !z.connect(ctx) { // the request failed, or the session has expired
+		if z.conn != nil {
+			return nil, false // the node rejected the request
+		}
+		if !z.connect(ctx) {
 			return nil, false
 		}
 	}
@@ -96,13 +101,23 @@ type watchedZnode struct {
 	// event is the type of event that the watch delivers.
 	event      int32
 	persistent bool
-	// If the known field is true, the version field is the data version or child version that the
-	// last read returned. The events field counts the events received since that read.
-	known           bool
-	version, events int32
+	// known is true if version and events are valid.
+	known bool
+	// version is the data version or child version that the last read returned.
+	version int32
+	// events counts the events received since that read.
+	events int32
 	// silent is the zxid of the last response that the session received before any event for this
 	// znode.
 	silent int64
+}
+
+// isArmed reports whether a change causes an event. A read sets a one-shot watch, and an event clears it.
+func (w *watchedZnode) isArmed() bool {
+	if w.persistent {
+		return true
+	}
+	return w.known && w.events == 0
 }
 
 // watches reads and modifies shared znodes while watching them. It checks these guarantees:
@@ -119,7 +134,7 @@ func (z *znodeClient) watches(ctx context.Context) {
 	}
 	z.onEvent = func(e zk.Event) {
 		i := slices.IndexFunc(all, func(w *watchedZnode) bool { return e == zk.Event{Type: w.event, Path: w.path} })
-		if i < 0 || !all[i].persistent && (!all[i].known || all[i].events > 0) {
+		if i < 0 || !all[i].isArmed() {
 			z.violation("received event %+v, but no matching watch is set", e)
 			return
 		}
@@ -130,7 +145,8 @@ func (z *znodeClient) watches(ctx context.Context) {
 	}
 
 	for restored := 0; z.next(ctx); {
-		switch w := all[z.r.IntN(len(all))]; {
+		w := all[z.r.IntN(len(all))]
+		switch {
 		case restored != z.connections:
 			restored = z.connections
 			z.restoreWatches(all)
@@ -151,11 +167,14 @@ func (z *znodeClient) watches(ctx context.Context) {
 func (z *znodeClient) restoreWatches(all []*watchedZnode) {
 	var set zk.Watches
 	for _, w := range all {
+		if !w.isArmed() {
+			continue
+		}
+
 		switch {
 		case w.persistent:
 			w.known = false
 			set.Persistent = append(set.Persistent, w.path)
-		case !w.known || w.events > 0:
 		case w.event == zk.DataChanged:
 			set.Data = append(set.Data, w.path)
 		default:
@@ -167,10 +186,12 @@ func (z *znodeClient) restoreWatches(all []*watchedZnode) {
 
 func (z *znodeClient) changeWatched(w *watchedZnode) {
 	request := zk.SetData(w.path, nil, zk.Any)
-	if child := w.path + "/child"; w.event == zk.ChildrenChanged {
+	if w.event == zk.ChildrenChanged {
+		child := w.path + "/child"
 		request = zk.Multi(zk.Create(child, nil, zk.Persistent), zk.Delete(child, zk.Any))
 	}
-	if z.must(request) && w.known && w.events == 0 {
+	changed := z.must(request)
+	if changed && w.known && w.events == 0 {
 		z.violation("watch order: the response to a write of %s arrived before its event", w.path)
 	}
 }
@@ -197,15 +218,17 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 	}
 
 	switch {
-	case !w.known:
-	case w.events != want:
+	case w.known && w.events != want:
 		z.violation("watch order: %s went from version %d to %d, but %d events arrived before the response, want %d",
 			w.path, w.version, *version, w.events, want)
-	case want > 0 && *changed <= w.silent:
+	case w.known && want > 0 && *changed <= w.silent:
 		z.violation("watch order: %s changed at zxid %d, but a response with zxid %d arrived before the event",
 			w.path, *changed, w.silent)
 	}
-	w.known, w.version, w.events = true, *version, 0
+
+	w.known = true
+	w.version = *version
+	w.events = 0
 }
 
 // locks competes with one other caller for an ephemeral znode that acts as a lock.
@@ -228,20 +251,25 @@ func (z *znodeClient) locks(ctx context.Context) {
 	for held := false; z.next(ctx); cluster.Sleep(ctx, 50*time.Millisecond) {
 		sent := z.l.H.now()
 		f, ok := z.do(zk.Exists(path, false))
+		if !ok {
+			continue
+		}
+
 		var stat zk.Stat
-		if ok && f.Code != zk.NoNode {
+		if f.Code != zk.NoNode {
 			zk.Decode(f.Body, &stat)
 		}
 
 		switch {
-		case !ok:
 		case stat.Owner == z.session.ID:
 			held = true
 			z.l.holders.hold(z, path, stat.Czxid, sent+z.session.Timeout*2/3)
-			if x := z.r.IntN(60); x == 0 { // let the session expire
+			draw := z.r.IntN(60)
+			if draw == 0 { // let the session expire
 				z.disconnect()
 				return
-			} else if x < 3 {
+			}
+			if draw < 3 {
 				held = false
 				z.l.holders.release(z, path)
 				z.must(zk.Delete(path, zk.Any))
@@ -274,10 +302,14 @@ func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	switch last, now := h.byPath[path], z.l.H.now(); {
-	case now >= until:
+	now := z.l.H.now()
+	if now >= until {
 		return // the response arrived too late to be used
+	}
+
+	switch last := h.byPath[path]; {
 	case token == last.token:
+		// The holder only extends its time.
 	case now < last.trustedUntil:
 		z.violation("this session holds %s, but session %d relies on the same lock until %s", path,
 			last.session, last.trustedUntil)
@@ -291,7 +323,7 @@ func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time
 	if h.byPath == nil {
 		h.byPath = map[string]znodeHolder{}
 	}
-	h.byPath[path] = znodeHolder{z.session.ID, token, until}
+	h.byPath[path] = znodeHolder{session: z.session.ID, token: token, trustedUntil: until}
 }
 
 func (h *znodeHolders) release(z *znodeClient, path string) {
@@ -321,16 +353,27 @@ func (z *znodeClient) large(ctx context.Context) {
 		word := z.unique()
 		value := bytes.Repeat([]byte(word), size/len(word)+1)[:size]
 		_, acked := z.do(zk.SetData(path, value, before.Version), zk.SetACL(path, before.Aversion, zk.Open))
+		if z.conn == nil {
+			if !z.connect(ctx) {
+				continue
+			}
+		}
+
 		var got []byte
-		if z.conn == nil && !z.connect(ctx) || !z.must(zk.GetData(path, false), &got, &after) {
+		if !z.must(zk.GetData(path, false), &got, &after) {
 			continue
 		}
 
 		large := after.Version - before.Version
 		small := after.Aversion - before.Aversion
-		if large > 1 || small > large || acked && small != 1 || (large == 1) != bytes.Equal(got, value) {
+		sameData := bytes.Equal(got, value)
+		repeated := large > 1
+		reordered := small > large
+		lost := acked && small != 1
+		torn := (large == 1) != sameData
+		if repeated || reordered || lost || torn {
 			z.violation("%s went from %+v to %+v after a write of %d bytes (acknowledged: %t, same data: %t)", path,
-				before, after, size, acked, bytes.Equal(got, value))
+				before, after, size, acked, sameData)
 		} else if large == 1 {
 			z.l.H.effect("znode-large")
 			size = 600<<10 + z.r.IntN(1<<20)
