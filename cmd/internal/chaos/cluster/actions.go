@@ -76,22 +76,11 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 		case "majority":
 			out = append(out, c.ids[:len(c.ids)/2+1]...)
 		case "leader", "follower", "followers":
-			l, err := c.AwaitLeader(ctx, "")
+			ids, err := c.selectByRole(ctx, w)
 			if err != nil {
 				return nil, err
 			}
-
-			others := slices.DeleteFunc(c.Running(), func(id string) bool { return id == l })
-			switch {
-			case w == "leader":
-				out = append(out, l)
-			case len(others) == 0:
-				return nil, errors.New("no follower is running")
-			case w == "follower":
-				out = append(out, others[0])
-			default:
-				out = append(out, others...)
-			}
+			out = append(out, ids...)
 		default:
 			if !slices.Contains(c.ids, w) && !slices.Contains(c.spares, w) && !c.cfg.isTablet(w) {
 				return nil, fmt.Errorf("unknown node %q", w)
@@ -104,6 +93,26 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 	c.last = slices.Clone(out)
 	c.mu.Unlock()
 	return out, nil
+}
+
+// selectByRole resolves "leader", "follower" or "followers".
+func (c *Cluster) selectByRole(ctx context.Context, role string) ([]string, error) {
+	leader, err := c.AwaitLeader(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	if role == "leader" {
+		return []string{leader}, nil
+	}
+
+	followers := slices.DeleteFunc(c.Running(), func(id string) bool { return id == leader })
+	if len(followers) == 0 {
+		return nil, errors.New("no follower is running")
+	}
+	if role == "follower" {
+		return followers[:1], nil
+	}
+	return followers, nil
 }
 
 // stopped returns the members and the tablet servers that are not running.

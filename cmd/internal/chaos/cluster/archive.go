@@ -35,7 +35,11 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		done <- err
 	}()
 
-	for err := c.add(ctx, ArchiveHost); err != nil; err = c.add(ctx, ArchiveHost) {
+	for {
+		err := c.add(ctx, ArchiveHost)
+		if err == nil {
+			break
+		}
 		if ctx.Err() != nil {
 			return errors.Join(fmt.Errorf("add archive: %w", err), <-done)
 		}

@@ -18,17 +18,18 @@ func (c Config) issue(nodes []string) error {
 		return nil
 	}
 
-	i := c.issuer()
-	err := i.CA()
+	issuer := c.issuer()
+	if err := issuer.CA(); err != nil {
+		return err
+	}
+
 	for n, id := range nodes {
-		if err == nil {
-			_, err = i.Node(id, []string{id, hostName(id), namespaceIP(n).String()})
+		if _, err := issuer.Node(id, []string{id, hostName(id), namespaceIP(n).String()}); err != nil {
+			return err
 		}
 	}
 
-	if err == nil {
-		_, err = i.Client(ClientHost)
-	}
+	_, err := issuer.Client(ClientHost)
 	return err
 }
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -274,8 +275,10 @@ func (c *Cluster) Open(ctx context.Context) error {
 		}
 		return ""
 	})
-
-	if err := cmp.Or(exited, err); err != nil {
+	if exited != nil {
+		return exited
+	}
+	if err != nil {
 		return err
 	}
 	if !c.cfg.NoArchive {
@@ -423,9 +426,11 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 	err := Until(ctx, within, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
 		for _, id := range c.Running() {
-			if st, ok := all[id]; !ok {
+			st, ok := all[id]
+			if !ok {
 				return id + " is not responding"
-			} else if st.Revision < latest {
+			}
+			if st.Revision < latest {
 				return fmt.Sprintf("%s is at revision %d, want %d", id, st.Revision, latest)
 			}
 		}
@@ -532,7 +537,8 @@ func (c *Cluster) meter(id string, st Status) {
 		m = &meter{}
 		c.meters[id] = m
 	}
-	if st.Installed < m.last.Installed || st.Full < m.last.Full || st.Stalled < m.last.Stalled {
+	restarted := st.Installed < m.last.Installed || st.Full < m.last.Full || st.Stalled < m.last.Stalled
+	if restarted {
 		m.installed += m.last.Installed
 		m.full += m.last.Full
 		m.stalled += m.last.Stalled
@@ -584,12 +590,5 @@ func (c *Cluster) Finish() error {
 	return err
 }
 
-// Sleep waits for d or until ctx is done.
-func Sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}
+// Sleep is platform.Sleep for faults and workloads, which continue with their next step if ctx is done.
+func Sleep(ctx context.Context, d time.Duration) { _ = platform.Sleep(ctx, d) }

@@ -14,8 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// delayTable contains the delay of each link, keyed by (source, destination).
-type delayTable map[[2]netip.Addr]time.Duration
+// delayTable contains the delay of each link.
+type delayTable map[flow]time.Duration
+
+// flow identifies the packets of one link.
+type flow struct{ source, destination netip.Addr }
 
 // delayLine captures the TCP packets that arrive at the router and sends them on after the delay of
 // their link. It does the work of the netem queueing discipline, which many kernels lack and which
@@ -48,9 +51,11 @@ func newDelayLine() (*delayLine, error) {
 	}
 
 	d := &delayLine{capture: os.NewFile(uintptr(capture), "packet socket")}
-	if err = unix.SetsockoptInt(capture, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<20); err == nil {
-		d.send, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
+	if err := unix.SetsockoptInt(capture, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<20); err != nil {
+		return nil, errors.Join(fmt.Errorf("open the sockets for delayed packets: %w", err), d.capture.Close())
 	}
+
+	d.send, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the sockets for delayed packets: %w", err), d.capture.Close())
 	}
@@ -61,7 +66,7 @@ func newDelayLine() (*delayLine, error) {
 }
 
 func (d *delayLine) receive() {
-	queues := map[[2]netip.Addr]chan delayedPacket{}
+	queues := map[flow]chan delayedPacket{}
 	for buf := make([]byte, 64<<10); ; {
 		n, err := d.capture.Read(buf)
 		if errors.Is(err, os.ErrClosed) {
@@ -71,7 +76,7 @@ func (d *delayLine) receive() {
 			continue
 		}
 
-		link := [2]netip.Addr{netip.AddrFrom4([4]byte(buf[12:])), netip.AddrFrom4([4]byte(buf[16:]))}
+		link := flow{source: netip.AddrFrom4([4]byte(buf[12:])), destination: netip.AddrFrom4([4]byte(buf[16:]))}
 		delay := (*d.table.Load())[link]
 		if delay == 0 {
 			continue // the kernel has forwarded the packet
@@ -79,11 +84,11 @@ func (d *delayLine) receive() {
 		if queues[link] == nil {
 			queue := make(chan delayedPacket, delayQueue)
 			queues[link] = queue
-			d.running.Go(func() { d.forward(queue, link[1]) })
+			d.running.Go(func() { d.forward(queue, link.destination) })
 		}
 
 		select {
-		case queues[link] <- delayedPacket{slices.Clone(buf[:n]), time.Now().Add(delay)}:
+		case queues[link] <- delayedPacket{data: slices.Clone(buf[:n]), due: time.Now().Add(delay)}:
 		default:
 		}
 	}

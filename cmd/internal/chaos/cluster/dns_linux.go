@@ -49,14 +49,23 @@ func cover(path, content string) error {
 		return err
 	}
 
-	_, err = f.WriteString(content)
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = unix.Mount(f.Name(), path, "", unix.MS_BIND, "")
-	}
-	if err = errors.Join(err, os.Remove(f.Name())); err != nil { // the mount keeps the content
+	mountErr := writeAndMount(f, path, content)
+	removeErr := os.Remove(f.Name()) // the mount keeps the content
+	if err := errors.Join(mountErr, removeErr); err != nil {
 		return fmt.Errorf("mount a private %s: %w", path, err)
 	}
 	return nil
+}
+
+// writeAndMount fills and closes f, and mounts it over path.
+func writeAndMount(f *os.File, path, content string) error {
+	if _, err := f.WriteString(content); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	return unix.Mount(f.Name(), path, "", unix.MS_BIND, "")
 }
 
 // serveDNS responds to queries until the returned function is called, which also closes conn.

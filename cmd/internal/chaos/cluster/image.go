@@ -44,11 +44,10 @@ func output(cmd *exec.Cmd, start func() error) (string, error) {
 	var out strings.Builder
 	cmd.Stdout = &out
 	cmd.Stderr = &out
-	err := start()
-	if err == nil {
-		err = cmd.Wait()
+	if err := start(); err != nil {
+		return "", fmt.Errorf("%s: %w", strings.Join(cmd.Args, " "), err)
 	}
-	if err != nil {
+	if err := cmd.Wait(); err != nil {
 		return "", fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.TrimSpace(out.String()))
 	}
 	return out.String(), nil
@@ -115,7 +114,10 @@ func (i *Image) Unmount() error {
 	i.mounted = false
 	// A mount namespace that was created in the meantime has a copy of the mount, so Mount would get the same
 	// instance of the file system, which may be shut down. Removing the mount point detaches all copies.
-	return errors.Join(os.Remove(i.Dir), os.Mkdir(i.Dir, 0o755))
+	if err := os.Remove(i.Dir); err != nil {
+		return err
+	}
+	return os.Mkdir(i.Dir, 0o755)
 }
 
 func (i *Image) ioctl(req uint, arg int) error {
@@ -142,9 +144,18 @@ func (i *Image) Thaw() error { return i.ioctl(fiThaw, 0) }
 // Keep unmounts the file system and replaces it with a plain copy of its files.
 func (i *Image) Keep() error {
 	kept := i.Dir + ".kept"
-	if err := errors.Join(os.Mkdir(kept, 0o755), run("cp", "-a", "--sparse=always", i.Dir+"/.", kept),
-		i.Unmount()); err != nil {
+	if err := os.Mkdir(kept, 0o755); err != nil {
+		return errors.Join(err, i.Unmount())
+	}
+	if err := run("cp", "-a", "--sparse=always", i.Dir+"/.", kept); err != nil {
+		return errors.Join(err, i.Unmount())
+	}
+	if err := i.Unmount(); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(i.file), os.Remove(i.Dir), os.Rename(kept, i.Dir))
+
+	if err := errors.Join(os.Remove(i.file), os.Remove(i.Dir)); err != nil {
+		return err
+	}
+	return os.Rename(kept, i.Dir)
 }

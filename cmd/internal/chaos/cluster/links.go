@@ -22,34 +22,39 @@ type link struct {
 	rate   int64 // limit in bits per second, or 0
 }
 
-// links contains the faults on each link, keyed by (from, to). It omits links without faults.
-type links map[[2]string]link
+// direction identifies one direction of the connection between two hosts.
+type direction struct{ from, to string }
+
+// links contains the faults on each link. It omits links without faults.
+type links map[direction]link
 
 // connected reports whether two hosts can permanently exchange messages.
 func (all links) connected(a, b string) bool {
 	open := func(l link) bool { return !l.cut && !l.reject && !l.flaps }
-	return open(all[[2]string{a, b}]) && open(all[[2]string{b, a}])
+	return open(all[direction{from: a, to: b}]) && open(all[direction{from: b, to: a}])
 }
 
 // reachMajority reports whether one of the healthy nodes is connected to a quorum of them, counting
 // itself, and the clients are connected to a node of that quorum.
 func (all links) reachMajority(healthy []string, quorum int) bool {
-	return slices.ContainsFunc(healthy, func(leader string) bool {
+	servesClients := func(id string) bool { return all.connected(ClientHost, id) }
+	for _, leader := range healthy {
 		peers := slices.DeleteFunc(slices.Clone(healthy), func(id string) bool { return !all.connected(leader, id) })
-		return len(peers) >= quorum && slices.ContainsFunc(peers, func(id string) bool {
-			return all.connected(ClientHost, id)
-		})
-	})
+		if len(peers) >= quorum && slices.ContainsFunc(peers, servesClients) {
+			return true
+		}
+	}
+	return false
 }
 
 // network contains the network faults of a cluster.
 type network struct {
 	mu    sync.Mutex
 	links links
-	// stalled contains the links that are cut for the moment to imitate packet loss. The down field
-	// is true while the flapping links are cut.
-	stalled map[[2]string]bool
-	down    bool
+	// stalled contains the links that are cut for the moment to imitate packet loss.
+	stalled map[direction]bool
+	// down is true while the flapping links are cut.
+	down bool
 	// loops contains a function for each background loop that stops it and returns its error.
 	loops map[string]func() error
 }
@@ -68,7 +73,10 @@ func (c *Cluster) update(change func(n *network)) error {
 	change(n)
 	now := links{}
 	for k, l := range n.links {
-		l.cut = l.cut || n.stalled[k] || l.flaps && n.down
+		flappedDown := l.flaps && n.down
+		if n.stalled[k] || flappedDown {
+			l.cut = true
+		}
 		now[k] = l
 	}
 	return c.b.setLinks(now)
@@ -76,7 +84,7 @@ func (c *Cluster) update(change func(n *network)) error {
 
 // inject applies a fault to the given links, all at once, and records it. The kind of the event is
 // the first word of its text.
-func (c *Cluster) inject(f Feature, on [][2]string, fault func(*link), format string, args ...any) error {
+func (c *Cluster) inject(f Feature, on []direction, fault func(*link), format string, args ...any) error {
 	if err := c.Supports(f); err != nil {
 		return err
 	}
@@ -91,21 +99,23 @@ func (c *Cluster) inject(f Feature, on [][2]string, fault func(*link), format st
 			n.links[k] = l
 		}
 	})
-	if err == nil {
-		kind, _, _ := strings.Cut(format, " ")
-		c.record(kind, format, args...)
+	if err != nil {
+		return err
 	}
-	return err
+
+	kind, _, _ := strings.Cut(format, " ")
+	c.record(kind, format, args...)
+	return nil
 }
 
 func cut(l *link) { l.cut = true }
 
 // directed returns the links from each of the first hosts to each of the second.
-func directed(from, to []string) (out [][2]string) {
+func directed(from, to []string) (out []direction) {
 	for _, a := range from {
 		for _, b := range to {
 			if a != b {
-				out = append(out, [2]string{a, b})
+				out = append(out, direction{from: a, to: b})
 			}
 		}
 	}
@@ -113,7 +123,7 @@ func directed(from, to []string) (out [][2]string) {
 }
 
 // between returns the links between two groups of hosts, in both directions.
-func between(group []string, others ...string) [][2]string {
+func between(group []string, others ...string) []direction {
 	return append(directed(group, others), directed(others, group)...)
 }
 
@@ -125,7 +135,7 @@ func (c *Cluster) servers() []string { return append(c.peers(), c.Tablets()...) 
 
 // Cut blocks traffic in one direction. Either host can be ClientHost or ArchiveHost.
 func (c *Cluster) Cut(from, to string) error {
-	return c.inject(LinkFaults, [][2]string{{from, to}}, cut, "cut %s > %s", from, to)
+	return c.inject(LinkFaults, []direction{{from: from, to: to}}, cut, "cut %s > %s", from, to)
 }
 
 // Partition cuts all links between the given groups of nodes. The archive remains connected only to
@@ -139,7 +149,7 @@ func (c *Cluster) Partition(groups ...[]string) error {
 	}
 
 	var names []string
-	var on [][2]string
+	var on []direction
 	for i, g := range groups {
 		names = append(names, strings.Join(g, " "))
 		on = append(on, between(g, slices.Concat(groups[:i]...)...)...)
@@ -192,10 +202,10 @@ func (c *Cluster) Ring(ids []string) error {
 		return fmt.Errorf("a ring of %d nodes cuts no link: want at least %d nodes", n, MinRing)
 	}
 	reach := (n/2 + 1) / 2 // neighbors on each side
-	var on [][2]string
+	var on []direction
 	for i, id := range ids {
 		for distance := reach + 1; distance < n-reach; distance++ {
-			on = append(on, [2]string{id, ids[(i+distance)%n]})
+			on = append(on, direction{from: id, to: ids[(i+distance)%n]})
 		}
 	}
 	return c.inject(LinkFaults, on, cut, "ring %s", strings.Join(ids, " "))
@@ -251,15 +261,16 @@ func (c *Cluster) Drop(percent int, seed uint64) error {
 
 	r := rand.New(rand.NewPCG(seed, 1))
 	return c.loop("drop", 50*time.Millisecond, func() error {
-		stalled := map[[2]string]bool{}
+		stalled := map[direction]bool{}
 		var errs []error
 		for _, k := range on {
 			stalled[k] = r.IntN(100) < percent
 			if r.IntN(100*50) < percent {
-				errs = append(errs, c.b.reset(k[0], k[1]))
+				errs = append(errs, c.b.reset(k.from, k.to))
 			}
 		}
-		return errors.Join(append(errs, c.update(func(n *network) { n.stalled = stalled }))...)
+		err := c.update(func(n *network) { n.stalled = stalled })
+		return errors.Join(append(errs, err)...)
 	})
 }
 
@@ -306,9 +317,11 @@ func (c *Cluster) stopLoops() error {
 }
 
 func (c *Cluster) healLinks() error {
-	return errors.Join(c.stopLoops(), c.update(func(n *network) {
+	loopErr := c.stopLoops() // first, because a loop would cut links again
+	err := c.update(func(n *network) {
 		n.links = nil
 		n.stalled = nil
 		n.down = false
-	}))
+	})
+	return errors.Join(loopErr, err)
 }

@@ -32,14 +32,14 @@ func TestRing(t *testing.T) {
 func TestLinks_ReachMajority(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	for name, c := range map[string]struct {
-		cut     [][2]string
+		cut     []direction
 		healthy []string
 		want    bool
 	}{
 		"no faults":                  {nil, all, true},
 		"one isolated":               {between(all, "n1"), all, true},
 		"one isolated, another down": {between(all, "n1"), all[:2], false},
-		"one direction":              {[][2]string{{"n1", "n2"}}, all[:2], false},
+		"one direction":              {[]direction{{"n1", "n2"}}, all[:2], false},
 		"clients with the minority":  {append(between(all, "n1"), between(all[1:], ClientHost)...), all, false},
 	} {
 		faults := links{}

@@ -110,10 +110,12 @@ func (c *Cluster) Transfer(ctx context.Context) error {
 		_, err := cl.TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
 		return err
 	})
-	if err == nil {
-		c.record("transfer", "transfer")
+	if err != nil {
+		return err
 	}
-	return err
+
+	c.record("transfer", "transfer")
+	return nil
 }
 
 // SnapshotHeader downloads a snapshot of a node's own state and returns its header. It is the only

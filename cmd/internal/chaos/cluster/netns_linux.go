@@ -56,7 +56,7 @@ func CheckNamespaces() error {
 	if err != nil {
 		return err
 	}
-	all := links{{"n1", ClientHost}: {reject: true}, {ClientHost, "n1"}: {loss: 1, rate: 1e6}}
+	all := links{{from: "n1", to: ClientHost}: {reject: true}, {from: ClientHost, to: "n1"}: {loss: 1, rate: 1e6}}
 	return errors.Join(f.setLinks(all), f.close())
 }
 
@@ -116,9 +116,10 @@ func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 
 	for _, host := range append([]string{router}, hosts...) {
 		err := n.enter(ClientHost, func() (err error) {
-			if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
-				n.files[host], err = os.Open(ownNamespace)
+			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+				return err
 			}
+			n.files[host], err = os.Open(ownNamespace)
 			return err
 		})
 		if err != nil {
@@ -142,10 +143,13 @@ func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 	for _, host := range hosts {
 		err := n.enter(host, func() error {
 			conn, err := net.ListenPacket("udp4", "127.0.0.1:53")
-			if err == nil {
-				n.stopDNS = append(n.stopDNS, serveDNS(conn, dns))
+			if err != nil {
+				return err
 			}
-			return err
+
+			stop := serveDNS(conn, dns)
+			n.stopDNS = append(n.stopDNS, stop)
+			return nil
 		})
 		if err != nil {
 			return fmt.Errorf("start the name server of %s: %w", host, err)
@@ -220,7 +224,7 @@ func (n *namespaces) network(host string) raftnode.Network {
 	if host == ClientHost {
 		return raftnet.TCP{}
 	}
-	return namespaceNetwork{n, host}
+	return namespaceNetwork{n: n, host: host}
 }
 
 func (n *namespaces) probe(ctx context.Context, addr string) (net.Conn, error) {
@@ -257,8 +261,8 @@ func (n *namespaces) setLinks(all links) error {
 	var forward, postrouting strings.Builder
 	delays := delayTable{}
 	for k, l := range all {
-		from := n.ips[k[0]]
-		to := n.ips[k[1]]
+		from := n.ips[k.from]
+		to := n.ips[k.to]
 		rule := func(chain *strings.Builder, format string, args ...any) {
 			fmt.Fprintf(chain, "ip saddr %s ip daddr %s %s\n", from, to, fmt.Sprintf(format, args...))
 		}
@@ -269,7 +273,7 @@ func (n *namespaces) setLinks(all links) error {
 			rule(&forward, "meta l4proto tcp reject with tcp reset")
 		case l.delay > 0:
 			rule(&forward, "drop")
-			delays[[2]netip.Addr{from, to}] = l.delay
+			delays[flow{source: from, destination: to}] = l.delay
 		}
 
 		if l.loss > 0 {
@@ -281,7 +285,11 @@ func (n *namespaces) setLinks(all links) error {
 	}
 
 	if len(delays) > 0 && n.delays == nil {
-		if err := n.enter(router, func() (err error) { n.delays, err = newDelayLine(); return err }); err != nil {
+		err := n.enter(router, func() (err error) {
+			n.delays, err = newDelayLine()
+			return err
+		})
+		if err != nil {
 			return err
 		}
 	}

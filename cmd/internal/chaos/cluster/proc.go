@@ -72,7 +72,7 @@ type process struct {
 	exited    chan struct{}
 	err       error // nil or an *exec.ExitError, valid once the exited channel is closed
 	// broke is true if the disk has ever been in mode DiskBroken, which makes a node exit. It is
-	// guarded by proc.mu.
+	// protected by proc.mu.
 	broke bool
 }
 
@@ -123,10 +123,13 @@ func (p *proc) supports(f Feature) error {
 		}
 		return nil
 	case PowerLoss:
-		if p.cfg.OwnDisks == 0 {
-			return cmp.Or(CanLosePower(), unsupported(f, "the nodes do not have their own disks"))
+		if p.cfg.OwnDisks != 0 {
+			return nil
 		}
-		return nil
+		if err := CanLosePower(); err != nil {
+			return err
+		}
+		return unsupported(f, "the nodes do not have their own disks")
 	default:
 		return p.fabric.supports(f)
 	}
@@ -152,6 +155,25 @@ func (p *proc) command(host string, args ...string) *exec.Cmd {
 	return cmd
 }
 
+// arguments returns the command line of a node or a tablet server.
+func (p *proc) arguments(id string) ([]string, error) {
+	if p.cfg.isTablet(id) {
+		cfg, err := json.Marshal(p.cfg.tablet(p, id))
+		if err != nil {
+			return nil, err
+		}
+		return []string{replica.Subcommand, string(cfg)}, nil
+	}
+
+	return []string{
+		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
+		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
+		"--initial-cluster", strings.Join(p.initial, ","),
+		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
+		"--certs-dir", p.cfg.certsDir(id),
+	}, nil
+}
+
 func (p *proc) start(id string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,19 +185,9 @@ func (p *proc) start(id string) error {
 		return err
 	}
 
-	args := []string{
-		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
-		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
-		"--initial-cluster", strings.Join(p.initial, ","),
-		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
-		"--certs-dir", p.cfg.certsDir(id),
-	}
-	if p.cfg.isTablet(id) {
-		cfg, err := json.Marshal(p.cfg.tablet(p, id))
-		if err != nil {
-			return err
-		}
-		args = []string{replica.Subcommand, string(cfg)}
+	args, err := p.arguments(id)
+	if err != nil {
+		return err
 	}
 
 	x := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
@@ -381,7 +393,16 @@ func (p *proc) powerLoss(id string) error {
 	if err := p.signal(id, syscall.SIGSTOP); err != nil {
 		return err
 	}
-	return errors.Join(img.LosePower(), p.kill(id), img.Unmount(), img.Mount())
+	powerErr := img.LosePower()
+	killErr := p.kill(id) // even after an error, because the process is stopped
+	if err := errors.Join(powerErr, killErr); err != nil {
+		return err
+	}
+
+	if err := img.Unmount(); err != nil {
+		return err
+	}
+	return img.Mount()
 }
 
 func (p *proc) signal(id string, sig syscall.Signal) error {
@@ -416,11 +437,11 @@ func (p *proc) control(ctx context.Context, id, order string) (string, error) {
 		x.controlMu.Lock()
 		defer x.controlMu.Unlock()
 		if _, err := fmt.Fprintln(x.in, order); err != nil {
-			ch <- reply{"", err}
+			ch <- reply{err: err}
 			return
 		}
 		line, err := x.out.ReadString('\n')
-		ch <- reply{strings.TrimSpace(line), err}
+		ch <- reply{line: strings.TrimSpace(line), err: err}
 	}()
 
 	select {

@@ -20,10 +20,10 @@ type loopback struct {
 	direct bool
 	ports  *testkit.Reservation
 	hosts  map[string]hostAddrs
-	gates  map[[2]string]*gate
+	gates  map[direction]*gate
 	// between is keyed by (from, to). The proxies from ClientHost forward to the API and ZooKeeper
 	// ports, and those from a tablet server to the API port. All others forward to the Raft port.
-	between map[[2]string][]*proxy
+	between map[direction][]*proxy
 }
 
 func newLoopback(hosts []string, cfg Config) (fabric, error) {
@@ -33,8 +33,8 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 	}
 
 	l := &loopback{
-		direct: cfg.Direct, ports: ports, hosts: map[string]hostAddrs{}, gates: map[[2]string]*gate{},
-		between: map[[2]string][]*proxy{},
+		direct: cfg.Direct, ports: ports, hosts: map[string]hostAddrs{}, gates: map[direction]*gate{},
+		between: map[direction][]*proxy{},
 	}
 	for i, h := range hosts {
 		a := ports.Addrs[4*i:]
@@ -44,7 +44,7 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 	all := append(slices.Clone(hosts), ClientHost)
 	for _, a := range all {
 		for _, b := range all {
-			l.gates[[2]string{a, b}] = newGate()
+			l.gates[direction{from: a, to: b}] = newGate()
 		}
 	}
 
@@ -54,7 +54,7 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 				continue
 			}
 
-			k := [2]string{from, to}
+			k := direction{from: from, to: to}
 			targets := []string{addrs.raft}
 			if from == ClientHost {
 				targets = []string{addrs.api, addrs.zooKeeper}
@@ -63,7 +63,8 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 			}
 
 			for _, target := range targets {
-				x, err := newProxy("127.0.0.1:0", target, from != ClientHost, l.gates[k], l.gates[[2]string{to, from}])
+				back := direction{from: to, to: from}
+				x, err := newProxy("127.0.0.1:0", target, from != ClientHost, l.gates[k], l.gates[back])
 				if err != nil {
 					return nil, errors.Join(err, l.close())
 				}
@@ -98,7 +99,7 @@ func (l *loopback) supports(f Feature) error {
 func (l *loopback) proxies(from string) proxiedNetwork {
 	via := map[string]string{}
 	for to := range l.hosts {
-		for _, x := range l.between[[2]string{from, to}] {
+		for _, x := range l.between[direction{from: from, to: to}] {
 			via[x.target] = x.addr()
 		}
 	}
@@ -114,7 +115,9 @@ func (l *loopback) setLinks(all links) error {
 
 func (l *loopback) reset(host string, peers ...string) error {
 	for _, peer := range peers {
-		for _, x := range slices.Concat(l.between[[2]string{host, peer}], l.between[[2]string{peer, host}]) {
+		outgoing := l.between[direction{from: host, to: peer}]
+		incoming := l.between[direction{from: peer, to: host}]
+		for _, x := range slices.Concat(outgoing, incoming) {
 			x.reset()
 		}
 	}

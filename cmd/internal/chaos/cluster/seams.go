@@ -39,9 +39,8 @@ func NewDisk() *Disk { return &Disk{mode: DiskHealthy, changed: make(chan struct
 
 // Set changes the mode and wakes up any blocked writes.
 func (d *Disk) Set(m DiskMode) error {
-	if all := []DiskMode{
-		DiskHealthy, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen,
-	}; !slices.Contains(all, m) {
+	all := []DiskMode{DiskHealthy, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen}
+	if !slices.Contains(all, m) {
 		return fmt.Errorf("disk mode %q: want one of %v", m, all)
 	}
 	d.mu.Lock()

@@ -246,7 +246,8 @@ func (s *sim) setLinks(all links) error {
 	s.links = all
 	for _, a := range s.hosts() {
 		for _, b := range s.hosts() {
-			if k := [2]string{a, b}; all[k] != before[k] {
+			k := direction{from: a, to: b}
+			if all[k] != before[k] {
 				s.applyLinks(a, b)
 			}
 		}
@@ -257,14 +258,15 @@ func (s *sim) setLinks(all links) error {
 // applyLinks updates the network between two hosts to match s.links and s.frozen. The caller must
 // hold s.mu.
 func (s *sim) applyLinks(a, b string) {
-	ab := s.links[[2]string{a, b}]
-	ba := s.links[[2]string{b, a}]
+	ab := s.links[direction{from: a, to: b}]
+	ba := s.links[direction{from: b, to: a}]
 	s.net.Delay(a, b, ab.delay)
 	s.net.Delay(b, a, ba.delay)
 	s.net.Throttle(a, b, ab.rate)
 	s.net.Throttle(b, a, ba.rate)
 	frozen := s.frozen[a] || s.frozen[b]
-	if !frozen && !(ab.cut && ba.cut) {
+	bothCut := ab.cut && ba.cut
+	if !frozen && !bothCut { // Heal opens both directions, so one may have to be cut again
 		s.net.Heal(a, b)
 	}
 	if frozen || ab.cut {
@@ -349,7 +351,9 @@ func statusOf(ctx context.Context, n *raftnode.Node, d *Disk) (Status, error) {
 		return out, err
 	}
 
-	out.Revision, out.Hash, out.Incarnation = state.Revision(), state.Hash(), state.Cluster().Incarnation.Number
+	out.Revision = state.Revision()
+	out.Hash = state.Hash()
+	out.Incarnation = state.Cluster().Incarnation.Number
 	return out, nil
 }
 

@@ -55,7 +55,9 @@ func (s *sim) startTablet(id string) error {
 	s.tablets[id] = t
 	s.background.Go(func() {
 		defer close(t.exited)
-		if err := replica.Serve(ctx, cfg, t, slog.New(slog.NewTextHandler(t, nil))); err != nil && !t.killed.Load() {
+		log := slog.New(slog.NewTextHandler(t, nil))
+		err := replica.Serve(ctx, cfg, t, log)
+		if err != nil && !t.killed.Load() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.unexpected = append(s.unexpected, fmt.Sprintf("%s exited unexpectedly: %v", id, err))
@@ -77,11 +79,13 @@ func (s *sim) takeTablet(id string) (*simTablet, error) {
 
 func (s *sim) stopTablet(id string) error {
 	t, err := s.takeTablet(id)
-	if err == nil {
-		t.cancel()
-		<-t.exited
+	if err != nil {
+		return err
 	}
-	return err
+
+	t.cancel()
+	<-t.exited
+	return nil
 }
 
 // killTablet takes no virtual time. It waits until all goroutines are blocked, and then copies the

@@ -130,7 +130,9 @@ func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
 
 	for _, r := range requests {
 		response, err := pb.NewPlacementClient(cl).AdjustISR(ctx, r)
-		if code := api.CodeOf(err); err != nil && code != catalog.ErrFenced && code != catalog.ErrSessionExpired {
+		code := api.CodeOf(err)
+		rejected := code == catalog.ErrFenced || code == catalog.ErrSessionExpired
+		if err != nil && !rejected {
 			return fmt.Errorf("deliver an ISR change: %w", err)
 		}
 		if slices.Contains(wire.ResultFromProto(response.GetResult()).Buckets, catalog.Done) {
@@ -159,10 +161,12 @@ func (c *Cluster) Move(ctx context.Context, table string, bucket catalog.BucketI
 	}
 
 	move := catalog.Move{Bucket: catalog.BucketRef{Table: t.ID, Bucket: bucket}, To: to}
-	if _, err = cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{move}}); err == nil {
-		c.record("move", "move bucket %d to %v", bucket, to)
+	if _, err := cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{move}}); err != nil {
+		return err
 	}
-	return err
+
+	c.record("move", "move bucket %d to %v", bucket, to)
+	return nil
 }
 
 // Backup returns a snapshot of the cluster's state.
@@ -170,12 +174,17 @@ func (c *Cluster) Backup(ctx context.Context) ([]byte, error) {
 	var snapshot bytes.Buffer
 	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		stream, err := cl.SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
-		for err == nil {
-			var chunk *pb.SnapshotChunk
-			chunk, err = stream.Recv()
+		if err != nil {
+			return err
+		}
+
+		for {
+			chunk, err := stream.Recv()
+			if err != nil {
+				return err // io.EOF after the last chunk
+			}
 			snapshot.Write(chunk.GetData())
 		}
-		return err
 	})
 	if !errors.Is(err, io.EOF) {
 		return nil, err
@@ -186,18 +195,21 @@ func (c *Cluster) Backup(ctx context.Context) ([]byte, error) {
 // Restore restores a snapshot that fits in one message.
 func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
 	return c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
-		for ; ; Sleep(ctx, 100*time.Millisecond) {
+		for {
 			stream, err := cl.SnapshotRestore(ctx)
 			if err != nil {
 				return err
 			}
 			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) // reported below
-			if _, err = stream.CloseAndRecv(); err == nil {
+			_, err = stream.CloseAndRecv()
+			if err == nil {
 				c.record("restore", "restore")
+				return nil
 			}
 			if !errors.Is(err, catalog.ErrNotLeader) || ctx.Err() != nil {
 				return err
 			}
+			Sleep(ctx, 100*time.Millisecond)
 		}
 	})
 }
