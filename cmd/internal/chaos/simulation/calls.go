@@ -25,7 +25,7 @@ const (
 	keyLife = 3 * time.Second
 )
 
-// The calls type records the operations of callers and the node states that observers see.
+// calls records the operations of callers and the node states that observers see.
 type calls struct {
 	*history.History
 	w     *world
@@ -59,11 +59,11 @@ func (c *calls) state(by string, st *state.State) {
 		return
 	}
 
-	at := point{st.Incarnation(), st.Revision()}
+	at := point{incarnation: st.Incarnation(), revision: st.Revision()}
 	c.mu.Lock()
 	was, known := c.hashes[at]
 	if !known {
-		c.hashes[at] = seenHash{st.Hash(), by}
+		c.hashes[at] = seenHash{hash: st.Hash(), by: by}
 	}
 	c.mu.Unlock()
 	if known && was.hash != st.Hash() {
@@ -168,7 +168,8 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 		res, err = p.node.Submit(ctx, state.Envelope{}, op.Command)
 	}
 
-	op.Result, op.Outcome = res, k.c.outcome(ctx, p, err)
+	op.Result = res
+	op.Outcome = k.c.outcome(ctx, p, err)
 	op.Return = k.c.w.now()
 	k.c.Add(op)
 }
@@ -176,10 +177,14 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 // outcome returns the outcome that a caller can infer from err. If the process is dead or stays
 // paused, the caller never receives the response, so the outcome is unknown.
 func (c *calls) outcome(ctx context.Context, p *process, err error) history.Outcome {
-	switch {
-	case !c.arrives(ctx, p), errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
+	if !c.arrives(ctx, p) {
 		return history.Unknown
-	case err == nil, isRejection(err):
+	}
+
+	switch {
+	case errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
+		return history.Unknown
+	case wasExecuted(err):
 		return history.Acked
 	default:
 		return history.Failed
@@ -205,6 +210,9 @@ func (c *calls) arrives(ctx context.Context, p *process) bool {
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 }
+
+// wasExecuted reports whether err is the result of executing a command.
+func wasExecuted(err error) bool { return err == nil || isRejection(err) }
 
 // isRejection reports whether err means that the cluster executed the command and rejected it.
 func isRejection(err error) bool {
@@ -263,7 +271,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	twice := k.r.IntN(5) == 0
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
-		if err == nil || isRejection(err) {
+		if wasExecuted(err) {
 			op.Outcome = history.Acked
 			op.Result = res
 			if k.acked == k.seq-1 {
@@ -290,7 +298,8 @@ func (k *caller) register(ctx context.Context) bool {
 	if k.client != 0 {
 		return true
 	}
-	res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)})
+	cmd := catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)}
+	res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, cmd)
 	if err != nil {
 		return false
 	}
@@ -309,31 +318,30 @@ func (k *caller) send(
 		return k.sendTo(ctx, k.reach(), env, cmd)
 	}
 
-	var res [2]catalog.Result
-	var err [2]error
+	firstNode := k.reach()
+	secondNode := k.reach()
+
+	var first, second catalog.Result
+	var firstErr, secondErr error
 	var both sync.WaitGroup
-	for i := range res {
-		p := k.reach()
-		both.Go(func() { res[i], err[i] = k.sendTo(ctx, p, env, cmd) })
-	}
-
+	both.Go(func() { first, firstErr = k.sendTo(ctx, firstNode, env, cmd) })
+	both.Go(func() { second, secondErr = k.sendTo(ctx, secondNode, env, cmd) })
 	both.Wait()
-	for i := range res {
-		if err[i] != nil && !isRejection(err[i]) {
-			continue
-		}
-		if o := 1 - i; (err[o] == nil || isRejection(err[o])) &&
-			(res[0].Revision != res[1].Revision || res[0].Rejection.Code != res[1].Rejection.Code) {
-			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client,
-				env.Sequence, res[0], res[1])
-		}
-		return res[i], err[i]
+
+	agree := first.Revision == second.Revision && first.Rejection.Code == second.Rejection.Code
+	if wasExecuted(firstErr) && wasExecuted(secondErr) && !agree {
+		k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v",
+			env.Client, env.Sequence, first, second)
 	}
 
-	if errors.Is(err[1], raftnode.ErrOutcomeUnknown) {
-		return res[1], err[1]
+	// A result takes precedence over an unknown outcome, and that over a failure.
+	if wasExecuted(firstErr) {
+		return first, firstErr
 	}
-	return res[0], err[0]
+	if wasExecuted(secondErr) || errors.Is(secondErr, raftnode.ErrOutcomeUnknown) {
+		return second, secondErr
+	}
+	return first, firstErr
 }
 
 // sendTo makes one attempt to execute a command on the given node.
@@ -366,7 +374,9 @@ func (k *caller) read(key string) uint64 {
 	st, err := p.node.Read(ctx, raftnode.Linearizable)
 	if err == nil && k.c.arrives(ctx, p) {
 		seen := lookup(st, key)
-		op.Outcome, op.Read, op.Revision = history.Acked, &seen, st.Revision()
+		op.Outcome = history.Acked
+		op.Read = &seen
+		op.Revision = st.Revision()
 		k.c.state(p.m.name, st)
 	}
 
@@ -375,7 +385,7 @@ func (k *caller) read(key string) uint64 {
 	return lookup(st, key).Version
 }
 
-// The see function returns the value that a key or znode has in st. The object argument is the name
+// see returns the value that a key or znode has in st. The object argument is the name
 // that the history uses for that key or znode.
 func see(st *state.State, object string) history.Seen {
 	if path, ok := strings.CutPrefix(object, "znode "); ok {

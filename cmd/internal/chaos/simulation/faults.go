@@ -13,69 +13,74 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// fault is one kind of fault. The share field is its weight in the random selection.
+// fault is one kind of fault.
 type fault struct {
 	kind  string
-	share int
+	share int // in the random selection
 	do    func(ctx context.Context, s *simulation) error
 }
 
 var faults = []fault{
-	{"kill", 3, func(_ context.Context, s *simulation) error { return s.w.kill(s.w.victim()) }},
-	{"stop", 1, func(_ context.Context, s *simulation) error { s.w.stop(s.w.victim()); return nil }},
-	{"restart", 3, restartSome},
-	{"restart-all", 2, restartAll},
-	{"pause", 2, func(_ context.Context, s *simulation) error {
+	{kind: "kill", share: 3, do: func(_ context.Context, s *simulation) error {
+		return s.w.kill(s.w.victim())
+	}},
+	{kind: "stop", share: 1, do: func(_ context.Context, s *simulation) error {
+		s.w.stop(s.w.victim())
+		return nil
+	}},
+	{kind: "restart", share: 3, do: restartSome},
+	{kind: "restart-all", share: 2, do: restartAll},
+	{kind: "pause", share: 2, do: func(_ context.Context, s *simulation) error {
 		m := s.w.victim()
 		s.w.freeze(m, true)
 		s.w.record("pause", "pause %s", m.name)
 		return nil
 	}},
-	{"isolate", 3, func(_ context.Context, s *simulation) error { s.w.isolate(s.w.victim()); return nil }},
-	{"partition", 4, func(_ context.Context, s *simulation) error { s.halve(); return nil }},
-	{"one-way", 3, oneWay},
-	{"reset", 1, func(_ context.Context, s *simulation) error { s.resets(s.w.victim()); return nil }},
-	{"slow", 1, slow},
-	{"slow-disk", 2, slowDisks},
-	{"narrow", 2, narrowLinks},
-	{"degraded", 4, degraded},
-	{"wipe", 2, wipeFounder},
-	{"disk", 4, faultyDisks},
-	{"clock", 1, func(_ context.Context, s *simulation) error {
+	{kind: "isolate", share: 3, do: func(_ context.Context, s *simulation) error {
+		s.w.isolate(s.w.victim())
+		return nil
+	}},
+	{kind: "partition", share: 4, do: func(_ context.Context, s *simulation) error {
+		s.halve()
+		return nil
+	}},
+	{kind: "one-way", share: 3, do: oneWay},
+	{kind: "reset", share: 1, do: func(_ context.Context, s *simulation) error {
+		s.resets(s.w.victim())
+		return nil
+	}},
+	{kind: "slow", share: 1, do: slow},
+	{kind: "slow-disk", share: 2, do: slowDisks},
+	{kind: "narrow", share: 2, do: narrowLinks},
+	{kind: "degraded", share: 4, do: degraded},
+	{kind: "wipe", share: 2, do: wipeFounder},
+	{kind: "disk", share: 4, do: faultyDisks},
+	{kind: "clock", share: 1, do: func(_ context.Context, s *simulation) error {
 		m := s.w.victim()
 		by := time.Duration(s.w.r.IntN(121)-60) * time.Minute
 		m.clock.Jump(by)
 		s.w.record("clock", "clock of %s: %s", m.name, by)
 		return nil
 	}},
-	{"transfer", 1, transfer},
-	{"replace", 6, func(_ context.Context, s *simulation) error { return s.replace() }},
-	{"lost", 3, lostMachine},
-	{"return", 6, oldReturns},
-	{"renew", 1, renew},
-	{"set-back", 2, setBack},
-	{"address", 2, newAddress},
-	{"dns-slow", 2, brokenDNS(cluster.DNSSlow)},
-	{"dns-failing", 2, brokenDNS(cluster.DNSFailing)},
-	{"dns-changing", 2, wrongDNS},
-	{"dns-move", 2, newIP},
-	{"restore", 2, restore},
-	{"restore-cut", 3, restoreWhileIsolated},
-	{"install", 4, lostAckAfterInstall},
-	{"stuck-leader", 3, stuckLeader},
-	{"blank", 2, blankLog},
+	{kind: "transfer", share: 1, do: transfer},
+	{kind: "replace", share: 6, do: func(_ context.Context, s *simulation) error { return s.replace() }},
+	{kind: "lost", share: 3, do: lostMachine},
+	{kind: "return", share: 6, do: oldReturns},
+	{kind: "renew", share: 1, do: renew},
+	{kind: "set-back", share: 2, do: setBack},
+	{kind: "address", share: 2, do: newAddress},
+	{kind: "dns-slow", share: 2, do: brokenDNS(cluster.DNSSlow)},
+	{kind: "dns-failing", share: 2, do: brokenDNS(cluster.DNSFailing)},
+	{kind: "dns-changing", share: 2, do: wrongDNS},
+	{kind: "dns-move", share: 2, do: newIP},
+	{kind: "restore", share: 2, do: restore},
+	{kind: "restore-cut", share: 3, do: restoreWhileIsolated},
+	{kind: "install", share: 4, do: lostAckAfterInstall},
+	{kind: "stuck-leader", share: 3, do: stuckLeader},
+	{kind: "blank", share: 2, do: blankLog},
 }
 
-// Kinds returns the names of all faults.
-func Kinds() []string {
-	var out []string
-	for _, f := range faults {
-		out = append(out, f.kind)
-	}
-	return out
-}
-
-// The some method returns a random subset of the given machines. The subset may be empty.
+// some returns a random subset of the given machines. The subset may be empty.
 func (s *simulation) some(all []*machine) []*machine {
 	return slices.DeleteFunc(slices.Clone(all), func(*machine) bool { return s.w.r.IntN(2) == 0 })
 }
@@ -102,11 +107,16 @@ func oneWay(_ context.Context, s *simulation) error {
 	m := s.w.victim()
 	out := s.w.r.IntN(2) == 0
 	for _, o := range s.w.all() {
-		switch {
-		case o == m || s.w.r.IntN(4) == 0:
-		case out:
+		if o == m {
+			continue
+		}
+		if s.w.r.IntN(4) == 0 {
+			continue // some links stay intact
+		}
+
+		if out {
 			s.w.cut(m, o, true)
-		default:
+		} else {
 			s.w.cut(o, m, true)
 		}
 	}
@@ -163,7 +173,8 @@ func transfer(ctx context.Context, s *simulation) error {
 // kills that machine immediately.
 func (s *simulation) replace() error {
 	m := pick(s.w.r, s.w.members())
-	if !s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs && s.w.r.IntN(2) == 0}) {
+	joinsFirst := !s.sameIDs && s.w.r.IntN(2) == 0
+	if !s.op.submit(job{old: m, sameID: s.sameIDs, before: joinsFirst}) {
 		return nil
 	}
 	if s.w.r.IntN(2) == 0 {
@@ -175,7 +186,10 @@ func (s *simulation) replace() error {
 // lostMachine takes a machine down permanently. The operator starts a new machine but leaves it to
 // the leader to remove the old node.
 func lostMachine(_ context.Context, s *simulation) error {
-	if s.sameIDs || !s.op.pause() {
+	if s.sameIDs {
+		return nil
+	}
+	if !s.op.pause() {
 		return nil
 	}
 	m := pick(s.w.r, s.w.members())
@@ -221,9 +235,9 @@ func renew(ctx context.Context, s *simulation) error {
 	}
 
 	for _, m := range s.w.members() {
-		if !within(ctx, membershipTimeout, func() bool {
-			return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs})
-		}) {
+		replacement := job{old: m, sameID: s.sameIDs, before: !s.sameIDs}
+		submitted := within(ctx, membershipTimeout, func() bool { return s.op.submit(replacement) })
+		if !submitted {
 			return nil
 		}
 	}
@@ -360,9 +374,10 @@ func newAddress(_ context.Context, s *simulation) error {
 
 	members := s.w.addresses()
 	for _, m := range moved {
-		if !slices.ContainsFunc(s.w.members(), func(o *machine) bool {
+		canBeFound := func(o *machine) bool {
 			return m.initial[o.id] != "" && o.process() != nil && !slices.Contains(moved, o)
-		}) {
+		}
+		if !slices.ContainsFunc(s.w.members(), canBeFound) {
 			m.initial = members
 		}
 		s.w.start(m)
@@ -398,7 +413,7 @@ func (s *simulation) save(ctx context.Context) {
 	for _, p := range s.w.running() {
 		var b bytes.Buffer
 		if st, err := p.node.Snapshot(ctx, raftnode.Linearizable, &b); err == nil {
-			s.saved = &saved{b.Bytes(), st}
+			s.saved = &saved{bytes: b.Bytes(), state: st}
 			return
 		}
 	}
@@ -418,7 +433,8 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 		return see(st, object)
 	}}
 	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
-	r.Outcome, r.Return = s.w.calls.outcome(ctx, at.process(), err), s.w.now()
+	r.Outcome = s.w.calls.outcome(ctx, at.process(), err)
+	r.Return = s.w.now()
 	s.w.calls.AddRestore(r)
 	s.w.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
 }
@@ -518,8 +534,13 @@ func blankLog(ctx context.Context, s *simulation) error {
 
 	name := logs[len(logs)-1]
 	content, err := os.ReadFile(name)
-	if err != nil || len(bytes.Trim(content[min(len(content), 64):], "\x00")) == 0 { // the file never had an entry
+	if err != nil {
 		return err
+	}
+
+	afterHeader := content[min(len(content), 64):]
+	if len(bytes.Trim(afterHeader, "\x00")) == 0 {
+		return nil // the file never had an entry
 	}
 	if err := os.Truncate(name, 0); err != nil {
 		return err
@@ -539,7 +560,7 @@ func blankLog(ctx context.Context, s *simulation) error {
 	return os.WriteFile(name, content, 0o600)
 }
 
-// The within function waits up to d for a condition to become true, and reports whether it did.
+// within waits up to d for a condition to become true, and reports whether it did.
 func within(ctx context.Context, d time.Duration, holds func() bool) bool {
 	for end := time.Now().Add(d); !holds(); cluster.Sleep(ctx, 5*time.Millisecond) {
 		if time.Now().After(end) {

@@ -52,7 +52,8 @@ func narrowLinks(_ context.Context, s *simulation) error {
 
 	for _, a := range s.w.all() {
 		for _, b := range s.w.all() {
-			if a != b && (only == "all" || only == a.name || only == b.name) {
+			affected := only == "all" || only == a.name || only == b.name
+			if a != b && affected {
 				s.w.net.Throttle(a.name, b.name, bandwidth)
 				s.w.net.Delay(a.name, b.name, rtt/2)
 				s.w.net.Loss(a.name, b.name, loss, r.Uint64())
@@ -67,14 +68,17 @@ func narrowLinks(_ context.Context, s *simulation) error {
 // whenStable clears all faults and then calls f with the leader's machine. It does not call f if a
 // membership change is in progress.
 func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) error) error {
-	if err := s.w.heal(); err != nil || !s.op.pause() {
+	if err := s.w.heal(); err != nil {
 		return err
+	}
+	if !s.op.pause() {
+		return nil
 	}
 	defer s.op.resume()
 
-	if !within(ctx, convergeTimeout, func() bool {
-		return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), func(m *machine) bool { return !follows(m) })
-	}) {
+	isLeaderless := func(m *machine) bool { return !follows(m) }
+	isStable := func() bool { return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), isLeaderless) }
+	if !within(ctx, convergeTimeout, isStable) {
 		return fmt.Errorf("some members have no leader %s after healing; %s", convergeTimeout, s.w.state())
 	}
 	if err := s.readEverywhere(ctx); err != nil {
@@ -92,11 +96,13 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 // remaining member must serve writes and reads under these conditions.
 func degraded(ctx context.Context, s *simulation) error {
 	return s.whenStable(ctx, func(leader *machine) error {
-		r, late := s.w.r, pick(s.w.r, s.w.others(leader))
+		r := s.w.r
+		late := pick(r, s.w.others(leader))
 		if err := s.w.kill(late); err != nil {
 			return err
 		}
-		if err := s.serves(ctx, leader, catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}); err != nil {
+		bulk := catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}
+		if err := s.serves(ctx, leader, bulk); err != nil {
 			return err
 		}
 
@@ -125,9 +131,10 @@ func degraded(ctx context.Context, s *simulation) error {
 
 		start := s.w.now()
 		for _, m := range append(others[minority:], late) {
-			if err == nil {
-				err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
+			if err != nil {
+				break
 			}
+			err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
 		}
 
 		s.w.record("degraded", "a bare majority served requests after %s: %v", s.w.now()-start, err)
@@ -177,8 +184,10 @@ func (s *simulation) form(ctx context.Context) {
 	defer cancel()
 
 	for i := range s.w.nodes {
-		if id := fmt.Sprintf("n%d", i+1); i < initial {
-			s.w.start(s.w.newMachine(id, s.w.first))
+		id := fmt.Sprintf("n%d", i+1)
+		if i < initial {
+			m := s.w.newMachine(id, s.w.first)
+			s.w.start(m)
 		} else {
 			s.op.join(ctx, id)
 		}

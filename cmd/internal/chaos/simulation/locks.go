@@ -47,8 +47,7 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 		if err != nil {
 			return
 		}
-		id := res.Client
-		k.client = id
+		k.client = res.Client
 		k.seq = 0
 	}
 

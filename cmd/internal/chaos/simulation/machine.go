@@ -142,7 +142,8 @@ func (d *disk) After(op raftlog.Op) error {
 // time, because hashicorp/raft runs them under a lock, and virtual time does not advance while a
 // goroutine waits for a lock.
 func (d *disk) wait(op raftlog.Op) {
-	switch fsync := time.Duration(d.fsync.Load()); op {
+	fsync := time.Duration(d.fsync.Load())
+	switch op {
 	case raftlog.OpAppend:
 		time.Sleep((d.takes + fsync) / 2)
 	case raftlog.OpSet: // a bbolt commit syncs twice
@@ -343,7 +344,8 @@ func copyFile(to, from string) (err error) {
 		data, err := unix.Seek(int(src.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, syscall.ENXIO) {
 			return dst.Truncate(info.Size())
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 

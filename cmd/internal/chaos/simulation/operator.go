@@ -92,9 +92,11 @@ func (o *operator) replace(ctx context.Context, j job) {
 		o.next++
 	}
 
-	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, map[bool]string{
-		true: "adding first", false: "removing first",
-	}[j.before || j.lost])
+	order := "removing first"
+	if j.before || j.lost {
+		order = "adding first"
+	}
+	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, order)
 
 	switch {
 	case j.lost:

@@ -59,16 +59,18 @@ func Run(ctx context.Context, cfg Config) *History {
 	callers.Go(func() { w.runZnodeLoad(load) })
 	others.Go(func() { s.op.run(rest) })
 	others.Go(func() { w.calls.observe(rest) })
-	err := s.injectFaults(ctx)
-	w.keepStacks(err)
-	err = errors.Join(err, s.recover(ctx, stopLoad))
-	w.keepStacks(err)
+	faultErr := s.injectFaults(ctx)
+	w.keepStacks(faultErr)
+
+	recoveryErr := s.recover(ctx, stopLoad)
+	w.keepStacks(recoveryErr)
+
 	stopLoad()
 	callers.Wait()
 	endRest()
 	others.Wait()
 	w.end()
-	return &History{w: w, Problem: err}
+	return &History{w: w, Problem: errors.Join(faultErr, recoveryErr)}
 }
 
 // keepStacks captures the stacks of all goroutines at the first error.
@@ -111,17 +113,19 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 		}
 
 		cluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
-		if r.IntN(4) > 0 {
-			if err := s.w.heal(); err != nil {
+		if r.IntN(4) == 0 {
+			continue // the next faults add to these
+		}
+
+		if err := s.w.heal(); err != nil {
+			return err
+		}
+		if r.IntN(3) == 0 {
+			if err := s.readEverywhere(ctx); err != nil {
 				return err
 			}
-			if r.IntN(3) == 0 {
-				if err := s.readEverywhere(ctx); err != nil {
-					return err
-				}
-			}
-			cluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
 		}
+		cluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
 	}
 	return nil
 }
@@ -155,7 +159,8 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 func (s *simulation) choose() (fault, bool) {
 	var all []fault
 	for _, f := range faults {
-		if slices.Contains(s.w.cfg.Off, f.kind) || len(s.w.cfg.Only) > 0 && !slices.Contains(s.w.cfg.Only, f.kind) {
+		selected := len(s.w.cfg.Only) == 0 || slices.Contains(s.w.cfg.Only, f.kind)
+		if !selected || slices.Contains(s.w.cfg.Off, f.kind) {
 			continue
 		}
 		for range f.share {
@@ -210,30 +215,39 @@ func (s *simulation) write(since string) error {
 
 // equal waits up to convergeTimeout for all members to reach the same state.
 func (s *simulation) equal(ctx context.Context) error {
-	for end := s.w.now() + convergeTimeout; ; {
-		states := map[point]bool{}
-		open := 0
-		for _, m := range s.w.members() {
-			if m.process().exitErr() != nil {
-				break
-			}
-			if n := m.process().ready(); n != nil {
-				if st, err := n.Read(ctx, raftnode.Stale); err == nil {
-					states[point{st.Incarnation(), st.Revision()}] = true
-					s.w.calls.state(m.name, st)
-					open++
-				}
-			}
-		}
-
-		if open == len(s.w.members()) && len(states) == 1 {
-			return nil
-		}
-		if s.w.now() > end {
+	deadline := s.w.now() + convergeTimeout
+	for !s.hasConverged(ctx) {
+		if s.w.now() > deadline {
 			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.w.state())
 		}
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
+	return nil
+}
+
+// hasConverged reports whether all members are open and at the same point. It also checks their hashes.
+func (s *simulation) hasConverged(ctx context.Context) bool {
+	points := map[point]bool{}
+	open := 0
+	for _, m := range s.w.members() {
+		if m.process().exitErr() != nil {
+			return false
+		}
+
+		n := m.process().ready()
+		if n == nil {
+			continue
+		}
+		st, err := n.Read(ctx, raftnode.Stale)
+		if err != nil {
+			continue
+		}
+
+		points[point{incarnation: st.Incarnation(), revision: st.Revision()}] = true
+		s.w.calls.state(m.name, st)
+		open++
+	}
+	return open == len(s.w.members()) && len(points) == 1
 }
 
 // readAll reads every key that was ever written, on every member.
@@ -256,7 +270,7 @@ func (s *simulation) readAll(ctx context.Context) {
 	}
 }
 
-// The saw method records a linearizable read that returned st. It adds one read to the history for
+// saw records a linearizable read that returned st. It adds one read to the history for
 // each object that recent calls accessed. The parameter named last is the number of recent calls to
 // consider.
 func (c *calls) saw(by string, call time.Duration, st *state.State, last int) {
@@ -278,6 +292,11 @@ func (w *world) state() string {
 		case n == nil:
 			lines = append(lines, fmt.Sprintf("%s is not open: %v", m.name, m.process().exitErr()))
 		default:
+			membership := "member"
+			if m.retired {
+				membership = "replaced"
+			}
+
 			st := n.Status()
 			var members []string
 			for _, v := range st.Members {
@@ -285,7 +304,7 @@ func (w *world) state() string {
 			}
 			lines = append(lines,
 				fmt.Sprintf("%s (%s) at %s: %s in term %d, leader %q, log to %d, committed %d, applied %d, %v, members %v, %v",
-					m.name, map[bool]string{true: "replaced", false: "member"}[m.retired], m.addr, st.Role, st.Term, st.Leader,
+					m.name, membership, m.addr, st.Role, st.Term, st.Leader,
 					st.LastIndex, st.CommitIndex, st.AppliedIndex, n.Err(), members, st.Health))
 		}
 	}

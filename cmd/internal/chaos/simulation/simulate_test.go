@@ -81,7 +81,7 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 		t.Fatal(err)
 	}
 
-	var mu sync.Mutex // guards the variables below
+	var mu sync.Mutex // protects the variables below
 	total := history.Report{Counts: map[string]int{}}
 	next := *seed
 	made := 0
@@ -99,13 +99,16 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 			for s, ok := take(); ok; s, ok = take() {
 				var out []byte
 				var err error
-				for try := 0; try == 0 || try < 5 && strings.Contains(string(out), clockStopped); try++ {
+				for range 5 {
 					c := exec.CommandContext(t.Context(), self, "-test.run", "^"+t.Name()+"$", "-test.v", "-seeds", "1",
 						"-seed", fmt.Sprint(s),
 						"-off", *off, "-only", *only, "-keep", artifactDir(), fmt.Sprintf("-debug=%t", *debug))
 					// Parallelism comes from running several seeds instead, and each of them has a small heap.
 					c.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400")
 					out, err = c.CombinedOutput()
+					if !strings.Contains(string(out), clockStopped) {
+						break
+					}
 				}
 
 				mu.Lock()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -26,15 +25,16 @@ type Config struct {
 	// Dir is the parent of all machine directories. The simulation is much faster if Dir is on an
 	// in-memory file system.
 	Dir string
-	// Off lists the kinds of faults to exclude. If the Only list is not empty, no faults outside
-	// that list are injected. See Kinds for the names.
-	Off, Only []string
+	// Off lists the kinds of faults to exclude. See faults for the names.
+	Off []string
+	// Only, if not empty, excludes all other kinds.
+	Only []string
 	// LogLevel is the minimum level of the node log messages to record.
 	LogLevel slog.Level
 }
 
 // world is the simulated environment: machines, network and event log. The random source and the
-// machines' fields are used only by the goroutine that injects faults. mu guards the fields that
+// machines' fields are used only by the goroutine that injects faults. mu protects the fields that
 // other goroutines read.
 type world struct {
 	cfg     Config
@@ -57,12 +57,15 @@ type world struct {
 	mu       sync.Mutex
 	machines []*machine // all machines, including retired ones
 	first    map[string]string
-	cuts     map[[2]string]bool
+	cuts     map[direction]bool
 	frozen   map[string]bool
 	events   []cluster.Event
 	counts   map[string]int
 	lastIP   netip.Addr
 }
+
+// direction is one direction of the link between two hosts.
+type direction struct{ from, to string }
 
 func newWorld(cfg Config) *world {
 	r := rand.New(rand.NewPCG(cfg.Seed, 3))
@@ -70,7 +73,7 @@ func newWorld(cfg Config) *world {
 		cfg: cfg, r: r, net: memnet.New(), started: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
 		latency:      time.Duration(200+r.IntN(2000)) * time.Microsecond,
 		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
-		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
+		cuts:         map[direction]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
 	}
 
 	w.dns = cluster.NewDNS(func(effect string) {
@@ -176,8 +179,8 @@ func pick[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }
 // hold w.mu.
 func (w *world) applyLinks(a, b string) {
 	frozen := w.frozen[a] || w.frozen[b]
-	ab := frozen || w.cuts[[2]string{a, b}]
-	ba := frozen || w.cuts[[2]string{b, a}]
+	ab := frozen || w.cuts[direction{from: a, to: b}]
+	ba := frozen || w.cuts[direction{from: b, to: a}]
 	if !ab || !ba {
 		w.net.Heal(a, b)
 	}
@@ -193,7 +196,7 @@ func (w *world) applyLinks(a, b string) {
 func (w *world) cut(from, to *machine, on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cuts[[2]string{from.name, to.name}] = on
+	w.cuts[direction{from: from.name, to: to.name}] = on
 	w.applyLinks(from.name, to.name)
 }
 
@@ -244,7 +247,7 @@ func (w *world) connect() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	w.cuts = map[[2]string]bool{}
+	w.cuts = map[direction]bool{}
 	w.frozen = map[string]bool{}
 	for _, a := range w.machines {
 		w.net.Heal(a.name, cluster.ClientHost)
@@ -288,13 +291,6 @@ type saved struct {
 	state *state.State
 }
 
-// Counts returns how often each kind of event occurred.
-func (w *world) Counts() map[string]int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return maps.Clone(w.counts)
-}
-
 // Events returns all events in order.
 func (w *world) Events() []cluster.Event {
 	w.mu.Lock()
@@ -318,7 +314,7 @@ func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode
 	return err
 }
 
-// The known method returns the InitialCluster setting for a new machine. This is normally the
+// known returns the InitialCluster setting for a new machine. This is normally the
 // original list of nodes, as on all other machines. If none of the original nodes is left, or if
 // the cluster grew from a single node, the method returns the current members instead.
 func (w *world) known() map[string]string {
