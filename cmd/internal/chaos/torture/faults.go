@@ -22,14 +22,12 @@ const (
 	tablets // the class of tabletFaults
 )
 
-// fault is a fault that a round can inject. By default, it affects only the round's victim node. If
-// the wide field is set, it can affect any number of nodes. The share field is the fault's
-// selection weight within its class. A fault does nothing if there is no suitable node.
+// fault is a fault that a round can inject. It does nothing if there is no suitable node.
 type fault struct {
 	name  string
 	class class
-	share int
-	wide  bool
+	share int             // in the random selection within its class
+	wide  bool            // whether it can affect any number of nodes, and not only the round's victim
 	needs cluster.Feature // in addition to the feature of its class
 	nodes int             // the minimum size of the cluster
 	do    func(ctx context.Context, t *torturer) error
@@ -37,22 +35,27 @@ type fault struct {
 
 // unsupported returns the reason why a cluster does not support the fault, or nil if it does.
 func (f *fault) unsupported(c *cluster.Cluster) error {
-	var err error
-	switch f.class {
-	case network:
-		err = c.Supports(cluster.LinkFaults)
-	case disk:
-		err = c.Supports(cluster.DiskFaults)
-	default:
+	var features []cluster.Feature
+	if f.class == network {
+		features = append(features, cluster.LinkFaults)
+	}
+	if f.class == disk {
+		features = append(features, cluster.DiskFaults)
+	}
+	if f.needs != "" {
+		features = append(features, f.needs)
 	}
 
-	if err == nil && f.needs != "" {
-		err = c.Supports(f.needs)
+	for _, feature := range features {
+		if err := c.Supports(feature); err != nil {
+			return err
+		}
 	}
-	if err == nil && len(c.Nodes()) < f.nodes {
-		err = fmt.Errorf("the cluster has fewer than %d nodes", f.nodes)
+
+	if len(c.Nodes()) < f.nodes {
+		return fmt.Errorf("the cluster has fewer than %d nodes", f.nodes)
 	}
-	return err
+	return nil
 }
 
 // faults lists all faults.
@@ -64,7 +67,9 @@ var faults = []fault{
 		return t.stop(ctx, t.victim)
 	}},
 	{name: "restart twice", class: process, share: 1, do: restartTwice},
-	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.pause(t.victim) }},
+	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.pause(t.victim)
+	}},
 	{name: "pause successive leaders", class: process, share: 12, do: pauseLeaders},
 	{
 		name: "power loss", class: process, share: 12, needs: cluster.PowerLoss,
@@ -287,7 +292,10 @@ func (t *torturer) losePower(ids ...string) error {
 		if i < 0 {
 			return t.c.PowerLoss(ids...)
 		}
-		return errors.Join(t.c.Kill(ids[i]), t.c.PowerLoss(slices.Delete(slices.Clone(ids), i, i+1)...))
+		withDisks := slices.Delete(slices.Clone(ids), i, i+1)
+		killErr := t.c.Kill(ids[i])
+		powerErr := t.c.PowerLoss(withDisks...)
+		return errors.Join(killErr, powerErr)
 	}, ids...)
 }
 

@@ -2,7 +2,6 @@ package torture
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -43,22 +42,28 @@ var tabletFaults = []fault{
 	},
 	{name: "heal", share: 2, do: func(_ context.Context, t *torturer) error { return t.c.Heal() }},
 	{name: "wipe tablet server", share: 4, do: func(_ context.Context, t *torturer) error {
-		return t.thenStart(t.c.Wipe(t.lossy), t.lossy)
+		if err := t.c.Wipe(t.lossy); err != nil {
+			return err
+		}
+		return t.maybeStart(t.lossy)
 	}},
 	{name: "tablet server loses power", share: 3, do: func(_ context.Context, t *torturer) error {
 		id := t.anyTablet()
 		if t.c.NoSync() {
 			id = t.lossy
 		}
-		return t.thenStart(t.c.PowerLoss(id), id)
+		if err := t.c.PowerLoss(id); err != nil {
+			return err
+		}
+		return t.maybeStart(id)
 	}},
 	{name: "all tablet servers lose power", share: 3, do: allLosePower},
 	{name: "stop tablet servers in turn", share: 2, do: stopInTurn},
-	{name: "delay ISR changes", share: 3, do: func(_ context.Context, t *torturer) error { return t.c.DelayISRChanges() }},
+	{name: "delay ISR changes", share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.c.DelayISRChanges()
+	}},
 	{name: "outdated ISR change", share: 2, needs: cluster.LinkFaults, do: outdatedISRChange},
-	{name: "deliver ISR changes", share: 2, do: attempt(func(ctx context.Context, t *torturer) error {
-		return t.c.DeliverISRChanges(ctx)
-	})},
+	{name: "deliver ISR changes", share: 2, do: attempt(deliverISRChanges)},
 	{name: "move bucket", share: 4, do: attempt(moveBucket)},
 	{name: "back up", share: 1, do: attempt(backUp)},
 	{name: "restore", share: 3, do: attempt(func(ctx context.Context, t *torturer) error {
@@ -74,7 +79,9 @@ func (t *torturer) addTabletFaults(round []fault) []fault {
 	}
 	t.lossy = t.anyTablet()
 	for range 3 + t.r.IntN(5) {
-		round = slices.Insert(round, t.r.IntN(len(round)+1), t.choose(tablets, false)...)
+		position := t.r.IntN(len(round) + 1)
+		chosen := t.choose(tablets, false)
+		round = slices.Insert(round, position, chosen...)
 	}
 	return round
 }
@@ -83,7 +90,8 @@ func (t *torturer) addTabletFaults(round []fault) []fault {
 // faults overlap, and another third can be long enough for a lease to expire.
 func (t *torturer) gap() time.Duration {
 	limits := []time.Duration{20 * time.Millisecond, replica.TTL / 4, 2 * replica.TTL}
-	return time.Duration(t.r.Int64N(int64(limits[t.r.IntN(len(limits))])))
+	limit := limits[t.r.IntN(len(limits))]
+	return time.Duration(t.r.Int64N(int64(limit)))
 }
 
 func (t *torturer) shuffledTablets() []string {
@@ -103,10 +111,10 @@ func (t *torturer) startTablets(ids ...string) error {
 	return t.c.Start(slices.DeleteFunc(ids, func(id string) bool { return !t.c.IsDown(id) })...)
 }
 
-// thenStart usually restarts the given servers after a fault, unless the fault returned an error.
-func (t *torturer) thenStart(err error, ids ...string) error {
-	if err != nil || t.r.IntN(4) == 0 {
-		return err
+// maybeStart restarts the given servers three times out of four.
+func (t *torturer) maybeStart(ids ...string) error {
+	if t.r.IntN(4) == 0 {
+		return nil
 	}
 	return t.startTablets(ids...)
 }
@@ -114,11 +122,18 @@ func (t *torturer) thenStart(err error, ids ...string) error {
 // allLosePower cuts the power of all tablet servers. If they do not sync, that would lose
 // acknowledged rows, so all but one are only killed.
 func allLosePower(_ context.Context, t *torturer) error {
-	if !t.c.NoSync() {
-		return t.thenStart(t.c.PowerLoss(t.c.Tablets()...), t.someTablets()...)
+	victims := t.c.Tablets()
+	if t.c.NoSync() {
+		if err := t.terminate(t.c.Kill, victims...); err != nil {
+			return err
+		}
+		victims = []string{t.lossy}
 	}
-	err := errors.Join(t.terminate(t.c.Kill, t.c.Tablets()...), t.c.PowerLoss(t.lossy))
-	return t.thenStart(err, t.someTablets()...)
+
+	if err := t.c.PowerLoss(victims...); err != nil {
+		return err
+	}
+	return t.maybeStart(t.someTablets()...)
 }
 
 // stopInTurn stops all tablet servers, and often wipes one before it starts some again.
@@ -129,32 +144,54 @@ func stopInTurn(ctx context.Context, t *torturer) error {
 		}
 		cluster.Sleep(ctx, t.gap()/2)
 	}
-	var err error
 	if t.r.IntN(2) == 0 {
-		err = t.c.Wipe(t.lossy)
+		if err := t.c.Wipe(t.lossy); err != nil {
+			return err
+		}
 	}
-	return t.thenStart(err, t.someTablets()...)
+	return t.maybeStart(t.someTablets()...)
 }
 
 // outdatedISRChange lets a follower catch up, and delivers the resulting ISR changes only after
 // that follower has returned with an empty disk and cannot catch up again.
 func outdatedISRChange(ctx context.Context, t *torturer) error {
-	others := slices.DeleteFunc(t.c.Tablets(), func(id string) bool { return id == t.lossy })
-	for _, step := range []func() error{
-		func() error { return t.stop(ctx, t.lossy) },
-		func() error { return errors.Join(t.c.DelayISRChanges(), t.c.Start(t.lossy)) },
-		func() error { return errors.Join(t.c.Wipe(t.lossy), t.c.Partition([]string{t.lossy}, others)) },
-		func() error { return t.c.Start(t.lossy) },
-	} {
-		if err := step(); err != nil {
-			return err
-		}
-		cluster.Sleep(ctx, replica.TTL/2)
-	}
+	const settleTime = replica.TTL / 2
 
-	cluster.Sleep(ctx, replica.TTL)
-	return attempt(func(ctx context.Context, t *torturer) error { return t.c.DeliverISRChanges(ctx) })(ctx, t)
+	// The follower leaves the ISRs.
+	if err := t.stop(ctx, t.lossy); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, settleTime)
+
+	// It catches up, but the requests to add it again are held back.
+	if err := t.c.DelayISRChanges(); err != nil {
+		return err
+	}
+	if err := t.c.Start(t.lossy); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, settleTime)
+
+	// It loses its rows, and returns without a connection to the leaders.
+	if err := t.c.Wipe(t.lossy); err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(t.c.Tablets(), func(id string) bool { return id == t.lossy })
+	if err := t.c.Partition([]string{t.lossy}, others); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, settleTime)
+
+	if err := t.c.Start(t.lossy); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, settleTime+replica.TTL)
+
+	deliver := attempt(deliverISRChanges)
+	return deliver(ctx, t)
 }
+
+func deliverISRChanges(ctx context.Context, t *torturer) error { return t.c.DeliverISRChanges(ctx) }
 
 // attempt returns a fault that only logs its error, because it needs a cluster that responds.
 func attempt(do func(context.Context, *torturer) error) func(context.Context, *torturer) error {
@@ -170,10 +207,11 @@ func attempt(do func(context.Context, *torturer) error) func(context.Context, *t
 
 func backUp(ctx context.Context, t *torturer) error {
 	snapshot, err := t.c.Backup(ctx)
-	if err == nil {
-		t.backup = snapshot
+	if err != nil {
+		return err
 	}
-	return err
+	t.backup = snapshot
+	return nil
 }
 
 func moveBucket(ctx context.Context, t *torturer) error {

@@ -8,7 +8,6 @@
 package torture
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,9 +71,10 @@ type torturer struct {
 	faults []fault
 	// victim is the node that the faults of this round affect.
 	victim string
-	// wantSpares is true if the spares should be members. The changing field is true until the
-	// spares have been added or removed accordingly.
-	wantSpares, changing bool
+	// wantSpares is true if the spares should be members.
+	wantSpares bool
+	// changing is true until the spares have been added or removed accordingly.
+	changing bool
 	// lossy is the only tablet server that may lose acknowledged rows in this round.
 	lossy string
 	// backup is the snapshot that the next restore uses.
@@ -89,14 +89,7 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	result := &history.Result{History: h, Logs: c.Logs()}
 	t := &torturer{Config: cfg, c: c, h: h, r: rand.New(rand.NewPCG(cfg.Seed, 2))}
 	omitted := t.selectFaults()
-	var converged error
-	err := c.Open(ctx)
-	if err == nil && len(c.Tablets()) > 0 {
-		err = cmp.Or(history.CreateRowTable(ctx, c), backUp(ctx, t))
-	}
-	if err == nil {
-		converged, err = t.run(ctx)
-	}
+	converged, err := t.run(ctx)
 
 	r := history.Check(c, h)
 	result.Report = r
@@ -107,8 +100,10 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	case errors.Is(err, cluster.ErrUnsupported):
 		result.Skipped = err.Error()
 	default:
-		r.AddError("faults", "the faults took effect, and writes succeeded within 10 s of each healing",
-			cmp.Or(err, r.RequireEffects(t.requiredEffects()...)))
+		if err == nil {
+			err = r.RequireEffects(t.requiredEffects()...)
+		}
+		r.AddError("faults", "the faults took effect, and writes succeeded within 10 s of each healing", err)
 	}
 
 	for _, reason := range slices.Sorted(maps.Keys(omitted)) {
@@ -149,7 +144,10 @@ const completeRun = 10 * time.Minute
 // nothing.
 func (t *torturer) requiredEffects() (effects []string) {
 	require := func(after time.Duration, f cluster.Feature, names string) {
-		if len(t.Nemeses) == 0 && t.Duration >= after && (f == "" || t.c.Supports(f) == nil) {
+		if len(t.Nemeses) > 0 || t.Duration < after {
+			return
+		}
+		if f == "" || t.c.Supports(f) == nil {
 			effects = append(effects, strings.Fields(names)...)
 		}
 	}
@@ -169,9 +167,28 @@ func (t *torturer) requiredEffects() (effects []string) {
 	return effects
 }
 
-// run runs the workloads and the faults. It returns the errors of the final convergence and of the
-// faults.
+// open starts the cluster. With tablet servers, it also creates their table and the first backup.
+func (t *torturer) open(ctx context.Context) error {
+	if err := t.c.Open(ctx); err != nil {
+		return err
+	}
+	if len(t.c.Tablets()) == 0 {
+		return nil
+	}
+
+	if err := history.CreateRowTable(ctx, t.c); err != nil {
+		return err
+	}
+	return backUp(ctx, t)
+}
+
+// run starts the cluster, and runs the workloads and the faults. It returns the errors of the final
+// convergence and of the steps before it.
 func (t *torturer) run(ctx context.Context) (converged, err error) {
+	if err := t.open(ctx); err != nil {
+		return nil, err
+	}
+
 	c := t.c
 	h := t.h
 	cfg := t.Config
@@ -188,12 +205,15 @@ func (t *torturer) run(ctx context.Context) (converged, err error) {
 			})
 		}
 	}
-	defer load.Observe(200 * time.Millisecond)()
+
+	stopObserving := load.Observe(200 * time.Millisecond)
+	defer stopObserving()
 
 	err = t.injectFaults(ctx)
 	stopLoad()
 	wg.Wait()
-	return history.Converge(context.WithoutCancel(ctx), c, h), err
+	converged = history.Converge(context.WithoutCancel(ctx), c, h)
+	return converged, err
 }
 
 var errNotRecovered = errors.New("no recovery")
@@ -209,7 +229,8 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 	var errs []error
 	bad := 0
 	unused := slices.Clone(t.faults)
-	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
+	end := time.Now().Add(t.Duration)
+	for round := 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
 		t.victim = t.leader(ctx)
 		if t.r.IntN(3) == 0 {
 			t.victim = t.any()
@@ -280,22 +301,26 @@ func (t *torturer) actionsSince(n int) string {
 func (t *torturer) pick(wide bool) []fault {
 	if len(t.Nemeses) > 0 {
 		name := t.Nemeses[t.r.IntN(len(t.Nemeses))]
-		return []fault{{name: name, do: func(ctx context.Context, t *torturer) error { return t.c.Nemesis(ctx, name, t.r) }}}
+		inject := func(ctx context.Context, t *torturer) error { return t.c.Nemesis(ctx, name, t.r) }
+		return []fault{{name: name, do: inject}}
 	}
 
-	first := process
-	if t.r.IntN(4) == 0 && t.c.Supports(cluster.DiskFaults) == nil {
-		first = disk
-	}
-
-	others := []class{network, disk, wholeCluster}[:first]
+	firstClasses := []class{network, disk, wholeCluster}
+	lastClass := process
+	wantDiskLast := t.r.IntN(4) == 0
 	if t.c.Supports(cluster.DiskFaults) != nil {
-		others = []class{network, network, wholeCluster}
+		firstClasses = []class{network, network, wholeCluster}
+	} else if wantDiskLast {
+		firstClasses = []class{network}
+		lastClass = disk
 	}
 
 	// In a wide round, the last fault is the wide one half of the time.
 	wideLast := wide && t.r.IntN(2) == 0
-	return append(t.choose(others[t.r.IntN(len(others))], wide && !wideLast), t.choose(first, wideLast)...)
+	firstClass := firstClasses[t.r.IntN(len(firstClasses))]
+	first := t.choose(firstClass, wide && !wideLast)
+	last := t.choose(lastClass, wideLast)
+	return append(first, last...)
 }
 
 // choose returns a random fault of a class, or nothing if the cluster supports none.
@@ -309,7 +334,7 @@ func (t *torturer) choose(of class, wide bool) []fault {
 	if len(all) == 0 {
 		return nil
 	}
-	return all[t.r.IntN(len(all)):][:1]
+	return []fault{all[t.r.IntN(len(all))]}
 }
 
 // heal clears the faults of one round. It returns an error if writes do not succeed again or a
@@ -323,7 +348,11 @@ func (t *torturer) heal(ctx context.Context, all bool) error {
 	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 
-	for err := t.members(change); err != nil; err = t.members(change) {
+	for {
+		err := t.members(change)
+		if err == nil {
+			break
+		}
 		if change.Err() != nil {
 			return fmt.Errorf("membership change did not complete within %s: %w", membershipTimeout, err)
 		}
