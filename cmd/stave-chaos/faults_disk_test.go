@@ -45,7 +45,7 @@ func TestFaults_PowerLoss(t *testing.T) {
 				c.open()
 				l.await(t, 20)
 				time.Sleep(time.Duration(rnd.IntN(700)) * time.Millisecond)
-				c.must(c.PowerLoss(c.Nodes()...))
+				testkit.NoError(t, c.PowerLoss(c.Nodes()...))
 			}
 
 			c.open()
@@ -79,7 +79,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			lead := c.awaitLeader("")
 			var cure func() error
 			if fault == "hang" {
-				c.must(c.Disk(cluster.DiskFrozen, lead))
+				testkit.NoError(t, c.Disk(cluster.DiskFrozen, lead))
 				cure = func() error { return c.Disk(cluster.DiskHealthy, lead) }
 			} else {
 				ballast := fillDisk(t, filepath.Dir(c.LogDir(lead)))
@@ -107,7 +107,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 				follower()
 			}
 
-			c.must(cure())
+			testkit.NoError(t, cure())
 			cured := time.Now()
 			testkit.AwaitState(t, "faulty node to catch up", func() (bool, string) {
 				st := follower()
@@ -125,7 +125,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			l.await(t, 50)
 			l.stop()
 			l.verify(t, c.client(lead))
-			c.must(c.AwaitEqual(t.Context(), 10*time.Second))
+			testkit.NoError(t, c.AwaitEqual(t.Context(), 10*time.Second))
 		})
 	}
 }
@@ -168,7 +168,9 @@ func TestFaults_FailedSync(t *testing.T) {
 	}
 	defer image.Close()
 
-	for buf, at, lost := make([]byte, len(page)), int64(0), 0; ; at += int64(len(page)) {
+	buf := make([]byte, len(page))
+	lost := 0
+	for at := int64(0); ; at += int64(len(page)) {
 		if _, err := image.ReadAt(buf, at); err != nil {
 			if lost == 0 {
 				t.Fatal("the entry was not found on the disk")
@@ -211,9 +213,9 @@ func TestFaults_StartOnFullDisk(t *testing.T) {
 	cfg.OwnDisks = 64
 	c := newProcesses(t, "", cfg)
 	c.open()
-	c.must(c.Kill("n1"))
+	testkit.NoError(t, c.Kill("n1"))
 	unfinished := filepath.Join(c.SnapshotDir("n1"), "2-10-1.tmp")
-	c.must(os.Mkdir(unfinished, 0o700))
+	testkit.NoError(t, os.Mkdir(unfinished, 0o700))
 	fillDisk(t, unfinished)
 	c.open()
 }

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // loadTime returns how long a test keeps the cluster under load while it counts elections. The
@@ -103,7 +105,7 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 			c.open()
 			term := func() uint64 {
 				st, err := c.Status(t.Context(), c.awaitLeader(""))
-				c.must(err)
+				testkit.NoError(t, err)
 				return st.Term
 			}
 

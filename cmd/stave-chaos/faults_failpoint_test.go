@@ -78,12 +78,12 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 			defer l.stop()
 
 			if prepare != nil {
-				c.must(c.Start("n1"))
+				testkit.NoError(t, c.Start("n1"))
 				prepare(c, l)
 			}
 
 			c.arm("n1", name, nth)
-			c.must(c.Start("n1"))
+			testkit.NoError(t, c.Start("n1"))
 			c.awaitCrash("n1")
 			c.open()
 			l.await(t, 20)
@@ -102,7 +102,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 			files := c.stateFiles("n1")
 			return len(files) >= 2, fmt.Sprint(files)
 		})
-		c.must(c.Kill("n1"))
+		testkit.NoError(t, c.Kill("n1"))
 	}
 
 	for _, name := range underLoad {
@@ -117,7 +117,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 		run(name, "reopen", func(c *processes, l *load) {
 			written(c, l)
 			if name == failpoint.SnapshotAside { // this failpoint is reached only if the newest snapshot is unreadable
-				c.must(os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int {
+				testkit.NoError(t, os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int {
 					return indexOf(a) - indexOf(b)
 				}), 10))
 			}
@@ -128,7 +128,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 // stateFiles returns the files of a node's complete snapshots.
 func (p *processes) stateFiles(id string) []string {
 	list, err := filepath.Glob(filepath.Join(p.SnapshotDir(id), "*[0-9]", "state.bin"))
-	p.must(err)
+	testkit.NoError(p.t, err)
 	return list
 }
 
@@ -153,12 +153,12 @@ func TestFaults_Failpoints_Lagging(t *testing.T) {
 
 			l.await(t, 30)
 			one, err := c.Select(t.Context(), "follower")
-			c.must(err)
+			testkit.NoError(t, err)
 			id := one[0]
-			c.must(c.Kill(id))
+			testkit.NoError(t, c.Kill(id))
 			l.await(t, 400)
 			c.arm(id, name, 1)
-			c.must(c.Start(id))
+			testkit.NoError(t, c.Start(id))
 			c.awaitCrash(id)
 			c.open(id)
 			l.await(t, 20)

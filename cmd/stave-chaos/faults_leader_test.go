@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A killed leader is replaced without losing an acknowledged write. TLS does not slow down the
@@ -31,7 +32,7 @@ func killLeaders(t *testing.T, tls bool) {
 		l.await(t, 100)
 		lead := c.awaitLeader("")
 		at := time.Now()
-		c.must(c.Kill(lead))
+		testkit.NoError(t, c.Kill(lead))
 		c.awaitLeader(lead)
 		elected = append(elected, time.Since(at))
 		l.await(t, 200)

@@ -69,10 +69,9 @@ func build(t *testing.T, tag string) string {
 // processes is a multi-process cluster without proxies. Tests inject faults into it directly.
 type processes struct {
 	*cluster.Cluster
-	t *testing.T
-	// The program field maps each node to its binary. The env field maps each node to its extra
-	// environment variables. By default, a node runs this test binary with no extra variables.
-	program, env map[string]string
+	t       *testing.T
+	program map[string]string // the binary of each node; the default is this test binary
+	env     map[string]string // the extra environment variables of each node
 }
 
 // newProcesses prepares a cluster whose nodes all run the same binary. It does not start them.
@@ -115,14 +114,6 @@ func newProcesses(t *testing.T, program string, cfg cluster.Config) *processes {
 	return p
 }
 
-// must fails the test if an action returned an error.
-func (p *processes) must(err error) {
-	p.t.Helper()
-	if err != nil {
-		p.t.Fatal(err)
-	}
-}
-
 // tail returns the last lines of a node's output.
 func (p *processes) tail(id string, lines int) string {
 	data, err := os.ReadFile(p.Logs()[id])
@@ -139,7 +130,7 @@ func (p *processes) open(ids ...string) {
 	if len(ids) == 0 {
 		ids = p.Nodes()
 	}
-	p.must(p.Start(ids...))
+	testkit.NoError(p.t, p.Start(ids...))
 	for _, id := range ids {
 		testkit.AwaitState(p.t, id+" ready", func() (bool, string) {
 			st, err := p.Status(p.t.Context(), id)
@@ -153,7 +144,7 @@ func (p *processes) open(ids ...string) {
 func (p *processes) awaitLeader(except string) string {
 	p.t.Helper()
 	id, err := p.AwaitLeader(p.t.Context(), except)
-	p.must(err)
+	testkit.NoError(p.t, err)
 	return id
 }
 
@@ -171,7 +162,7 @@ func (p *processes) exit(id string) string {
 func (p *processes) client(ids ...string) *client.Client {
 	p.t.Helper()
 	cl, err := p.Client(ids)
-	p.must(err)
+	testkit.NoError(p.t, err)
 	p.t.Cleanup(func() { _ = cl.Close() })
 	return cl
 }

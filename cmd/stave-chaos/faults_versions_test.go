@@ -38,13 +38,13 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 		if err := marker(); !errors.Is(err, catalog.ErrKeyNotExist) {
 			t.Fatalf("the new command is available with only %d of 3 nodes upgraded: %v", i, err)
 		}
-		c.must(c.Kill(id))
+		testkit.NoError(t, c.Kill(id))
 		c.program[id] = next
 		c.open(id)
 	}
 
 	_, err := pb.NewClusterClient(cl).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
-	c.must(err)
+	testkit.NoError(t, err)
 	testkit.AwaitState(t, "the new command to become available", func() (bool, string) {
 		err := marker()
 		return err == nil, fmt.Sprint(err)
@@ -52,9 +52,9 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 
 	l.await(t, 50)
 	time.Sleep(time.Second) // let every node persist the new level
-	c.must(c.Kill("n1"))
+	testkit.NoError(t, c.Kill("n1"))
 	c.program["n1"] = ""
-	c.must(c.Start("n1"))
+	testkit.NoError(t, c.Start("n1"))
 	c.exit("n1")
 	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build supports level 1") {
 		t.Errorf("unexpected output from the older build: %s", text)
@@ -74,7 +74,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 	c := newProcesses(t, build(t, "stave_next"), ownDefaults)
 	c.program["n3"] = ""
 	c.env["n1"], c.env["n2"] = "STAVE_NEXT_UNGATED=1", "STAVE_NEXT_UNGATED=1"
-	c.must(c.Start(c.Nodes()...))
+	testkit.NoError(t, c.Start(c.Nodes()...))
 
 	// The newer build proposes its new command when it becomes the leader.
 	testkit.AwaitState(t, "the newer build to become leader", func() (bool, string) {
@@ -96,13 +96,13 @@ func TestFaults_UnknownEntry(t *testing.T) {
 		l.await(t, 20)
 		l.stop()
 		if round == 0 {
-			c.must(c.Start("n3"))
+			testkit.NoError(t, c.Start("n3"))
 		}
 	}
 
 	for _, id := range []string{"n1", "n2"} {
 		_, err := c.Status(t.Context(), id)
-		c.must(err)
+		testkit.NoError(t, err)
 	}
 }
 

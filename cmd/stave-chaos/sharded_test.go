@@ -73,13 +73,17 @@ func (s *sharded) awaitSync() []*pb.Partition {
 	var list pb.ListPartitionsResponse
 	testkit.AwaitState(s.t, "all replicas to be in sync", func() (bool, string) {
 		_, text := s.call(0, "GET", "/stave/v1/tables/kv.items/partitions", "")
-		ok := protojson.Unmarshal([]byte(text), &list) == nil
-		for _, p := range list.GetPartitions() {
-			ok = ok && !slices.ContainsFunc(p.GetAssignment().GetBuckets(), func(b *pb.BucketState) bool {
-				return len(b.GetIsr()) < 3
-			})
+		if err := protojson.Unmarshal([]byte(text), &list); err != nil {
+			return false, text
 		}
-		return ok, text
+
+		isBehind := func(b *pb.BucketState) bool { return len(b.GetIsr()) < 3 }
+		for _, p := range list.GetPartitions() {
+			if slices.ContainsFunc(p.GetAssignment().GetBuckets(), isBehind) {
+				return false, text
+			}
+		}
+		return true, text
 	})
 	return list.GetPartitions()
 }

@@ -39,7 +39,7 @@ type exitError struct {
 func (e *exitError) Error() string { return fmt.Sprint(e.err) }
 
 func usageError(format string, args ...any) error {
-	return &exitError{exitUsage, fmt.Errorf(format, args...)}
+	return &exitError{code: exitUsage, err: fmt.Errorf(format, args...)}
 }
 
 // app contains the output and the flags that several commands share.
@@ -126,6 +126,7 @@ func (a *app) repeat(cmd *cobra.Command, args ...string) string {
 		}
 		switch f.Name {
 		case "report", "seed", "parallel", "quiet":
+			return // the seed is added below, and the others do not affect a run
 		default:
 			for _, v := range values {
 				words = append(words, "--"+f.Name+"="+v)

@@ -24,8 +24,11 @@ import (
 // tablet server. Otherwise, it returns. A binary that calls Run or Self must call RunIfChild first.
 func RunIfChild() {
 	child, inCluster, err := cluster.NodeSeams()
+	if err != nil {
+		exit(err)
+	}
+
 	switch {
-	case err != nil:
 	case inCluster && os.Args[1] == replica.Subcommand:
 		err = serveReplica(child, os.Args[2])
 	case inCluster:
@@ -91,12 +94,14 @@ func serveWithSeams(child cluster.Seams, args []string) error {
 	}()
 
 	start := func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
-		s, err := stave.Start(seams.With(ctx, seams.Set{Network: child.Network, Faults: child.Disk, Clock: child.Clock}), cfg)
+		ctx = seams.With(ctx, seams.Set{Network: child.Network, Faults: child.Disk, Clock: child.Clock})
+		s, err := stave.Start(ctx, cfg)
 		started.Store(s)
 		return s, err
 	}
-	if code := cli.Run(ctx, cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start},
-		args); code != 0 {
+
+	process := cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start}
+	if code := cli.Run(ctx, process, args); code != 0 {
 		return fmt.Errorf("node exited with code %d", code)
 	}
 	return nil

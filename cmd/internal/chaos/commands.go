@@ -208,10 +208,15 @@ func scriptFiles(paths []string) (files []string, err error) {
 	for _, root := range paths {
 		before := len(files)
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-			if err == nil && !d.IsDir() && (path == root || filepath.Ext(path) == ".txt") {
+			if err != nil {
+				return err
+			}
+
+			isScript := path == root || filepath.Ext(path) == ".txt"
+			if isScript && !d.IsDir() {
 				files = append(files, path)
 			}
-			return err
+			return nil
 		})
 		if err != nil {
 			return nil, err
@@ -288,7 +293,8 @@ func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
 		if err != nil {
 			return nil, err
 		}
-		j.Random, jobs[i] = o, j
+		j.Random = o
+		jobs[i] = j
 		a.seed++
 	}
 	return jobs, nil
@@ -301,7 +307,9 @@ func (o randomOptions) validate() error {
 	if o.Nodes < 3 || o.Nodes > 7 {
 		return usageError("--nodes is %d, want 3 to 7", o.Nodes)
 	}
-	if (o.Tablets != 0 || o.NoSync) && (o.Tablets < history.RowReplicas || o.Tablets > 7) {
+	wantsTablets := o.Tablets != 0 || o.NoSync
+	validTablets := o.Tablets >= history.RowReplicas && o.Tablets <= 7
+	if wantsTablets && !validTablets {
 		return usageError("--tablets is %d, want %d to 7", o.Tablets, history.RowReplicas)
 	}
 

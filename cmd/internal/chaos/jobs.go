@@ -2,7 +2,6 @@ package chaos
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,22 +20,28 @@ import (
 
 // checkNamespaces returns an error with exitSkipped if this machine cannot run the netns backend.
 func checkNamespaces() error {
-	probe := Self("", probeArg)
-	err := cluster.Unshare(probe)
-	if err == nil {
-		var out []byte
-		out, err = probe.CombinedOutput()
-		if len(out) > 0 && err != nil {
-			err = errors.New(strings.TrimSpace(string(out)))
-		}
-	}
+	err := probeNamespaces()
 	if err == nil {
 		return nil
 	}
 
-	return &exitError{exitSkipped, fmt.Errorf(`this machine cannot run the netns backend: %w
+	return &exitError{code: exitSkipped, err: fmt.Errorf(`this machine cannot run the netns backend: %w
 It needs Linux, iproute2 and nftables, and either root with CAP_SYS_ADMIN or unprivileged user namespaces.
 --net proxy and --net sim work everywhere`, err)}
+}
+
+// probeNamespaces runs cluster.CheckNamespaces in a child process.
+func probeNamespaces() error {
+	probe := Self("", probeArg)
+	if err := cluster.Unshare(probe); err != nil {
+		return err
+	}
+
+	out, err := probe.CombinedOutput()
+	if err != nil && len(out) > 0 {
+		return errors.New(strings.TrimSpace(string(out)))
+	}
+	return err
 }
 
 // runJobs runs jobs in worker processes and prints their results.
@@ -110,7 +115,8 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary report
 	output := filepath.Join(dir, "worker.log")
 	crash := runWorker(ctx, j, dir, output, show)
 	if crash == nil {
-		return summary, readJSON(filepath.Join(dir, summaryFile), &summary)
+		err := readJSON(filepath.Join(dir, summaryFile), &summary)
+		return summary, err
 	}
 
 	r := &history.Result{Report: &history.Report{}, Skipped: "interrupted"}
@@ -149,9 +155,12 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 	defer func() { _ = log.Close() }()
 
 	cmd.Stderr = log
-	stdin, inErr := cmd.StdinPipe()
-	stdout, outErr := cmd.StdoutPipe()
-	if err := cmp.Or(inErr, outErr); err != nil {
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		return err
+	}
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
 		return err
 	}
 	if err := cmd.Start(); err != nil {

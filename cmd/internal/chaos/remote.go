@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/cmd/internal/chaos/report"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // remoteOptions contains the flags for a run against an existing cluster.
@@ -82,7 +83,10 @@ func (a *app) runRemote(ctx context.Context, repeat string, o *remoteOptions) er
 	ctx, cancel := context.WithTimeout(ctx, o.duration)
 	var ticker sync.WaitGroup
 	ticker.Go(func() {
-		for cluster.Sleep(ctx, 5*time.Second); ctx.Err() == nil && !a.quiet; cluster.Sleep(ctx, 5*time.Second) {
+		for !a.quiet {
+			if err := platform.Sleep(ctx, 5*time.Second); err != nil {
+				return
+			}
 			a.printf("      %6.1f s  %d calls\n", time.Since(start).Seconds(), h.Len())
 		}
 	})

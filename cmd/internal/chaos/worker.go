@@ -102,7 +102,8 @@ func work(dir string) error {
 		return writeJSON(filepath.Join(dir, summaryFile), summary)
 	}
 	if j.Net != cluster.Sim {
-		return finish(j.perform(ctx, dir))
+		result := j.perform(ctx, dir)
+		return finish(result)
 	}
 
 	// Only package testing can create a synctest bubble. Its Main function runs a test in any binary,
@@ -168,7 +169,8 @@ func (j *job) perform(ctx context.Context, dir string) *history.Result {
 func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	o := j.Random
 	clusterConfig := o.clusterConfig()
-	clusterConfig.Dir, clusterConfig.TLS = dir, j.tls()
+	clusterConfig.Dir = dir
+	clusterConfig.TLS = j.tls()
 	cfg := torture.Config{
 		Duration: o.Duration, Seed: j.Seed, Callers: torture.Few(), Pause: 50 * time.Millisecond,
 		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, Log: progress,

@@ -35,19 +35,24 @@ func DelayedISRChanges(file string) (requests []*pb.AdjustISRRequest, err error)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+	if err != nil {
+		return nil, err
+	}
 
-	for err == nil && len(data) >= messagePrefix {
+	for len(data) >= messagePrefix {
 		end := messagePrefix + int(binary.BigEndian.Uint32(data[1:]))
 		if end > len(data) {
 			break // a server is still writing the request
 		}
 		r := &pb.AdjustISRRequest{}
-		err = proto.Unmarshal(data[messagePrefix:end], r)
+		if err := proto.Unmarshal(data[messagePrefix:end], r); err != nil {
+			return nil, err
+		}
 		r.Client = nil
 		requests = append(requests, r)
 		data = data[end:]
 	}
-	return requests, err
+	return requests, nil
 }
 
 // divertingDialer returns a dialer for a client that has no TLS options. The dialer adds TLS
@@ -100,15 +105,15 @@ type divertingConn struct {
 	file    string
 	headers *hpack.Decoder
 	changes map[uint32]bool // the AdjustISR streams whose message has not been written
-	// pending contains the bytes that have not been sent. The first incomplete frame starts at the
-	// offset in the parsed field.
-	pending []byte
-	parsed  int
+	pending []byte          // the bytes that have not been sent
+	parsed  int             // the offset in pending of the first incomplete frame
 }
 
 func (c *divertingConn) Write(p []byte) (int, error) {
-	for c.pending = append(c.pending, p...); len(c.pending) >= c.parsed+frameHeader; {
-		end := c.parsed + frameHeader + int(binary.BigEndian.Uint32(c.pending[c.parsed:])>>8)
+	c.pending = append(c.pending, p...)
+	for len(c.pending) >= c.parsed+frameHeader {
+		payloadSize := binary.BigEndian.Uint32(c.pending[c.parsed:]) >> 8 // the first 24 bits
+		end := c.parsed + frameHeader + int(payloadSize)
 		if end > len(c.pending) {
 			break
 		}
@@ -121,7 +126,7 @@ func (c *divertingConn) Write(p []byte) (int, error) {
 	n := min(c.parsed, len(c.pending))
 	_, err := c.Conn.Write(c.pending[:n])
 	c.pending = c.pending[n:]
-	c.parsed = c.parsed - n
+	c.parsed -= n
 	return len(p), err
 }
 
@@ -146,7 +151,8 @@ func (c *divertingConn) inspect(frame []byte) error {
 	f, err := os.OpenFile(c.file, os.O_WRONLY|os.O_APPEND, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -86,8 +85,11 @@ func (j *journal) load() error {
 	if err != nil {
 		return err
 	}
-	text = text[:bytes.LastIndexByte(text, '\n')+1] // a kill may have interrupted a write
-	return errors.Join(j.f.Truncate(int64(len(text))), j.apply(string(text)))
+	text = trimPartialLine(text)
+	if err := j.f.Truncate(int64(len(text))); err != nil {
+		return err
+	}
+	return j.apply(string(text))
 }
 
 func (j *journal) apply(lines string) error {
@@ -125,8 +127,11 @@ func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, e
 		return nil, fmt.Errorf("read offset %d of %s: the log ends at %d", from, j.f.Name(), j.End())
 	}
 	rest := j.records[from:]
-	n := 1
-	for limit, size := 1+rand.N(len(rest)+16), len(rest[0].Data); n < min(limit, len(rest)); n++ {
+	limit := min(1+rand.N(len(rest)+16), len(rest))
+
+	n := 1 // the first record is returned even if it exceeds maxBytes
+	size := len(rest[0].Data)
+	for ; n < limit; n++ {
 		size += len(rest[n].Data)
 		if size > maxBytes {
 			break
@@ -158,14 +163,26 @@ func (j *journal) Close() error { return j.f.Close() }
 // would. The server must not be running. It reports whether anything was lost.
 func DropUnsynced(dir string) (lost bool, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.journal"))
+	if err != nil {
+		return false, err
+	}
+
 	for _, file := range files {
-		text, readErr := os.ReadFile(file)
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return lost, err
+		}
+
 		synced := 0
 		if i := strings.LastIndex("\n"+string(text), "\n"+syncLine); i >= 0 {
 			synced = i + len(syncLine)
 		}
-		lost = lost || synced < len(text)
-		err = errors.Join(err, readErr, os.Truncate(file, int64(synced)))
+		if synced < len(text) {
+			lost = true
+		}
+		if err := os.Truncate(file, int64(synced)); err != nil {
+			return lost, err
+		}
 	}
-	return lost, err
+	return lost, nil
 }

@@ -35,13 +35,15 @@ var (
 const (
 	width = vg.Length(800)
 	// The panels share their left and right edges, so that their time axes line up.
-	leftMargin, rightMargin = vg.Length(64), vg.Length(84)
+	leftMargin  = vg.Length(64)
+	rightMargin = vg.Length(84)
 	// minLatency is the bottom of the latency axis, in milliseconds. Faster calls, which are normal in
 	// virtual time, are drawn there.
 	minLatency = 0.1
 	// The latency panel has one point for each cell of a grid that contains a call, which limits the
 	// size of the image for any number of calls.
-	gridColumns, gridRowsPerDecade = 360, 14
+	gridColumns       = 360
+	gridRowsPerDecade = 14
 )
 
 // timeline draws the latency, the throughput and the leaders of a run above each other, as SVG.
@@ -51,7 +53,11 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		height vg.Length
 		label  string
 		fill   func(*plot.Plot, *history.History, float64) error
-	}{{260, "latency", latency}, {110, "calls/s", throughput}, {120, "leader", leaders}}
+	}{
+		{height: 260, label: "latency", fill: latency},
+		{height: 110, label: "calls/s", fill: throughput},
+		{height: 120, label: "leader", fill: leaders},
+	}
 
 	top := vg.Length(4)
 	for _, panel := range panels {
@@ -81,7 +87,10 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		}
 
 		c := draw.New(svg)
-		c.Min.Y, c.Max.Y, top = top-panel.height, top-6, top-panel.height
+		c.Min.Y = top - panel.height
+		c.Max.Y = top - 6
+		top -= panel.height
+
 		data := p.DataCanvas(c)
 		p.Draw(draw.Crop(c, leftMargin-data.Min.X, width-rightMargin-data.Max.X, 0, 0))
 	}
@@ -102,10 +111,14 @@ func newPlot(label string) *plot.Plot {
 	p := plot.New()
 	p.Y.Label.Text = label
 	p.Y.Label.Padding = 4
-	p.X.Label.TextStyle.Font, p.Y.Label.TextStyle.Font = sans, sans
-	p.X.Tick.Label.Font, p.Y.Tick.Label.Font, p.Legend.TextStyle.Font = sans, sans, sans
-	p.X.Padding, p.Y.Padding = 0, 0
+	for _, axis := range []*plot.Axis{&p.X, &p.Y} {
+		axis.Label.TextStyle.Font = sans
+		axis.Tick.Label.Font = sans
+		axis.Padding = 0
+	}
 	p.X.Tick.Marker = roundTicks(12)
+
+	p.Legend.TextStyle.Font = sans
 	p.Legend.Top = true
 	p.Legend.Left = true
 	p.Legend.Padding = 3
@@ -128,17 +141,26 @@ func roundTicks(most float64) plot.TickerFunc {
 	}
 }
 
+// gridCell contains the calls that share a point in the latency panel.
+type gridCell struct {
+	outcome     history.Outcome
+	column, row int
+}
+
 func latency(p *plot.Plot, h *history.History, end float64) error {
 	points := make([]plotter.XYs, len(outcomes))
-	drawn := map[[3]int]bool{}
+	drawn := map[gridCell]bool{}
 	slowest := 1000.0
 	for i := range h.Ops {
 		op := &h.Ops[i]
 		x := op.Call.Seconds()
 		y := max(minLatency, (op.Return-op.Call).Seconds()*1000)
-		if cell := [3]int{
-			int(op.Outcome), int(x / end * gridColumns), int(math.Log10(y/minLatency) * gridRowsPerDecade),
-		}; !drawn[cell] {
+		cell := gridCell{
+			outcome: op.Outcome,
+			column:  int(x / end * gridColumns),
+			row:     int(math.Log10(y/minLatency) * gridRowsPerDecade),
+		}
+		if !drawn[cell] {
 			drawn[cell] = true
 			slowest = max(slowest, y)
 			points[op.Outcome] = append(points[op.Outcome], plotter.XY{X: x, Y: y})
@@ -158,7 +180,9 @@ func latency(p *plot.Plot, h *history.History, end float64) error {
 		p.Legend.Add(o.String(), &plotter.Scatter{GlyphStyle: draw.GlyphStyle{Color: s.Color, Radius: 4, Shape: s.Shape}})
 	}
 
-	p.Y.Scale, p.Y.Min, p.Y.Max = plot.LogScale{}, 0.8*minLatency, 12*slowest // leaves room for the labels of the faults
+	p.Y.Scale = plot.LogScale{}
+	p.Y.Min = 0.8 * minLatency
+	p.Y.Max = 12 * slowest // leaves room for the labels of the faults
 	p.Y.Tick.Marker = plot.TickerFunc(func(low, high float64) []plot.Tick {
 		ticks := plot.LogTicks{}.Ticks(low, high)
 		for i, t := range ticks {
@@ -249,14 +273,19 @@ func (s shading) Plot(c draw.Canvas, p *plot.Plot) {
 	x, _ := p.Transforms(&c)
 	for _, f := range s.faults {
 		band := c
-		band.Min.X, band.Max.X = x(f.From.Seconds()), max(x(f.To.Seconds()), x(f.From.Seconds())+1.5)
+		band.Min.X = x(f.From.Seconds())
+		band.Max.X = max(x(f.To.Seconds()), band.Min.X+1.5) // an instantaneous fault must be visible
 		s.Thumbnail(&band)
+	}
+
+	if !s.labeled || len(s.faults) > 20 {
+		return
 	}
 
 	style := p.X.Tick.Label
 	style.XAlign = draw.XLeft
 	style.YAlign = draw.YTop
-	for i := 0; s.labeled && i < len(s.faults); i++ {
+	for i := range s.faults {
 		from := x(s.faults[i].From.Seconds()) + 2
 		to := c.Max.X
 		if i+1 < len(s.faults) {
@@ -264,7 +293,7 @@ func (s shading) Plot(c draw.Canvas, p *plot.Plot) {
 		}
 		actions := s.faults[i].Actions
 		for _, label := range []string{strings.Join(actions, ", "), actions[0], strings.Fields(actions[0] + " ?")[0]} {
-			if style.Width(label) < to-from && len(s.faults) <= 20 {
+			if style.Width(label) < to-from {
 				c.FillText(style, vg.Point{X: from, Y: c.Max.Y - 2}, label)
 				break
 			}

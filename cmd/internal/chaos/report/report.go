@@ -131,9 +131,9 @@ func Write(dir string, run Run, r *history.Result) (Summary, error) {
 		err = errors.Join(err, p.addPlot(dir), p.addHistory(dir))
 	}
 
-	return p.Summary, errors.Join(err, create(p.File, func(w io.Writer) error {
-		return pages.ExecuteTemplate(w, "report", p)
-	}))
+	// The page is useful even if some of its parts are missing.
+	pageErr := create(p.File, func(w io.Writer) error { return pages.ExecuteTemplate(w, "report", p) })
+	return p.Summary, errors.Join(err, pageErr)
 }
 
 // WriteIndex writes a page that links to the reports of several runs, and returns its path.
@@ -158,7 +158,8 @@ func create(file string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(write(f), f.Close()); err != nil {
+	writeErr := write(f)
+	if err := errors.Join(writeErr, f.Close()); err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
 	return nil
@@ -206,13 +207,22 @@ func (p *page) addHistory(dir string) error {
 func (p *page) addLogs(dir string) error {
 	for _, name := range slices.Sorted(maps.Keys(p.Logs)) {
 		text, err := os.ReadFile(p.Logs[name])
-		if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
+		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		if err := errors.Join(err, os.WriteFile(filepath.Join(dir, name+".log"), text, 0o644)); err != nil {
+		if err != nil {
 			return err
 		}
-		p.LogFiles = append(p.LogFiles, logFile{name, string(text[max(0, len(text)-maxLog):]), len(text) > maxLog})
+		if len(text) == 0 {
+			continue
+		}
+
+		if err := os.WriteFile(filepath.Join(dir, name+".log"), text, 0o644); err != nil {
+			return err
+		}
+
+		tail := text[max(0, len(text)-maxLog):]
+		p.LogFiles = append(p.LogFiles, logFile{Name: name, Text: string(tail), Truncated: len(text) > maxLog})
 	}
 	return nil
 }

@@ -59,13 +59,17 @@ func (x *run) faultCommands() map[string]command {
 
 // withNodes returns a step that resolves the given nodes and passes them to do.
 func (x *run) withNodes(words []string, do func(ids ...string) error) (step, error) {
+	if err := x.checkNodes(words); err != nil {
+		return nil, err
+	}
+
 	return func() error {
 		ids, err := x.nodes(words...)
 		if err != nil {
 			return err
 		}
 		return do(ids...)
-	}, x.checkNodes(words)
+	}, nil
 }
 
 func each(do func(id string) error) func(ids ...string) error {
@@ -112,6 +116,9 @@ func (x *run) nemesis(args []string) (step, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cluster.CheckNemesis(args[0], x.cfg.Nodes); err != nil {
+		return nil, err
+	}
 
 	return func() error {
 		if err := x.c.Nemesis(x.ctx, args[0], x.r); err != nil {
@@ -119,7 +126,7 @@ func (x *run) nemesis(args []string) (step, error) {
 		}
 		cluster.Sleep(x.ctx, d)
 		return x.c.Recover()
-	}, cluster.CheckNemesis(args[0], x.cfg.Nodes)
+	}, nil
 }
 
 func (x *run) partition(args []string) (step, error) {
@@ -161,6 +168,11 @@ func (x *run) cut(args []string) (step, error) {
 	}
 
 	others := []string{cluster.ClientHost, cluster.ArchiveHost}
+	allowed := slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), others, cluster.Selectors)
+	if err := allOf("host", args, allowed); err != nil {
+		return nil, err
+	}
+
 	return func() (err error) {
 		hosts := slices.Clone(args)
 		for i, h := range hosts {
@@ -173,7 +185,7 @@ func (x *run) cut(args []string) (step, error) {
 			}
 		}
 		return x.c.Cut(hosts[0], hosts[1])
-	}, allOf("host", args, slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), others, cluster.Selectors))
+	}, nil
 }
 
 func (x *run) isolate(args []string) (step, error) {
@@ -185,7 +197,10 @@ func (x *run) isolate(args []string) (step, error) {
 }
 
 func (x *run) oneWay(args []string) (step, error) {
-	if len(args) != 2 || args[0] != "inbound" && args[0] != "outbound" {
+	if len(args) != 2 {
+		return nil, script.ErrUsage
+	}
+	if args[0] != "inbound" && args[0] != "outbound" {
 		return nil, script.ErrUsage
 	}
 	return x.withNodes(args[1:], each(func(id string) error { return x.c.OneWay(id, args[0] == "inbound") }))
@@ -227,7 +242,9 @@ func (x *run) throttle(args []string) (step, error) {
 }
 
 func (x *run) add(id string) error {
-	if _, errs, code := x.stave(x.c.Endpoints(), []string{"cluster", "add", id + "=" + x.c.RaftAddr(id)}); code != 0 {
+	args := []string{"cluster", "add", id + "=" + x.c.RaftAddr(id)}
+	_, errs, code := x.stave(x.c.Endpoints(), args)
+	if code != 0 {
 		return fmt.Errorf("add %s: exit code %d: %s", id, code, errs)
 	}
 	return nil

@@ -2,7 +2,6 @@ package script
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -150,7 +149,7 @@ func (x *run) asArgs(args []string) ([]string, []string, error) {
 func (x *run) cli(
 	usage string, checkFirst func([]string) error, resolve func([]string) ([]string, []string, error),
 ) command {
-	return command{script.CmdUsage{Args: usage}, beforeCheck, func(args []string) (starter, error) {
+	parse := func(args []string) (starter, error) {
 		if len(args) < len(strings.Fields(usage))-1 {
 			return nil, script.ErrUsage
 		}
@@ -172,7 +171,8 @@ func (x *run) cli(
 			}
 			return func(*script.State) (string, string, error) { return out, errs, err }, nil
 		}, nil
-	}}
+	}
+	return command{CmdUsage: script.CmdUsage{Args: usage}, phase: beforeCheck, parse: parse}
 }
 
 func (x *run) wantCode(args []string) (step, error) {
@@ -198,8 +198,11 @@ func (x *run) wantCode(args []string) (step, error) {
 func workload(
 	usage string, kinds []string, do func(ctx context.Context, n int, kinds []string) (string, error),
 ) command {
-	return command{script.CmdUsage{Args: usage, Async: true}, beforeCheck, func(args []string) (starter, error) {
-		if len(args) < 3 || args[1] != "for" || len(args) > 3 && kinds == nil {
+	parse := func(args []string) (starter, error) {
+		if len(args) < 3 || args[1] != "for" {
+			return nil, script.ErrUsage
+		}
+		if len(args) > 3 && kinds == nil {
 			return nil, script.ErrUsage
 		}
 
@@ -209,6 +212,13 @@ func workload(
 		}
 
 		d, err := positiveDuration(args[2])
+		if err != nil {
+			return nil, err
+		}
+		if err := allOf("workload", args[3:], kinds); err != nil {
+			return nil, err
+		}
+
 		return func(s *script.State) (script.WaitFunc, error) {
 			ctx, cancel := context.WithTimeout(s.Context(), d)
 			var out string
@@ -224,8 +234,9 @@ func workload(
 				err := <-done
 				return out, "", err
 			}, nil
-		}, cmp.Or(err, allOf("workload", args[3:], kinds))
-	}}
+		}, nil
+	}
+	return command{CmdUsage: script.CmdUsage{Args: usage, Async: true}, phase: beforeCheck, parse: parse}
 }
 
 func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error) {
@@ -262,6 +273,9 @@ func (x *run) await(args []string) (do step, err error) {
 	if len(args) == 0 || len(args) > 2 || err != nil {
 		return nil, script.ErrUsage
 	}
+	if err := allOf("condition", args[:1], conditions); err != nil {
+		return nil, err
+	}
 
 	return func() error {
 		switch args[0] {
@@ -271,7 +285,7 @@ func (x *run) await(args []string) (do step, err error) {
 			return history.AwaitISR(x.ctx, x.c, int(want), within)
 		}
 		return cluster.Until(x.ctx, within, x.condition(args[0], want))
-	}, allOf("condition", args[:1], conditions)
+	}, nil
 }
 
 // condition returns a function that describes what is missing, or returns "" once the named
@@ -311,11 +325,12 @@ func (x *run) leaderless(ctx context.Context, last string) string {
 // unwritable attempts a write and returns the error message, or "" if the write succeeds.
 func (x *run) unwritable(ctx context.Context) string {
 	cl, err := x.c.Client(nil)
-	if err == nil {
-		defer func() { _ = cl.Close() }()
-		err = history.Touch(ctx, cl)
-	}
 	if err != nil {
+		return err.Error()
+	}
+	defer func() { _ = cl.Close() }()
+
+	if err := history.Touch(ctx, cl); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -345,10 +360,17 @@ func (x *run) check(args []string) (step, error) {
 		effects = args[i+1:]
 	}
 
+	if err := allOf("property", words, history.Properties); err != nil {
+		return nil, err
+	}
+	if err := allOf("fault", effects, history.Effects); err != nil {
+		return nil, err
+	}
+
 	return func() error {
 		x.finish()
 		return errors.Join(x.report.RequireProperties(words...), x.report.RequireEffects(effects...))
-	}, cmp.Or(allOf("property", words, history.Properties), allOf("fault", effects, history.Effects))
+	}, nil
 }
 
 func (x *run) effective(args []string) (step, error) {

@@ -22,9 +22,8 @@ type Script struct {
 	File, Text string
 	// Nodes lists the IDs of the script's nodes, including spares.
 	Nodes []string
-	// only lists the backends that the script is restricted to, if any, and why is the reason.
-	only []string
-	why  string
+	only  []string // the backends that the script is restricted to, if any
+	why   string   // the reason for that restriction
 }
 
 // Parse reads a script and validates it for every backend, without running it. The error has one
@@ -72,7 +71,8 @@ func (s *Script) lines() []string { return strings.Split(strings.TrimRight(s.Tex
 // execute executes the line with the given index. The preceding newlines make the engine report the
 // correct line number.
 func (s *Script) execute(e *script.Engine, st *script.State, n int, line string, log io.Writer) error {
-	return e.Execute(st, s.File, bufio.NewReader(strings.NewReader(strings.Repeat("\n", n)+line+"\n")), log)
+	text := strings.Repeat("\n", n) + line + "\n"
+	return e.Execute(st, s.File, bufio.NewReader(strings.NewReader(text)), log)
 }
 
 // validate executes the script with commands that only parse their arguments.
@@ -147,9 +147,9 @@ type command struct {
 // action returns a command that needs a running cluster and has no output.
 func action(usage string, parse func(args []string) (step, error)) command {
 	return command{
-		script.CmdUsage{Args: usage},
-		beforeCheck,
-		func(args []string) (starter, error) {
+		CmdUsage: script.CmdUsage{Args: usage},
+		phase:    beforeCheck,
+		parse: func(args []string) (starter, error) {
 			do, err := parse(args)
 			return func(*script.State) (script.WaitFunc, error) { return nil, do() }, err
 		},
@@ -246,8 +246,11 @@ func duration(word string) (time.Duration, error) {
 
 func positiveDuration(word string) (time.Duration, error) {
 	d, err := duration(word)
-	if err == nil && d <= 0 {
-		err = fmt.Errorf("invalid duration %q: want a positive value", word)
+	if err != nil {
+		return 0, err
 	}
-	return d, err
+	if d <= 0 {
+		return 0, fmt.Errorf("invalid duration %q: want a positive value", word)
+	}
+	return d, nil
 }

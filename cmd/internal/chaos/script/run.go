@@ -5,7 +5,6 @@
 package script
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -41,11 +40,9 @@ type Runner struct {
 type run struct {
 	*Runner
 
-	// If dry is true, commands only parse their arguments. They store a mistake in the invalid field,
-	// and count the commands that would still be running in the background field.
-	dry        bool
-	invalid    error
-	background int
+	dry        bool            // whether commands only parse their arguments
+	invalid    error           // the mistake in the last command
+	background int             // in a dry run, the number of commands that would still be running
 	cfg        *cluster.Config // set when the cluster command is parsed
 	checked    bool            // set when the check command is parsed
 
@@ -77,7 +74,9 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		if x.report == nil {
 			x.finish()
 		}
-		result.History, result.Report, result.Logs = x.h, x.report, x.c.Logs()
+		result.History = x.h
+		result.Report = x.report
+		result.Logs = x.c.Logs()
 	}
 
 	switch {
@@ -115,7 +114,12 @@ func (x *run) execute(s *Script) (last int, err error) {
 			break
 		}
 	}
-	return last, cmp.Or(err, st.CloseAndWait(x.Log))
+
+	backgroundErr := st.CloseAndWait(x.Log)
+	if err != nil {
+		return last, err
+	}
+	return last, backgroundErr
 }
 
 // finish heals the cluster, waits for it to recover, shuts it down and checks its history.
@@ -163,10 +167,14 @@ func (x *run) checkNodes(words []string) error {
 // nodes resolves node IDs and selectors.
 func (x *run) nodes(words ...string) ([]string, error) {
 	ids, err := x.c.Select(x.ctx, words...)
-	if err == nil && slices.Contains(words, "leader") {
-		x.lastLeader = ids[slices.Index(words, "leader")]
+	if err != nil {
+		return nil, err
 	}
-	return ids, err
+
+	if i := slices.Index(words, "leader"); i >= 0 {
+		x.lastLeader = ids[i]
+	}
+	return ids, nil
 }
 
 // node resolves a node ID or a selector that must select one node.
