@@ -61,7 +61,7 @@ func Self(_ string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// serveReplica runs a replicating tablet server until it receives SIGTERM or its parent exits.
+// serveReplica runs a tablet server until it receives SIGTERM or its parent exits.
 func serveReplica(child cluster.Seams, config string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()

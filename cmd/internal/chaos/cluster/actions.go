@@ -22,11 +22,12 @@ func (c *Cluster) record(kind, format string, args ...any) {
 		return !c.running[id] || c.paused[id] || c.disks[id] != ""
 	})
 	tabletDown := slices.ContainsFunc(c.Tablets(), func(id string) bool { return !c.running[id] || c.paused[id] })
-	reachable := slices.DeleteFunc(slices.Clone(healthy), func(id string) bool { return c.dns.misdirected(hostName(id)) })
+	isMisdirected := func(id string) bool { return c.dns.isMisdirected(hostName(id)) }
+	reachable := slices.DeleteFunc(slices.Clone(healthy), isMisdirected)
 	c.counts[kind]++
 	c.events = append(c.events, Event{
 		At: time.Since(c.started), Kind: kind, Text: fmt.Sprintf(format, args...),
-		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || delayed || c.dns.faulty(),
+		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || delayed || c.dns.isFaulty(),
 		NoMajority: !faults.reachMajority(reachable, len(members)/2+1),
 	})
 }
@@ -123,7 +124,7 @@ func (c *Cluster) stopped() []string {
 // Start starts nodes without waiting for them to open.
 func (c *Cluster) Start(ids ...string) error {
 	for _, id := range ids {
-		if err := c.b.start(id); err != nil {
+		if err := c.backend.start(id); err != nil {
 			return err
 		}
 		c.mu.Lock()
@@ -134,8 +135,8 @@ func (c *Cluster) Start(ids ...string) error {
 	return nil
 }
 
-// down records that a node is no longer running.
-func (c *Cluster) down(id string) {
+// markDown records that a node is no longer running.
+func (c *Cluster) markDown(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.running, id)
@@ -146,9 +147,9 @@ func (c *Cluster) down(id string) {
 // Stop shuts nodes down gracefully.
 func (c *Cluster) Stop(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
-		c.down(id)
+		c.markDown(id)
 		c.record("stop", "stop %s", id)
-		if err := c.b.stop(ctx, id); err != nil {
+		if err := c.backend.stop(ctx, id); err != nil {
 			return fmt.Errorf("stop %s: %w", id, err)
 		}
 	}
@@ -158,9 +159,9 @@ func (c *Cluster) Stop(ctx context.Context, ids ...string) error {
 // Kill terminates nodes abruptly.
 func (c *Cluster) Kill(ids ...string) error {
 	for _, id := range ids {
-		c.down(id)
+		c.markDown(id)
 		c.record("kill", "kill %s", id)
-		if err := c.b.kill(id); err != nil {
+		if err := c.backend.kill(id); err != nil {
 			return fmt.Errorf("kill %s: %w", id, err)
 		}
 	}
@@ -184,9 +185,9 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 	var all sync.WaitGroup
 	for i, id := range ids {
 		all.Go(func() {
-			errs[i] = c.b.powerLoss(id)
+			errs[i] = c.backend.powerLoss(id)
 			if errs[i] == nil {
-				c.down(id)
+				c.markDown(id)
 				c.record("power-loss", "power-loss %s", id)
 			}
 		})
@@ -208,10 +209,10 @@ func (c *Cluster) Resume(ids ...string) error { return c.setPaused(false, ids) }
 
 func (c *Cluster) setPaused(on bool, ids []string) error {
 	for _, id := range ids {
-		do := c.b.resume
+		do := c.backend.resume
 		name := "resume"
 		if on {
-			do = c.b.pause
+			do = c.backend.pause
 			name = "pause"
 		}
 		if err := do(id); err != nil {
@@ -240,7 +241,7 @@ func (c *Cluster) Disk(mode DiskMode, ids ...string) error {
 	}
 
 	for _, id := range ids {
-		if err := c.b.disk(id, mode); err != nil {
+		if err := c.backend.disk(id, mode); err != nil {
 			return err
 		}
 		c.mu.Lock()
@@ -260,7 +261,7 @@ func (c *Cluster) ClockJump(by time.Duration, ids ...string) error {
 		return err
 	}
 	for _, id := range ids {
-		if err := c.b.clock(id, by); err != nil {
+		if err := c.backend.clock(id, by); err != nil {
 			return err
 		}
 		c.record("clock-jump", "clock of %s: %s", id, by)
@@ -281,12 +282,12 @@ func (c *Cluster) Heal() error {
 
 	for id, on := range pausedNow {
 		if on {
-			errs = append(errs, c.b.resume(id))
+			errs = append(errs, c.backend.resume(id))
 		}
 	}
 
 	for _, id := range c.Running() {
-		errs = append(errs, c.b.disk(id, DiskHealthy))
+		errs = append(errs, c.backend.disk(id, DiskHealthy))
 	}
 
 	c.record("heal", "heal")

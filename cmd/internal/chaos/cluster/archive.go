@@ -27,9 +27,16 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 
 	go func() {
 		n, err := raftnode.Open(ctx, raftnode.Config{
-			ID: ArchiveHost, Dir: c.b.dir(ArchiveHost), RaftAddr: c.b.raftAddr(ArchiveHost), InitialCluster: c.initial(),
-			Network: c.b.network(ArchiveHost), TLS: cert, Logger: c.cfg.logger(ArchiveHost),
-			LookupHost: c.dns.lookupWithoutFaults, SnapshotThreshold: 1 << 38, SnapshotBytes: 1 << 50,
+			ID:                ArchiveHost,
+			Dir:               c.backend.dir(ArchiveHost),
+			RaftAddr:          c.backend.raftAddr(ArchiveHost),
+			InitialCluster:    c.initial(),
+			Network:           c.backend.network(ArchiveHost),
+			TLS:               cert,
+			Logger:            c.cfg.logger(ArchiveHost),
+			LookupHost:        c.dns.lookupWithoutFaults,
+			SnapshotThreshold: 1 << 38,
+			SnapshotBytes:     1 << 50,
 		})
 		c.archive = n
 		done <- err

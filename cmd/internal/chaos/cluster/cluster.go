@@ -26,7 +26,7 @@ import (
 
 // Cluster is a cluster under test. It is safe for concurrent use.
 type Cluster struct {
-	b        backend
+	backend  backend
 	cfg      Config
 	ids      []string
 	spares   []string
@@ -67,7 +67,7 @@ type Event struct {
 func NewSim(cfg Config) *Cluster {
 	cfg = cfg.withDefaults()
 	c := newCluster(cfg)
-	c.b = newSim(cfg, c.ids, c.dns)
+	c.backend = newSim(cfg, c.ids, c.dns)
 	return c
 }
 
@@ -90,7 +90,7 @@ func newProcCluster(cfg Config, connect func(hosts []string, dns *DNS) (fabric, 
 	if err != nil {
 		return nil, err
 	}
-	c.b, err = newProc(c.cfg, f, c.ids, c.spares)
+	c.backend, err = newProc(c.cfg, f, c.ids, c.spares)
 	if err != nil {
 		return nil, err
 	}
@@ -131,10 +131,10 @@ func newCluster(cfg Config) *Cluster {
 }
 
 // Supports returns an error that wraps ErrUnsupported if the cluster lacks a feature.
-func (c *Cluster) Supports(f Feature) error { return c.b.supports(f) }
+func (c *Cluster) Supports(f Feature) error { return c.backend.supports(f) }
 
 // Kind returns the name of the backend.
-func (c *Cluster) Kind() string { return c.b.kind() }
+func (c *Cluster) Kind() string { return c.backend.kind() }
 
 // StartTime returns the time at which the cluster was created. Event.At is relative to it.
 func (c *Cluster) StartTime() time.Time { return c.started }
@@ -185,20 +185,20 @@ func (c *Cluster) Paused() []string {
 func (c *Cluster) Endpoints() []string {
 	var out []string
 	for _, id := range c.ids {
-		out = append(out, c.b.apiAddr(id))
+		out = append(out, c.backend.apiAddr(id))
 	}
 	return out
 }
 
 // APIAddr returns the address of a node's API.
-func (c *Cluster) APIAddr(id string) string { return c.b.apiAddr(id) }
+func (c *Cluster) APIAddr(id string) string { return c.backend.apiAddr(id) }
 
 // RaftAddr returns the address at which other nodes reach a node.
-func (c *Cluster) RaftAddr(id string) string { return c.b.raftAddr(id) }
+func (c *Cluster) RaftAddr(id string) string { return c.backend.raftAddr(id) }
 
 // Dial connects a client to an API address.
 func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return c.b.dial(ctx, addr)
+	return c.backend.dial(ctx, addr)
 }
 
 // DialZooKeeper connects a client to the ZooKeeper port of a node, with TLS if the cluster uses it.
@@ -208,7 +208,7 @@ func (c *Cluster) DialZooKeeper(ctx context.Context, id string) (net.Conn, error
 		return nil, err
 	}
 
-	conn, err := c.b.dial(ctx, c.b.zooKeeperAddr(id))
+	conn, err := c.backend.dial(ctx, c.backend.zooKeeperAddr(id))
 	if err != nil || cert == nil {
 		return conn, err
 	}
@@ -229,10 +229,10 @@ func (c *Cluster) Client(nodes []string, opts ...client.Option) (*client.Client,
 	if len(nodes) > 0 {
 		addrs = nil
 		for _, id := range nodes {
-			addrs = append(addrs, c.b.apiAddr(id))
+			addrs = append(addrs, c.backend.apiAddr(id))
 		}
 	}
-	own := []client.Option{client.WithDialer(c.b.dial)}
+	own := []client.Option{client.WithDialer(c.backend.dial)}
 	if c.cfg.TLS {
 		own = append(own, client.WithCertsDir(c.CertsDir(ClientHost)))
 	}
@@ -243,7 +243,7 @@ func (c *Cluster) Client(nodes []string, opts ...client.Option) (*client.Client,
 func (c *Cluster) initial() map[string]string {
 	out := map[string]string{}
 	for _, id := range c.ids {
-		out[id] = c.b.raftAddr(id)
+		out[id] = c.backend.raftAddr(id)
 	}
 	return out
 }
@@ -256,7 +256,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 	}
 
 	for _, id := range c.ids {
-		if err := c.b.start(id); err != nil {
+		if err := c.backend.start(id); err != nil {
 			return err
 		}
 		c.mu.Lock()
@@ -270,7 +270,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 			exited = fmt.Errorf("%s exited before the cluster had a leader; see its log in the report", c.ids[i])
 			return ""
 		}
-		if all := c.Statuses(ctx); leading(all) == "" {
+		if all := c.Statuses(ctx); findLeader(all) == "" {
 			return fmt.Sprintf("no leader: %v", all)
 		}
 		return ""
@@ -300,7 +300,7 @@ func (c *Cluster) Status(ctx context.Context, id string) (Status, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	return c.b.status(ctx, id)
+	return c.backend.status(ctx, id)
 }
 
 // Statuses returns the status of each running node that responds.
@@ -321,13 +321,13 @@ func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 				mu.Lock()
 				defer mu.Unlock()
 				out[id] = st
-				c.meter(id, st)
+				c.updateMeter(id, st)
 			}
 		})
 	}
 
 	wg.Wait()
-	leader := leading(out)
+	leader := findLeader(out)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -340,7 +340,7 @@ func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 	return out
 }
 
-func leading(all map[string]Status) string {
+func findLeader(all map[string]Status) string {
 	leader := ""
 	term := uint64(0)
 	for id, st := range all {
@@ -353,14 +353,14 @@ func leading(all map[string]Status) string {
 }
 
 // Leader returns the leader with the highest term, or "" if there is no leader.
-func (c *Cluster) Leader(ctx context.Context) string { return leading(c.Statuses(ctx)) }
+func (c *Cluster) Leader(ctx context.Context) string { return findLeader(c.Statuses(ctx)) }
 
 // AwaitLeader waits until there is a leader and returns its ID. If except is not empty, the leader
 // must be a different node.
 func (c *Cluster) AwaitLeader(ctx context.Context, except string) (leader string, err error) {
 	err = Until(ctx, time.Minute, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
-		leader = leading(all)
+		leader = findLeader(all)
 		if leader != "" && leader != except {
 			return ""
 		}
@@ -473,16 +473,16 @@ func (c *Cluster) Conn(id string) (*grpc.ClientConn, error) {
 		}
 		own = credentials.NewTLS(cert.Client())
 	}
-	return grpc.NewClient("passthrough:///"+c.b.apiAddr(id), grpc.WithTransportCredentials(own),
-		grpc.WithContextDialer(c.b.dial))
+	return grpc.NewClient("passthrough:///"+c.backend.apiAddr(id), grpc.WithTransportCredentials(own),
+		grpc.WithContextDialer(c.backend.dial))
 }
 
 // LogDir returns the directory of a node's Raft log.
-func (c *Cluster) LogDir(id string) string { return filepath.Join(c.b.dir(id), "raft") }
+func (c *Cluster) LogDir(id string) string { return filepath.Join(c.backend.dir(id), "raft") }
 
 // SnapshotDir returns the directory of a node's snapshots.
 func (c *Cluster) SnapshotDir(id string) string {
-	return filepath.Join(c.b.dir(id), "snapshots", "snapshots")
+	return filepath.Join(c.backend.dir(id), "snapshots", "snapshots")
 }
 
 // Logs returns the path of each node's log file, by node ID. The file of a node that has never run
@@ -503,7 +503,7 @@ var fatalPatterns = []string{
 // FatalLogLines returns the lines of the node logs that indicate a bug, such as panics, and a line
 // for each unexpected exit.
 func (c *Cluster) FatalLogLines() []string {
-	out := c.b.unexpectedExits()
+	out := c.backend.unexpectedExits()
 	for _, id := range c.hosts() {
 		text, err := os.ReadFile(c.cfg.logFile(id))
 		if err != nil {
@@ -528,7 +528,7 @@ type meter struct {
 	goroutines, files        int   // peak values
 }
 
-func (c *Cluster) meter(id string, st Status) {
+func (c *Cluster) updateMeter(id string, st Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -580,7 +580,7 @@ func (c *Cluster) Meters() Meters {
 func (c *Cluster) Finish() error {
 	var err error
 	c.once.Do(func() {
-		err = errors.Join(c.stopLoops(), c.b.close())
+		err = errors.Join(c.stopLoops(), c.backend.close())
 		if c.archive != nil {
 			c.applied = c.archive.Status().AppliedIndex
 			err = errors.Join(err, c.archive.Close())

@@ -76,13 +76,13 @@ func (d *DNS) Heal() {
 	d.healed = make(chan struct{})
 }
 
-func (d *DNS) faulty() bool {
+func (d *DNS) isFaulty() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mode != "" || len(d.wrong) > 0
 }
 
-func (d *DNS) misdirected(name string) bool {
+func (d *DNS) isMisdirected(name string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.wrong[name] != nil

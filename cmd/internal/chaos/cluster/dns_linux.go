@@ -94,7 +94,7 @@ func serveDNS(conn net.PacketConn, d *DNS) (stop func() error) {
 	}
 }
 
-func (d *DNS) failing() bool {
+func (d *DNS) isFailing() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mode == DNSFailing
@@ -118,7 +118,7 @@ func (d *DNS) respond(ctx context.Context, query []byte) ([]byte, error) {
 		Questions: []dnsmessage.Question{q},
 	}
 	if q.Type != dnsmessage.TypeA {
-		if d.failing() { // otherwise, a resolver may report that the name does not exist
+		if d.isFailing() { // otherwise, a resolver may report that the name does not exist
 			m.RCode = dnsmessage.RCodeServerFailure
 		}
 		return m.Pack()

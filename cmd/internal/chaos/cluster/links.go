@@ -53,8 +53,8 @@ type network struct {
 	links links
 	// stalled contains the links that are cut for the moment to imitate packet loss.
 	stalled map[direction]bool
-	// down is true while the flapping links are cut.
-	down bool
+	// flappedDown is true while the flapping links are cut.
+	flappedDown bool
 	// loops contains a function for each background loop that stops it and returns its error.
 	loops map[string]func() error
 }
@@ -73,13 +73,13 @@ func (c *Cluster) update(change func(n *network)) error {
 	change(n)
 	now := links{}
 	for k, l := range n.links {
-		flappedDown := l.flaps && n.down
+		flappedDown := l.flaps && n.flappedDown
 		if n.stalled[k] || flappedDown {
 			l.cut = true
 		}
 		now[k] = l
 	}
-	return c.b.setLinks(now)
+	return c.backend.setLinks(now)
 }
 
 // inject applies a fault to the given links, all at once, and records it. The kind of the event is
@@ -228,7 +228,7 @@ func (c *Cluster) Reset(id string) error {
 		return err
 	}
 	c.record("reset", "reset %s", id)
-	return c.b.reset(id, slices.DeleteFunc(c.hosts(), func(h string) bool { return h == id })...)
+	return c.backend.reset(id, slices.DeleteFunc(c.hosts(), func(h string) bool { return h == id })...)
 }
 
 // Flap cuts and restores the links between a node and the other nodes, and changes their state
@@ -239,7 +239,7 @@ func (c *Cluster) Flap(id string, period time.Duration) error {
 	if err != nil {
 		return err
 	}
-	return c.loop("flap", period, func() error { return c.update(func(n *network) { n.down = !n.down }) })
+	return c.loop("flap", period, func() error { return c.update(func(n *network) { n.flappedDown = !n.flappedDown }) })
 }
 
 // Drop drops a percentage of the packets among the initial nodes, the tablet servers and the
@@ -266,7 +266,7 @@ func (c *Cluster) Drop(percent int, seed uint64) error {
 		for _, k := range on {
 			stalled[k] = r.IntN(100) < percent
 			if r.IntN(100*50) < percent {
-				errs = append(errs, c.b.reset(k.from, k.to))
+				errs = append(errs, c.backend.reset(k.from, k.to))
 			}
 		}
 		err := c.update(func(n *network) { n.stalled = stalled })
@@ -321,7 +321,7 @@ func (c *Cluster) healLinks() error {
 	err := c.update(func(n *network) {
 		n.links = nil
 		n.stalled = nil
-		n.down = false
+		n.flappedDown = false
 	})
 	return errors.Join(loopErr, err)
 }

@@ -29,7 +29,7 @@ func (c *Cluster) callCluster(ctx context.Context, do func(context.Context, pb.C
 
 func (c *Cluster) add(ctx context.Context, id string) error {
 	return c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
-		_, err := cl.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: c.b.raftAddr(id)})
+		_, err := cl.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: c.backend.raftAddr(id)})
 		return err
 	})
 }
@@ -101,7 +101,7 @@ func (c *Cluster) Leave(ctx context.Context, id string) error {
 	c.mu.Unlock()
 
 	c.record("leave", "leave %s", id)
-	return os.RemoveAll(c.b.dir(id))
+	return os.RemoveAll(c.backend.dir(id))
 }
 
 // Transfer transfers leadership to another voter.

@@ -224,7 +224,7 @@ func (n *namespaces) network(host string) raftnode.Network {
 	if host == ClientHost {
 		return raftnet.TCP{}
 	}
-	return namespaceNetwork{n: n, host: host}
+	return namespaceNetwork{namespaces: n, host: host}
 }
 
 func (n *namespaces) probe(ctx context.Context, addr string) (net.Conn, error) {
@@ -233,12 +233,12 @@ func (n *namespaces) probe(ctx context.Context, addr string) (net.Conn, error) {
 
 // namespaceNetwork creates sockets in the namespace of a host.
 type namespaceNetwork struct {
-	n    *namespaces
-	host string
+	namespaces *namespaces
+	host       string
 }
 
 func (w namespaceNetwork) Listen(addr string) (l net.Listener, err error) {
-	err = w.n.enter(w.host, func() error {
+	err = w.namespaces.enter(w.host, func() error {
 		l, err = raftnet.TCP{}.Listen(addr)
 		return err
 	})
@@ -246,7 +246,7 @@ func (w namespaceNetwork) Listen(addr string) (l net.Listener, err error) {
 }
 
 func (w namespaceNetwork) Dial(ctx context.Context, addr string) (c net.Conn, err error) {
-	err = w.n.enter(w.host, func() error {
+	err = w.namespaces.enter(w.host, func() error {
 		c, err = raftnet.TCP{}.Dial(ctx, addr)
 		return err
 	})

@@ -190,39 +190,39 @@ func (p *proc) start(id string) error {
 		return err
 	}
 
-	x := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
+	child := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
 	log, err := os.OpenFile(p.cfg.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
 
-	x.cmd.Stderr = log
-	x.in, err = x.cmd.StdinPipe()
+	child.cmd.Stderr = log
+	child.in, err = child.cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
 
-	out, err := x.cmd.StdoutPipe()
+	out, err := child.cmd.StdoutPipe()
 	if err != nil {
 		return err
 	}
 
-	x.out = bufio.NewReader(out)
-	if err := p.fabric.start(id, x.cmd); err != nil {
+	child.out = bufio.NewReader(out)
+	if err := p.fabric.start(id, child.cmd); err != nil {
 		return errors.Join(err, log.Close())
 	}
 
 	_ = log.Close() // the child process has its own descriptor
 	go func() {
-		st, err := x.cmd.Process.Wait()
+		st, err := child.cmd.Process.Wait()
 		if err == nil && !st.Success() {
 			err = &exec.ExitError{ProcessState: st}
 		}
-		x.err = err
-		close(x.exited)
+		child.err = err
+		close(child.exited)
 	}()
 
-	p.procs[id] = x
+	p.procs[id] = child
 	return nil
 }
 
@@ -250,28 +250,28 @@ func (p *proc) reap(id string, x *process, within time.Duration) error {
 }
 
 func (p *proc) stop(_ context.Context, id string) error {
-	x, err := p.get(id)
+	child, err := p.get(id)
 	if err != nil {
 		return err
 	}
 	if err := p.disk(id, DiskHealthy); err != nil {
 		return err
 	}
-	if err := x.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := child.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("%s exited unexpectedly: %w", id, err)
 	}
 
-	if err := p.reap(id, x, 30*time.Second); err != nil {
+	if err := p.reap(id, child, 30*time.Second); err != nil {
 		return err
 	}
-	if exit, ok := errors.AsType[*exec.ExitError](x.err); ok && !exit.Exited() && p.cfg.isTablet(id) {
+	if exit, ok := errors.AsType[*exec.ExitError](child.err); ok && !exit.Exited() && p.cfg.isTablet(id) {
 		return nil // the process was so new that it had no signal handler
 	}
-	return x.err
+	return child.err
 }
 
 func (p *proc) kill(id string) error {
-	x, err := p.get(id)
+	child, err := p.get(id)
 	if err != nil {
 		return err
 	}
@@ -279,29 +279,29 @@ func (p *proc) kill(id string) error {
 	mode := p.setMode(id, DiskHealthy)
 	img := p.images[id]
 	select {
-	case <-x.exited:
+	case <-child.exited:
 		p.mu.Lock()
-		broke := x.broke
+		broke := child.broke
 		p.mu.Unlock()
-		if x.err != nil && !broke {
-			p.reportUnexpected("%s exited unexpectedly: %v", id, x.err)
+		if child.err != nil && !broke {
+			p.reportUnexpected("%s exited unexpectedly: %v", id, child.err)
 		}
 	default:
 	}
 
-	_ = x.cmd.Process.Kill()
+	_ = child.cmd.Process.Kill()
 	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
 		if err := img.Thaw(); err != nil {
 			return err
 		}
 	}
-	return p.reap(id, x, 10*time.Second)
+	return p.reap(id, child, 10*time.Second)
 }
 
 // AwaitExit waits until a node exits on its own. It returns an *exec.ExitError if the exit code is
 // not 0. The sim backend returns an error that wraps ErrUnsupported.
 func (c *Cluster) AwaitExit(id string, within time.Duration) error {
-	p, ok := c.b.(*proc)
+	p, ok := c.backend.(*proc)
 	if !ok {
 		return fmt.Errorf("wait for exit: %w: the sim backend has no node processes", ErrUnsupported)
 	}
@@ -314,14 +314,14 @@ func (c *Cluster) AwaitExit(id string, within time.Duration) error {
 		return err
 	}
 
-	c.down(id)
+	c.markDown(id)
 	return x.err
 }
 
 // ReplaceBinary stops a node if it is running, and starts it with Config.UpgradeBinary if upgrade is true, or
 // otherwise with its original binary. Later restarts use the same binary.
 func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) error {
-	p, ok := c.b.(*proc)
+	p, ok := c.backend.(*proc)
 	if !ok || c.cfg.UpgradeBinary == "" {
 		return unsupported("upgrades", "the run has no --upgrade-binary")
 	}
@@ -347,7 +347,7 @@ func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) er
 
 // hasExited reports whether the process of a node is gone. It is always false in the sim backend.
 func (c *Cluster) hasExited(id string) bool {
-	p, ok := c.b.(*proc)
+	p, ok := c.backend.(*proc)
 	if !ok {
 		return false
 	}
@@ -421,8 +421,8 @@ func (p *proc) pause(id string) error  { return p.signal(id, syscall.SIGSTOP) }
 func (p *proc) resume(id string) error { return p.signal(id, syscall.SIGCONT) }
 
 // control sends a control command to a node process and waits for the response.
-func (p *proc) control(ctx context.Context, id, order string) (string, error) {
-	x, err := p.get(id)
+func (p *proc) control(ctx context.Context, id, command string) (string, error) {
+	child, err := p.get(id)
 	if err != nil {
 		return "", err
 	}
@@ -434,13 +434,13 @@ func (p *proc) control(ctx context.Context, id, order string) (string, error) {
 
 	ch := make(chan reply, 1)
 	go func() {
-		x.controlMu.Lock()
-		defer x.controlMu.Unlock()
-		if _, err := fmt.Fprintln(x.in, order); err != nil {
+		child.controlMu.Lock()
+		defer child.controlMu.Unlock()
+		if _, err := fmt.Fprintln(child.in, command); err != nil {
 			ch <- reply{err: err}
 			return
 		}
-		line, err := x.out.ReadString('\n')
+		line, err := child.out.ReadString('\n')
 		ch <- reply{line: strings.TrimSpace(line), err: err}
 	}()
 

@@ -136,11 +136,11 @@ func (l *loopback) close() error {
 
 // proxy forwards connections from a dialing host to a listening host.
 type proxy struct {
-	l      net.Listener
-	target string
-	greets bool  // send a byte once the target has accepted the connection
-	out    *gate // controls traffic from the dialer to the listener
-	in     *gate // controls traffic from the listener to the dialer
+	listener net.Listener
+	target   string
+	greets   bool  // send a byte once the target has accepted the connection
+	out      *gate // controls traffic from the dialer to the listener
+	in       *gate // controls traffic from the listener to the dialer
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
@@ -195,16 +195,16 @@ func newProxy(addr, target string, greets bool, out, in *gate) (*proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &proxy{l: l, target: target, greets: greets, out: out, in: in, conns: map[net.Conn]struct{}{}}
+	p := &proxy{listener: l, target: target, greets: greets, out: out, in: in, conns: map[net.Conn]struct{}{}}
 	p.wg.Go(p.accept)
 	return p, nil
 }
 
-func (p *proxy) addr() string { return p.l.Addr().String() }
+func (p *proxy) addr() string { return p.listener.Addr().String() }
 
 func (p *proxy) accept() {
 	for {
-		c, err := p.l.Accept()
+		c, err := p.listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
@@ -304,7 +304,7 @@ func (p *proxy) reset() {
 
 // close closes the proxy and its connections. Both gates must be open.
 func (p *proxy) close() error {
-	err := p.l.Close()
+	err := p.listener.Close()
 	p.mu.Lock()
 	p.shut = true
 	p.mu.Unlock()

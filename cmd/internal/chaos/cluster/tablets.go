@@ -85,7 +85,7 @@ func (c *Cluster) damage(kind string, ids []string, do func(dir string) error) e
 		return err
 	}
 	for _, id := range ids {
-		if err := do(c.b.dir(id)); err != nil {
+		if err := do(c.backend.dir(id)); err != nil {
 			return fmt.Errorf("%s %s: %w", kind, id, err)
 		}
 		c.record(kind, "%s %s", kind, id)

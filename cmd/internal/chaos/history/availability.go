@@ -167,13 +167,13 @@ func longestOutage(clients []clientCalls, served []Interval) Interval {
 	return longest
 }
 
-// availability measures the longest outage and the recovery times.
-func (j *checker) availability() {
-	clients := j.h.clients()
-	j.Outage = longestOutage(clients, j.h.withMajority())
-	j.Faults = j.h.faults()
-	for i := range j.Faults {
-		f := &j.Faults[i]
+// checkAvailability measures the longest outage and the recovery times.
+func (c *checker) checkAvailability() {
+	clients := c.history.clients()
+	c.Outage = longestOutage(clients, c.history.withMajority())
+	c.Faults = c.history.faults()
+	for i := range c.Faults {
+		f := &c.Faults[i]
 		f.Recovery = Unmeasured
 		f.HealRecovery = Unmeasured
 		for _, calls := range clients {
@@ -182,22 +182,22 @@ func (j *checker) availability() {
 		}
 	}
 
-	limit := j.h.MaxOutage
-	measured := fmt.Sprintf("the longest outage was %s, at %s", seconds(j.Outage.Length()), seconds(j.Outage.From))
+	limit := c.history.MaxOutage
+	measured := fmt.Sprintf("the longest outage was %s, at %s", seconds(c.Outage.Length()), seconds(c.Outage.From))
 	switch {
 	case len(clients) == 0 && limit > 0:
-		j.Add("availability", "not measured", fmt.Sprintf("the outage is limited, but no workload of %v ran", steadyKinds))
+		c.Add("availability", "not measured", fmt.Sprintf("the outage is limited, but no workload of %v ran", steadyKinds))
 	case len(clients) == 0:
-		j.Skip("availability", fmt.Sprintf("not measured, because no workload of %v ran", steadyKinds))
+		c.Skip("availability", fmt.Sprintf("not measured, because no workload of %v ran", steadyKinds))
 	case limit == 0:
-		j.Skip("availability", measured+"; there is no limit")
-	case !j.h.Virtual:
-		j.Skip("availability", fmt.Sprintf("%s; the limit of %s is enforced only in virtual time", measured, limit))
+		c.Skip("availability", measured+"; there is no limit")
+	case !c.history.Virtual:
+		c.Skip("availability", fmt.Sprintf("%s; the limit of %s is enforced only in virtual time", measured, limit))
 	default:
-		if j.Outage.Length() > limit {
-			j.problem("a client that could reach a majority had no successful call from %s to %s, longer than the limit of %s",
-				seconds(j.Outage.From), seconds(j.Outage.To), limit)
+		if c.Outage.Length() > limit {
+			c.failf("a client that could reach a majority had no successful call from %s to %s, longer than the limit of %s",
+				seconds(c.Outage.From), seconds(c.Outage.To), limit)
 		}
-		j.verdict("availability", "%s; the limit is %s", measured, limit)
+		c.conclude("availability", "%s; the limit is %s", measured, limit)
 	}
 }

@@ -10,13 +10,13 @@ import (
 	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 )
 
-// rows checks the calls to the tablet servers. Each bucket must behave like a single log that only
+// checkRows checks the calls to the tablet servers. Each bucket must behave like a single log that only
 // grows.
-func (j *checker) rows() {
+func (c *checker) checkRows() {
 	buckets := map[int32][]*Op{}
 	acked, reads := 0, 0
-	for i := range j.h.Ops {
-		op := &j.h.Ops[i]
+	for i := range c.history.Ops {
+		op := &c.history.Ops[i]
 		if op.Rows == nil {
 			continue
 		}
@@ -31,20 +31,20 @@ func (j *checker) rows() {
 	for _, bucket := range slices.Sorted(maps.Keys(buckets)) {
 		calls := buckets[bucket]
 		slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
-		b := bucketChecker{checker: j, id: bucket, calls: calls, writes: map[string]*Op{}}
+		b := bucketChecker{checker: c, id: bucket, calls: calls, writes: map[string]*Op{}}
 		for _, op := range calls {
 			if op.Rows.Append != nil {
 				b.writes[op.Rows.Append.Value] = op
 			}
 		}
-		b.lost()
+		b.checkLostRows()
 		log := b.merge()
-		b.order(log)
-		b.scans(log)
+		b.checkOrder(log)
+		b.checkScans(log)
 	}
 
-	j.Counts["rows-acknowledged"] = acked
-	j.verdictOn(acked+reads, "rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
+	c.Counts["rows-acknowledged"] = acked
+	c.concludeOrSkip(acked+reads, "rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
 }
 
 // bucketChecker checks the calls to one bucket.
@@ -55,8 +55,8 @@ type bucketChecker struct {
 	writes map[string]*Op // by value
 }
 
-// observed returns the rows that a call has shown to be committed.
-func observed(op *Op) []replica.Row {
+// committedRows returns the rows that a call has shown to be committed.
+func committedRows(op *Op) []replica.Row {
 	switch {
 	case op.Outcome != Acked:
 		return nil
@@ -66,15 +66,15 @@ func observed(op *Op) []replica.Row {
 	return op.Rows.Scan.Rows
 }
 
-// lost summarizes the acknowledged rows that are missing if the last call read the whole bucket.
-func (b bucketChecker) lost() {
+// checkLostRows summarizes the acknowledged rows that are missing if the last call read the whole bucket.
+func (b bucketChecker) checkLostRows() {
 	last := b.calls[len(b.calls)-1]
 	if last.Rows.Scan == nil || last.Rows.Scan.From > 0 {
 		return
 	}
 
 	found := map[string]bool{}
-	for _, row := range observed(last) {
+	for _, row := range committedRows(last) {
 		found[row.Value] = true
 	}
 
@@ -93,7 +93,7 @@ func (b bucketChecker) lost() {
 	}
 
 	if len(lost) > 0 {
-		b.problem("bucket %d lost %d of %d acknowledged rows; the first was %+v at %s", b.id, len(lost), acked,
+		b.failf("bucket %d lost %d of %d acknowledged rows; the first was %+v at %s", b.id, len(lost), acked,
 			*lost[0].Rows.Append, seconds(lost[0].Return))
 	}
 }
@@ -104,7 +104,7 @@ func (b bucketChecker) merge() (log []replica.Row) {
 	values := map[catalog.LogOffset]string{}
 	offsets := map[string]catalog.LogOffset{}
 	for _, op := range b.calls {
-		for _, row := range observed(op) {
+		for _, row := range committedRows(op) {
 			value, taken := values[row.Offset]
 			if taken && value == row.Value {
 				continue // an earlier call observed the same row
@@ -114,14 +114,14 @@ func (b bucketChecker) merge() (log []replica.Row) {
 			write := b.writes[row.Value]
 			switch {
 			case taken:
-				b.problem("offset %d of bucket %d changed from row %s to row %s at %s", row.Offset, b.id, value, row.Value,
+				b.failf("offset %d of bucket %d changed from row %s to row %s at %s", row.Offset, b.id, value, row.Value,
 					seconds(op.Return))
 			case twice:
-				b.problem("bucket %d has row %s at offsets %d and %d", b.id, row.Value, offset, row.Offset)
+				b.failf("bucket %d has row %s at offsets %d and %d", b.id, row.Value, offset, row.Offset)
 			case write == nil || write.Call > op.Return:
-				b.problem("bucket %d had row %q at %s, before any caller wrote it", b.id, row.Value, seconds(op.Return))
+				b.failf("bucket %d had row %q at %s, before any caller wrote it", b.id, row.Value, seconds(op.Return))
 			case write.Outcome == Failed:
-				b.problem("bucket %d has row %s, which was rejected: %v", b.id, row.Value, write.Err)
+				b.failf("bucket %d has row %s, which was rejected: %v", b.id, row.Value, write.Err)
 			default:
 				values[row.Offset] = row.Value
 				offsets[row.Value] = row.Offset
@@ -134,13 +134,13 @@ func (b bucketChecker) merge() (log []replica.Row) {
 	return log
 }
 
-// order checks that no row precedes a row that was acknowledged before its write started.
-func (b bucketChecker) order(log []replica.Row) {
+// checkOrder checks that no row precedes a row that was acknowledged before its write started.
+func (b bucketChecker) checkOrder(log []replica.Row) {
 	var latest *Op // the write that started last, among the preceding rows
 	for _, row := range log {
 		write := b.writes[row.Value]
 		if latest != nil && write.Outcome == Acked && write.Return < latest.Call {
-			b.problem("bucket %d has row %s before row %s, which was acknowledged at %s before the other was written",
+			b.failf("bucket %d has row %s before row %s, which was acknowledged at %s before the other was written",
 				b.id, latest.Rows.Append.Value, row.Value, seconds(write.Return))
 		}
 		if latest == nil || write.Call > latest.Call {
@@ -149,10 +149,10 @@ func (b bucketChecker) order(log []replica.Row) {
 	}
 }
 
-// scans checks that each read returned exactly the rows in its range of offsets, and that the range
+// checkScans checks that each read returned exactly the rows in its range of offsets, and that the range
 // includes the rows that had been acknowledged or read when the read started. A leader may not know
 // yet that it was replaced, so it need not include what was observed on a later leader.
-func (b bucketChecker) scans(log []replica.Row) {
+func (b bucketChecker) checkScans(log []replica.Row) {
 	index := func(offset catalog.LogOffset) int {
 		i, _ := slices.BinarySearchFunc(log, offset, func(r replica.Row, o catalog.LogOffset) int {
 			return cmp.Compare(r.Offset, o)
@@ -165,7 +165,7 @@ func (b bucketChecker) scans(log []replica.Row) {
 	for i, op := range b.calls {
 		ends = append(ends, ends[i])
 		epochs = append(epochs, max(epochs[i], op.Rows.Epoch))
-		for _, row := range observed(op) {
+		for _, row := range committedRows(op) {
 			ends[i+1] = max(ends[i+1], row.Offset+1)
 		}
 
@@ -182,7 +182,7 @@ func (b bucketChecker) scans(log []replica.Row) {
 		})
 		next := max(scan.From, scan.Next, ends[earlier])
 		if want := log[index(scan.From):index(next)]; !slices.Equal(scan.Rows, want) {
-			b.problem("a read of bucket %d at %s returned %d rows for offsets %d to %d, which differ from the %d rows "+
+			b.failf("a read of bucket %d at %s returned %d rows for offsets %d to %d, which differ from the %d rows "+
 				"that were acknowledged or read there", b.id, seconds(op.Return), len(scan.Rows), scan.From, next, len(want))
 		}
 	}

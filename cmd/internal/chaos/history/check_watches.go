@@ -7,35 +7,35 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// watches compares the events that watchers received with the events of the replay.
-func (j *checker) watches() {
-	for i := range j.h.Watches {
-		j.checkWatch(&j.h.Watches[i])
+// checkWatchesWithLog compares the events that watchers received with the events of the replay.
+func (c *checker) checkWatchesWithLog() {
+	for i := range c.history.Watches {
+		c.checkWatch(&c.history.Watches[i])
 	}
 }
 
-func (j *checker) checkWatch(w *Watch) {
+func (c *checker) checkWatch(w *Watch) {
 	changesAt := func(revision catalog.Revision) int {
 		if w.Prefix {
-			return j.r.Entries[revision].Prefixed
+			return c.reference.Entries[revision].Prefixed
 		}
-		return j.r.Entries[revision].Changes
+		return c.reference.Entries[revision].Changes
 	}
 
 	last := w.From
 	for _, s := range w.Steps {
-		if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
-			j.problem("watcher %d saw revision %d, but the log ends at %d", w.Watcher, s.Revision, len(j.r.Entries)-1)
+		if uint64(s.Revision) >= uint64(len(c.reference.Entries)) {
+			c.failf("watcher %d saw revision %d, but the log ends at %d", w.Watcher, s.Revision, len(c.reference.Entries)-1)
 			return
 		}
 		if !s.canFollow(last) {
-			j.problem("watcher %d saw revision %d after %d", w.Watcher, s.Revision, last)
+			c.failf("watcher %d saw revision %d after %d", w.Watcher, s.Revision, last)
 			return
 		}
 
 		for skipped := last + 1; skipped < s.Revision; skipped++ {
 			if changesAt(skipped) > 0 {
-				j.problem("watcher %d, started at %d, missed revision %d before receiving %d",
+				c.failf("watcher %d, started at %d, missed revision %d before receiving %d",
 					w.Watcher, w.From, skipped, s.Revision)
 			}
 		}
@@ -44,7 +44,7 @@ func (j *checker) checkWatch(w *Watch) {
 		isWrongEvent := !s.Bookmark && s.Changes != want
 		replacesEvent := s.Bookmark && s.Revision > last && want > 0
 		if isWrongEvent || replacesEvent {
-			j.problem("watcher %d saw %d changes at revision %d, want %d from the log", w.Watcher, s.Changes, s.Revision, want)
+			c.failf("watcher %d saw %d changes at revision %d, want %d from the log", w.Watcher, s.Changes, s.Revision, want)
 		}
 		last = s.Revision
 	}
@@ -66,12 +66,12 @@ func (s Watched) skips(pending catalog.Revision) bool {
 	return s.Revision > pending
 }
 
-// watchesWithoutLog checks that each watcher received its events in order, and that it did not skip
+// checkWatchesWithoutLog checks that each watcher received its events in order, and that it did not skip
 // an acknowledged put.
-func (j *checker) watchesWithoutLog() {
+func (c *checker) checkWatchesWithoutLog() {
 	var puts []catalog.Revision
-	for i := range j.h.Ops {
-		op := &j.h.Ops[i]
+	for i := range c.history.Ops {
+		op := &c.history.Ops[i]
 		_, isPut := op.Command.(catalog.PutKV)
 		succeeded := op.Outcome == Acked && op.Result.Rejection.Code == catalog.Done
 		if isPut && succeeded && strings.HasPrefix(op.Object, "kv ") {
@@ -80,16 +80,16 @@ func (j *checker) watchesWithoutLog() {
 	}
 
 	slices.Sort(puts)
-	for _, w := range j.h.Watches {
+	for _, w := range c.history.Watches {
 		last := w.From
 		for _, s := range w.Steps {
 			if !s.canFollow(last) {
-				j.problem("watcher %d saw revision %d after %d", w.Watcher, s.Revision, last)
+				c.failf("watcher %d saw revision %d after %d", w.Watcher, s.Revision, last)
 				break
 			}
 			i, _ := slices.BinarySearch(puts, last+1)
 			if i < len(puts) && s.skips(puts[i]) {
-				j.problem("watcher %d, started at %d, missed revision %d before receiving %d", w.Watcher, w.From, puts[i],
+				c.failf("watcher %d, started at %d, missed revision %d before receiving %d", w.Watcher, w.From, puts[i],
 					s.Revision)
 			}
 			last = s.Revision

@@ -82,7 +82,7 @@ func Converge(ctx context.Context, c *cluster.Cluster, h *History) error {
 		if err != nil {
 			return fmt.Errorf("get the state hash of %s: %w", id, err)
 		}
-		h.sample(Sample{At: h.now(), Node: id, Leader: st.Role == "leader", Revision: header.Revision, Hash: header.Hash})
+		h.addSample(Sample{At: h.now(), Node: id, Leader: st.Role == "leader", Revision: header.Revision, Hash: header.Hash})
 	}
 	return nil
 }

@@ -128,8 +128,8 @@ type History struct {
 	Errors []string
 	// Resent counts the requests that were deliberately sent again.
 	Resent int
-	// direct counts the calls made by direct readers, which query each node without a client.
-	direct int
+	// directCalls counts the calls made by direct readers, which query each node without a client.
+	directCalls int
 	// effects counts the notable situations that callers encountered, by name.
 	effects map[string]int
 }
@@ -148,7 +148,7 @@ func (h *History) Add(op Op) {
 	defer h.mu.Unlock()
 	h.Ops = append(h.Ops, op)
 	if op.Caller >= directReaders {
-		h.direct++
+		h.directCalls++
 	}
 }
 
@@ -158,19 +158,19 @@ func (h *History) addWatch(w Watch) {
 	h.Watches = append(h.Watches, w)
 }
 
-func (h *History) sample(s Sample) {
+func (h *History) addSample(s Sample) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.Samples = append(h.Samples, s)
 }
 
-func (h *History) resent(n int) {
+func (h *History) countResent(n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.Resent += n
 }
 
-func (h *History) effect(name string) {
+func (h *History) countEffect(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.effects[name]++
@@ -197,7 +197,7 @@ func (h *History) Violation(format string, args ...any) {
 func (h *History) Len() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.Ops) - h.direct
+	return len(h.Ops) - h.directCalls
 }
 
 // WroteSince reports whether any write started and was acknowledged within duration d of the given
@@ -225,8 +225,8 @@ func (h *History) Objects(n int) []string {
 	return slices.Compact(out)
 }
 
-// readingAt counts the events of the given kind that occurred while a read was in flight.
-func (h *History) readingAt(kind string) int {
+// countDuringReads counts the events of the given kind that occurred while a read was in flight.
+func (h *History) countDuringReads(kind string) int {
 	n := 0
 	for _, e := range h.Events {
 		isReadInFlight := func(op Op) bool {

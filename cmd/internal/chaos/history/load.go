@@ -27,8 +27,8 @@ type Target interface {
 // Load runs workloads against a cluster. Workloads can run concurrently or one after another, and
 // all of them record into the same History.
 type Load struct {
-	C Target
-	H *History
+	Target  Target
+	History *History
 	// Timeout is the timeout of each call. NewLoad sets it to 2 s.
 	Timeout time.Duration
 	// Pause is how long a caller waits between calls.
@@ -52,7 +52,7 @@ type Load struct {
 func NewLoad(c *cluster.Cluster, h *History, seed uint64) *Load {
 	l := newLoad(c, h, seed)
 	l.cluster = c
-	l.znodes = &ZnodeLoad{H: h, Seed: seed, Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
+	l.znodes = &ZnodeLoad{History: h, Seed: seed, Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
 		ids := c.Members()
 		return c.DialZooKeeper(ctx, ids[r.IntN(len(ids))])
 	}}
@@ -61,37 +61,42 @@ func NewLoad(c *cluster.Cluster, h *History, seed uint64) *Load {
 
 func newLoad(c Target, h *History, seed uint64) *Load {
 	return &Load{
-		C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, setupTurn: make(chan struct{}, 1),
-		locks: newLockLedger(h),
+		Target:    c,
+		History:   h,
+		Seed:      seed,
+		Timeout:   2 * time.Second,
+		setup:     map[string]bool{},
+		setupTurn: make(chan struct{}, 1),
+		locks:     newLockLedger(h),
 	}
 }
 
 // caller is one goroutine that makes calls.
 type caller struct {
-	l     *Load
-	id    int
-	group int // see Op.Group
-	c     *client.Client
-	r     *rand.Rand
-	seq   int
+	load   *Load
+	id     int
+	group  int // see Op.Group
+	client *client.Client
+	rand   *rand.Rand
+	seq    int
 	// key is the most recently used key. It is shared by all callers of the same client.
 	key *atomic.Pointer[string]
 }
 
 // kinds maps workload names to their implementations.
 var kinds = map[string]func(*caller, context.Context){
-	"kv":         (*caller).kv,
-	"layout":     (*caller).layout,
-	"ids":        (*caller).ids,
-	"partitions": (*caller).partitions,
-	"bank":       (*caller).bank,
-	"big":        (*caller).big,
-	"echo":       (*caller).echo,
-	"servers":    (*caller).servers,
-	"isr":        (*caller).isr,
+	"kv":         (*caller).runKV,
+	"layout":     (*caller).runLayout,
+	"ids":        (*caller).runIDs,
+	"partitions": (*caller).runPartitions,
+	"bank":       (*caller).runBank,
+	"big":        (*caller).runBig,
+	"echo":       (*caller).runEcho,
+	"servers":    (*caller).runServers,
+	"isr":        (*caller).runISR,
 	"watch":      (*caller).watch,
-	"locks":      (*caller).locks,
-	Appends:      (*caller).appends,
+	"locks":      (*caller).runLocks,
+	Appends:      (*caller).runAppends,
 }
 
 // steadyKinds lists the workloads that the availability checker measures. Their callers do not wait
@@ -106,11 +111,11 @@ const callersPerClient = 8
 
 // Run runs n callers of the given workload until ctx is done, and waits for them to return.
 func (l *Load) Run(ctx context.Context, kind string, n int) error {
-	l.H.mu.Lock()
-	if !slices.Contains(l.H.Workloads, kind) {
-		l.H.Workloads = append(l.H.Workloads, kind)
+	l.History.mu.Lock()
+	if !slices.Contains(l.History.Workloads, kind) {
+		l.History.Workloads = append(l.History.Workloads, kind)
 	}
-	l.H.mu.Unlock()
+	l.History.mu.Unlock()
 	if _, ok := znodeKinds[kind]; ok {
 		var wg sync.WaitGroup
 		first := l.addCallers(n)
@@ -135,11 +140,11 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		// depend on one node.
 		var nodes []string
 		if clientIndex%3 == 2 {
-			ids := l.C.Nodes()
+			ids := l.Target.Nodes()
 			nodes = []string{ids[clientIndex/3%len(ids)]}
 		}
 
-		cl, err := l.C.Client(nodes, client.WithName("load-"+kind), client.WithTimeout(l.Timeout))
+		cl, err := l.Target.Client(nodes, client.WithName("load-"+kind), client.WithTimeout(l.Timeout))
 		if err != nil {
 			return err
 		}
@@ -148,12 +153,12 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		key := new(atomic.Pointer[string])
 		if kind == "kv" && l.cluster != nil {
 			id := directReaders + first
-			c := &caller{l: l, id: id, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(id)))}
+			c := &caller{load: l, id: id, key: key, rand: rand.New(rand.NewPCG(l.Seed, uint64(id)))}
 			group.Go(func() { c.readEverywhere(ctx) })
 		}
 
 		for k := range callers {
-			c := &caller{l: l, id: first + k, c: cl, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
+			c := &caller{load: l, id: first + k, client: cl, key: key, rand: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
 			if slices.Contains(steadyKinds, kind) {
 				c.group = first + 1
 			}
@@ -184,9 +189,9 @@ func (l *Load) Observe(every time.Duration) (stop func()) {
 	var observer sync.WaitGroup
 	observer.Go(func() {
 		for ; ctx.Err() == nil; cluster.Sleep(ctx, every) {
-			for id, st := range l.C.Statuses(ctx) {
-				l.H.sample(Sample{
-					At: l.H.now(), Node: id, Leader: st.Role == "leader", Revision: st.Revision, Hash: st.Hash, Term: st.Term,
+			for id, st := range l.Target.Statuses(ctx) {
+				l.History.addSample(Sample{
+					At: l.History.now(), Node: id, Leader: st.Role == "leader", Revision: st.Revision, Hash: st.Hash, Term: st.Term,
 				})
 			}
 		}
@@ -198,19 +203,19 @@ func (l *Load) Observe(every time.Duration) (stop func()) {
 	}
 }
 
-// once runs a workload's setup commands unless another caller has already run them. It
+// setUpOnce runs a workload's setup commands unless another caller has already run them. It
 // retries each command until the command is acknowledged.
-func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
+func (c *caller) setUpOnce(ctx context.Context, name string, cmds ...catalog.Command) bool {
 	select {
-	case c.l.setupTurn <- struct{}{}:
-		defer func() { <-c.l.setupTurn }()
+	case c.load.setupTurn <- struct{}{}:
+		defer func() { <-c.load.setupTurn }()
 	case <-ctx.Done():
 		return false
 	}
 
-	c.l.mu.Lock()
-	done := c.l.setup[name]
-	c.l.mu.Unlock()
+	c.load.mu.Lock()
+	done := c.load.setup[name]
+	c.load.mu.Unlock()
 	if done {
 		return true
 	}
@@ -226,18 +231,18 @@ func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command)
 		}
 	}
 
-	c.l.mu.Lock()
-	defer c.l.mu.Unlock()
+	c.load.mu.Lock()
+	defer c.load.mu.Unlock()
 
-	c.l.setup[name] = true
+	c.load.setup[name] = true
 	return true
 }
 
 // next waits for Load.Pause and reports whether to make another call.
 func (c *caller) next(ctx context.Context) bool {
 	c.seq++
-	if c.l.Pause > 0 {
-		cluster.Sleep(ctx, c.l.Pause)
+	if c.load.Pause > 0 {
+		cluster.Sleep(ctx, c.load.Pause)
 	}
 	return ctx.Err() == nil
 }
@@ -245,12 +250,12 @@ func (c *caller) next(ctx context.Context) bool {
 // write runs a command and records the outcome. It ignores the load's context, so that stopping the
 // load does not produce unknown outcomes.
 func (c *caller) write(object string, cmd catalog.Command) Op {
-	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), c.load.Timeout)
 	defer cancel()
 
-	op := Op{Caller: c.id, Group: c.group, Object: object, Command: cmd, Call: c.l.H.now()}
-	res, err := c.c.Do(ctx, cmd)
-	op.Return = c.l.H.now()
+	op := Op{Caller: c.id, Group: c.group, Object: object, Command: cmd, Call: c.load.History.now()}
+	res, err := c.client.Do(ctx, cmd)
+	op.Return = c.load.History.now()
 	var rejection *catalog.Error
 	hasCode := errors.As(err, &rejection)
 	call, callFailed := errors.AsType[*client.CallError](err)
@@ -273,7 +278,7 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 		op.Err = err
 	}
 
-	c.l.H.Add(op)
+	c.load.History.Add(op)
 	if op.Outcome != Acked {
 		cluster.Sleep(ctx, 20*time.Millisecond)
 	}
@@ -283,12 +288,12 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 // read performs and records a linearizable read. The callback must return a zero Seen if the object
 // does not exist.
 func (c *caller) read(object string, see func(context.Context) (Seen, client.Meta, error)) (Seen, bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), c.load.Timeout)
 	defer cancel()
 
-	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.l.H.now(), Outcome: Failed}
+	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.load.History.now(), Outcome: Failed}
 	seen, meta, err := see(ctx)
-	op.Return = c.l.H.now()
+	op.Return = c.load.History.now()
 	op.Err = err
 	if err == nil {
 		op.Outcome = Acked
@@ -296,7 +301,7 @@ func (c *caller) read(object string, see func(context.Context) (Seen, client.Met
 		op.Revision = meta.Revision
 	}
 
-	c.l.H.Add(op)
+	c.load.History.Add(op)
 	if err != nil {
 		cluster.Sleep(ctx, 20*time.Millisecond)
 	}

@@ -52,7 +52,7 @@ var objectModel = porcupine.Model{
 		case i.restored != nil:
 			return true, *i.restored
 		}
-		fits, next := write(s, i.cmd, o)
+		fits, next := applyWrite(s, i.cmd, o)
 		return fits || o.unknown, next
 	},
 	Equal:             func(a, b any) bool { return a == b },
@@ -60,8 +60,8 @@ var objectModel = porcupine.Model{
 	DescribeOperation: func(in, out any) string { return describe(in.(step), out.(output)) },
 }
 
-// write applies a write to the model, and reports whether the model allows the observed output.
-func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
+// applyWrite applies a write to the model, and reports whether the model allows the observed output.
+func applyWrite(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 	switch c := cmd.(type) {
 	case catalog.PutKV:
 		if c.ExpectedVersion.Set && c.ExpectedVersion.V != s.Version {
@@ -92,19 +92,19 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 	return false, s
 }
 
-// bounds returns, for each revision, the time window in which the revision was committed. The
+// commitWindows returns, for each revision, the time window in which the revision was committed. The
 // window opens when all calls that received earlier revisions have started. It closes when any
 // caller receives a response with that revision or a later one.
-func (j *checker) bounds() (after, before []int64) {
-	n := len(j.r.Entries)
+func (c *checker) commitWindows() (after, before []int64) {
+	n := len(c.reference.Entries)
 	after = make([]int64, n+1)
 	before = make([]int64, n+1)
 	for i := range before {
 		before[i] = math.MaxInt64
 	}
 
-	for i := range j.h.Ops {
-		op := &j.h.Ops[i]
+	for i := range c.history.Ops {
+		op := &c.history.Ops[i]
 		if rev := int(max(op.Revision, op.Result.Revision)); op.Outcome == Acked && rev > 0 && rev < n {
 			after[rev+1] = max(after[rev+1], int64(op.Call))
 			before[rev] = min(before[rev], int64(op.Return))
@@ -123,15 +123,15 @@ func (j *checker) bounds() (after, before []int64) {
 // A call with an unknown outcome took effect if it appears in the reference log. Its revision then
 // determines the time window in which it took effect. Without the log, such a call may take effect
 // at any time after it starts, or never.
-func (j *checker) operationsByObject() map[string][]porcupine.Operation {
+func (c *checker) operationsByObject() map[string][]porcupine.Operation {
 	byObject := map[string][]porcupine.Operation{}
 	var after, before []int64
-	if j.r != nil {
-		after, before = j.bounds()
+	if c.reference != nil {
+		after, before = c.commitWindows()
 	}
 
-	for i := range j.h.Ops {
-		op := &j.h.Ops[i]
+	for i := range c.history.Ops {
+		op := &c.history.Ops[i]
 		readsOrWrites := op.Read != nil || op.Command != nil
 		if op.Object == "" || op.Outcome == Failed || !readsOrWrites {
 			continue
@@ -139,19 +139,19 @@ func (j *checker) operationsByObject() map[string][]porcupine.Operation {
 
 		res := op.Result
 		call := int64(op.Call)
-		back := latest(op.Outcome, op.Return)
-		if op.Outcome == Unknown && j.r != nil {
-			at := j.executed(op)
-			if at == 0 || j.r.Entries[at].Result.Rejection.Code != catalog.Done {
+		back := latestEffectTime(op.Outcome, op.Return)
+		if op.Outcome == Unknown && c.reference != nil {
+			at := c.findRevision(op)
+			if at == 0 || c.reference.Entries[at].Result.Rejection.Code != catalog.Done {
 				continue // the call had no effect, and its caller got no result
 			}
-			res = j.r.Entries[at].Result
+			res = c.reference.Entries[at].Result
 			call = max(call, after[at])
 			back = max(call, before[at])
 		}
 
 		o := outputOf(res)
-		o.unknown = op.Outcome == Unknown && j.r == nil
+		o.unknown = op.Outcome == Unknown && c.reference == nil
 		if _, ok := op.Command.(catalog.RescaleTable); ok {
 			o.version = uint64(res.LayoutEpoch)
 		}
@@ -169,23 +169,23 @@ func (j *checker) operationsByObject() map[string][]porcupine.Operation {
 	return byObject
 }
 
-// objects checks each object with Porcupine.
-func (j *checker) objects() {
-	byObject := j.operationsByObject()
+// checkObjects checks each object with Porcupine.
+func (c *checker) checkObjects() {
+	byObject := c.operationsByObject()
 	timeouts := 0
 	for _, name := range slices.Sorted(maps.Keys(byObject)) {
 		if timeouts == maxTimeouts {
-			j.problem("%d objects were not checked after %d timeouts", len(byObject)-j.Objects, timeouts)
+			c.failf("%d objects were not checked after %d timeouts", len(byObject)-c.Objects, timeouts)
 			break
 		}
-		ops := slices.Concat(byObject[name], j.restores(name))
-		result := j.linearizable(name, ops)
+		ops := slices.Concat(byObject[name], c.restores(name))
+		result := c.checkLinearizable(name, ops)
 		if result == porcupine.Unknown {
 			timeouts++
 		}
-		j.Objects++
+		c.Objects++
 	}
-	j.verdictOn(j.Objects, "linearizable", "Porcupine checked %d keys, znodes and table layouts", j.Objects)
+	c.concludeOrSkip(c.Objects, "linearizable", "Porcupine checked %d keys, znodes and table layouts", c.Objects)
 }
 
 // Restored describes a cluster restore, as recorded by the caller that performed it.
@@ -199,28 +199,28 @@ type Restored struct {
 // CheckCalls runs only Porcupine and the availability checker, which also work on a history with
 // restores. The faults argument becomes Report.Counts.
 func (h *History) CheckCalls(faults map[string]int) *Report {
-	j := h.newChecker(faults)
-	j.objects()
-	j.clients()
-	j.availability()
-	return j.Report
+	c := h.newChecker(faults)
+	c.checkObjects()
+	c.checkClients()
+	c.checkAvailability()
+	return c.Report
 }
 
 // restores returns the effect of each restore on an object.
-func (j *checker) restores(object string) (ops []porcupine.Operation) {
-	for _, r := range j.h.Restores {
+func (c *checker) restores(object string) (ops []porcupine.Operation) {
+	for _, r := range c.history.Restores {
 		if r.Outcome != Failed {
 			ops = append(ops, porcupine.Operation{
 				ClientId: restorer, Input: step{restored: new(r.See(object))}, Call: int64(r.Call), Output: output{},
-				Return: latest(r.Outcome, r.Return),
+				Return: latestEffectTime(r.Outcome, r.Return),
 			})
 		}
 	}
 	return ops
 }
 
-// latest returns the latest time at which a call could have taken effect.
-func latest(f Outcome, returned time.Duration) int64 {
+// latestEffectTime returns the latest time at which a call could have taken effect.
+func latestEffectTime(f Outcome, returned time.Duration) int64 {
 	if f == Unknown {
 		return math.MaxInt64
 	}
@@ -239,21 +239,21 @@ const maxTimeouts = 3
 // maxAnomalies is the maximum number of objects that are visualized.
 const maxAnomalies = 3
 
-// linearizable checks the calls on one object.
-func (j *checker) linearizable(name string, ops []porcupine.Operation) porcupine.CheckResult {
+// checkLinearizable checks the calls on one object.
+func (c *checker) checkLinearizable(name string, ops []porcupine.Operation) porcupine.CheckResult {
 	result := porcupine.CheckOperationsTimeout(objectModel, ops, checkTimeout)
 	switch result {
 	case porcupine.Ok:
 	case porcupine.Unknown:
-		j.problem("checking the %d calls on %s timed out after %s", len(ops), name, checkTimeout)
+		c.failf("checking the %d calls on %s timed out after %s", len(ops), name, checkTimeout)
 	case porcupine.Illegal:
-		if len(j.found) == maxProblems {
+		if len(c.found) == maxProblems {
 			break
 		}
 		a := explain(name, ops)
-		j.problem("%s", a.Text)
-		if len(j.Anomalies) < maxAnomalies {
-			j.Anomalies = append(j.Anomalies, a)
+		c.failf("%s", a.Text)
+		if len(c.Anomalies) < maxAnomalies {
+			c.Anomalies = append(c.Anomalies, a)
 		}
 	}
 	return result

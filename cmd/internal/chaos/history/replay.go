@@ -39,8 +39,8 @@ type Replay struct {
 
 // stateCheck is a check to run against the state at a revision.
 type stateCheck struct {
-	at catalog.Revision
-	do func(*state.State)
+	revision catalog.Revision
+	do       func(*state.State)
 }
 
 // errRestored means that the log cannot serve as the reference, because a restore starts a new range
@@ -78,7 +78,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 				break // the nodes do not execute the rest of the entry either
 			}
 
-			for len(readChecks) > 0 && readChecks[0].at <= tx.View().Revision() {
+			for len(readChecks) > 0 && readChecks[0].revision <= tx.View().Revision() {
 				readChecks[0].do(tx.View())
 				readChecks = readChecks[1:]
 			}
@@ -107,7 +107,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 
 		if i%2000 == 0 {
 			if err := tx.Publish().Check(); err != nil {
-				r.problem("invariant violated after entry %d: %v", l.Index, err)
+				r.failf("invariant violated after entry %d: %v", l.Index, err)
 			}
 		}
 	}
@@ -118,12 +118,12 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 
 	r.Final = tx.Publish()
 	if err := r.Final.Check(); err != nil {
-		r.problem("invariant violated at the end of the log: %v", err)
+		r.failf("invariant violated at the end of the log: %v", err)
 	}
 	return r, nil
 }
 
-func (r *Replay) problem(format string, args ...any) {
+func (r *Replay) failf(format string, args ...any) {
 	if len(r.problems) < 50 {
 		r.problems = append(r.problems, fmt.Sprintf(format, args...))
 	}
@@ -139,37 +139,37 @@ func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalo
 	if x, ok := cmd.(state.ExpireClients); ok {
 		for _, c := range x.Clients {
 			if _, there := tx.View().Client(c.ID); !there && !expirable[c.ID] {
-				r.problem("revision %d expired client %d before its TTL had elapsed", e.Revision, c.ID)
+				r.failf("revision %d expired client %d before its TTL had elapsed", e.Revision, c.ID)
 			}
 		}
 	}
 
 	for _, i := range fenced {
 		if i < len(e.Result.Buckets) && e.Result.Buckets[i] == catalog.Done && !e.Repeat {
-			r.problem("revision %d changed the ISR of bucket %d with stale epochs", e.Revision, i)
+			r.failf("revision %d changed the ISR of bucket %d with stale epochs", e.Revision, i)
 		}
 	}
 
 	for _, id := range leased {
 		if v, ok := tx.View().Server(id); ok && !v.Live {
-			r.problem("revision %d expired tablet server %d while its lease was still valid", e.Revision, id)
+			r.failf("revision %d expired tablet server %d while its lease was still valid", e.Revision, id)
 		}
 	}
 
 	if event != nil {
-		r.liveISRs(tx.View())
+		r.checkLiveISRs(tx.View())
 		r.Events++
 		e.Changes = len(event.Changes)
 		for _, c := range event.Changes {
-			if prefixed(c.After) || prefixed(c.Before) {
+			if hasWatchPrefix(c.After) || hasWatchPrefix(c.Before) {
 				e.Prefixed++
 			}
 		}
 	}
 }
 
-// liveISRs checks that no ISR of RowTable has an expired server, once the failover is complete.
-func (r *Replay) liveISRs(s *state.State) {
+// checkLiveISRs checks that no ISR of RowTable has an expired server, once the failover is complete.
+func (r *Replay) checkLiveISRs(s *state.State) {
 	t, ok := s.Table(RowTable)
 	if !ok || t.Placement == nil || s.FailingOver() {
 		return
@@ -177,13 +177,13 @@ func (r *Replay) liveISRs(s *state.State) {
 	for i, b := range t.Placement.Buckets() {
 		for _, id := range b.ISR {
 			if v, ok := s.Server(id); !ok || !v.Live {
-				r.problem("at revision %d, the ISR %v of bucket %d has expired tablet server %d", s.Revision(), b.ISR, i, id)
+				r.failf("at revision %d, the ISR %v of bucket %d has expired tablet server %d", s.Revision(), b.ISR, i, id)
 			}
 		}
 	}
 }
 
-func prefixed(o catalog.Object) bool {
+func hasWatchPrefix(o catalog.Object) bool {
 	kv, ok := o.(*catalog.KeyValue)
 	return ok && kv != nil && strings.HasPrefix(kv.Key, watchPrefix)
 }

@@ -83,7 +83,7 @@ func (r *Result) Status() Status {
 func (h *History) newReport(faults map[string]int) *Report {
 	r := &Report{
 		Counts: maps.Clone(h.effects), Calls: len(h.Ops), Resent: h.Resent, Watches: len(h.Watches),
-		PausedReading: h.readingAt(cluster.PauseLeader),
+		PausedReading: h.countDuringReads(cluster.PauseLeader),
 	}
 	maps.Copy(r.Counts, faults)
 	for i := range h.Ops {

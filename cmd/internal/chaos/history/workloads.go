@@ -29,13 +29,13 @@ func (c *caller) keyOf(of string) string {
 	return fmt.Sprintf("%s%d/%d", of, c.id/callersPerClient, c.seq*callersPerClient/opsPerObject)
 }
 
-// kv writes, deletes and reads a sequence of keys.
-func (c *caller) kv(ctx context.Context) {
+// runKV writes, deletes and reads a sequence of keys.
+func (c *caller) runKV(ctx context.Context) {
 	version := uint64(0)
 	for c.next(ctx) {
-		key := c.keyOf(c.l.key(watchPrefix))
+		key := c.keyOf(c.load.key(watchPrefix))
 		c.key.Store(&key)
-		switch n := c.r.IntN(10); {
+		switch n := c.rand.IntN(10); {
 		case n < 4:
 			c.write("kv "+key, catalog.PutKV{Key: key, Value: []byte(fmt.Sprintf("%d.%d", c.id, c.seq))})
 		case n < 5:
@@ -65,10 +65,10 @@ const (
 // rarely reveal a node that serves stale reads.
 func (c *caller) readEverywhere(ctx context.Context) {
 	var stubs []pb.KVClient
-	for _, id := range c.l.cluster.Nodes() {
-		conn, err := c.l.cluster.Conn(id)
+	for _, id := range c.load.cluster.Nodes() {
+		conn, err := c.load.cluster.Conn(id)
 		if err != nil {
-			c.l.H.Violation("%v", err)
+			c.load.History.Violation("%v", err)
 			return
 		}
 		defer func() { _ = conn.Close() }()
@@ -82,11 +82,11 @@ func (c *caller) readEverywhere(ctx context.Context) {
 			continue
 		}
 
-		op := Op{Caller: c.id, Object: "kv " + *key, Call: c.l.H.now(), Outcome: Failed}
+		op := Op{Caller: c.id, Object: "kv " + *key, Call: c.load.History.now(), Outcome: Failed}
 		call, cancel := context.WithTimeout(context.Background(), directTimeout)
 		r, err := stubs[c.seq%len(stubs)].Get(call, &pb.GetRequest{Consistency: linearizable, Key: *key})
 		cancel()
-		op.Return = c.l.H.now()
+		op.Return = c.load.History.now()
 		op.Err = err
 		if err == nil {
 			op.Outcome = Acked
@@ -94,18 +94,18 @@ func (c *caller) readEverywhere(ctx context.Context) {
 			op.Read = &Seen{Version: r.GetKeyValue().GetVersion(), Value: string(r.GetKeyValue().GetValue())}
 		}
 		if status.Code(err) != codes.NotFound { // a NotFound response has no revision
-			c.l.H.Add(op)
+			c.load.History.Add(op)
 		}
 	}
 }
 
 func (c *caller) readKey(key string) (Seen, bool) {
 	return c.read("kv "+key, func(ctx context.Context) (Seen, client.Meta, error) {
-		row, meta, err := c.c.KeyValue(ctx, key)
+		row, meta, err := c.client.KeyValue(ctx, key)
 		if errors.Is(err, catalog.ErrKeyNotExist) {
 			// A not-found error does not include a revision, so read the key again with a list
 			// request.
-			rows, meta, err := c.c.KeyValues(ctx, key)
+			rows, meta, err := c.client.KeyValues(ctx, key)
 			if err != nil || len(rows) == 0 || rows[0].Key != key {
 				return Seen{}, meta, err
 			}
@@ -126,30 +126,30 @@ func newTable(path string, buckets int32) catalog.CreateTable {
 	}
 }
 
-// layout rescales tables and reads their layout.
-func (c *caller) layout(ctx context.Context) {
-	database := cmp.Or(c.l.scope, "layout")
-	if !c.once(ctx, "layout", catalog.CreateDatabase{Name: database, IfNotExists: true}) {
+// runLayout rescales tables and reads their layout.
+func (c *caller) runLayout(ctx context.Context) {
+	database := cmp.Or(c.load.scope, "layout")
+	if !c.setUpOnce(ctx, "layout", catalog.CreateDatabase{Name: database, IfNotExists: true}) {
 		return
 	}
 
 	for epoch := uint64(0); c.next(ctx); {
 		path := strings.ReplaceAll(c.keyOf(database+".t"), "/", "_")
-		if !c.once(ctx, path, newTable(path, 1)) {
+		if !c.setUpOnce(ctx, path, newTable(path, 1)) {
 			return
 		}
 
 		object := "layout " + path
-		switch n := c.r.IntN(10); {
+		switch n := c.rand.IntN(10); {
 		case n < 4:
-			c.write(object, catalog.RescaleTable{Table: path, Buckets: 1 + c.r.Int32N(64)})
+			c.write(object, catalog.RescaleTable{Table: path, Buckets: 1 + c.rand.Int32N(64)})
 		case n < 6:
 			c.write(object, catalog.RescaleTable{
-				Table: path, Buckets: 1 + c.r.Int32N(64), ExpectedEpoch: catalog.Some(catalog.Epoch(epoch)),
+				Table: path, Buckets: 1 + c.rand.Int32N(64), ExpectedEpoch: catalog.Some(catalog.Epoch(epoch)),
 			})
 		default:
 			seen, ok := c.read(object, func(ctx context.Context) (Seen, client.Meta, error) {
-				t, meta, err := c.c.Table(ctx, path)
+				t, meta, err := c.client.Table(ctx, path)
 				if err != nil {
 					return Seen{}, meta, err
 				}
@@ -162,43 +162,43 @@ func (c *caller) layout(ctx context.Context) {
 	}
 }
 
-// ids allocates IDs from shared counters.
-func (c *caller) ids(ctx context.Context) {
+// runIDs allocates IDs from shared counters.
+func (c *caller) runIDs(ctx context.Context) {
 	for c.next(ctx) {
-		c.write("", catalog.AllocateIDs{Counter: fmt.Sprintf("c%d", c.id%3), Count: 1 + uint64(c.r.IntN(3))})
+		c.write("", catalog.AllocateIDs{Counter: fmt.Sprintf("c%d", c.id%3), Count: 1 + uint64(c.rand.IntN(3))})
 	}
 }
 
-func dt(i int) catalog.PartitionSpec {
+func partitionSpec(i int) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprintf("d%03d", i)}}
 }
 
-// partitions creates and drops partitions while their tables are concurrently rescaled, dropped and
+// runPartitions creates and drops partitions while their tables are concurrently rescaled, dropped and
 // recreated.
-func (c *caller) partitions(ctx context.Context) {
-	if !c.once(ctx, "life", catalog.CreateDatabase{Name: "life", IfNotExists: true}, newTable("life.p0", 2),
+func (c *caller) runPartitions(ctx context.Context) {
+	if !c.setUpOnce(ctx, "life", catalog.CreateDatabase{Name: "life", IfNotExists: true}, newTable("life.p0", 2),
 		newTable("life.p1", 3)) {
 		return
 	}
 
 	for c.next(ctx) {
-		path := fmt.Sprintf("life.p%d", c.r.IntN(2))
-		switch n := c.r.IntN(100); {
+		path := fmt.Sprintf("life.p%d", c.rand.IntN(2))
+		switch n := c.rand.IntN(100); {
 		case n < 45:
 			cmd := catalog.CreatePartitions{Table: path, IfNotExists: c.seq%2 == 0}
-			for i := range 1 + c.r.IntN(3) {
-				cmd.Specs = append(cmd.Specs, dt(10*i+c.r.IntN(10)))
+			for i := range 1 + c.rand.IntN(3) {
+				cmd.Specs = append(cmd.Specs, partitionSpec(10*i+c.rand.IntN(10)))
 			}
 			c.write("", cmd)
 		case n < 70:
 			c.write("", catalog.DropPartitions{
-				Table: path, Specs: []catalog.PartitionSpec{dt(c.r.IntN(30))}, IfExists: c.seq%2 == 0,
+				Table: path, Specs: []catalog.PartitionSpec{partitionSpec(c.rand.IntN(30))}, IfExists: c.seq%2 == 0,
 			})
 		case n < 80:
-			c.write("", catalog.RescaleTable{Table: path, Buckets: 1 + c.r.Int32N(64)})
+			c.write("", catalog.RescaleTable{Table: path, Buckets: 1 + c.rand.Int32N(64)})
 		case n < 82:
 			c.write("", catalog.DropTable{Table: path, IfExists: true})
-			c.write("", newTable(path, 1+c.r.Int32N(8)))
+			c.write("", newTable(path, 1+c.rand.Int32N(8)))
 		default:
 			c.readPartitions(path)
 		}
@@ -212,10 +212,10 @@ func partitionSum(sum uint64, p *catalog.Partition) uint64 {
 
 func (c *caller) readPartitions(path string) {
 	c.read("", func(ctx context.Context) (Seen, client.Meta, error) {
-		all, meta, err := c.c.Partitions(ctx, path)
+		all, meta, err := c.client.Partitions(ctx, path)
 		if errors.Is(err, catalog.ErrTableNotExist) {
 			database, _, _ := strings.Cut(path, ".")
-			tables, meta, err := c.c.Tables(ctx, database)
+			tables, meta, err := c.client.Tables(ctx, database)
 			for _, t := range tables {
 				if t.Path == path {
 					return Seen{}, meta, errors.New("table was recreated concurrently")
@@ -242,14 +242,14 @@ const (
 
 func account(i int) string { return fmt.Sprintf("bank/%d", i) }
 
-// bank transfers money between accounts in transactions. The total must never change.
-func (c *caller) bank(ctx context.Context) {
+// runBank transfers money between accounts in transactions. The total must never change.
+func (c *caller) runBank(ctx context.Context) {
 	var open catalog.Txn
 	for i := range accounts {
-		open.Ops = append(open.Ops, catalog.Op{Key: c.l.key(account(i)), Value: []byte(strconv.Itoa(deposit))})
+		open.Ops = append(open.Ops, catalog.Op{Key: c.load.key(account(i)), Value: []byte(strconv.Itoa(deposit))})
 	}
 
-	if !c.once(ctx, "bank", open) {
+	if !c.setUpOnce(ctx, "bank", open) {
 		return
 	}
 
@@ -258,7 +258,7 @@ func (c *caller) bank(ctx context.Context) {
 		_, ok := c.read("", func(ctx context.Context) (Seen, client.Meta, error) {
 			var meta client.Meta
 			var err error
-			rows, meta, err = c.c.KeyValues(ctx, c.l.key("bank/"))
+			rows, meta, err = c.client.KeyValues(ctx, c.load.key("bank/"))
 			sum := 0
 			for _, r := range rows {
 				n, _ := strconv.Atoi(string(r.Value)) // counted as 0, which is detected below
@@ -270,16 +270,16 @@ func (c *caller) bank(ctx context.Context) {
 			continue
 		}
 
-		from := rows[c.r.IntN(accounts)]
-		to := rows[c.r.IntN(accounts)]
+		from := rows[c.rand.IntN(accounts)]
+		to := rows[c.rand.IntN(accounts)]
 		have, _ := strconv.Atoi(string(from.Value)) // as above
 		other, _ := strconv.Atoi(string(to.Value))  // as above
 		if from == to || have == 0 {
 			continue
 		}
 
-		n := 1 + c.r.IntN(have)
-		cluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
+		n := 1 + c.rand.IntN(have)
+		cluster.Sleep(ctx, time.Duration(c.rand.IntN(40))*time.Millisecond) // let other callers write in between
 		c.write("", catalog.Txn{
 			Compares: []catalog.Compare{
 				{Key: from.Key, Version: catalog.Some(from.Version)},
@@ -292,16 +292,16 @@ func (c *caller) bank(ctx context.Context) {
 	}
 }
 
-// big creates and drops the largest objects that fit in one command: 1,000 partitions, and a table
+// runBig creates and drops the largest objects that fit in one command: 1,000 partitions, and a table
 // with 4,096 buckets.
-func (c *caller) big(ctx context.Context) {
-	if !c.once(ctx, "big", catalog.CreateDatabase{Name: "big", IfNotExists: true}) {
+func (c *caller) runBig(ctx context.Context) {
+	if !c.setUpOnce(ctx, "big", catalog.CreateDatabase{Name: "big", IfNotExists: true}) {
 		return
 	}
 
 	all := catalog.CreatePartitions{Table: fmt.Sprintf("big.t%d", c.id)}
 	for i := range 1000 {
-		all.Specs = append(all.Specs, dt(i))
+		all.Specs = append(all.Specs, partitionSpec(i))
 	}
 
 	wide := catalog.CreateTable{

@@ -14,36 +14,36 @@ import (
 
 const lockTTL = 4 * time.Second
 
-// locks acquires contended locks and writes while holding them. No caller may acquire a lock before
+// runLocks acquires contended locks and writes while holding them. No caller may acquire a lock before
 // the previous holder's context is canceled. The fencing tokens of accepted writes must never decrease.
-func (c *caller) locks(ctx context.Context) {
+func (c *caller) runLocks(ctx context.Context) {
 	for c.next(ctx) {
-		s, err := c.c.OpenSession(ctx, lockTTL)
+		s, err := c.client.OpenSession(ctx, lockTTL)
 		if err != nil {
 			continue
 		}
 
 		for s.Err() == nil && c.next(ctx) {
-			name := fmt.Sprint("l", c.r.IntN(2))
-			l, err := s.Lock(ctx, c.l.scope+name)
+			name := fmt.Sprint("l", c.rand.IntN(2))
+			l, err := s.Lock(ctx, c.load.scope+name)
 			if err != nil {
 				break
 			}
 
-			c.l.locks.acquired(name, c.id, l)
-			for range 1 + c.r.IntN(4) {
+			c.load.locks.recordAcquire(name, c.id, l)
+			for range 1 + c.rand.IntN(4) {
 				op := c.write("", catalog.Txn{
 					Compares: []catalog.Compare{l.IfHeld()}, Ops: []catalog.Op{
-						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
+						{Key: c.load.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
 					},
 				})
 				if op.Outcome == Acked && op.Result.Rejection.Code == catalog.Done {
-					c.l.locks.accepted(name, op.Result.Revision, l.Token())
+					c.load.locks.recordWrite(name, op.Result.Revision, l.Token())
 				}
-				cluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
+				cluster.Sleep(ctx, time.Duration(c.rand.IntN(100))*time.Millisecond)
 			}
 
-			c.l.locks.released(name, c.id)
+			c.load.locks.recordRelease(name, c.id)
 			_ = l.Unlock(ctx) // after an error the lock is released when the session expires
 		}
 		_ = s.Close() // after an error the session expires
@@ -52,7 +52,7 @@ func (c *caller) locks(ctx context.Context) {
 
 // lockLedger tracks the locks held by all callers of a load.
 type lockLedger struct {
-	h       *History
+	history *History
 	mu      sync.Mutex
 	holders map[string]map[int]client.Lock // the callers that believe they hold a lock
 	tokens  map[string]catalog.Revision    // the last token granted
@@ -63,14 +63,14 @@ type lockedWrite struct{ revision, token catalog.Revision }
 
 func newLockLedger(h *History) *lockLedger {
 	return &lockLedger{
-		h: h, holders: map[string]map[int]client.Lock{}, tokens: map[string]catalog.Revision{},
+		history: h, holders: map[string]map[int]client.Lock{}, tokens: map[string]catalog.Revision{},
 		writes: map[string][]lockedWrite{},
 	}
 }
 
-// acquired records the caller as a holder of the lock. It does nothing if the caller was suspended
+// recordAcquire records the caller as a holder of the lock. It does nothing if the caller was suspended
 // for so long that it may already have lost the lock.
-func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
+func (l *lockLedger) recordAcquire(name string, caller int, lock client.Lock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -81,12 +81,12 @@ func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	token := lock.Token()
 	for other, o := range l.holders[name] {
 		if o.Context().Err() == nil {
-			l.h.Violation("caller %d acquired lock %s while caller %d still held it", caller, name, other)
+			l.history.Violation("caller %d acquired lock %s while caller %d still held it", caller, name, other)
 		}
 	}
 
 	if last := l.tokens[name]; token <= last {
-		l.h.Violation("caller %d acquired lock %s with token %d, want a token greater than the previous token %d",
+		l.history.Violation("caller %d acquired lock %s with token %d, want a token greater than the previous token %d",
 			caller, name, token, last)
 	}
 	if l.holders[name] == nil {
@@ -97,21 +97,21 @@ func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	l.holders[name][caller] = lock
 }
 
-func (l *lockLedger) released(name string, caller int) {
+func (l *lockLedger) recordRelease(name string, caller int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.holders[name], caller)
 }
 
-// accepted records a write that took effect at a revision. Responses can arrive in any order.
-func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
+// recordWrite records a write that took effect at a revision. Responses can arrive in any order.
+func (l *lockLedger) recordWrite(name string, at, token catalog.Revision) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range l.writes[name] {
 		followsNewerToken := w.revision < at && w.token > token
 		precedesOlderToken := w.revision > at && w.token < token
 		if followsNewerToken || precedesOlderToken {
-			l.h.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
+			l.history.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
 				name, at, token,
 				w.revision, w.token)
 		}

@@ -136,7 +136,7 @@ func pollTablets(
 
 // rowClient records calls to the tablet servers.
 type rowClient struct {
-	h       *History
+	history *History
 	caller  int
 	router  *client.Router
 	servers replica.Client
@@ -150,7 +150,7 @@ func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *His
 	}
 
 	r := &rowClient{
-		h: h, caller: id, router: router, servers: replica.NewClient(c.Dial), keys: map[int32][]routing.Value{},
+		history: h, caller: id, router: router, servers: replica.NewClient(c.Dial), keys: map[int32][]routing.Value{},
 	}
 	for k := int32(0); len(r.keys) < RowBuckets; k++ {
 		key := []routing.Value{routing.Int(k)}
@@ -174,7 +174,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
-	op := Op{Caller: r.caller, Rows: &call, Call: r.h.now()}
+	op := Op{Caller: r.caller, Rows: &call, Call: r.history.now()}
 	if call.Append != nil {
 		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
 			ack, err := r.servers.Append(ctx, route, call.Append.Value)
@@ -191,7 +191,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 		}, client.Idempotent())
 	}
 
-	op.Return = r.h.now()
+	op.Return = r.history.now()
 	switch {
 	case op.Err == nil:
 		op.Outcome = Acked
@@ -202,7 +202,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 		call.Scan = nil
 	}
 
-	r.h.Add(op)
+	r.history.Add(op)
 	return op.Err
 }
 
@@ -213,10 +213,10 @@ func (r *rowClient) appendAndReadAll(bucket int32, value string) error {
 	return r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &replica.Scan{}})
 }
 
-// appends writes unique rows to one bucket, and sometimes reads the latest rows.
-func (c *caller) appends(ctx context.Context) {
-	if !c.l.cluster.ReplicatesRows() {
-		c.l.H.Violation("the workload %s needs a cluster with replicating tablet servers", Appends)
+// runAppends writes unique rows to one bucket, and sometimes reads the latest rows.
+func (c *caller) runAppends(ctx context.Context) {
+	if !c.load.cluster.ReplicatesRows() {
+		c.load.History.Violation("the workload %s needs a cluster with replicating tablet servers", Appends)
 		return
 	}
 
@@ -225,24 +225,24 @@ func (c *caller) appends(ctx context.Context) {
 		if !c.next(ctx) {
 			return
 		}
-		r, _ = openRows(ctx, c.l.cluster, c.c, c.l.H, c.id) // fails while the cluster is unavailable
+		r, _ = openRows(ctx, c.load.cluster, c.client, c.load.History, c.id) // fails while the cluster is unavailable
 	}
 	defer r.close()
 
 	var end catalog.LogOffset
 	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
-		if c.r.IntN(4) > 0 {
+		if c.rand.IntN(4) > 0 {
 			row := &replica.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
-			if err := r.do(c.l.Timeout, RowCall{Bucket: bucket, Append: row}); err == nil {
+			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Append: row}); err == nil {
 				end = row.Offset
 			}
 		} else {
 			scan := &replica.Scan{From: max(0, end-10)}
-			if err := r.do(c.l.Timeout, RowCall{Bucket: bucket, Scan: scan}); err == nil {
+			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Scan: scan}); err == nil {
 				end = scan.Next
 			}
 		}
-		cluster.Sleep(ctx, time.Duration(c.r.Float64()*float64(2*c.l.Pause))) // the callers must not run in step
+		cluster.Sleep(ctx, time.Duration(c.rand.Float64()*float64(2*c.load.Pause))) // the callers must not run in step
 	}
 }
 

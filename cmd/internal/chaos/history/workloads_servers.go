@@ -34,17 +34,17 @@ func (c *caller) register(
 		// Resolve the outcome before retrying. Otherwise, this registration could take effect late
 		// and revoke the lease of the next registration.
 		if op.Outcome == Unknown {
-			_, _ = c.c.Outcome(ctx, op.Client, op.Sequence)
+			_, _ = c.client.Outcome(ctx, op.Client, op.Sequence)
 		}
 	}
 	return 0, false
 }
 
-// servers repeatedly registers a tablet server, renews its lease for a while and lets it expire.
+// runServers repeatedly registers a tablet server, renews its lease for a while and lets it expire.
 // The lease must never expire while it is renewed in time.
-func (c *caller) servers(ctx context.Context) {
+func (c *caller) runServers(ctx context.Context) {
 	id := catalog.ServerID(100 + c.id)
-	stub := pb.NewPlacementClient(c.c)
+	stub := pb.NewPlacementClient(c.client)
 	for ctx.Err() == nil {
 		inc, ok := c.register(ctx, id, serverTTL)
 		if !ok {
@@ -52,7 +52,7 @@ func (c *caller) servers(ctx context.Context) {
 		}
 
 		renewed := time.Now() // start of the last successful renewal
-		for range 10 + c.r.IntN(20) {
+		for range 10 + c.rand.IntN(20) {
 			if !c.next(ctx) {
 				return
 			}
@@ -74,7 +74,8 @@ func (c *caller) servers(ctx context.Context) {
 			}
 
 			if since := time.Since(renewed); since < serverTTL {
-				c.l.H.Violation("tablet server %d lost its lease %s after a renewal, but the TTL is %s", id, since, serverTTL)
+				c.load.History.Violation("tablet server %d lost its lease %s after a renewal, but the TTL is %s",
+					id, since, serverTTL)
 			}
 			break
 		}
@@ -82,10 +83,10 @@ func (c *caller) servers(ctx context.Context) {
 	}
 }
 
-// isr sends ISR changes that randomly carry either valid or invalid epochs.
-func (c *caller) isr(ctx context.Context) {
+// runISR sends ISR changes that randomly carry either valid or invalid epochs.
+func (c *caller) runISR(ctx context.Context) {
 	id := catalog.ServerID(500 + c.id)
-	if !c.once(ctx, "isr", catalog.CreateDatabase{Name: "isr", IfNotExists: true}) {
+	if !c.setUpOnce(ctx, "isr", catalog.CreateDatabase{Name: "isr", IfNotExists: true}) {
 		return
 	}
 
@@ -95,13 +96,13 @@ func (c *caller) isr(ctx context.Context) {
 	}
 
 	path := fmt.Sprintf("isr.t%d", c.id)
-	partition := catalog.CreatePartitions{Table: path, Specs: []catalog.PartitionSpec{dt(0)}}
-	if !c.once(ctx, path, newTable(path, 4), partition) {
+	partition := catalog.CreatePartitions{Table: path, Specs: []catalog.PartitionSpec{partitionSpec(0)}}
+	if !c.setUpOnce(ctx, path, newTable(path, 4), partition) {
 		return
 	}
 
 	for c.next(ctx) {
-		row, _, err := c.c.Partition(ctx, path, "d000")
+		row, _, err := c.client.Partition(ctx, path, "d000")
 		if err != nil || row.Partition.Placement == nil {
 			cluster.Sleep(ctx, 50*time.Millisecond)
 			continue
@@ -113,8 +114,8 @@ func (c *caller) isr(ctx context.Context) {
 				Bucket: catalog.BucketRef{
 					Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b),
 				},
-				LeaderEpoch: s.LeaderEpoch + catalog.LeaderEpoch(c.r.IntN(3)-1),
-				BucketEpoch: s.BucketEpoch + catalog.BucketEpoch(c.r.IntN(3)-1),
+				LeaderEpoch: s.LeaderEpoch + catalog.LeaderEpoch(c.rand.IntN(3)-1),
+				BucketEpoch: s.BucketEpoch + catalog.BucketEpoch(c.rand.IntN(3)-1),
 				Coordinator: s.CoordinatorEpoch, ISR: []catalog.ServerID{s.Leader},
 			})
 		}
@@ -122,14 +123,14 @@ func (c *caller) isr(ctx context.Context) {
 	}
 }
 
-// echo deliberately sends each write several times with the same sequence number, including
+// runEcho deliberately sends each write several times with the same sequence number, including
 // concurrently to different nodes. All responses must be equal.
-func (c *caller) echo(ctx context.Context) {
+func (c *caller) runEcho(ctx context.Context) {
 	var stubs []pb.KVClient
-	for _, id := range c.l.C.Nodes() {
-		conn, err := c.l.cluster.Conn(id)
+	for _, id := range c.load.Target.Nodes() {
+		conn, err := c.load.cluster.Conn(id)
 		if err != nil {
-			c.l.H.Violation("%v", err)
+			c.load.History.Violation("%v", err)
 			return
 		}
 		defer func(conn *grpc.ClientConn) { _ = conn.Close() }(conn)
@@ -141,8 +142,8 @@ func (c *caller) echo(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		call, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
-		r, err := pb.NewClusterClient(c.c).RegisterClient(call, &pb.RegisterClientRequest{Name: "echo"})
+		call, cancel := context.WithTimeout(context.Background(), c.load.Timeout)
+		r, err := pb.NewClusterClient(c.client).RegisterClient(call, &pb.RegisterClientRequest{Name: "echo"})
 		cancel()
 		if err == nil {
 			me = r.GetClientId()
@@ -161,7 +162,7 @@ func (c *caller) echoWrite(ctx context.Context, stubs []pb.KVClient, me, seq uin
 		Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count,
 	}
 	op := Op{
-		Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown,
+		Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.load.History.now(), Outcome: Unknown,
 	}
 	sent := 0
 	for range 20 {
@@ -174,9 +175,9 @@ func (c *caller) echoWrite(ctx context.Context, stubs []pb.KVClient, me, seq uin
 			if op.Outcome != Acked {
 				op.Outcome = Acked
 				op.Result = r
-				op.Return = c.l.H.now()
+				op.Return = c.load.History.now()
 			} else if !sameResult(op.Result, r) || op.Result.Revision != r.Revision {
-				c.l.H.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
+				c.load.History.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
 			}
 		}
 		if len(results) == 0 {
@@ -184,16 +185,16 @@ func (c *caller) echoWrite(ctx context.Context, stubs []pb.KVClient, me, seq uin
 		}
 	}
 
-	c.l.H.resent(sent - 1)
+	c.load.History.countResent(sent - 1)
 	if op.Outcome != Acked {
-		op.Return = c.l.H.now()
+		op.Return = c.load.History.now()
 	}
-	c.l.H.Add(op)
+	c.load.History.Add(op)
 }
 
 // sendTwice sends a request to two nodes concurrently and returns the successful responses.
 func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []catalog.Result {
-	first := c.r.IntN(len(stubs))
+	first := c.rand.IntN(len(stubs))
 	ch := make(chan *pb.WriteResponse, 2)
 	for i := range 2 {
 		stub := stubs[(first+i)%len(stubs)]
@@ -225,23 +226,23 @@ func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []ca
 func (c *caller) watch(ctx context.Context) {
 	last := catalog.Revision(0)
 	for c.next(ctx) {
-		nodes := c.l.C.Nodes()
-		cl, err := c.l.C.Client([]string{nodes[c.r.IntN(len(nodes))]}, client.WithTimeout(c.l.Timeout))
+		nodes := c.load.Target.Nodes()
+		cl, err := c.load.Target.Client([]string{nodes[c.rand.IntN(len(nodes))]}, client.WithTimeout(c.load.Timeout))
 		if err != nil {
-			c.l.H.Violation("%v", err)
+			c.load.History.Violation("%v", err)
 			return
 		}
 
 		from := last
-		if c.r.IntN(8) == 0 {
-			from = catalog.Revision(c.r.Uint64N(uint64(last) + 1))
+		if c.rand.IntN(8) == 0 {
+			from = catalog.Revision(c.rand.Uint64N(uint64(last) + 1))
 		}
 
 		rev, compacted := c.watchOnce(ctx, cl, from)
 		_ = cl.Close() // the watch is finished
 		if compacted {
 			// Resume from the cluster's current revision.
-			if _, meta, err := c.c.KeyValues(ctx, c.l.key("none/")); err == nil {
+			if _, meta, err := c.client.KeyValues(ctx, c.load.key("none/")); err == nil {
 				rev = meta.Revision
 			}
 		}
@@ -252,19 +253,19 @@ func (c *caller) watch(ctx context.Context) {
 func (c *caller) watchOnce(
 	ctx context.Context, cl *client.Client, from catalog.Revision,
 ) (last catalog.Revision, compacted bool) {
-	w := Watch{Watcher: c.id, From: from, Prefix: c.id%2 == 1 || c.l.scope != ""}
+	w := Watch{Watcher: c.id, From: from, Prefix: c.id%2 == 1 || c.load.scope != ""}
 	o := client.WatchOptions{From: catalog.Some(from)}
 	if w.Prefix {
-		o.Filter = client.WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: c.l.key(watchPrefix)}
+		o.Filter = client.WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: c.load.key(watchPrefix)}
 	}
 
 	last = from
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.r.IntN(5))*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.rand.IntN(5))*time.Second)
 	defer cancel()
 
 	stream, err := cl.Watch(ctx, o)
 	if err != nil {
-		c.l.H.Violation("watch: %v", err)
+		c.load.History.Violation("watch: %v", err)
 		return last, false
 	}
 
@@ -288,6 +289,6 @@ func (c *caller) watchOnce(
 	}
 
 	_ = stream.Close() // the result is already recorded
-	c.l.H.addWatch(w)
+	c.load.History.addWatch(w)
 	return last, w.Compacted
 }

@@ -27,11 +27,11 @@ var znodeKinds = map[string]struct {
 	run     func(*znodeClient, context.Context)
 	timeout time.Duration
 }{
-	ZnodeRegisters: {(*znodeClient).registers, 4 * time.Second},
-	ZnodeOrder:     {(*znodeClient).pipelines, 6 * time.Second},
-	ZnodeWatches:   {(*znodeClient).watches, 9 * time.Second},
-	ZnodeLocks:     {(*znodeClient).locks, 3 * time.Second},
-	ZnodeLarge:     {(*znodeClient).large, 30 * time.Second},
+	ZnodeRegisters: {(*znodeClient).runRegisters, 4 * time.Second},
+	ZnodeOrder:     {(*znodeClient).runPipelines, 6 * time.Second},
+	ZnodeWatches:   {(*znodeClient).runWatches, 9 * time.Second},
+	ZnodeLocks:     {(*znodeClient).runLocks, 3 * time.Second},
+	ZnodeLarge:     {(*znodeClient).runLarge, 30 * time.Second},
 }
 
 // ZnodeLoad runs workloads over the ZooKeeper protocol. Its callers check each response as it
@@ -39,7 +39,7 @@ var znodeKinds = map[string]struct {
 //
 // A restore deletes all sessions, so the per-session checks need no special handling for restores.
 type ZnodeLoad struct {
-	H *History
+	History *History
 	// Dial connects to the ZooKeeper port of a random node. It uses r to choose the node.
 	Dial func(ctx context.Context, r *rand.Rand) (net.Conn, error)
 	// Quiet is an optional function. While it returns true, the callers must not cause any log
@@ -57,9 +57,9 @@ func (l *ZnodeLoad) Run(ctx context.Context, kind string, caller int, pause time
 	r := rand.New(rand.NewPCG(l.Seed, uint64(1000+caller)))
 	for ctx.Err() == nil {
 		z := &znodeClient{
-			l: l, id: caller, r: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout},
+			load: l, id: caller, rand: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout},
 		}
-		z.onEvent = func(e zk.Event) { z.violation("received event %+v, but no matching watch is set", e) }
+		z.onEvent = func(e zk.Event) { z.failf("received event %+v, but no matching watch is set", e) }
 		znodeKinds[kind].run(z, ctx)
 		z.do(zk.CloseSession())
 		z.disconnect()
@@ -69,9 +69,9 @@ func (l *ZnodeLoad) Run(ctx context.Context, kind string, caller int, pause time
 // znodeClient is the client for one session. Like a real client, it resumes the session on any node
 // after losing its connection, and it never resends a request.
 type znodeClient struct {
-	l     *ZnodeLoad
+	load  *ZnodeLoad
 	id    int
-	r     *rand.Rand
+	rand  *rand.Rand
 	pause time.Duration
 	// onEvent is called for each watch event. Events and responses are processed in the order in
 	// which they arrive.
@@ -89,8 +89,8 @@ type znodeClient struct {
 	zxid int64
 }
 
-func (z *znodeClient) violation(format string, args ...any) {
-	z.l.H.Violation("ZooKeeper session %d of caller %d at %s: %s", z.session.ID, z.id, z.l.H.now(),
+func (z *znodeClient) failf(format string, args ...any) {
+	z.load.History.Violation("ZooKeeper session %d of caller %d at %s: %s", z.session.ID, z.id, z.load.History.now(),
 		fmt.Sprintf(format, args...))
 }
 
@@ -103,12 +103,12 @@ func (z *znodeClient) unique() string {
 // next waits before the next call and occasionally switches to another node. It returns false if
 // the session has expired or ctx is done.
 func (z *znodeClient) next(ctx context.Context) bool {
-	cluster.Sleep(ctx, time.Duration(z.r.Int64N(int64(2*z.pause)+1)))
-	for z.l.Quiet != nil && z.l.Quiet() && ctx.Err() == nil {
+	cluster.Sleep(ctx, time.Duration(z.rand.Int64N(int64(2*z.pause)+1)))
+	for z.load.Quiet != nil && z.load.Quiet() && ctx.Err() == nil {
 		z.disconnect()
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
-	if z.r.IntN(40) == 0 {
+	if z.rand.IntN(40) == 0 {
 		z.disconnect()
 	}
 	return z.connect(ctx)
@@ -119,7 +119,7 @@ func (z *znodeClient) connect(ctx context.Context) bool {
 	for z.conn == nil && ctx.Err() == nil {
 		switch err := z.attach(ctx); {
 		case errors.Is(err, zk.ErrExpired):
-			z.l.H.effect("znode-expired")
+			z.load.History.countEffect("znode-expired")
 			return false
 		case err != nil:
 			cluster.Sleep(ctx, 100*time.Millisecond)
@@ -133,7 +133,7 @@ func (z *znodeClient) attach(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, z.session.Timeout/3)
 	defer cancel()
 
-	raw, err := z.l.Dial(ctx, z.r)
+	raw, err := z.load.Dial(ctx, z.rand)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (z *znodeClient) attach(ctx context.Context) error {
 
 	z.connections++
 	if z.connections > 1 {
-		z.l.H.effect("znode-resumed")
+		z.load.History.countEffect("znode-resumed")
 	}
 
 	z.disconnect()
@@ -185,22 +185,22 @@ func (z *znodeClient) receive() (zk.Frame, bool) {
 	for z.conn != nil {
 		f, err := z.conn.Next()
 		if err != nil {
-			z.l.H.effect("znode-lost")
+			z.load.History.countEffect("znode-lost")
 			z.disconnect()
 			break
 		}
 		if e, ok := f.Event(); ok {
-			z.l.H.effect("znode-events")
+			z.load.History.countEffect("znode-events")
 			z.onEvent(e)
 			continue
 		}
 
 		z.xid++
 		if f.Xid != z.xid {
-			z.violation("received the response with xid %d, want %d", f.Xid, z.xid)
+			z.failf("received the response with xid %d, want %d", f.Xid, z.xid)
 		}
 		if f.Zxid < z.zxid {
-			z.violation("reads are not monotonic: received zxid %d after zxid %d", f.Zxid, z.zxid)
+			z.failf("reads are not monotonic: received zxid %d after zxid %d", f.Zxid, z.zxid)
 		}
 
 		z.zxid = max(z.zxid, f.Zxid)
@@ -218,15 +218,15 @@ func (z *znodeClient) do(requests ...zk.Request) (f zk.Frame, ok bool) {
 	return f, ok
 }
 
-// must executes a request that is expected to succeed, and decodes the response. It
+// expectSuccess executes a request that is expected to succeed, and decodes the response. It
 // returns false if the request fails or its outcome is unknown.
-func (z *znodeClient) must(r zk.Request, pointers ...any) bool {
+func (z *znodeClient) expectSuccess(r zk.Request, pointers ...any) bool {
 	f, ok := z.do(r)
 	if !ok {
 		return false
 	}
 	if f.Code != 0 {
-		z.violation("a request with opcode %d failed with code %d", r.Op, f.Code)
+		z.failf("a request with opcode %d failed with code %d", r.Op, f.Code)
 		return false
 	}
 

@@ -19,12 +19,12 @@ const (
 	registerLife = 3 * time.Second
 )
 
-// registers performs writes and linearizable reads on shared znodes, and records them for Porcupine
+// runRegisters performs writes and linearizable reads on shared znodes, and records them for Porcupine
 // and the log checkers. The last operation of each write stores a unique value.
-func (z *znodeClient) registers(ctx context.Context) {
+func (z *znodeClient) runRegisters(ctx context.Context) {
 	var last Seen
 	for path := ""; z.next(ctx); {
-		if now := fmt.Sprint(registerPrefix, int(z.l.H.now()/registerLife)); now != path {
+		if now := fmt.Sprint(registerPrefix, int(z.load.History.now()/registerLife)); now != path {
 			path = now
 			last = Seen{}
 		}
@@ -34,7 +34,7 @@ func (z *znodeClient) registers(ctx context.Context) {
 		}
 		version := int32(last.Version) - 1 // see SeeZnode
 
-		switch x := z.r.IntN(10); {
+		switch x := z.rand.IntN(10); {
 		case x < 4:
 			last = z.readRegister(path)
 		case last.Version == 0:
@@ -52,7 +52,7 @@ func (z *znodeClient) registers(ctx context.Context) {
 }
 
 func (z *znodeClient) readRegister(path string) (seen Seen) {
-	op := Op{Caller: z.id, Object: "znode " + path, Call: z.l.H.now(), Outcome: Failed}
+	op := Op{Caller: z.id, Object: "znode " + path, Call: z.load.History.now(), Outcome: Failed}
 	if f, ok := z.do(zk.Sync(), zk.GetData(path, false)); ok {
 		if f.Code != zk.NoNode {
 			var stat zk.Stat
@@ -64,8 +64,8 @@ func (z *znodeClient) readRegister(path string) (seen Seen) {
 		op.Revision = catalog.Revision(f.Zxid)
 	}
 
-	op.Return = z.l.H.now()
-	z.l.H.Add(op)
+	op.Return = z.load.History.now()
+	z.load.History.Add(op)
 	return seen
 }
 
@@ -90,7 +90,7 @@ func (z *znodeClient) writeRegister(ops ...znode.Op) {
 	}
 
 	op := Op{
-		Caller: z.id, Object: "znode " + ops[0].Path, Command: state.WriteZnodes{Ops: ops}, Call: z.l.H.now(),
+		Caller: z.id, Object: "znode " + ops[0].Path, Command: state.WriteZnodes{Ops: ops}, Call: z.load.History.now(),
 		Outcome: Unknown,
 	}
 	if f, ok := z.do(request); ok {
@@ -106,8 +106,8 @@ func (z *znodeClient) writeRegister(ops ...znode.Op) {
 		}}
 	}
 
-	op.Return = z.l.H.now()
-	z.l.H.Add(op)
+	op.Return = z.load.History.now()
+	z.load.History.Add(op)
 }
 
 // decodeMulti decodes the response to a multi request that contains only check and setData
@@ -164,38 +164,38 @@ func registerValue(cmd catalog.Command) string {
 	return ""
 }
 
-// znodeWrites checks that each register write was executed once and had the result that its caller
+// checkZnodeWrites checks that each register write was executed once and had the result that its caller
 // received. It finds each write in the log by its unique value, because ZooKeeper clients do not
 // know their sequence numbers.
-func (j *checker) znodeWrites() {
-	for i := range j.r.Entries {
-		e := &j.r.Entries[i]
+func (c *checker) checkZnodeWrites() {
+	for i := range c.reference.Entries {
+		e := &c.reference.Entries[i]
 		value := registerValue(e.Command)
 		if value == "" || e.Result.Rejection.Code != catalog.Done {
 			continue
 		}
-		if first := j.values[value]; first == 0 {
-			j.values[value] = uint64(i)
+		if first := c.values[value]; first == 0 {
+			c.values[value] = uint64(i)
 		} else if first != uint64(e.Result.Revision) {
-			j.problem("the znode write of %q was executed twice, at revisions %d and %d", value, first, i)
+			c.failf("the znode write of %q was executed twice, at revisions %d and %d", value, first, i)
 		}
 	}
 
-	for i := range j.h.Ops {
-		op := &j.h.Ops[i]
+	for i := range c.history.Ops {
+		op := &c.history.Ops[i]
 		if registerValue(op.Command) == "" || op.Outcome != Acked {
 			continue
 		}
-		at := j.executed(op)
+		at := c.findRevision(op)
 		got := outputOf(op.Result)
-		want := outputOf(j.r.Entries[at].Result)
+		want := outputOf(c.reference.Entries[at].Result)
 		sameOutput := got == want
 		if got.znode != 0 {
 			sameOutput = got.znode == want.znode // an error response has no version
 		}
 
 		if at != uint64(op.Result.Revision) || !sameOutput {
-			j.problem("caller %d got %+v at zxid %d for its write of %s, want %+v at revision %d from the log", op.Caller,
+			c.failf("caller %d got %+v at zxid %d for its write of %s, want %+v at revision %d from the log", op.Caller,
 				got, op.Result.Revision, op.Object, want, at)
 		}
 	}

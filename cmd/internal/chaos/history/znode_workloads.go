@@ -13,12 +13,12 @@ import (
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
-// pipelines creates sequential znodes under a parent that only this session uses. If the requests
+// runPipelines creates sequential znodes under a parent that only this session uses. If the requests
 // are executed exactly once and in order, the sequence number of each znode is predictable.
-func (z *znodeClient) pipelines(ctx context.Context) {
+func (z *znodeClient) runPipelines(ctx context.Context) {
 	for z.next(ctx) {
 		parent := "/queue" + z.unique()
-		if !z.must(zk.Create(parent, nil, zk.Persistent)) {
+		if !z.expectSuccess(zk.Create(parent, nil, zk.Persistent)) {
 			continue
 		}
 
@@ -47,14 +47,14 @@ func (z *znodeClient) pipelines(ctx context.Context) {
 func (z *znodeClient) pipeline(ctx context.Context, parent string, children []string) ([]string, bool) {
 	acked := len(children)
 	var requests []zk.Request
-	for range 1 + z.r.IntN(6) {
+	for range 1 + z.rand.IntN(6) {
 		prefix := z.unique() + "-"
 		requests = append(requests, zk.Create(parent+"/"+prefix, nil, zk.Sequential))
 		children = append(children, fmt.Sprintf("%s%010d", prefix, len(children)))
 	}
 
 	sent := z.send(requests...)
-	if sent && z.r.IntN(4) == 0 { // make the pending requests race with the resumption of the session
+	if sent && z.rand.IntN(4) == 0 { // make the pending requests race with the resumption of the session
 		z.abandoned = z.conn
 		z.conn = nil
 	}
@@ -65,13 +65,13 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 			break
 		}
 		if want := parent + "/" + children[acked]; !bytes.Equal(f.Body, zk.Encode(want)) {
-			z.violation("session order: a create returned code %d and %q, want %s", f.Code, f.Body, want)
+			z.failf("session order: a create returned code %d and %q, want %s", f.Code, f.Body, want)
 			return nil, false
 		}
 	}
 
 	var got []string
-	for !z.must(zk.GetChildren(parent, false), &got) {
+	for !z.expectSuccess(zk.GetChildren(parent, false), &got) {
 		if z.conn != nil {
 			return nil, false // the node rejected the request
 		}
@@ -83,15 +83,15 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 	n := min(max(len(got), acked), len(children))
 	slices.Sort(got)
 	if !slices.Equal(got, slices.Sorted(slices.Values(children[:n]))) {
-		z.violation("session order: children of %s = %v, want a prefix with at least %d elements of %v", parent, got,
+		z.failf("session order: children of %s = %v, want a prefix with at least %d elements of %v", parent, got,
 			acked, children)
 		return nil, false
 	}
 	if n < len(children) {
-		z.l.H.effect("znode-unexecuted")
+		z.load.History.countEffect("znode-unexecuted")
 	}
 
-	z.l.H.effect("znode-ordered")
+	z.load.History.countEffect("znode-ordered")
 	return children[:n], true
 }
 
@@ -120,13 +120,13 @@ func (w *watchedZnode) isArmed() bool {
 	return w.known && w.events == 0
 }
 
-// watches reads and modifies shared znodes while watching them. It checks these guarantees:
+// runWatches reads and modifies shared znodes while watching them. It checks these guarantees:
 //
 //   - An event arrives only if the znode changed.
 //   - An event arrives before any response that reflects the change. This also holds for one-shot
 //     watches that are restored on a new connection.
 //   - A persistent watch delivers one event per change while the client is connected.
-func (z *znodeClient) watches(ctx context.Context) {
+func (z *znodeClient) runWatches(ctx context.Context) {
 	all := []*watchedZnode{
 		{path: "/watched-data", event: zk.DataChanged},
 		{path: "/watched-children", event: zk.ChildrenChanged},
@@ -135,7 +135,7 @@ func (z *znodeClient) watches(ctx context.Context) {
 	z.onEvent = func(e zk.Event) {
 		i := slices.IndexFunc(all, func(w *watchedZnode) bool { return e == zk.Event{Type: w.event, Path: w.path} })
 		if i < 0 || !all[i].isArmed() {
-			z.violation("received event %+v, but no matching watch is set", e)
+			z.failf("received event %+v, but no matching watch is set", e)
 			return
 		}
 		all[i].events++
@@ -145,12 +145,12 @@ func (z *znodeClient) watches(ctx context.Context) {
 	}
 
 	for restored := 0; z.next(ctx); {
-		w := all[z.r.IntN(len(all))]
+		w := all[z.rand.IntN(len(all))]
 		switch {
 		case restored != z.connections:
 			restored = z.connections
 			z.restoreWatches(all)
-		case z.r.IntN(3) == 0:
+		case z.rand.IntN(3) == 0:
 			z.changeWatched(w)
 		default:
 			z.readWatched(w)
@@ -181,7 +181,7 @@ func (z *znodeClient) restoreWatches(all []*watchedZnode) {
 			set.Children = append(set.Children, w.path)
 		}
 	}
-	z.must(zk.SetWatches(z.zxid, set))
+	z.expectSuccess(zk.SetWatches(z.zxid, set))
 }
 
 func (z *znodeClient) changeWatched(w *watchedZnode) {
@@ -190,9 +190,9 @@ func (z *znodeClient) changeWatched(w *watchedZnode) {
 		child := w.path + "/child"
 		request = zk.Multi(zk.Create(child, nil, zk.Persistent), zk.Delete(child, zk.Any))
 	}
-	changed := z.must(request)
+	changed := z.expectSuccess(request)
 	if changed && w.known && w.events == 0 {
-		z.violation("watch order: the response to a write of %s arrived before its event", w.path)
+		z.failf("watch order: the response to a write of %s arrived before its event", w.path)
 	}
 }
 
@@ -208,7 +208,7 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 		changed = &stat.Pzxid
 		results = []any{new([]string), &stat}
 	}
-	if !z.must(request, results...) {
+	if !z.expectSuccess(request, results...) {
 		return
 	}
 
@@ -219,10 +219,10 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 
 	switch {
 	case w.known && w.events != want:
-		z.violation("watch order: %s went from version %d to %d, but %d events arrived before the response, want %d",
+		z.failf("watch order: %s went from version %d to %d, but %d events arrived before the response, want %d",
 			w.path, w.version, *version, w.events, want)
 	case w.known && want > 0 && *changed <= w.silent:
-		z.violation("watch order: %s changed at zxid %d, but a response with zxid %d arrived before the event",
+		z.failf("watch order: %s changed at zxid %d, but a response with zxid %d arrived before the event",
 			w.path, *changed, w.silent)
 	}
 
@@ -231,7 +231,7 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 	w.events = 0
 }
 
-// locks competes with one other caller for an ephemeral znode that acts as a lock.
+// runLocks competes with one other caller for an ephemeral znode that acts as a lock.
 //
 // A real client considers its session valid for two thirds of the timeout after it last received a
 // frame. It may not notice that the server closed the connection. This caller therefore considers
@@ -240,16 +240,16 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 // The caller measures that duration from when it sent the request, not from when it received the
 // response. This avoids false violations caused by a paused process or a delayed message, which the
 // server's guarantee does not cover.
-func (z *znodeClient) locks(ctx context.Context) {
+func (z *znodeClient) runLocks(ctx context.Context) {
 	path := fmt.Sprint("/lock", z.id/2)
 	defer func() {
 		if z.conn != nil { // the session is about to be closed
-			z.l.holders.release(z, path)
+			z.load.holders.release(z, path)
 		}
 	}()
 
 	for held := false; z.next(ctx); cluster.Sleep(ctx, 50*time.Millisecond) {
-		sent := z.l.H.now()
+		sent := z.load.History.now()
 		f, ok := z.do(zk.Exists(path, false))
 		if !ok {
 			continue
@@ -263,19 +263,19 @@ func (z *znodeClient) locks(ctx context.Context) {
 		switch {
 		case stat.Owner == z.session.ID:
 			held = true
-			z.l.holders.hold(z, path, stat.Czxid, sent+z.session.Timeout*2/3)
-			draw := z.r.IntN(60)
+			z.load.holders.hold(z, path, stat.Czxid, sent+z.session.Timeout*2/3)
+			draw := z.rand.IntN(60)
 			if draw == 0 { // let the session expire
 				z.disconnect()
 				return
 			}
 			if draw < 3 {
 				held = false
-				z.l.holders.release(z, path)
-				z.must(zk.Delete(path, zk.Any))
+				z.load.holders.release(z, path)
+				z.expectSuccess(zk.Delete(path, zk.Any))
 			}
 		case held:
-			z.violation("the session's ephemeral znode %s is now owned by session %d", path, stat.Owner)
+			z.failf("the session's ephemeral znode %s is now owned by session %d", path, stat.Owner)
 			return
 		case stat.Owner == 0:
 			z.do(zk.Create(path, nil, zk.Ephemeral))
@@ -302,7 +302,7 @@ func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	now := z.l.H.now()
+	now := z.load.History.now()
 	if now >= until {
 		return // the response arrived too late to be used
 	}
@@ -311,13 +311,13 @@ func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time
 	case token == last.token:
 		// The holder only extends its time.
 	case now < last.trustedUntil:
-		z.violation("this session holds %s, but session %d relies on the same lock until %s", path,
+		z.failf("this session holds %s, but session %d relies on the same lock until %s", path,
 			last.session, last.trustedUntil)
 	case token < last.token:
-		z.violation("this session holds %s with zxid %d, but session %d previously held it with the higher zxid %d", path,
+		z.failf("this session holds %s with zxid %d, but session %d previously held it with the higher zxid %d", path,
 			token, last.session, last.token)
 	default:
-		z.l.H.effect("znode-locked")
+		z.load.History.countEffect("znode-locked")
 	}
 
 	if h.byPath == nil {
@@ -335,10 +335,10 @@ func (h *znodeHolders) release(z *znodeClient, path string) {
 	}
 }
 
-// large writes values that span several log entries, and follows each large write with a small
+// runLarge writes values that span several log entries, and follows each large write with a small
 // write. The first value has the maximum size. Each large write must be atomic and must take effect
 // before the small write that follows it.
-func (z *znodeClient) large(ctx context.Context) {
+func (z *znodeClient) runLarge(ctx context.Context) {
 	path := fmt.Sprint("/large", z.id)
 	var before, after zk.Stat
 	if !z.ensure(ctx, path) {
@@ -346,7 +346,7 @@ func (z *znodeClient) large(ctx context.Context) {
 	}
 
 	for size := znode.MaxDataBytes; z.next(ctx); cluster.Sleep(ctx, 2*time.Second) {
-		if !z.must(zk.Exists(path, false), &before) {
+		if !z.expectSuccess(zk.Exists(path, false), &before) {
 			continue
 		}
 
@@ -360,7 +360,7 @@ func (z *znodeClient) large(ctx context.Context) {
 		}
 
 		var got []byte
-		if !z.must(zk.GetData(path, false), &got, &after) {
+		if !z.expectSuccess(zk.GetData(path, false), &got, &after) {
 			continue
 		}
 
@@ -372,11 +372,11 @@ func (z *znodeClient) large(ctx context.Context) {
 		lost := acked && small != 1
 		torn := (large == 1) != sameData
 		if repeated || reordered || lost || torn {
-			z.violation("%s went from %+v to %+v after a write of %d bytes (acknowledged: %t, same data: %t)", path,
+			z.failf("%s went from %+v to %+v after a write of %d bytes (acknowledged: %t, same data: %t)", path,
 				before, after, size, acked, sameData)
 		} else if large == 1 {
-			z.l.H.effect("znode-large")
-			size = 600<<10 + z.r.IntN(1<<20)
+			z.load.History.countEffect("znode-large")
+			size = 600<<10 + z.rand.IntN(1<<20)
 		}
 	}
 }

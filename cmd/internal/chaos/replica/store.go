@@ -38,7 +38,7 @@ func (s *store) Open(b routing.TableBucket) (tablet.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	j := &journal{f: f}
+	j := &journal{file: f}
 	if err := j.load(); err != nil {
 		return nil, errors.Join(fmt.Errorf("load %s: %w", f.Name(), err), f.Close())
 	}
@@ -74,19 +74,19 @@ func (s *store) Fetch(ctx context.Context, addr string, request []byte) ([]byte,
 // The file is never really synced. A killed process keeps all lines, as the page cache would, and
 // DropUnsynced removes those after the last sync.
 type journal struct {
-	f       *os.File
+	file    *os.File
 	records []tablet.Record
 }
 
 const syncLine = "sync\n"
 
 func (j *journal) load() error {
-	text, err := io.ReadAll(j.f)
+	text, err := io.ReadAll(j.file)
 	if err != nil {
 		return err
 	}
 	text = trimPartialLine(text)
-	if err := j.f.Truncate(int64(len(text))); err != nil {
+	if err := j.file.Truncate(int64(len(text))); err != nil {
 		return err
 	}
 	return j.apply(string(text))
@@ -113,7 +113,7 @@ func (j *journal) apply(lines string) error {
 }
 
 func (j *journal) write(lines string) error {
-	if _, err := j.f.WriteString(lines); err != nil {
+	if _, err := j.file.WriteString(lines); err != nil {
 		return err
 	}
 	return j.apply(lines)
@@ -124,7 +124,7 @@ func (j *journal) End() catalog.LogOffset { return catalog.LogOffset(len(j.recor
 // Read returns a random number of records, so that followers catch up in several steps.
 func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, error) {
 	if from < 0 || from >= j.End() {
-		return nil, fmt.Errorf("read offset %d of %s: the log ends at %d", from, j.f.Name(), j.End())
+		return nil, fmt.Errorf("read offset %d of %s: the log ends at %d", from, j.file.Name(), j.End())
 	}
 	rest := j.records[from:]
 	limit := min(1+rand.N(len(rest)+16), len(rest))
@@ -157,7 +157,7 @@ func (j *journal) Sync() error {
 	return j.write(syncLine)
 }
 
-func (j *journal) Close() error { return j.f.Close() }
+func (j *journal) Close() error { return j.file.Close() }
 
 // DropUnsynced undoes the appends and truncations that a server has not synced, as a power loss
 // would. The server must not be running. It reports whether anything was lost.

@@ -46,17 +46,17 @@ const (
 	gridRowsPerDecade = 14
 )
 
-// timeline draws the latency, the throughput and the leaders of a run above each other, as SVG.
-func timeline(h *history.History, r *history.Report) ([]byte, error) {
+// drawTimeline draws the latency, the throughput and the leaders of a run above each other, as SVG.
+func drawTimeline(h *history.History, r *history.Report) ([]byte, error) {
 	end := max(h.End(), time.Second).Seconds()
 	panels := []struct {
 		height vg.Length
 		label  string
 		fill   func(*plot.Plot, *history.History, float64) error
 	}{
-		{height: 260, label: "latency", fill: latency},
-		{height: 110, label: "calls/s", fill: throughput},
-		{height: 120, label: "leader", fill: leaders},
+		{height: 260, label: "latency", fill: plotLatency},
+		{height: 110, label: "calls/s", fill: plotThroughput},
+		{height: 120, label: "leader", fill: plotLeaders},
 	}
 
 	top := vg.Length(4)
@@ -147,7 +147,7 @@ type gridCell struct {
 	column, row int
 }
 
-func latency(p *plot.Plot, h *history.History, end float64) error {
+func plotLatency(p *plot.Plot, h *history.History, end float64) error {
 	points := make([]plotter.XYs, len(outcomes))
 	drawn := map[gridCell]bool{}
 	slowest := 1000.0
@@ -195,7 +195,7 @@ func latency(p *plot.Plot, h *history.History, end float64) error {
 	return nil
 }
 
-func throughput(p *plot.Plot, h *history.History, end float64) error {
+func plotThroughput(p *plot.Plot, h *history.History, end float64) error {
 	step := max(0.25, end/gridColumns)
 	for _, o := range slices.Backward(outcomes) {
 		rates := make(plotter.XYs, int(end/step)+1)
@@ -225,9 +225,9 @@ func throughput(p *plot.Plot, h *history.History, end float64) error {
 	return nil
 }
 
-// leaders draws a bar for each period in which a node reported that it was the leader. The bars of
+// plotLeaders draws a bar for each period in which a node reported that it was the leader. The bars of
 // a deposed leader and its successor can overlap.
-func leaders(p *plot.Plot, h *history.History, _ float64) error {
+func plotLeaders(p *plot.Plot, h *history.History, _ float64) error {
 	const maxGap = time.Second // a longer gap between samples means that the node did not respond
 	terms := map[string][]history.Interval{}
 	leading := map[string]bool{}

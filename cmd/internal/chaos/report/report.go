@@ -170,7 +170,7 @@ func dataURL(mediaType string, data []byte) template.URL {
 }
 
 func (p *page) addPlot(dir string) error {
-	svg, err := timeline(p.History, p.Report)
+	svg, err := drawTimeline(p.History, p.Report)
 	if err != nil {
 		return err
 	}

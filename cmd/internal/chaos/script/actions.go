@@ -18,34 +18,34 @@ func (x *run) faultCommands() map[string]command {
 		return action("NODES", func(args []string) (step, error) { return x.withNodes(args, do) })
 	}
 	disk := func(mode cluster.DiskMode) command {
-		return all(func(ids ...string) error { return x.c.Disk(mode, ids...) })
+		return all(func(ids ...string) error { return x.cluster.Disk(mode, ids...) })
 	}
 
 	return map[string]command{
-		"start":      all(func(ids ...string) error { return x.c.Start(ids...) }),
-		"stop":       all(func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
-		"kill":       all(func(ids ...string) error { return x.c.Kill(ids...) }),
-		"power-loss": all(func(ids ...string) error { return x.c.PowerLoss(ids...) }),
-		"pause":      all(func(ids ...string) error { return x.c.Pause(ids...) }),
-		"resume":     all(func(ids ...string) error { return x.c.Resume(ids...) }),
+		"start":      all(func(ids ...string) error { return x.cluster.Start(ids...) }),
+		"stop":       all(func(ids ...string) error { return x.cluster.Stop(x.ctx, ids...) }),
+		"kill":       all(func(ids ...string) error { return x.cluster.Kill(ids...) }),
+		"power-loss": all(func(ids ...string) error { return x.cluster.PowerLoss(ids...) }),
+		"pause":      all(func(ids ...string) error { return x.cluster.Pause(ids...) }),
+		"resume":     all(func(ids ...string) error { return x.cluster.Resume(ids...) }),
 		"disk-full":  disk(cluster.DiskFull),
 		"disk-ro":    disk(cluster.DiskReadOnly),
 		"disk-stall": disk(cluster.DiskStall),
 		"disk-heal":  disk(cluster.DiskHealthy),
-		"reset":      all(each(func(id string) error { return x.c.Reset(id) })),
-		"reject":     all(each(func(id string) error { return x.c.Reject(id) })),
-		"bridge":     all(each(func(id string) error { return x.c.Bridge(id) })),
+		"reset":      all(each(func(id string) error { return x.cluster.Reset(id) })),
+		"reject":     all(each(func(id string) error { return x.cluster.Reject(id) })),
+		"bridge":     all(each(func(id string) error { return x.cluster.Bridge(id) })),
 		"add":        all(each(x.add)),
-		"upgrade":    all(each(func(id string) error { return x.c.ReplaceBinary(x.ctx, id, true) })),
-		"rollback":   all(each(func(id string) error { return x.c.ReplaceBinary(x.ctx, id, false) })),
-		"slow": x.timed(positiveDuration, func(id string, d time.Duration) error {
-			return x.c.Slow(id, d)
+		"upgrade":    all(each(func(id string) error { return x.cluster.ReplaceBinary(x.ctx, id, true) })),
+		"rollback":   all(each(func(id string) error { return x.cluster.ReplaceBinary(x.ctx, id, false) })),
+		"slow": x.timed(parsePositiveDuration, func(id string, d time.Duration) error {
+			return x.cluster.Slow(id, d)
 		}),
-		"flap": x.timed(positiveDuration, func(id string, d time.Duration) error {
-			return x.c.Flap(id, d)
+		"flap": x.timed(parsePositiveDuration, func(id string, d time.Duration) error {
+			return x.cluster.Flap(id, d)
 		}),
-		"clock-jump": x.timed(duration, func(id string, d time.Duration) error { return x.c.ClockJump(d, id) }),
-		"heal":       plain(func() error { return x.c.Heal() }),
+		"clock-jump": x.timed(parseDuration, func(id string, d time.Duration) error { return x.cluster.ClockJump(d, id) }),
+		"heal":       plain(func() error { return x.cluster.Heal() }),
 		"nemesis":    action("NAME for DURATION", x.nemesis),
 		"partition":  action("NODES | NODES [| NODES...]", x.partition),
 		"cut":        action("FROM TO", x.cut),
@@ -112,7 +112,7 @@ func (x *run) nemesis(args []string) (step, error) {
 		return nil, script.ErrUsage
 	}
 
-	d, err := positiveDuration(args[2])
+	d, err := parsePositiveDuration(args[2])
 	if err != nil {
 		return nil, err
 	}
@@ -121,11 +121,11 @@ func (x *run) nemesis(args []string) (step, error) {
 	}
 
 	return func() error {
-		if err := x.c.Nemesis(x.ctx, args[0], x.r); err != nil {
+		if err := x.cluster.Nemesis(x.ctx, args[0], x.rand); err != nil {
 			return err
 		}
 		cluster.Sleep(x.ctx, d)
-		return x.c.Recover()
+		return x.cluster.Recover()
 	}, nil
 }
 
@@ -155,7 +155,7 @@ func (x *run) partition(args []string) (step, error) {
 				return err
 			}
 		}
-		return x.c.Partition(groups...)
+		return x.cluster.Partition(groups...)
 	}, nil
 }
 
@@ -169,7 +169,7 @@ func (x *run) cut(args []string) (step, error) {
 
 	others := []string{cluster.ClientHost, cluster.ArchiveHost}
 	allowed := slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), others, cluster.Selectors)
-	if err := allOf("host", args, allowed); err != nil {
+	if err := checkWords("host", args, allowed); err != nil {
 		return nil, err
 	}
 
@@ -184,7 +184,7 @@ func (x *run) cut(args []string) (step, error) {
 				return err
 			}
 		}
-		return x.c.Cut(hosts[0], hosts[1])
+		return x.cluster.Cut(hosts[0], hosts[1])
 	}, nil
 }
 
@@ -193,7 +193,7 @@ func (x *run) isolate(args []string) (step, error) {
 	if clients {
 		args = args[1:]
 	}
-	return x.withNodes(args, each(func(id string) error { return x.c.Isolate(id, clients) }))
+	return x.withNodes(args, each(func(id string) error { return x.cluster.Isolate(id, clients) }))
 }
 
 func (x *run) oneWay(args []string) (step, error) {
@@ -203,15 +203,15 @@ func (x *run) oneWay(args []string) (step, error) {
 	if args[0] != "inbound" && args[0] != "outbound" {
 		return nil, script.ErrUsage
 	}
-	return x.withNodes(args[1:], each(func(id string) error { return x.c.OneWay(id, args[0] == "inbound") }))
+	return x.withNodes(args[1:], each(func(id string) error { return x.cluster.OneWay(id, args[0] == "inbound") }))
 }
 
 func (x *run) dns(args []string) (step, error) {
 	switch {
 	case len(args) == 1 && (args[0] == "slow" || args[0] == "failing"):
-		return func() error { return x.c.BreakDNS(cluster.DNSMode(args[0])) }, nil
+		return func() error { return x.cluster.BreakDNS(cluster.DNSMode(args[0])) }, nil
 	case len(args) > 1 && args[0] == "changing":
-		return x.withNodes(args[1:], each(func(id string) error { return x.c.Misdirect(id) }))
+		return x.withNodes(args[1:], each(func(id string) error { return x.cluster.Misdirect(id) }))
 	}
 	return nil, script.ErrUsage
 }
@@ -224,7 +224,7 @@ func (x *run) drop(args []string) (step, error) {
 	if err != nil || n < 1 || n > 90 {
 		return nil, fmt.Errorf("loss rate %q: want 1%% to 90%%", args[0])
 	}
-	return func() error { return x.c.Drop(n, x.Seed) }, nil
+	return func() error { return x.cluster.Drop(n, x.Seed) }, nil
 }
 
 func (x *run) throttle(args []string) (step, error) {
@@ -235,15 +235,15 @@ func (x *run) throttle(args []string) (step, error) {
 	for unit, bits := range map[string]int64{"kbit": 1e3, "mbit": 1e6} {
 		number, ok := strings.CutSuffix(rate, unit)
 		if n, err := strconv.ParseInt(number, 10, 32); ok && err == nil && n*bits >= 16e3 {
-			return x.withNodes(args[:len(args)-1], each(func(id string) error { return x.c.Throttle(id, n*bits) }))
+			return x.withNodes(args[:len(args)-1], each(func(id string) error { return x.cluster.Throttle(id, n*bits) }))
 		}
 	}
 	return nil, fmt.Errorf("rate %q: want a value such as 500kbit or 2mbit, and at least 16kbit", rate)
 }
 
 func (x *run) add(id string) error {
-	args := []string{"cluster", "add", id + "=" + x.c.RaftAddr(id)}
-	_, errs, code := x.stave(x.c.Endpoints(), args)
+	args := []string{"cluster", "add", id + "=" + x.cluster.RaftAddr(id)}
+	_, errs, code := x.stave(x.cluster.Endpoints(), args)
 	if code != 0 {
 		return fmt.Errorf("add %s: exit code %d: %s", id, code, errs)
 	}

@@ -23,9 +23,9 @@ func (x *run) clusterCommands() map[string]command {
 	return map[string]command{
 		"cluster": action(
 			"N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [tls|plain] [power] [tablets=N] [nosync|shared]",
-			x.cluster).in(beforeCluster),
+			x.parseCluster).in(beforeCluster),
 		"stave": x.cli("SUBCOMMAND ARGS...", nil, func(args []string) ([]string, []string, error) {
-			return x.c.Endpoints(), args, nil
+			return x.cluster.Endpoints(), args, nil
 		}),
 		"via":        x.cli("NODE SUBCOMMAND ARGS...", x.checkNodes, x.viaArgs),
 		"as":         x.cli("NAME SUBCOMMAND ARGS...", nil, x.asArgs),
@@ -38,7 +38,7 @@ func (x *run) clusterCommands() map[string]command {
 	}
 }
 
-func (x *run) cluster(args []string) (step, error) {
+func (x *run) parseCluster(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
@@ -71,7 +71,7 @@ func (x *run) cluster(args []string) (step, error) {
 		case key == "snapshot" && nerr == nil:
 			cfg.SnapshotThreshold = n
 		case key == "interval":
-			cfg.SnapshotInterval, err = positiveDuration(value)
+			cfg.SnapshotInterval, err = parsePositiveDuration(value)
 			if err != nil {
 				return nil, err
 			}
@@ -98,34 +98,34 @@ func (x *run) cluster(args []string) (step, error) {
 }
 
 func (x *run) open() (err error) {
-	x.c, err = x.Open(*x.cfg)
+	x.cluster, err = x.Open(*x.cfg)
 	if err != nil {
 		return err
 	}
 
-	x.h = history.New(x.c.StartTime())
-	x.load = history.NewLoad(x.c, x.h, x.Seed)
+	x.history = history.New(x.cluster.StartTime())
+	x.load = history.NewLoad(x.cluster, x.history, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
 	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do
 		x.load.Pause = 100 * time.Millisecond
 	}
-	if err := x.c.Open(x.ctx); err != nil {
+	if err := x.cluster.Open(x.ctx); err != nil {
 		return err
 	}
 
 	x.stopObserving = x.load.Observe(100 * time.Millisecond)
-	return history.CreateRowTable(x.ctx, x.c)
+	return history.CreateRowTable(x.ctx, x.cluster)
 }
 
 // stave runs one command line in this process, and returns its output and exit code.
 func (x *run) stave(endpoints, args []string) (stdout, stderr string, code int) {
 	env := map[string]string{
-		"STAVE_ENDPOINTS": strings.Join(endpoints, ","), "STAVE_CERTS_DIR": x.c.CertsDir(cluster.ClientHost),
+		"STAVE_ENDPOINTS": strings.Join(endpoints, ","), "STAVE_CERTS_DIR": x.cluster.CertsDir(cluster.ClientHost),
 		"GOGC": "", // prevents the command from changing the GC options of this process
 	}
 	var out, errs bytes.Buffer
 	code = cli.Run(x.ctx, cli.Process{
-		Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errs, Dial: x.c.Dial,
+		Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errs, Dial: x.cluster.Dial,
 		LookupEnv: func(k string) (string, bool) {
 			v, ok := env[k]
 			return v, ok
@@ -136,12 +136,12 @@ func (x *run) stave(endpoints, args []string) (stdout, stderr string, code int) 
 
 func (x *run) viaArgs(args []string) ([]string, []string, error) {
 	id, err := x.node(args[0])
-	return []string{x.c.APIAddr(id)}, args[1:], err
+	return []string{x.cluster.APIAddr(id)}, args[1:], err
 }
 
 func (x *run) asArgs(args []string) ([]string, []string, error) {
-	dir, err := x.c.Principal(args[0])
-	return x.c.Endpoints(), append(slices.Clone(args[1:]), "--certs-dir", dir), err
+	dir, err := x.cluster.Principal(args[0])
+	return x.cluster.Endpoints(), append(slices.Clone(args[1:]), "--certs-dir", dir), err
 }
 
 // cli returns a command that runs the stave CLI. If checkFirst is not nil, it validates the first
@@ -165,7 +165,7 @@ func (x *run) cli(
 				return nil, err
 			}
 			out, errs, code := x.stave(endpoints, args)
-			x.code = code
+			x.exitCode = code
 			if code != 0 {
 				err = fmt.Errorf("exit code %d: %s", code, strings.TrimSpace(errs))
 			}
@@ -186,8 +186,8 @@ func (x *run) wantCode(args []string) (step, error) {
 	}
 
 	return func() error {
-		if x.code != want {
-			return fmt.Errorf("exit code %d, want %d", x.code, want)
+		if x.exitCode != want {
+			return fmt.Errorf("exit code %d, want %d", x.exitCode, want)
 		}
 		return nil
 	}, nil
@@ -211,11 +211,11 @@ func workload(
 			return nil, fmt.Errorf("callers %q: want 1 to 256", args[0])
 		}
 
-		d, err := positiveDuration(args[2])
+		d, err := parsePositiveDuration(args[2])
 		if err != nil {
 			return nil, err
 		}
-		if err := allOf("workload", args[3:], kinds); err != nil {
+		if err := checkWords("workload", args[3:], kinds); err != nil {
 			return nil, err
 		}
 
@@ -243,14 +243,14 @@ func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error
 	if len(kinds) == 0 {
 		kinds = []string{"kv"}
 	}
-	before := x.h.Len()
+	before := x.history.Len()
 	errs := make([]error, len(kinds))
 	var all sync.WaitGroup
 	for i, kind := range kinds {
 		all.Go(func() { errs[i] = x.load.Run(ctx, kind, n) })
 	}
 	all.Wait()
-	return fmt.Sprintf("%d calls\n", x.h.Len()-before), errors.Join(errs...)
+	return fmt.Sprintf("%d calls\n", x.history.Len()-before), errors.Join(errs...)
 }
 
 var conditions = []string{
@@ -261,7 +261,7 @@ func (x *run) await(args []string) (do step, err error) {
 	within := 30 * time.Second
 	want := int64(1)
 	if n := len(args); n >= 2 && args[n-2] == "within" {
-		within, err = positiveDuration(args[n-1])
+		within, err = parsePositiveDuration(args[n-1])
 		if err != nil {
 			return nil, err
 		}
@@ -273,16 +273,16 @@ func (x *run) await(args []string) (do step, err error) {
 	if len(args) == 0 || len(args) > 2 || err != nil {
 		return nil, script.ErrUsage
 	}
-	if err := allOf("condition", args[:1], conditions); err != nil {
+	if err := checkWords("condition", args[:1], conditions); err != nil {
 		return nil, err
 	}
 
 	return func() error {
 		switch args[0] {
 		case "tablets":
-			return history.AwaitTablets(x.ctx, x.c, within)
+			return history.AwaitTablets(x.ctx, x.cluster, within)
 		case "isr":
-			return history.AwaitISR(x.ctx, x.c, int(want), within)
+			return history.AwaitISR(x.ctx, x.cluster, int(want), within)
 		}
 		return cluster.Until(x.ctx, within, x.condition(args[0], want))
 	}, nil
@@ -300,31 +300,31 @@ func (x *run) condition(name string, want int64) func(context.Context) string {
 		}
 	}
 
-	calls := x.h.Len()
+	calls := x.history.Len()
 	return map[string]func(context.Context) string{
-		"leader":     func(ctx context.Context) string { return x.leaderless(ctx, "") },
-		"new-leader": func(ctx context.Context) string { return x.leaderless(ctx, x.lastLeader) },
-		"ready":      x.unwritable,
-		"equal":      x.c.Difference,
-		"installed":  counted("snapshots installed", func() int64 { return x.c.Meters().Installed }),
-		"stalled":    counted("writes stalled", func() int64 { return x.c.Meters().Stalled }),
-		"calls":      counted("calls", func() int64 { return int64(x.h.Len() - calls) }),
+		"leader":     func(ctx context.Context) string { return x.checkLeader(ctx, "") },
+		"new-leader": func(ctx context.Context) string { return x.checkLeader(ctx, x.lastLeader) },
+		"ready":      x.tryWrite,
+		"equal":      x.cluster.Difference,
+		"installed":  counted("snapshots installed", func() int64 { return x.cluster.Meters().Installed }),
+		"stalled":    counted("writes stalled", func() int64 { return x.cluster.Meters().Stalled }),
+		"calls":      counted("calls", func() int64 { return int64(x.history.Len() - calls) }),
 		"delayed":    counted("buckets with a delayed ISR change", x.delayedBuckets),
 	}[name]
 }
 
-// leaderless returns "" if there is a leader and it is not the given previous leader. Otherwise, it
+// checkLeader returns "" if there is a leader and it is not the given previous leader. Otherwise, it
 // returns a description of the current leader.
-func (x *run) leaderless(ctx context.Context, last string) string {
-	if l := x.c.Leader(ctx); l == "" || l == last {
+func (x *run) checkLeader(ctx context.Context, last string) string {
+	if l := x.cluster.Leader(ctx); l == "" || l == last {
 		return "leader " + l
 	}
 	return ""
 }
 
-// unwritable attempts a write and returns the error message, or "" if the write succeeds.
-func (x *run) unwritable(ctx context.Context) string {
-	cl, err := x.c.Client(nil)
+// tryWrite attempts a write and returns the error message, or "" if the write succeeds.
+func (x *run) tryWrite(ctx context.Context) string {
+	cl, err := x.cluster.Client(nil)
 	if err != nil {
 		return err.Error()
 	}
@@ -340,9 +340,9 @@ func (x *run) maxOutage(args []string) (step, error) {
 	if len(args) != 1 {
 		return nil, script.ErrUsage
 	}
-	d, err := positiveDuration(args[0])
+	d, err := parsePositiveDuration(args[0])
 	return func() error {
-		x.h.MaxOutage = d
+		x.history.MaxOutage = d
 		return nil
 	}, err
 }
@@ -360,10 +360,10 @@ func (x *run) check(args []string) (step, error) {
 		effects = args[i+1:]
 	}
 
-	if err := allOf("property", words, history.Properties); err != nil {
+	if err := checkWords("property", words, history.Properties); err != nil {
 		return nil, err
 	}
-	if err := allOf("fault", effects, history.Effects); err != nil {
+	if err := checkWords("fault", effects, history.Effects); err != nil {
 		return nil, err
 	}
 
@@ -377,5 +377,5 @@ func (x *run) effective(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
-	return func() error { return x.report.RequireEffects(args...) }, allOf("fault", args, history.Effects)
+	return func() error { return x.report.RequireEffects(args...) }, checkWords("fault", args, history.Effects)
 }

@@ -44,7 +44,7 @@ func Parse(file string) (*Script, error) {
 		}
 		s.only = strings.Fields(kinds)
 		s.why = strings.TrimSpace(why)
-		if err := allOf("backend", s.only, cluster.Backends); err != nil {
+		if err := checkWords("backend", s.only, cluster.Backends); err != nil {
 			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, n+1, err))
 		}
 	}
@@ -214,7 +214,7 @@ func (x *run) standard(name string) script.Cmd {
 		case len(args) == 0 && name != "echo", len(args) > 1 && name == "sleep":
 			err = fmt.Errorf("usage: %s %s", name, cmd.Usage().Args)
 		case name == "sleep":
-			_, err = positiveDuration(args[0])
+			_, err = parsePositiveDuration(args[0])
 		case patterns != nil && len(patterns(args...)) > 0:
 			_, err = regexp.Compile(args[patterns(args...)[0]])
 		}
@@ -226,8 +226,8 @@ func (x *run) standard(name string) script.Cmd {
 	})
 }
 
-// allOf returns an error unless each word is one of the allowed words.
-func allOf(what string, words, allowed []string) error {
+// checkWords returns an error unless each word is one of the allowed words.
+func checkWords(what string, words, allowed []string) error {
 	for _, w := range words {
 		if !slices.Contains(allowed, w) {
 			return fmt.Errorf("unknown %s %q, want one of: %s", what, w, strings.Join(allowed, " "))
@@ -236,7 +236,7 @@ func allOf(what string, words, allowed []string) error {
 	return nil
 }
 
-func duration(word string) (time.Duration, error) {
+func parseDuration(word string) (time.Duration, error) {
 	d, err := time.ParseDuration(word)
 	if err != nil {
 		return 0, fmt.Errorf("invalid duration %q: want a value such as 500ms or 10s", word)
@@ -244,8 +244,8 @@ func duration(word string) (time.Duration, error) {
 	return d, nil
 }
 
-func positiveDuration(word string) (time.Duration, error) {
-	d, err := duration(word)
+func parsePositiveDuration(word string) (time.Duration, error) {
+	d, err := parseDuration(word)
 	if err != nil {
 		return 0, err
 	}

@@ -46,12 +46,12 @@ type run struct {
 	cfg        *cluster.Config // set when the cluster command is parsed
 	checked    bool            // set when the check command is parsed
 
-	ctx  context.Context
-	r    *rand.Rand
-	c    *cluster.Cluster
-	h    *history.History
-	load *history.Load
-	code int
+	ctx      context.Context
+	rand     *rand.Rand
+	cluster  *cluster.Cluster
+	history  *history.History
+	load     *history.Load
+	exitCode int
 	// lastLeader is the node that the selector "leader" last resolved to.
 	lastLeader    string
 	stopObserving func()
@@ -68,15 +68,15 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		return result
 	}
 
-	x := &run{Runner: r, ctx: ctx, r: rand.New(rand.NewPCG(r.Seed, 3))}
+	x := &run{Runner: r, ctx: ctx, rand: rand.New(rand.NewPCG(r.Seed, 3))}
 	line, err := x.execute(s)
-	if x.c != nil {
+	if x.cluster != nil {
 		if x.report == nil {
 			x.finish()
 		}
-		result.History = x.h
+		result.History = x.history
 		result.Report = x.report
-		result.Logs = x.c.Logs()
+		result.Logs = x.cluster.Logs()
 	}
 
 	switch {
@@ -126,10 +126,10 @@ func (x *run) execute(s *Script) (last int, err error) {
 func (x *run) finish() {
 	var converged error
 	if x.stopObserving != nil { // otherwise, the cluster did not start
-		converged = history.Converge(context.WithoutCancel(x.ctx), x.c, x.h)
+		converged = history.Converge(context.WithoutCancel(x.ctx), x.cluster, x.history)
 		x.stopObserving()
 	}
-	x.report = history.Check(x.c, x.h)
+	x.report = history.Check(x.cluster, x.history)
 	if x.stopObserving != nil {
 		x.report.AddError("convergence", history.ConvergenceRule, converged)
 	}
@@ -161,12 +161,12 @@ func (x *run) checkNodes(words []string) error {
 	if len(words) == 0 {
 		return script.ErrUsage
 	}
-	return allOf("node", words, slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), cluster.Selectors))
+	return checkWords("node", words, slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), cluster.Selectors))
 }
 
 // nodes resolves node IDs and selectors.
 func (x *run) nodes(words ...string) ([]string, error) {
-	ids, err := x.c.Select(x.ctx, words...)
+	ids, err := x.cluster.Select(x.ctx, words...)
 	if err != nil {
 		return nil, err
 	}

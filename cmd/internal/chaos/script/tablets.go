@@ -14,8 +14,8 @@ func (x *run) tabletCommands() map[string]command {
 	return map[string]command{
 		"rows":        workload("N for DURATION", nil, x.rows),
 		"wipe":        action("TABLETS", x.wipe),
-		"delay-isr":   plain(func() error { return x.c.DelayISRChanges() }),
-		"deliver-isr": plain(func() error { return x.c.DeliverISRChanges(x.ctx) }),
+		"delay-isr":   plain(func() error { return x.cluster.DelayISRChanges() }),
+		"deliver-isr": plain(func() error { return x.cluster.DeliverISRChanges(x.ctx) }),
 	}
 }
 
@@ -23,14 +23,14 @@ func (x *run) wipe(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
-	return func() error { return x.c.Wipe(args...) }, allOf("tablet server", args, x.cfg.TabletIDs())
+	return func() error { return x.cluster.Wipe(args...) }, checkWords("tablet server", args, x.cfg.TabletIDs())
 }
 
 // delayedBuckets counts the buckets that have a delayed ISR change.
 func (x *run) delayedBuckets() int64 {
-	requests, err := x.c.DelayedISRChanges()
+	requests, err := x.cluster.DelayedISRChanges()
 	if err != nil {
-		x.h.Violation("%v", err)
+		x.history.Violation("%v", err)
 	}
 	buckets := map[int32]bool{}
 	for _, r := range requests {
@@ -42,6 +42,6 @@ func (x *run) delayedBuckets() int64 {
 }
 
 func (x *run) rows(ctx context.Context, n int, _ []string) (string, error) {
-	written, err := history.WriteSharedRows(ctx, x.c, n, x.Seed)
+	written, err := history.WriteSharedRows(ctx, x.cluster, n, x.Seed)
 	return fmt.Sprintf("%+v\n", written), err
 }

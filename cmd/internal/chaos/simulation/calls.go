@@ -28,7 +28,7 @@ const (
 // calls records the operations of callers and the node states that observers see.
 type calls struct {
 	*history.History
-	w     *world
+	world *world
 	quiet atomic.Bool // if true, callers pause, so that new writes do not mask lost writes
 	terms map[*process]uint64
 
@@ -49,12 +49,12 @@ type seenHash struct {
 }
 
 func newCalls(w *world) *calls {
-	return &calls{History: history.New(w.started), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
+	return &calls{History: history.New(w.started), world: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
 }
 
-// state checks a node's state hash against the hash that other nodes had at the same incarnation
+// checkHash checks a node's state hash against the hash that other nodes had at the same incarnation
 // and revision.
-func (c *calls) state(by string, st *state.State) {
+func (c *calls) checkHash(by string, st *state.State) {
 	if st.Revision() == 0 {
 		return
 	}
@@ -75,15 +75,15 @@ func (c *calls) state(by string, st *state.State) {
 // observe checks every node's state and term until ctx is done.
 func (c *calls) observe(ctx context.Context) {
 	for ctx.Err() == nil {
-		for _, p := range c.w.running() {
+		for _, p := range c.world.running() {
 			if st, err := p.node.Read(ctx, raftnode.Stale); err == nil {
-				c.state(p.m.name, st)
+				c.checkHash(p.machine.name, st)
 			}
 			switch term := p.node.Status().Term; { // 0 while Raft is reopening or closing
 			case term >= c.terms[p]:
 				c.terms[p] = term
 			case term > 0:
-				c.Violation("%s went from term %d back to %d", p.m.name, c.terms[p], term)
+				c.Violation("%s went from term %d back to %d", p.machine.name, c.terms[p], term)
 			}
 		}
 		cluster.Sleep(ctx, 100*time.Millisecond)
@@ -93,21 +93,21 @@ func (c *calls) observe(ctx context.Context) {
 // caller simulates one client. It runs commands one at a time, each with its own sequence number,
 // on any node that it can reach.
 type caller struct {
-	c      *calls
+	calls  *calls
 	id     int
-	r      *rand.Rand
+	rand   *rand.Rand
 	client catalog.ClientID
 	seq    uint64
 	acked  uint64
 }
 
 func (c *calls) caller(id int) *caller {
-	return &caller{c: c, id: id, r: rand.New(rand.NewPCG(c.w.cfg.Seed, uint64(100+id)))}
+	return &caller{calls: c, id: id, rand: rand.New(rand.NewPCG(c.world.cfg.Seed, uint64(100+id)))}
 }
 
 // next blocks while the callers are paused, and then reports whether to make another call.
 func (k *caller) next(ctx context.Context) bool {
-	for k.c.quiet.Load() && ctx.Err() == nil {
+	for k.calls.quiet.Load() && ctx.Err() == nil {
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 	return ctx.Err() == nil
@@ -117,9 +117,9 @@ func (k *caller) next(ctx context.Context) bool {
 func (k *caller) run(ctx context.Context, rest time.Duration) {
 	version := uint64(0)
 	for n := 0; k.next(ctx); n++ {
-		key := fmt.Sprintf("k%d.%d", k.c.w.now()/keyLife, k.r.IntN(2))
+		key := fmt.Sprintf("k%d.%d", k.calls.world.now()/keyLife, k.rand.IntN(2))
 		value := []byte(fmt.Sprintf("%d.%d", k.id, n))
-		switch x := k.r.IntN(20); {
+		switch x := k.rand.IntN(20); {
 		case x < 8:
 			k.write(key, catalog.PutKV{Key: key, Value: value})
 		case x < 10:
@@ -127,11 +127,11 @@ func (k *caller) run(ctx context.Context, rest time.Duration) {
 		case x < 11:
 			k.write(key, catalog.DeleteKV{Key: key, IfExists: true})
 		case x < 14:
-			k.write("", catalog.AllocateIDs{Counter: "c", Count: 1 + uint64(k.r.IntN(3))})
+			k.write("", catalog.AllocateIDs{Counter: "c", Count: 1 + uint64(k.rand.IntN(3))})
 		default:
 			version = k.read(key)
 		}
-		cluster.Sleep(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
+		cluster.Sleep(ctx, time.Duration(k.rand.Int64N(int64(2*rest))))
 	}
 }
 
@@ -139,7 +139,7 @@ func (k *caller) run(ctx context.Context, rest time.Duration) {
 func (k *caller) fill(ctx context.Context) {
 	for n := 0; k.next(ctx); n++ {
 		var group sync.WaitGroup
-		p := k.reach()
+		p := k.pickNode()
 		for i := range 8 {
 			key := fmt.Sprintf("f%d.%d", n, i)
 			group.Go(func() { k.propose(p, key, i%2 == 0) })
@@ -159,7 +159,7 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
-	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
+	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.calls.world.now()}
 	var res catalog.Result
 	var err error
 	if sequenced {
@@ -169,15 +169,15 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	}
 
 	op.Result = res
-	op.Outcome = k.c.outcome(ctx, p, err)
-	op.Return = k.c.w.now()
-	k.c.Add(op)
+	op.Outcome = k.calls.outcome(ctx, p, err)
+	op.Return = k.calls.world.now()
+	k.calls.Add(op)
 }
 
 // outcome returns the outcome that a caller can infer from err. If the process is dead or stays
 // paused, the caller never receives the response, so the outcome is unknown.
 func (c *calls) outcome(ctx context.Context, p *process, err error) history.Outcome {
-	if !c.arrives(ctx, p) {
+	if !c.awaitDelivery(ctx, p) {
 		return history.Unknown
 	}
 
@@ -191,13 +191,13 @@ func (c *calls) outcome(ctx context.Context, p *process, err error) history.Outc
 	}
 }
 
-// arrives reports whether a response from a process reaches the caller. It waits while the process
+// awaitDelivery reports whether a response from a process reaches the caller. It waits while the process
 // is paused, and returns false if the process is dead or ctx is done first.
-func (c *calls) arrives(ctx context.Context, p *process) bool {
+func (c *calls) awaitDelivery(ctx context.Context, p *process) bool {
 	for {
-		c.w.mu.Lock()
-		frozen := c.w.frozen[p.m.name]
-		c.w.mu.Unlock()
+		c.world.mu.Lock()
+		frozen := c.world.frozen[p.machine.name]
+		c.world.mu.Unlock()
 		if p.port.dead.Load() {
 			return false
 		}
@@ -227,21 +227,21 @@ func isRejection(err error) bool {
 	return false
 }
 
-// reach picks a running node, usually the leader, to send a call to. It returns nil if no node is
+// pickNode picks a running node, usually the leader, to send a call to. It returns nil if no node is
 // running.
-func (k *caller) reach() *process {
-	all := k.c.w.running()
+func (k *caller) pickNode() *process {
+	all := k.calls.world.running()
 	if len(all) == 0 {
 		return nil
 	}
 
-	p := pick(k.r, all)
-	if k.r.IntN(3) == 0 {
+	p := pick(k.rand, all)
+	if k.rand.IntN(3) == 0 {
 		return p
 	}
 
 	for _, l := range all {
-		if l.m.id == p.node.Leader() {
+		if l.machine.id == p.node.Leader() {
 			return l
 		}
 	}
@@ -262,13 +262,13 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	k.seq++
 	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
 	op := history.Op{
-		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: history.Failed,
+		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.calls.world.now(), Outcome: history.Failed,
 	}
 	if key != "" {
 		op.Object = "kv " + key
 	}
 
-	twice := k.r.IntN(5) == 0
+	twice := k.rand.IntN(5) == 0
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
 		if wasExecuted(err) {
@@ -289,8 +289,8 @@ func (k *caller) write(key string, cmd catalog.Command) {
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 
-	op.Return = k.c.w.now()
-	k.c.Add(op)
+	op.Return = k.calls.world.now()
+	k.calls.Add(op)
 }
 
 // register obtains a client ID unless the caller already has one.
@@ -299,7 +299,7 @@ func (k *caller) register(ctx context.Context) bool {
 		return true
 	}
 	cmd := catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)}
-	res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, cmd)
+	res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{}, cmd)
 	if err != nil {
 		return false
 	}
@@ -315,11 +315,11 @@ func (k *caller) send(
 	ctx context.Context, env state.Envelope, cmd catalog.Command, twice bool,
 ) (catalog.Result, error) {
 	if !twice {
-		return k.sendTo(ctx, k.reach(), env, cmd)
+		return k.sendTo(ctx, k.pickNode(), env, cmd)
 	}
 
-	firstNode := k.reach()
-	secondNode := k.reach()
+	firstNode := k.pickNode()
+	secondNode := k.pickNode()
 
 	var first, second catalog.Result
 	var firstErr, secondErr error
@@ -330,7 +330,7 @@ func (k *caller) send(
 
 	agree := first.Revision == second.Revision && first.Rejection.Code == second.Rejection.Code
 	if wasExecuted(firstErr) && wasExecuted(secondErr) && !agree {
-		k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v",
+		k.calls.Violation("client %d, sequence %d got two different responses: %+v and %+v",
 			env.Client, env.Sequence, first, second)
 	}
 
@@ -354,7 +354,7 @@ func (k *caller) sendTo(
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	res, err := p.node.Submit(ctx, env, cmd)
-	if k.c.outcome(ctx, p, err) == history.Unknown {
+	if k.calls.outcome(ctx, p, err) == history.Unknown {
 		return catalog.Result{}, raftnode.ErrOutcomeUnknown
 	}
 	return res, err
@@ -362,7 +362,7 @@ func (k *caller) sendTo(
 
 // read reads a key from a random node and returns its version.
 func (k *caller) read(key string) uint64 {
-	p := k.reach()
+	p := k.pickNode()
 	if p == nil {
 		return 0
 	}
@@ -370,24 +370,24 @@ func (k *caller) read(key string) uint64 {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
-	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: history.Failed}
+	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.calls.world.now(), Outcome: history.Failed}
 	st, err := p.node.Read(ctx, raftnode.Linearizable)
-	if err == nil && k.c.arrives(ctx, p) {
+	if err == nil && k.calls.awaitDelivery(ctx, p) {
 		seen := lookup(st, key)
 		op.Outcome = history.Acked
 		op.Read = &seen
 		op.Revision = st.Revision()
-		k.c.state(p.m.name, st)
+		k.calls.checkHash(p.machine.name, st)
 	}
 
-	op.Return = k.c.w.now()
-	k.c.Add(op)
+	op.Return = k.calls.world.now()
+	k.calls.Add(op)
 	return lookup(st, key).Version
 }
 
-// see returns the value that a key or znode has in st. The object argument is the name
+// lookupObject returns the value that a key or znode has in st. The object argument is the name
 // that the history uses for that key or znode.
-func see(st *state.State, object string) history.Seen {
+func lookupObject(st *state.State, object string) history.Seen {
 	if path, ok := strings.CutPrefix(object, "znode "); ok {
 		return history.SeeZnode(st, path)
 	}

@@ -12,18 +12,18 @@ import (
 
 // Check runs the checkers on the history. It must be called outside the synctest bubble.
 func (h *History) Check() *history.Report {
-	h.Calls().Events = h.w.Events()
-	r := h.Calls().CheckCalls(h.w.counts)
-	r.Add("ids", "no ID was allocated twice", h.w.calls.ids()...)
+	h.Calls().Events = h.world.Events()
+	r := h.Calls().CheckCalls(h.world.counts)
+	r.Add("ids", "no ID was allocated twice", h.world.calls.checkIDs()...)
 	r.AddError("simulation", "the cluster recovered from every fault", h.Problem)
 	return r
 }
 
 // Calls returns all calls of the history.
-func (h *History) Calls() *history.History { return h.w.calls.History }
+func (h *History) Calls() *history.History { return h.world.calls.History }
 
-// ids reports a violation if any ID was allocated twice. IDs must be unique even across a restore.
-func (c *calls) ids() []string {
+// checkIDs reports a violation if any ID was allocated twice. IDs must be unique even across a restore.
+func (c *calls) checkIDs() []string {
 	given := map[uint64]int{}
 	for i := range c.Ops {
 		op := &c.Ops[i]
@@ -47,23 +47,23 @@ func (c *calls) ids() []string {
 func (h *History) Logs() map[string]string {
 	out := map[string]string{}
 	var events strings.Builder
-	for _, e := range h.w.events {
+	for _, e := range h.world.events {
 		fmt.Fprintf(&events, "%8.3f %s\n", e.At.Seconds(), e.Text)
 	}
 
 	write := func(name string, text []byte) {
-		file := filepath.Join(h.w.cfg.Dir, name+".log")
+		file := filepath.Join(h.world.cfg.Dir, name+".log")
 		if err := os.WriteFile(file, text, 0o644); err == nil {
 			out[name] = file
 		}
 	}
 
 	write("events", []byte(events.String()))
-	if h.w.stacks != nil {
-		write("goroutines", h.w.stacks)
+	if h.world.stacks != nil {
+		write("goroutines", h.world.stacks)
 	}
 
-	for _, m := range h.w.machines {
+	for _, m := range h.world.machines {
 		write(m.name, m.log.text)
 	}
 	return out

@@ -25,49 +25,49 @@ var firstIP = netip.MustParseAddr("10.0.0.0")
 // because nodes with established connections do not depend on DNS.
 func brokenDNS(mode cluster.DNSMode) func(context.Context, *simulation) error {
 	return func(_ context.Context, s *simulation) error {
-		s.w.dns.SetMode(mode)
-		s.w.record("dns", "dns %s", mode)
-		if s.w.r.IntN(2) == 0 {
+		s.world.dns.SetMode(mode)
+		s.world.record("dns", "dns %s", mode)
+		if s.world.rand.IntN(2) == 0 {
 			return nil
 		}
-		return s.w.kill(s.w.victim())
+		return s.world.kill(s.world.pickVictim())
 	}
 }
 
 // wrongDNS makes a member's name resolve in turn to another machine and to a dead address. It resets
 // the member's connections, so that the other nodes use those addresses.
 func wrongDNS(_ context.Context, s *simulation) error {
-	m := s.w.victim()
-	other := pick(s.w.r, s.w.all())
+	m := s.world.pickVictim()
+	other := pick(s.world.rand, s.world.all())
 	if other == m {
-		other = pick(s.w.r, s.w.others(m))
+		other = pick(s.world.rand, s.world.others(m))
 	}
-	s.w.dns.Misdirect(m.host(), other.host())
-	s.w.record("dns", "dns changing %s to %s", m.name, other.name)
-	s.resets(m)
+	s.world.dns.Misdirect(m.host(), other.host())
+	s.world.record("dns", "dns changing %s to %s", m.name, other.name)
+	s.resetConnections(m)
 	return nil
 }
 
 // newIP restarts some members with the same names at new IP addresses, like rescheduled pods. The
 // other nodes can find them only through DNS.
 func newIP(_ context.Context, s *simulation) error {
-	moved := s.some(s.w.members())
+	moved := s.pickSome(s.world.members())
 	if len(moved) == 0 {
-		moved = s.w.members()
+		moved = s.world.members()
 	}
 
 	for _, m := range moved {
-		if err := s.w.kill(m); err != nil {
+		if err := s.world.kill(m); err != nil {
 			return err
 		}
-		s.w.mu.Lock()
-		s.w.assignIP(m)
-		s.w.mu.Unlock()
-		s.w.record("dns-move", "%s moved to %s", m.host(), m.ip)
+		s.world.mu.Lock()
+		s.world.assignIP(m)
+		s.world.mu.Unlock()
+		s.world.record("dns-move", "%s moved to %s", m.host(), m.ip)
 	}
 
 	for _, m := range moved {
-		s.w.start(m)
+		s.world.start(m)
 	}
 	return nil
 }

@@ -15,132 +15,134 @@ import (
 
 // fault is one kind of fault.
 type fault struct {
-	kind  string
-	share int // in the random selection
-	do    func(ctx context.Context, s *simulation) error
+	kind   string
+	weight int // in the random selection
+	do     func(ctx context.Context, s *simulation) error
 }
 
 var faults = []fault{
-	{kind: "kill", share: 3, do: func(_ context.Context, s *simulation) error {
-		return s.w.kill(s.w.victim())
+	{kind: "kill", weight: 3, do: func(_ context.Context, s *simulation) error {
+		return s.world.kill(s.world.pickVictim())
 	}},
-	{kind: "stop", share: 1, do: func(_ context.Context, s *simulation) error {
-		s.w.stop(s.w.victim())
+	{kind: "stop", weight: 1, do: func(_ context.Context, s *simulation) error {
+		s.world.stop(s.world.pickVictim())
 		return nil
 	}},
-	{kind: "restart", share: 3, do: restartSome},
-	{kind: "restart-all", share: 2, do: restartAll},
-	{kind: "pause", share: 2, do: func(_ context.Context, s *simulation) error {
-		m := s.w.victim()
-		s.w.freeze(m, true)
-		s.w.record("pause", "pause %s", m.name)
+	{kind: "restart", weight: 3, do: restartSome},
+	{kind: "restart-all", weight: 2, do: restartAll},
+	{kind: "pause", weight: 2, do: func(_ context.Context, s *simulation) error {
+		m := s.world.pickVictim()
+		s.world.freeze(m, true)
+		s.world.record("pause", "pause %s", m.name)
 		return nil
 	}},
-	{kind: "isolate", share: 3, do: func(_ context.Context, s *simulation) error {
-		s.w.isolate(s.w.victim())
+	{kind: "isolate", weight: 3, do: func(_ context.Context, s *simulation) error {
+		s.world.isolate(s.world.pickVictim())
 		return nil
 	}},
-	{kind: "partition", share: 4, do: func(_ context.Context, s *simulation) error {
+	{kind: "partition", weight: 4, do: func(_ context.Context, s *simulation) error {
 		s.halve()
 		return nil
 	}},
-	{kind: "one-way", share: 3, do: oneWay},
-	{kind: "reset", share: 1, do: func(_ context.Context, s *simulation) error {
-		s.resets(s.w.victim())
+	{kind: "one-way", weight: 3, do: oneWay},
+	{kind: "reset", weight: 1, do: func(_ context.Context, s *simulation) error {
+		s.resetConnections(s.world.pickVictim())
 		return nil
 	}},
-	{kind: "slow", share: 1, do: slow},
-	{kind: "slow-disk", share: 2, do: slowDisks},
-	{kind: "narrow", share: 2, do: narrowLinks},
-	{kind: "degraded", share: 4, do: degraded},
-	{kind: "wipe", share: 2, do: wipeFounder},
-	{kind: "disk", share: 4, do: faultyDisks},
-	{kind: "clock", share: 1, do: func(_ context.Context, s *simulation) error {
-		m := s.w.victim()
-		by := time.Duration(s.w.r.IntN(121)-60) * time.Minute
+	{kind: "slow", weight: 1, do: slow},
+	{kind: "slow-disk", weight: 2, do: slowDisks},
+	{kind: "narrow", weight: 2, do: narrowLinks},
+	{kind: "degraded", weight: 4, do: degraded},
+	{kind: "wipe", weight: 2, do: wipeFounder},
+	{kind: "disk", weight: 4, do: faultyDisks},
+	{kind: "clock", weight: 1, do: func(_ context.Context, s *simulation) error {
+		m := s.world.pickVictim()
+		by := time.Duration(s.world.rand.IntN(121)-60) * time.Minute
 		m.clock.Jump(by)
-		s.w.record("clock", "clock of %s: %s", m.name, by)
+		s.world.record("clock", "clock of %s: %s", m.name, by)
 		return nil
 	}},
-	{kind: "transfer", share: 1, do: transfer},
-	{kind: "replace", share: 6, do: func(_ context.Context, s *simulation) error { return s.replace() }},
-	{kind: "lost", share: 3, do: lostMachine},
-	{kind: "return", share: 6, do: oldReturns},
-	{kind: "renew", share: 1, do: renew},
-	{kind: "set-back", share: 2, do: setBack},
-	{kind: "address", share: 2, do: newAddress},
-	{kind: "dns-slow", share: 2, do: brokenDNS(cluster.DNSSlow)},
-	{kind: "dns-failing", share: 2, do: brokenDNS(cluster.DNSFailing)},
-	{kind: "dns-changing", share: 2, do: wrongDNS},
-	{kind: "dns-move", share: 2, do: newIP},
-	{kind: "restore", share: 2, do: restore},
-	{kind: "restore-cut", share: 3, do: restoreWhileIsolated},
-	{kind: "install", share: 4, do: lostAckAfterInstall},
-	{kind: "stuck-leader", share: 3, do: stuckLeader},
-	{kind: "blank", share: 2, do: blankLog},
+	{kind: "transfer", weight: 1, do: transfer},
+	{kind: "replace", weight: 6, do: func(_ context.Context, s *simulation) error { return s.replace() }},
+	{kind: "lost", weight: 3, do: lostMachine},
+	{kind: "return", weight: 6, do: oldReturns},
+	{kind: "renew", weight: 1, do: renew},
+	{kind: "set-back", weight: 2, do: setBack},
+	{kind: "address", weight: 2, do: newAddress},
+	{kind: "dns-slow", weight: 2, do: brokenDNS(cluster.DNSSlow)},
+	{kind: "dns-failing", weight: 2, do: brokenDNS(cluster.DNSFailing)},
+	{kind: "dns-changing", weight: 2, do: wrongDNS},
+	{kind: "dns-move", weight: 2, do: newIP},
+	{kind: "restore", weight: 2, do: restore},
+	{kind: "restore-cut", weight: 3, do: restoreWhileIsolated},
+	{kind: "install", weight: 4, do: lostAckAfterInstall},
+	{kind: "stuck-leader", weight: 3, do: stuckLeader},
+	{kind: "blank", weight: 2, do: blankLog},
 }
 
-// some returns a random subset of the given machines. The subset may be empty.
-func (s *simulation) some(all []*machine) []*machine {
-	return slices.DeleteFunc(slices.Clone(all), func(*machine) bool { return s.w.r.IntN(2) == 0 })
+// pickSome returns a random subset of the given machines. The subset may be empty.
+func (s *simulation) pickSome(all []*machine) []*machine {
+	return slices.DeleteFunc(slices.Clone(all), func(*machine) bool { return s.world.rand.IntN(2) == 0 })
 }
 
-func (s *simulation) halve() { s.w.partition(s.some(s.w.all())) }
+func (s *simulation) halve() { s.world.partition(s.pickSome(s.world.all())) }
 
 func (s *simulation) restart(all []*machine) error {
 	for _, m := range all {
-		if err := s.w.kill(m); err != nil {
+		if err := s.world.kill(m); err != nil {
 			return err
 		}
 	}
 	for _, m := range all {
-		s.w.start(m)
+		s.world.start(m)
 	}
 	return nil
 }
 
-func restartSome(_ context.Context, s *simulation) error { return s.restart(s.some(s.w.members())) }
+func restartSome(_ context.Context, s *simulation) error {
+	return s.restart(s.pickSome(s.world.members()))
+}
 
-func restartAll(_ context.Context, s *simulation) error { return s.restart(s.w.members()) }
+func restartAll(_ context.Context, s *simulation) error { return s.restart(s.world.members()) }
 
 func oneWay(_ context.Context, s *simulation) error {
-	m := s.w.victim()
-	out := s.w.r.IntN(2) == 0
-	for _, o := range s.w.all() {
+	m := s.world.pickVictim()
+	out := s.world.rand.IntN(2) == 0
+	for _, o := range s.world.all() {
 		if o == m {
 			continue
 		}
-		if s.w.r.IntN(4) == 0 {
+		if s.world.rand.IntN(4) == 0 {
 			continue // some links stay intact
 		}
 
 		if out {
-			s.w.cut(m, o, true)
+			s.world.cut(m, o, true)
 		} else {
-			s.w.cut(o, m, true)
+			s.world.cut(o, m, true)
 		}
 	}
 
-	s.w.record("one-way", "one-way %s, outgoing blocked=%t", m.name, out)
+	s.world.record("one-way", "one-way %s, outgoing blocked=%t", m.name, out)
 	return nil
 }
 
-func (s *simulation) resets(m *machine) {
-	for _, o := range s.w.all() {
-		s.w.net.Reset(m.name, o.name)
+func (s *simulation) resetConnections(m *machine) {
+	for _, o := range s.world.all() {
+		s.world.net.Reset(m.name, o.name)
 	}
-	s.w.record("reset", "reset %s", m.name)
+	s.world.record("reset", "reset %s", m.name)
 }
 
 func slow(_ context.Context, s *simulation) error {
-	for _, a := range s.w.all() {
-		for _, b := range s.w.all() {
+	for _, a := range s.world.all() {
+		for _, b := range s.world.all() {
 			if a != b {
-				s.w.net.Delay(a.name, b.name, time.Duration(s.w.r.IntN(80))*time.Millisecond)
+				s.world.net.Delay(a.name, b.name, time.Duration(s.world.rand.IntN(80))*time.Millisecond)
 			}
 		}
 	}
-	s.w.record("slow", "slow links")
+	s.world.record("slow", "slow links")
 	return nil
 }
 
@@ -149,13 +151,13 @@ func faultyDisks(_ context.Context, s *simulation) error {
 	modes := []cluster.DiskMode{
 		cluster.DiskStall, cluster.DiskStall, cluster.DiskFull, cluster.DiskReadOnly, cluster.DiskBroken,
 	}
-	mode := pick(s.w.r, modes)
-	for _, m := range s.some(s.w.members()) {
+	mode := pick(s.world.rand, modes)
+	for _, m := range s.pickSome(s.world.members()) {
 		if m.process() != nil {
 			if err := m.process().disk.Set(mode); err != nil {
 				return err
 			}
-			s.w.record("disk-"+string(mode), "disk of %s: %s", m.name, mode)
+			s.world.record("disk-"+string(mode), "disk of %s: %s", m.name, mode)
 		}
 	}
 	return nil
@@ -164,21 +166,23 @@ func faultyDisks(_ context.Context, s *simulation) error {
 func transfer(ctx context.Context, s *simulation) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	err := s.w.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error { return n.TransferLeadership(ctx, "") })
-	s.w.record("transfer", "transfer: %v", err)
+	err := s.world.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error {
+		return n.TransferLeadership(ctx, "")
+	})
+	s.world.record("transfer", "transfer: %v", err)
 	return nil
 }
 
 // replace submits a job to the operator to replace a member's machine. Half of the time, it also
 // kills that machine immediately.
 func (s *simulation) replace() error {
-	m := pick(s.w.r, s.w.members())
-	joinsFirst := !s.sameIDs && s.w.r.IntN(2) == 0
-	if !s.op.submit(job{old: m, sameID: s.sameIDs, before: joinsFirst}) {
+	m := pick(s.world.rand, s.world.members())
+	joinsFirst := !s.sameIDs && s.world.rand.IntN(2) == 0
+	if !s.operator.submit(job{old: m, sameID: s.sameIDs, joinsFirst: joinsFirst}) {
 		return nil
 	}
-	if s.w.r.IntN(2) == 0 {
-		return s.w.kill(m)
+	if s.world.rand.IntN(2) == 0 {
+		return s.world.kill(m)
 	}
 	return nil
 }
@@ -189,17 +193,17 @@ func lostMachine(_ context.Context, s *simulation) error {
 	if s.sameIDs {
 		return nil
 	}
-	if !s.op.pause() {
+	if !s.operator.pause() {
 		return nil
 	}
-	m := pick(s.w.r, s.w.members())
-	s.w.mu.Lock()
+	m := pick(s.world.rand, s.world.members())
+	s.world.mu.Lock()
 	m.retired = true
 	m.lost = true
-	s.w.mu.Unlock()
-	s.w.record("lost", "the machine of %s is lost", m.name)
-	err := s.w.kill(m)
-	s.op.jobs <- job{old: m, lost: true} // the operator resumes when it finishes this job
+	s.world.mu.Unlock()
+	s.world.record("lost", "the machine of %s is lost", m.name)
+	err := s.world.kill(m)
+	s.operator.jobs <- job{old: m, lost: true} // the operator resumes when it finishes this job
 	return err
 }
 
@@ -207,8 +211,8 @@ func lostMachine(_ context.Context, s *simulation) error {
 // time, it partitions the network and restarts some members.
 func oldReturns(ctx context.Context, s *simulation) error {
 	var old []*machine
-	for _, m := range s.w.all() {
-		if s.w.isRetired(m) && !m.lost {
+	for _, m := range s.world.all() {
+		if s.world.isRetired(m) && !m.lost {
 			old = append(old, m)
 		}
 	}
@@ -219,35 +223,35 @@ func oldReturns(ctx context.Context, s *simulation) error {
 
 	s.halve()
 	for _, m := range old {
-		s.w.start(m)
+		s.world.start(m)
 	}
 
-	cluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
-	return s.restart(s.some(s.w.members()))
+	cluster.Sleep(ctx, time.Duration(s.world.rand.IntN(500))*time.Millisecond)
+	return s.restart(s.pickSome(s.world.members()))
 }
 
 // renew replaces every machine in turn and then restarts all nodes, as in a hardware upgrade. If
 // the replacement nodes have new IDs, all addresses in their startup configuration are out of date
 // by then.
 func renew(ctx context.Context, s *simulation) error {
-	if err := s.w.heal(); err != nil {
+	if err := s.world.heal(); err != nil {
 		return err
 	}
 
-	for _, m := range s.w.members() {
-		replacement := job{old: m, sameID: s.sameIDs, before: !s.sameIDs}
-		submitted := within(ctx, membershipTimeout, func() bool { return s.op.submit(replacement) })
+	for _, m := range s.world.members() {
+		replacement := job{old: m, sameID: s.sameIDs, joinsFirst: !s.sameIDs}
+		submitted := pollUntil(ctx, membershipTimeout, func() bool { return s.operator.submit(replacement) })
 		if !submitted {
 			return nil
 		}
 	}
 
-	if !within(ctx, membershipTimeout, s.op.pause) {
+	if !pollUntil(ctx, membershipTimeout, s.operator.pause) {
 		return nil
 	}
-	defer s.op.resume()
+	defer s.operator.resume()
 
-	s.w.record("renew", "all machines replaced; restarting all nodes")
+	s.world.record("renew", "all machines replaced; restarting all nodes")
 	return restartAll(ctx, s)
 }
 
@@ -259,41 +263,41 @@ func renew(ctx context.Context, s *simulation) error {
 // Machines that were replaced earlier are stopped first. They did not see the node's last start
 // either, so they and the copy could form a majority of an old configuration.
 func setBack(ctx context.Context, s *simulation) error {
-	if err := s.w.heal(); err != nil {
+	if err := s.world.heal(); err != nil {
 		return err
 	}
-	if !s.op.pause() {
+	if !s.operator.pause() {
 		return nil
 	}
 
-	for _, m := range s.w.all() {
-		if s.w.isRetired(m) {
-			s.w.stop(m)
+	for _, m := range s.world.all() {
+		if s.world.isRetired(m) {
+			s.world.stop(m)
 		}
 	}
 
-	m := s.w.victim()
+	m := s.world.pickVictim()
 	if ok, err := s.rollBack(ctx, m); !ok || err != nil {
-		s.op.resume()
+		s.operator.resume()
 		return err
 	}
 
 	// Let the copy reach the other followers before it reaches the leader.
-	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 {
-		s.w.cut(l, m, true)
-		s.w.start(m)
+	if l := s.world.leader(); l != nil && s.world.rand.IntN(2) == 0 {
+		s.world.cut(l, m, true)
+		s.world.start(m)
 		cluster.Sleep(ctx, time.Second)
-		s.w.connect()
+		s.world.connect()
 	}
 
-	s.w.start(m)
-	s.w.record("set-back", "%s with an older copy of its directory", m.name)
-	if !within(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
-		s.w.calls.Violation("%s is running on an older copy of its directory", m.name)
+	s.world.start(m)
+	s.world.record("set-back", "%s with an older copy of its directory", m.name)
+	if !pollUntil(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
+		s.world.calls.Violation("%s is running on an older copy of its directory", m.name)
 	}
 
-	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the operator resumes when it finishes this job
-	within(ctx, membershipTimeout, func() bool { return s.w.isRetired(m) })
+	s.operator.jobs <- job{old: m, sameID: s.sameIDs} // the operator resumes when it finishes this job
+	pollUntil(ctx, membershipTimeout, func() bool { return s.world.isRetired(m) })
 	return nil
 }
 
@@ -301,10 +305,10 @@ func setBack(ctx context.Context, s *simulation) error {
 // member has restarted since the copy was taken, and that the leader has seen this restart. If the
 // member finds no leader, rollBack returns false and leaves the directory unchanged.
 func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
-	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
+	if !pollUntil(ctx, convergeTimeout, func() bool { return knowsLeader(m) }) {
 		return false, nil
 	}
-	if err := s.w.kill(m); err != nil {
+	if err := s.world.kill(m); err != nil {
 		return false, err
 	}
 
@@ -313,21 +317,21 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 		return false, err
 	}
 
-	s.w.start(m)
-	if !within(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
+	s.world.start(m)
+	if !pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
 		return false, nil
 	}
-	if err := s.w.kill(m); err != nil {
+	if err := s.world.kill(m); err != nil {
 		return false, err
 	}
 
 	m.dir = older
-	s.w.freeze(m, true)
-	defer s.w.freeze(m, false)
+	s.world.freeze(m, true)
+	defer s.world.freeze(m, false)
 
-	for range s.w.r.IntN(4) { // restart the copy while it is isolated; the cluster must still reject it afterward
-		s.w.start(m)
-		if err := s.w.kill(m); err != nil {
+	for range s.world.rand.IntN(4) { // restart the copy while it is isolated; the cluster must still reject it afterward
+		s.world.start(m)
+		if err := s.world.kill(m); err != nil {
 			return false, err
 		}
 	}
@@ -337,7 +341,7 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 // reachesLeader reports whether the leader has handled a message of the node on machine m. Only then has it
 // recorded the node's start: a heartbeat can arrive before that.
 func reachesLeader(ctx context.Context, m *machine) bool {
-	n := m.process().ready()
+	n := m.process().openNode()
 	if n == nil {
 		return false
 	}
@@ -347,9 +351,9 @@ func reachesLeader(ctx context.Context, m *machine) bool {
 	return err == nil
 }
 
-// follows reports whether the node on machine m knows of a leader.
-func follows(m *machine) bool {
-	n := m.process().ready()
+// knowsLeader reports whether the node on machine m knows of a leader.
+func knowsLeader(m *machine) bool {
+	n := m.process().openNode()
 	return n != nil && n.Status().Leader != ""
 }
 
@@ -360,27 +364,27 @@ func follows(m *machine) bool {
 // member with an unchanged address, the moved nodes might not find the others. In that case, each
 // moved node is configured with the current members instead.
 func newAddress(_ context.Context, s *simulation) error {
-	moved := s.some(s.w.members())
+	moved := s.pickSome(s.world.members())
 	if len(moved) == 0 {
-		moved = s.w.members()[:1]
+		moved = s.world.members()[:1]
 	}
 
 	for _, m := range moved {
-		if err := s.w.kill(m); err != nil {
+		if err := s.world.kill(m); err != nil {
 			return err
 		}
-		s.w.move(m)
+		s.world.move(m)
 	}
 
-	members := s.w.addresses()
+	members := s.world.addresses()
 	for _, m := range moved {
 		canBeFound := func(o *machine) bool {
 			return m.initial[o.id] != "" && o.process() != nil && !slices.Contains(moved, o)
 		}
-		if !slices.ContainsFunc(s.w.members(), canBeFound) {
+		if !slices.ContainsFunc(s.world.members(), canBeFound) {
 			m.initial = members
 		}
-		s.w.start(m)
+		s.world.start(m)
 	}
 	return nil
 }
@@ -388,20 +392,20 @@ func newAddress(_ context.Context, s *simulation) error {
 // restore saves a snapshot, waits, and restores the most recently saved snapshot.
 func restore(ctx context.Context, s *simulation) error {
 	s.save(ctx)
-	cluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
-	s.restoreSaved(ctx, s.w.leader(), 10*time.Second)
+	cluster.Sleep(ctx, time.Duration(s.world.rand.IntN(2000))*time.Millisecond)
+	s.restoreSaved(ctx, s.world.leader(), 10*time.Second)
 	return nil
 }
 
 // restoreWhileIsolated restores a snapshot on a leader that cannot reach a quorum.
 func restoreWhileIsolated(ctx context.Context, s *simulation) error {
 	s.save(ctx)
-	l := s.w.leader()
+	l := s.world.leader()
 	if l == nil {
 		return nil
 	}
-	s.w.isolate(l)
-	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // if writes continue, the next leader soon has a longer log
+	s.world.isolate(l)
+	s.world.calls.quiet.Store(s.world.rand.IntN(3) > 0) // if writes continue, the next leader soon has a longer log
 	s.restoreSaved(ctx, l, 300*time.Millisecond)
 	return nil
 }
@@ -410,7 +414,7 @@ func restoreWhileIsolated(ctx context.Context, s *simulation) error {
 func (s *simulation) save(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	for _, p := range s.w.running() {
+	for _, p := range s.world.running() {
 		var b bytes.Buffer
 		if st, err := p.node.Snapshot(ctx, raftnode.Linearizable, &b); err == nil {
 			s.saved = &saved{bytes: b.Bytes(), state: st}
@@ -421,7 +425,7 @@ func (s *simulation) save(ctx context.Context) {
 
 // restoreSaved restores the most recently saved snapshot through the node on the given machine.
 func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.Duration) {
-	if s.saved == nil || at == nil || at.process().ready() == nil {
+	if s.saved == nil || at == nil || at.process().openNode() == nil {
 		return
 	}
 
@@ -429,49 +433,49 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 	defer cancel()
 
 	st := s.saved.state
-	r := history.Restored{Call: s.w.now(), See: func(object string) history.Seen {
-		return see(st, object)
+	r := history.Restored{Call: s.world.now(), See: func(object string) history.Seen {
+		return lookupObject(st, object)
 	}}
 	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
-	r.Outcome = s.w.calls.outcome(ctx, at.process(), err)
-	r.Return = s.w.now()
-	s.w.calls.AddRestore(r)
-	s.w.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
+	r.Outcome = s.world.calls.outcome(ctx, at.process(), err)
+	r.Return = s.world.now()
+	s.world.calls.AddRestore(r)
+	s.world.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
 }
 
 // lostAckAfterInstall isolates a member until it needs a snapshot. It then drops the member's
 // acknowledgment of the first entries after the snapshot. As a result, the leader does not know
 // that the member has those entries.
 func lostAckAfterInstall(ctx context.Context, s *simulation) error {
-	l := s.w.leader()
+	l := s.world.leader()
 	if l == nil {
 		return nil
 	}
 
-	m := pick(s.w.r, s.w.others(l))
-	n := m.process().ready()
+	m := pick(s.world.rand, s.world.others(l))
+	n := m.process().openNode()
 	if n == nil {
 		return nil
 	}
 
-	s.w.isolate(m)
+	s.world.isolate(m)
 	cluster.Sleep(ctx, 3*time.Second)
-	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
+	s.world.calls.quiet.Store(s.world.rand.IntN(3) > 0)
 	cluster.Sleep(ctx, 300*time.Millisecond)
 	before := n.Status().SnapshotsInstalled
-	s.w.connect()
-	s.w.record("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
-	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
-	defer s.w.net.Delay(m.name, l.name, s.w.latency)
+	s.world.connect()
+	s.world.record("heal", "connect, quiet=%t", s.world.calls.quiet.Load())
+	s.world.net.Delay(m.name, l.name, 60*time.Millisecond)
+	defer s.world.net.Delay(m.name, l.name, s.world.latency)
 
-	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
+	if !pollUntil(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
 		return nil // the member did not need a snapshot
 	}
 
-	s.w.record("install", "%s installed a snapshot", m.name)
+	s.world.record("install", "%s installed a snapshot", m.name)
 	at := n.Status().LastIndex
-	if within(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
-		s.resets(m)
+	if pollUntil(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
+		s.resetConnections(m)
 	}
 	return nil
 }
@@ -480,50 +484,50 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 // disks but still respond to heartbeats, and a third follower is partitioned from the leader. Three
 // nodes have working disks, and one of them can reach the other two, so writes must still succeed.
 func stuckLeader(ctx context.Context, s *simulation) error {
-	l := s.w.leader()
-	if l == nil || len(s.w.members()) != 5 {
+	l := s.world.leader()
+	if l == nil || len(s.world.members()) != 5 {
 		return nil
 	}
-	if err := s.w.heal(); err != nil {
+	if err := s.world.heal(); err != nil {
 		return err
 	}
-	if !s.op.pause() {
+	if !s.operator.pause() {
 		return nil
 	}
-	defer s.op.resume()
+	defer s.operator.resume()
 
 	if err := s.readEverywhere(ctx); err != nil {
 		return err
 	}
 
-	l = s.w.leader()
-	others := s.w.others(l)
+	l = s.world.leader()
+	others := s.world.others(l)
 	if l == nil || len(others) != 4 {
 		return nil
 	}
 
-	s.w.r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
+	s.world.rand.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 	for _, m := range others[:2] {
 		if err := m.process().disk.Set(cluster.DiskStall); err != nil {
 			return err
 		}
 	}
 
-	s.w.cut(l, others[2], true)
-	s.w.cut(others[2], l, true)
-	s.w.record("stuck-leader",
+	s.world.cut(l, others[2], true)
+	s.world.cut(others[2], l, true)
+	s.world.record("stuck-leader",
 		"disks of %s and %s stall, %s cannot reach %s", others[0].name, others[1].name, l.name, others[2].name)
-	return s.write("the leader lost its quorum, with three of five nodes healthy")
+	return s.checkWritable("the leader lost its quorum, with three of five nodes healthy")
 }
 
 // blankLog truncates the newest log file of a stopped member. The member must then fail to start,
 // because it lacks entries that it acknowledged. Afterward, blankLog restores the file.
 func blankLog(ctx context.Context, s *simulation) error {
-	m := s.w.victim()
-	if m.process().ready() == nil {
+	m := s.world.pickVictim()
+	if m.process().openNode() == nil {
 		return nil
 	}
-	if err := s.w.kill(m); err != nil {
+	if err := s.world.kill(m); err != nil {
 		return err
 	}
 
@@ -546,13 +550,13 @@ func blankLog(ctx context.Context, s *simulation) error {
 		return err
 	}
 
-	s.w.start(m)
-	s.w.record("blank", "start %s with %s truncated", m.name, filepath.Base(name))
-	within(ctx, 3*time.Second, func() bool { return m.process().exitErr() != nil || m.process().ready() != nil })
-	if m.process().ready() != nil {
-		s.w.calls.Violation("%s started although its newest log file was blank", m.name)
+	s.world.start(m)
+	s.world.record("blank", "start %s with %s truncated", m.name, filepath.Base(name))
+	pollUntil(ctx, 3*time.Second, func() bool { return m.process().exitErr() != nil || m.process().openNode() != nil })
+	if m.process().openNode() != nil {
+		s.world.calls.Violation("%s started although its newest log file was blank", m.name)
 	}
-	if err := s.w.kill(m); err != nil {
+	if err := s.world.kill(m); err != nil {
 		return err
 	}
 
@@ -560,8 +564,8 @@ func blankLog(ctx context.Context, s *simulation) error {
 	return os.WriteFile(name, content, 0o600)
 }
 
-// within waits up to d for a condition to become true, and reports whether it did.
-func within(ctx context.Context, d time.Duration, holds func() bool) bool {
+// pollUntil waits up to d for a condition to become true, and reports whether it did.
+func pollUntil(ctx context.Context, d time.Duration, holds func() bool) bool {
 	for end := time.Now().Add(d); !holds(); cluster.Sleep(ctx, 5*time.Millisecond) {
 		if time.Now().After(end) {
 			return false

@@ -26,14 +26,14 @@ const (
 
 // slowDisks gives some or all disks a random fsync latency until the next heal.
 func slowDisks(_ context.Context, s *simulation) error {
-	slow := s.w.members()
-	if s.w.r.IntN(3) == 0 {
-		slow = s.some(slow)
+	slow := s.world.members()
+	if s.world.rand.IntN(3) == 0 {
+		slow = s.pickSome(slow)
 	}
-	fsync := time.Duration(s.w.r.Int64N(int64(maxFsync)))
+	fsync := time.Duration(s.world.rand.Int64N(int64(maxFsync)))
 	for _, m := range slow {
 		m.fsync.Store(int64(fsync))
-		s.w.record("slow-disk", "fsync at %s takes %s", m.name, fsync)
+		s.world.record("slow-disk", "fsync at %s takes %s", m.name, fsync)
 	}
 	return nil
 }
@@ -41,51 +41,51 @@ func slowDisks(_ context.Context, s *simulation) error {
 // narrowLinks degrades either all links or the links of one machine until the next heal. The links
 // get a random bandwidth, round-trip time and loss rate.
 func narrowLinks(_ context.Context, s *simulation) error {
-	r := s.w.r
+	r := s.world.rand
 	bandwidth := int64(minBandwidth * math.Pow(25, r.Float64()*r.Float64()))
 	rtt := time.Duration(r.Int64N(int64(maxRTT)))
 	loss := max(0, (2*r.Float64()-1)*maxLoss)
 	only := "all"
 	if r.IntN(3) == 0 {
-		only = pick(r, s.w.members()).name
+		only = pick(r, s.world.members()).name
 	}
 
-	for _, a := range s.w.all() {
-		for _, b := range s.w.all() {
+	for _, a := range s.world.all() {
+		for _, b := range s.world.all() {
 			affected := only == "all" || only == a.name || only == b.name
 			if a != b && affected {
-				s.w.net.Throttle(a.name, b.name, bandwidth)
-				s.w.net.Delay(a.name, b.name, rtt/2)
-				s.w.net.Loss(a.name, b.name, loss, r.Uint64())
+				s.world.net.Throttle(a.name, b.name, bandwidth)
+				s.world.net.Delay(a.name, b.name, rtt/2)
+				s.world.net.Loss(a.name, b.name, loss, r.Uint64())
 			}
 		}
 	}
 
-	s.w.record("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
+	s.world.record("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
 	return nil
 }
 
 // whenStable clears all faults and then calls f with the leader's machine. It does not call f if a
 // membership change is in progress.
 func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) error) error {
-	if err := s.w.heal(); err != nil {
+	if err := s.world.heal(); err != nil {
 		return err
 	}
-	if !s.op.pause() {
+	if !s.operator.pause() {
 		return nil
 	}
-	defer s.op.resume()
+	defer s.operator.resume()
 
-	isLeaderless := func(m *machine) bool { return !follows(m) }
-	isStable := func() bool { return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), isLeaderless) }
-	if !within(ctx, convergeTimeout, isStable) {
-		return fmt.Errorf("some members have no leader %s after healing; %s", convergeTimeout, s.w.state())
+	isLeaderless := func(m *machine) bool { return !knowsLeader(m) }
+	isStable := func() bool { return s.world.leader() != nil && !slices.ContainsFunc(s.world.members(), isLeaderless) }
+	if !pollUntil(ctx, convergeTimeout, isStable) {
+		return fmt.Errorf("some members have no leader %s after healing; %s", convergeTimeout, s.world.describe())
 	}
 	if err := s.readEverywhere(ctx); err != nil {
 		return err
 	}
 
-	if l := s.w.leader(); l != nil {
+	if l := s.world.leader(); l != nil {
 		return f(l)
 	}
 	return nil
@@ -96,13 +96,13 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 // remaining member must serve writes and reads under these conditions.
 func degraded(ctx context.Context, s *simulation) error {
 	return s.whenStable(ctx, func(leader *machine) error {
-		r := s.w.r
-		late := pick(r, s.w.others(leader))
-		if err := s.w.kill(late); err != nil {
+		r := s.world.rand
+		late := pick(r, s.world.others(leader))
+		if err := s.world.kill(late); err != nil {
 			return err
 		}
 		bulk := catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}
-		if err := s.serves(ctx, leader, bulk); err != nil {
+		if err := s.checkProgress(ctx, leader, bulk); err != nil {
 			return err
 		}
 
@@ -116,41 +116,41 @@ func degraded(ctx context.Context, s *simulation) error {
 			err = errors.Join(err, narrowLinks(ctx, s))
 		}
 
-		s.w.start(late)
+		s.world.start(late)
 		cluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
-		others := s.w.others(late)
+		others := s.world.others(late)
 		r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 		minority := len(others) / 2
 		for _, m := range others[:minority] {
 			if r.IntN(2) == 0 {
-				s.w.isolate(m)
+				s.world.isolate(m)
 			} else {
-				err = errors.Join(err, s.w.kill(m))
+				err = errors.Join(err, s.world.kill(m))
 			}
 		}
 
-		start := s.w.now()
+		start := s.world.now()
 		for _, m := range append(others[minority:], late) {
 			if err != nil {
 				break
 			}
-			err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
+			err = s.checkProgress(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
 		}
 
-		s.w.record("degraded", "a bare majority served requests after %s: %v", s.w.now()-start, err)
+		s.world.record("degraded", "a bare majority served requests after %s: %v", s.world.now()-start, err)
 		return err
 	})
 }
 
-// serves checks that machine m can execute cmd and then a linearizable read within degradedTimeout.
+// checkProgress checks that machine m can execute cmd and then a linearizable read within degradedTimeout.
 // The command must be idempotent, because it is retried.
-func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command) error {
+func (s *simulation) checkProgress(ctx context.Context, m *machine, cmd catalog.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
 	defer cancel()
 
 	err := errors.New("the node is not open")
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, 100*time.Millisecond) {
-		n := m.process().ready()
+		n := m.process().openNode()
 		if n == nil {
 			continue
 		}
@@ -163,38 +163,38 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 	}
 
 	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name,
-		degradedTimeout, err, s.w.state())
+		degradedTimeout, err, s.world.describe())
 }
 
 // form bootstraps the cluster. Either all nodes bootstrap together, or n1 bootstraps alone and the
 // others join it.
 func (s *simulation) form(ctx context.Context) {
-	initial := s.w.nodes
-	if s.w.r.IntN(3) == 0 {
+	initial := s.world.nodes
+	if s.world.rand.IntN(3) == 0 {
 		initial = 1
-		s.w.record("grown", "n1 starts alone")
+		s.world.record("grown", "n1 starts alone")
 	}
 
 	for i := range initial {
 		id := fmt.Sprintf("n%d", i+1)
-		s.w.first[id] = id + ":7001"
+		s.world.founders[id] = id + ":7001"
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 
-	for i := range s.w.nodes {
+	for i := range s.world.nodes {
 		id := fmt.Sprintf("n%d", i+1)
 		if i < initial {
-			m := s.w.newMachine(id, s.w.first)
-			s.w.start(m)
+			m := s.world.newMachine(id, s.world.founders)
+			s.world.start(m)
 		} else {
-			s.op.join(ctx, id)
+			s.operator.join(ctx, id)
 		}
 	}
 
 	if ctx.Err() != nil {
-		s.w.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.w.state())
+		s.world.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.world.describe())
 	}
 }
 
@@ -202,31 +202,31 @@ func (s *simulation) form(ctx context.Context) {
 // same settings. The node must fail to open. Afterward, the original directory is put back. The
 // fault applies only if a single node bootstrapped the cluster.
 func wipeFounder(ctx context.Context, s *simulation) error {
-	m := s.w.all()[0]
+	m := s.world.all()[0]
 	if len(m.initial) != 1 {
 		return nil
 	}
 
 	return s.whenStable(ctx, func(*machine) error {
-		if s.w.isRetired(m) {
+		if s.world.isRetired(m) {
 			return nil
 		}
-		if err := s.w.kill(m); err != nil {
+		if err := s.world.kill(m); err != nil {
 			return err
 		}
 
 		dir := m.dir
 		m.dir += ".wiped"
-		cluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
-		s.w.start(m)
-		s.w.record("wipe", "%s with an empty directory", m.name)
+		cluster.Sleep(ctx, time.Duration(s.world.rand.IntN(2000))*time.Millisecond)
+		s.world.start(m)
+		s.world.record("wipe", "%s with an empty directory", m.name)
 		p := m.process()
-		within(ctx, writeTimeout, func() bool { return p.exitErr() != nil || p.ready() != nil })
-		if p.ready() != nil || !errors.Is(p.exitErr(), raftnode.ErrForgotten) {
-			s.w.calls.Violation("%s started with an empty directory: err = %v, want ErrForgotten", m.name, p.exitErr())
+		pollUntil(ctx, writeTimeout, func() bool { return p.exitErr() != nil || p.openNode() != nil })
+		if p.openNode() != nil || !errors.Is(p.exitErr(), raftnode.ErrForgotten) {
+			s.world.calls.Violation("%s started with an empty directory: err = %v, want ErrForgotten", m.name, p.exitErr())
 		}
 
-		err := s.w.kill(m)
+		err := s.world.kill(m)
 		m.dir = dir
 		return err
 	})

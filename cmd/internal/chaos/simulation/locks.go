@@ -31,7 +31,7 @@ func (c *calls) contendForLock(ctx context.Context) {
 		contenders.Go(func() {
 			for k := c.caller(20 + i); k.next(ctx); {
 				l.try(ctx, k)
-				cluster.Sleep(ctx, time.Duration(200+k.r.IntN(600))*time.Millisecond)
+				cluster.Sleep(ctx, time.Duration(200+k.rand.IntN(600))*time.Millisecond)
 			}
 		})
 	}
@@ -41,7 +41,7 @@ func (c *calls) contendForLock(ctx context.Context) {
 // try makes one attempt to acquire the lock.
 func (l *lockChecker) try(ctx context.Context, k *caller) {
 	if k.client == 0 {
-		res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, catalog.RegisterClient{
+		res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{}, catalog.RegisterClient{
 			TTL: catalog.Millis(lockTTL.Milliseconds()),
 		})
 		if err != nil {
@@ -52,24 +52,24 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 	}
 
 	k.seq++
-	sent := k.c.w.now() // a command with a sequence number also renews its session
-	res, err := k.sendTo(ctx, k.reach(), state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
+	sent := k.calls.world.now() // a command with a sequence number also renews its session
+	res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
 		catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client})
 	if err == nil {
-		l.granted(k.c, res.Revision, sent+lockTTL)
+		l.recordGrant(k.calls, res.Revision, sent+lockTTL)
 	}
 	if !errors.Is(err, catalog.ErrVersionConflict) {
 		k.client = 0 // the session may hold the lock, so let it expire
 	}
 }
 
-// granted records a new holder and checks that it does not conflict with the previous holder.
-func (l *lockChecker) granted(c *calls, token catalog.Revision, safeUntil time.Duration) {
+// recordGrant records a new holder and checks that it does not conflict with the previous holder.
+func (l *lockChecker) recordGrant(c *calls, token catalog.Revision, safeUntil time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	safeUntil -= time.Millisecond // allow for the resolution of the lease clock
-	switch now := c.w.now(); {
+	switch now := c.world.now(); {
 	case now >= safeUntil:
 		return // the response arrived too late to be used
 	case now < l.safeUntil:

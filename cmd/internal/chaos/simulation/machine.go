@@ -46,18 +46,18 @@ type machine struct {
 
 // process is one run of a node.
 type process struct {
-	m      *machine
-	disk   *disk
-	port   *port
-	cancel context.CancelFunc
-	opened chan struct{} // closed once the node or err field is set
-	node   *raftnode.Node
-	zk     *zookeeper.Server
-	err    error
+	machine *machine
+	disk    *disk
+	port    *port
+	cancel  context.CancelFunc
+	opened  chan struct{} // closed once the node or err field is set
+	node    *raftnode.Node
+	zk      *zookeeper.Server
+	err     error
 }
 
-// ready returns the node if it is open, and nil otherwise.
-func (p *process) ready() *raftnode.Node {
+// openNode returns the node if it is open, and nil otherwise.
+func (p *process) openNode() *raftnode.Node {
 	if p == nil {
 		return nil
 	}
@@ -117,9 +117,9 @@ func (p *port) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // power loss.
 type disk struct {
 	*cluster.Disk
-	dead  atomic.Bool
-	takes time.Duration
-	fsync *atomic.Int64 // points to machine.fsync
+	dead    atomic.Bool
+	latency time.Duration
+	fsync   *atomic.Int64 // points to machine.fsync
 }
 
 func (d *disk) Before(op raftlog.Op) error {
@@ -145,9 +145,9 @@ func (d *disk) wait(op raftlog.Op) {
 	fsync := time.Duration(d.fsync.Load())
 	switch op {
 	case raftlog.OpAppend:
-		time.Sleep((d.takes + fsync) / 2)
+		time.Sleep((d.latency + fsync) / 2)
 	case raftlog.OpSet: // a bbolt commit syncs twice
-		time.Sleep((d.takes + 2*fsync) / 2)
+		time.Sleep((d.latency + 2*fsync) / 2)
 	default:
 	}
 }
@@ -173,7 +173,7 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 	defer w.mu.Unlock()
 
 	name := id
-	for n := 2; w.named(name) != nil; n++ {
+	for n := 2; w.findMachine(name) != nil; n++ {
 		name = fmt.Sprintf("%s-%d", id, n)
 	}
 
@@ -194,7 +194,7 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 	return m
 }
 
-func (w *world) named(name string) *machine {
+func (w *world) findMachine(name string) *machine {
 	for _, m := range w.machines {
 		if m.name == name {
 			return m
@@ -223,8 +223,8 @@ func (w *world) start(m *machine) {
 
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
-		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
-		disk: &disk{Disk: cluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
+		machine: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
+		disk: &disk{Disk: cluster.NewDisk(), latency: w.writeLatency, fsync: &m.fsync},
 	}
 	cfg := raftnode.Config{
 		ID: m.id, Dir: m.dir, RaftAddr: m.ip + ":7001", AdvertiseRaft: m.addr, APIAddr: m.addr, InitialCluster: initial,

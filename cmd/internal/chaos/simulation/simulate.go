@@ -27,15 +27,15 @@ const (
 
 // simulation is the state of one run.
 type simulation struct {
-	w       *world
-	op      *operator
-	saved   *saved
-	sameIDs bool // if true, nodes keep their IDs when their machines are replaced
+	world    *world
+	operator *operator
+	saved    *saved
+	sameIDs  bool // if true, nodes keep their IDs when their machines are replaced
 }
 
 // History is the result of a simulation.
 type History struct {
-	w *world
+	world *world
 	// Problem is not nil if the cluster did not recover after it was healed.
 	Problem error
 }
@@ -43,7 +43,7 @@ type History struct {
 // Run runs the simulation for one seed. It must be called in its own synctest bubble.
 func Run(ctx context.Context, cfg Config) *History {
 	w := newWorld(cfg)
-	s := &simulation{w: w, op: newOperator(w), sameIDs: w.r.IntN(2) == 0}
+	s := &simulation{world: w, operator: newOperator(w), sameIDs: w.rand.IntN(2) == 0}
 	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes,
 		w.threshold, w.latency, w.writeLatency, s.sameIDs)
 	s.form(ctx)
@@ -57,7 +57,7 @@ func Run(ctx context.Context, cfg Config) *History {
 	callers.Go(func() { w.calls.caller(9).fill(load) })
 	callers.Go(func() { w.calls.contendForLock(load) })
 	callers.Go(func() { w.runZnodeLoad(load) })
-	others.Go(func() { s.op.run(rest) })
+	others.Go(func() { s.operator.run(rest) })
 	others.Go(func() { w.calls.observe(rest) })
 	faultErr := s.injectFaults(ctx)
 	w.keepStacks(faultErr)
@@ -69,8 +69,8 @@ func Run(ctx context.Context, cfg Config) *History {
 	callers.Wait()
 	endRest()
 	others.Wait()
-	w.end()
-	return &History{w: w, Problem: errors.Join(faultErr, recoveryErr)}
+	w.shutDown()
+	return &History{world: w, Problem: errors.Join(faultErr, recoveryErr)}
 }
 
 // keepStacks captures the stacks of all goroutines at the first error.
@@ -81,8 +81,8 @@ func (w *world) keepStacks(err error) {
 	}
 }
 
-// end shuts down all processes.
-func (w *world) end() {
+// shutDown shuts down all processes.
+func (w *world) shutDown() {
 	w.connect()
 	for _, m := range w.all() {
 		if p := m.process(); p != nil {
@@ -97,10 +97,10 @@ func (w *world) end() {
 
 // injectFaults injects a random sequence of faults, some of which overlap.
 func (s *simulation) injectFaults(ctx context.Context) error {
-	r := s.w.r
+	r := s.world.rand
 	cluster.Sleep(ctx, 2*time.Second)
 	for range 3 + r.IntN(5) {
-		s.w.calls.quiet.Store(false)
+		s.world.calls.quiet.Store(false)
 		for range 1 + r.IntN(2) {
 			f, ok := s.choose()
 			if !ok {
@@ -117,7 +117,7 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 			continue // the next faults add to these
 		}
 
-		if err := s.w.heal(); err != nil {
+		if err := s.world.heal(); err != nil {
 			return err
 		}
 		if r.IntN(3) == 0 {
@@ -133,22 +133,23 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 // readEverywhere waits until every member serves linearizable reads, which shows that it has found
 // a leader again.
 func (s *simulation) readEverywhere(ctx context.Context) error {
-	for _, m := range s.w.members() {
-		if m.process().ready() == nil {
+	for _, m := range s.world.members() {
+		if m.process().openNode() == nil {
 			continue // the node is waiting to be added
 		}
 
-		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace the machine meanwhile
-			call := s.w.now()
+		for end := s.world.now() + convergeTimeout; !s.world.isRetired(m); { // the operator may replace the machine meanwhile
+			call := s.world.now()
 			try, cancel := context.WithTimeout(ctx, 2*time.Second)
 			st, err := m.process().node.Read(try, raftnode.Linearizable)
 			cancel()
 			if err == nil {
-				s.w.calls.saw(m.name, call, st, 100)
+				s.world.calls.recordReads(m.name, call, st, 100)
 				break
 			}
-			if s.w.now() > end {
-				return fmt.Errorf("%s is not serving reads %s after healing: %w; %s", m.name, convergeTimeout, err, s.w.state())
+			if s.world.now() > end {
+				return fmt.Errorf("%s is not serving reads %s after healing: %w; %s",
+					m.name, convergeTimeout, err, s.world.describe())
 			}
 			cluster.Sleep(ctx, 20*time.Millisecond) // an isolated node fails the read immediately
 		}
@@ -159,11 +160,11 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 func (s *simulation) choose() (fault, bool) {
 	var all []fault
 	for _, f := range faults {
-		selected := len(s.w.cfg.Only) == 0 || slices.Contains(s.w.cfg.Only, f.kind)
-		if !selected || slices.Contains(s.w.cfg.Off, f.kind) {
+		selected := len(s.world.cfg.Only) == 0 || slices.Contains(s.world.cfg.Only, f.kind)
+		if !selected || slices.Contains(s.world.cfg.Off, f.kind) {
 			continue
 		}
-		for range f.share {
+		for range f.weight {
 			all = append(all, f)
 		}
 	}
@@ -171,54 +172,54 @@ func (s *simulation) choose() (fault, bool) {
 	if len(all) == 0 {
 		return fault{}, false
 	}
-	return pick(s.w.r, all), true
+	return pick(s.world.rand, all), true
 }
 
 // recover heals the cluster for the last time and returns an error if it does not recover in time.
 func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
-	if err := s.w.heal(); err != nil {
+	if err := s.world.heal(); err != nil {
 		return err
 	}
-	if err := s.write("healing"); err != nil {
+	if err := s.checkWritable("healing"); err != nil {
 		return err
 	}
 
 	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 
-	if err := s.op.idle(change); err != nil {
-		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.w.state())
+	if err := s.operator.awaitIdle(change); err != nil {
+		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.world.describe())
 	}
 
 	stopLoad()
-	if err := s.equal(ctx); err != nil {
+	if err := s.awaitEqual(ctx); err != nil {
 		return err
 	}
 
 	s.readAll(ctx)
-	return s.w.checkZooKeeperPorts(ctx)
+	return s.world.checkZooKeeperPorts(ctx)
 }
 
-// write checks that some node accepts a write within writeTimeout. The since argument describes the
+// checkWritable checks that some node accepts a write within writeTimeout. The since argument describes the
 // preceding event, for use in the error message.
-func (s *simulation) write(since string) error {
+func (s *simulation) checkWritable(since string) error {
 	started := time.Now()
-	k := s.w.calls.caller(8)
+	k := s.world.calls.caller(8)
 	for time.Since(started) < writeTimeout {
 		k.write("alive", catalog.PutKV{Key: "alive"})
-		if s.w.calls.WroteSince(started, 2*writeTimeout) { // the last attempt may finish after the deadline
+		if s.world.calls.WroteSince(started, 2*writeTimeout) { // the last attempt may finish after the deadline
 			return nil
 		}
 	}
-	return fmt.Errorf("no write succeeded within %s after %s; %s", writeTimeout, since, s.w.state())
+	return fmt.Errorf("no write succeeded within %s after %s; %s", writeTimeout, since, s.world.describe())
 }
 
-// equal waits up to convergeTimeout for all members to reach the same state.
-func (s *simulation) equal(ctx context.Context) error {
-	deadline := s.w.now() + convergeTimeout
+// awaitEqual waits up to convergeTimeout for all members to reach the same state.
+func (s *simulation) awaitEqual(ctx context.Context) error {
+	deadline := s.world.now() + convergeTimeout
 	for !s.hasConverged(ctx) {
-		if s.w.now() > deadline {
-			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.w.state())
+		if s.world.now() > deadline {
+			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.world.describe())
 		}
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
@@ -229,12 +230,12 @@ func (s *simulation) equal(ctx context.Context) error {
 func (s *simulation) hasConverged(ctx context.Context) bool {
 	points := map[point]bool{}
 	open := 0
-	for _, m := range s.w.members() {
+	for _, m := range s.world.members() {
 		if m.process().exitErr() != nil {
 			return false
 		}
 
-		n := m.process().ready()
+		n := m.process().openNode()
 		if n == nil {
 			continue
 		}
@@ -244,10 +245,10 @@ func (s *simulation) hasConverged(ctx context.Context) bool {
 		}
 
 		points[point{incarnation: st.Incarnation(), revision: st.Revision()}] = true
-		s.w.calls.state(m.name, st)
+		s.world.calls.checkHash(m.name, st)
 		open++
 	}
-	return open == len(s.w.members()) && len(points) == 1
+	return open == len(s.world.members()) && len(points) == 1
 }
 
 // readAll reads every key that was ever written, on every member.
@@ -255,38 +256,38 @@ func (s *simulation) readAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
 
-	for _, m := range s.w.members() {
-		n := m.process().ready()
-		call := s.w.now()
+	for _, m := range s.world.members() {
+		n := m.process().openNode()
+		call := s.world.now()
 		st, err := n.Read(ctx, raftnode.Linearizable)
 		if err != nil {
-			s.w.calls.Violation("read on %s failed after recovery: %v", m.name, err)
+			s.world.calls.Violation("read on %s failed after recovery: %v", m.name, err)
 			continue
 		}
 		if err := st.Check(); err != nil {
-			s.w.calls.Violation("invariant violated on %s: %v", m.name, err)
+			s.world.calls.Violation("invariant violated on %s: %v", m.name, err)
 		}
-		s.w.calls.saw(m.name, call, st, math.MaxInt)
+		s.world.calls.recordReads(m.name, call, st, math.MaxInt)
 	}
 }
 
-// saw records a linearizable read that returned st. It adds one read to the history for
+// recordReads records a linearizable read that returned st. It adds one read to the history for
 // each object that recent calls accessed. The parameter named last is the number of recent calls to
 // consider.
-func (c *calls) saw(by string, call time.Duration, st *state.State, last int) {
-	c.state(by, st)
-	now := c.w.now()
+func (c *calls) recordReads(by string, call time.Duration, st *state.State, last int) {
+	c.checkHash(by, st)
+	now := c.world.now()
 	for _, o := range c.Objects(last) {
-		seen := see(st, o)
+		seen := lookupObject(st, o)
 		c.Add(history.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
 	}
 }
 
-// state describes the state of every machine.
-func (w *world) state() string {
+// describe describes the state of every machine.
+func (w *world) describe() string {
 	var lines []string
 	for _, m := range w.all() {
-		switch n := m.process().ready(); {
+		switch n := m.process().openNode(); {
 		case m.process() == nil:
 			lines = append(lines, m.name+" is down")
 		case n == nil:

@@ -38,7 +38,7 @@ type Config struct {
 // other goroutines read.
 type world struct {
 	cfg     Config
-	r       *rand.Rand
+	rand    *rand.Rand
 	net     *memnet.Network
 	dns     *cluster.DNS
 	started time.Time
@@ -56,7 +56,7 @@ type world struct {
 
 	mu       sync.Mutex
 	machines []*machine // all machines, including retired ones
-	first    map[string]string
+	founders map[string]string
 	cuts     map[direction]bool
 	frozen   map[string]bool
 	events   []cluster.Event
@@ -70,10 +70,19 @@ type direction struct{ from, to string }
 func newWorld(cfg Config) *world {
 	r := rand.New(rand.NewPCG(cfg.Seed, 3))
 	w := &world{
-		cfg: cfg, r: r, net: memnet.New(), started: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
+		cfg:          cfg,
+		rand:         r,
+		net:          memnet.New(),
+		started:      time.Now(),
+		nodes:        3,
+		threshold:    1 << 16,
+		founders:     map[string]string{},
 		latency:      time.Duration(200+r.IntN(2000)) * time.Microsecond,
 		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
-		cuts:         map[direction]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
+		cuts:         map[direction]bool{},
+		frozen:       map[string]bool{},
+		counts:       map[string]int{},
+		lastIP:       firstIP,
 	}
 
 	w.dns = cluster.NewDNS(func(effect string) {
@@ -137,7 +146,7 @@ func (w *world) running() []*process {
 	defer w.mu.Unlock()
 	var out []*process
 	for _, m := range w.machines {
-		if m.process().ready() != nil {
+		if m.process().openNode() != nil {
 			out = append(out, m.process())
 		}
 	}
@@ -150,7 +159,7 @@ func (w *world) leader() *machine {
 	var out *machine
 	var term uint64
 	for _, m := range w.members() {
-		if n := m.process().ready(); n != nil {
+		if n := m.process().openNode(); n != nil {
 			if st := n.Status(); st.Role == "leader" && st.Term >= term {
 				out = m
 				term = st.Term
@@ -160,12 +169,12 @@ func (w *world) leader() *machine {
 	return out
 }
 
-// victim returns the leader two times out of three, and a random member otherwise.
-func (w *world) victim() *machine {
-	if l := w.leader(); l != nil && w.r.IntN(3) > 0 {
+// pickVictim returns the leader two times out of three, and a random member otherwise.
+func (w *world) pickVictim() *machine {
+	if l := w.leader(); l != nil && w.rand.IntN(3) > 0 {
 		return l
 	}
-	return pick(w.r, w.members())
+	return pick(w.rand, w.members())
 }
 
 // others returns all members except m.
@@ -303,7 +312,7 @@ func (w *world) Events() []cluster.Event {
 func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
 	err := error(raftnode.ErrUnavailable)
 	for _, m := range w.members() {
-		n := m.process().ready()
+		n := m.process().openNode()
 		if n == nil || n.Status().Role != "leader" {
 			continue
 		}
@@ -314,13 +323,13 @@ func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode
 	return err
 }
 
-// known returns the InitialCluster setting for a new machine. This is normally the
+// initialCluster returns the InitialCluster setting for a new machine. This is normally the
 // original list of nodes, as on all other machines. If none of the original nodes is left, or if
 // the cluster grew from a single node, the method returns the current members instead.
-func (w *world) known() map[string]string {
+func (w *world) initialCluster() map[string]string {
 	for _, m := range w.members() {
-		if len(w.first) > 1 && w.first[m.id] == m.addr {
-			return w.first
+		if len(w.founders) > 1 && w.founders[m.id] == m.addr {
+			return w.founders
 		}
 	}
 	return w.addresses()

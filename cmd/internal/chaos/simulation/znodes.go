@@ -27,7 +27,7 @@ func (m *machine) zooKeeperAddr() string { return m.name + ":2181" }
 
 // serveZooKeeper starts the ZooKeeper listener of an open node.
 func (p *process) serveZooKeeper(log *slog.Logger) error {
-	l, err := p.port.Listen(p.m.zooKeeperAddr())
+	l, err := p.port.Listen(p.machine.zooKeeperAddr())
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 	}
 
 	load := &history.ZnodeLoad{
-		H: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
+		History: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
 		Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
 			return w.dialZooKeeper(ctx, pick(r, w.all()))
 		},
@@ -84,7 +84,7 @@ func (w *world) checkZooKeeperPorts(ctx context.Context) error {
 			return ""
 		})
 		if err != nil {
-			return fmt.Errorf("%s is not serving ZooKeeper clients after recovery: %w; %s", m.name, err, w.state())
+			return fmt.Errorf("%s is not serving ZooKeeper clients after recovery: %w; %s", m.name, err, w.describe())
 		}
 	}
 	return nil

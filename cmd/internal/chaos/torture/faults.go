@@ -24,17 +24,17 @@ const (
 
 // fault is a fault that a round can inject. It does nothing if there is no suitable node.
 type fault struct {
-	name  string
-	class class
-	share int             // in the random selection within its class
-	wide  bool            // whether it can affect any number of nodes, and not only the round's victim
-	needs cluster.Feature // in addition to the feature of its class
-	nodes int             // the minimum size of the cluster
-	do    func(ctx context.Context, t *torturer) error
+	name   string
+	class  class
+	weight int             // in the random selection within its class
+	wide   bool            // whether it can affect any number of nodes, and not only the round's victim
+	needs  cluster.Feature // in addition to the feature of its class
+	nodes  int             // the minimum size of the cluster
+	do     func(ctx context.Context, t *torturer) error
 }
 
-// unsupported returns the reason why a cluster does not support the fault, or nil if it does.
-func (f *fault) unsupported(c *cluster.Cluster) error {
+// checkSupport returns the reason why a cluster does not support the fault, or nil if it does.
+func (f *fault) checkSupport(c *cluster.Cluster) error {
 	var features []cluster.Feature
 	if f.class == network {
 		features = append(features, cluster.LinkFaults)
@@ -60,63 +60,63 @@ func (f *fault) unsupported(c *cluster.Cluster) error {
 
 // faults lists all faults.
 var faults = []fault{
-	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error {
-		return t.terminate(t.c.Kill, t.victim)
+	{name: "kill", class: process, weight: 3, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.cluster.Kill, t.victim)
 	}},
-	{name: "stop", class: process, share: 1, do: func(ctx context.Context, t *torturer) error {
+	{name: "stop", class: process, weight: 1, do: func(ctx context.Context, t *torturer) error {
 		return t.stop(ctx, t.victim)
 	}},
-	{name: "restart twice", class: process, share: 1, do: restartTwice},
-	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error {
+	{name: "restart twice", class: process, weight: 1, do: restartTwice},
+	{name: "pause", class: process, weight: 3, do: func(_ context.Context, t *torturer) error {
 		return t.pause(t.victim)
 	}},
-	{name: "pause successive leaders", class: process, share: 12, do: pauseLeaders},
+	{name: "pause successive leaders", class: process, weight: 12, do: pauseLeaders},
 	{
-		name: "power loss", class: process, share: 12, needs: cluster.PowerLoss,
+		name: "power loss", class: process, weight: 12, needs: cluster.PowerLoss,
 		do: func(_ context.Context, t *torturer) error {
 			return t.losePower(t.victim)
 		},
 	},
-	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
-		return t.terminate(t.c.Kill, t.majority()...)
+	{name: "kill majority", class: process, weight: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.cluster.Kill, t.majority()...)
 	}},
-	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
-		return t.terminate(t.c.Kill, t.c.Running()...)
+	{name: "kill all", class: process, weight: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.cluster.Kill, t.cluster.Running()...)
 	}},
 	{
-		name: "power loss on all nodes", class: process, share: 4, wide: true, needs: cluster.PowerLoss,
+		name: "power loss on all nodes", class: process, weight: 4, wide: true, needs: cluster.PowerLoss,
 		do: func(_ context.Context, t *torturer) error {
-			return t.losePower(t.c.Running()...)
+			return t.losePower(t.cluster.Running()...)
 		},
 	},
-	{name: "pause in turn", class: process, share: 1, wide: true, do: pauseInTurn},
+	{name: "pause in turn", class: process, weight: 1, wide: true, do: pauseInTurn},
 
-	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error {
-		return t.c.Isolate(t.victim, false)
+	{name: "isolate", class: network, weight: 3, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Isolate(t.victim, false)
 	}},
-	{name: "isolate from nodes and clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.Isolate(t.victim, true)
+	{name: "isolate from nodes and clients", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Isolate(t.victim, true)
 	}},
-	{name: "block incoming traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.OneWay(t.victim, true)
+	{name: "block incoming traffic", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.OneWay(t.victim, true)
 	}},
-	{name: "block outgoing traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.OneWay(t.victim, false)
+	{name: "block outgoing traffic", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.OneWay(t.victim, false)
 	}},
-	{name: "block client responses", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.Cut(t.victim, cluster.ClientHost)
+	{name: "block client responses", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Cut(t.victim, cluster.ClientHost)
 	}},
-	{name: "block client requests", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.Cut(cluster.ClientHost, t.victim)
+	{name: "block client requests", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Cut(cluster.ClientHost, t.victim)
 	}},
-	{name: "slow", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.Slow(t.victim, 60*time.Millisecond)
+	{name: "slow", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Slow(t.victim, 60*time.Millisecond)
 	}},
 	{
-		name: "resets", class: network, share: 1, needs: cluster.Resets,
+		name: "resets", class: network, weight: 1, needs: cluster.Resets,
 		do: func(ctx context.Context, t *torturer) error {
 			for range 5 {
-				if err := t.c.Reset(t.victim); err != nil {
+				if err := t.cluster.Reset(t.victim); err != nil {
 					return err
 				}
 				cluster.Sleep(ctx, 150*time.Millisecond)
@@ -124,93 +124,93 @@ var faults = []fault{
 			return nil
 		},
 	},
-	{name: "reject", class: network, share: 1, needs: cluster.Rejects, do: func(_ context.Context, t *torturer) error {
-		return t.c.Reject(t.victim)
+	{name: "reject", class: network, weight: 1, needs: cluster.Rejects, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Reject(t.victim)
 	}},
 	{
-		name: "throttle", class: network, share: 1, needs: cluster.RateLimits,
+		name: "throttle", class: network, weight: 1, needs: cluster.RateLimits,
 		do: func(_ context.Context, t *torturer) error {
-			return t.c.Throttle(t.victim, 256e3)
+			return t.cluster.Throttle(t.victim, 256e3)
 		},
 	},
-	{name: "flap", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.c.Flap(t.victim, time.Duration(200+t.r.IntN(800))*time.Millisecond)
+	{name: "flap", class: network, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Flap(t.victim, time.Duration(200+t.rand.IntN(800))*time.Millisecond)
 	}},
 	{
-		name: "ring", class: network, share: 1, wide: true, nodes: cluster.MinRing,
+		name: "ring", class: network, weight: 1, wide: true, nodes: cluster.MinRing,
 		do: func(ctx context.Context, t *torturer) error {
-			return t.c.Nemesis(ctx, "majorities-ring", t.r)
+			return t.cluster.Nemesis(ctx, "majorities-ring", t.rand)
 		},
 	},
-	{name: "halves", class: network, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
-		ids := t.c.Running()
-		t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
-		return t.c.Partition(ids[:len(ids)/2], ids[len(ids)/2:])
+	{name: "halves", class: network, weight: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		ids := t.cluster.Running()
+		t.rand.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+		return t.cluster.Partition(ids[:len(ids)/2], ids[len(ids)/2:])
 	}},
-	{name: "bridge", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
-		return t.c.Bridge(t.victim)
+	{name: "bridge", class: network, weight: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Bridge(t.victim)
 	}},
-	{name: "slow links", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
-		for _, id := range t.c.Nodes() {
-			if err := t.c.Slow(id, time.Duration(5+t.r.IntN(40))*time.Millisecond); err != nil {
+	{name: "slow links", class: network, weight: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		for _, id := range t.cluster.Nodes() {
+			if err := t.cluster.Slow(id, time.Duration(5+t.rand.IntN(40))*time.Millisecond); err != nil {
 				return err
 			}
 		}
 		return nil
 	}},
-	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
-		return t.c.Drop(20, t.r.Uint64())
+	{name: "drop", class: network, weight: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.Drop(20, t.rand.Uint64())
 	}},
 	{
-		name: "slow DNS", class: network, share: 1, needs: cluster.DNSFaults,
-		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(cluster.DNSSlow) },
+		name: "slow DNS", class: network, weight: 1, needs: cluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.cluster.BreakDNS(cluster.DNSSlow) },
 	},
 	{
-		name: "failing DNS", class: network, share: 1, needs: cluster.DNSFaults,
-		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(cluster.DNSFailing) },
+		name: "failing DNS", class: network, weight: 1, needs: cluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.cluster.BreakDNS(cluster.DNSFailing) },
 	},
 	{
-		name: "changing DNS", class: network, share: 1, needs: cluster.DNSFaults, nodes: 2,
-		do: func(_ context.Context, t *torturer) error { return t.c.Misdirect(t.victim) },
+		name: "changing DNS", class: network, weight: 1, needs: cluster.DNSFaults, nodes: 2,
+		do: func(_ context.Context, t *torturer) error { return t.cluster.Misdirect(t.victim) },
 	},
 
-	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error {
-		return t.disk(cluster.DiskFull, t.victim)
+	{name: "disk full", class: disk, weight: 2, do: func(_ context.Context, t *torturer) error {
+		return t.setDisks(cluster.DiskFull, t.victim)
 	}},
-	{name: "disk read-only", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.disk(cluster.DiskReadOnly, t.victim)
+	{name: "disk read-only", class: disk, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.setDisks(cluster.DiskReadOnly, t.victim)
 	}},
-	{name: "disk stalls", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.disk(cluster.DiskStall, t.victim)
+	{name: "disk stalls", class: disk, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.setDisks(cluster.DiskStall, t.victim)
 	}},
-	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
-		return t.disk(cluster.DiskFrozen, t.victim)
+	{name: "disk freezes", class: disk, weight: 1, do: func(_ context.Context, t *torturer) error {
+		return t.setDisks(cluster.DiskFrozen, t.victim)
 	}},
-	{name: "disk breaks", class: disk, share: 1, do: func(ctx context.Context, t *torturer) error {
-		err := t.disk(cluster.DiskBroken, t.victim)
+	{name: "disk breaks", class: disk, weight: 1, do: func(ctx context.Context, t *torturer) error {
+		err := t.setDisks(cluster.DiskBroken, t.victim)
 		cluster.Sleep(ctx, time.Second) // the node may exit on its own
-		return errors.Join(err, t.terminate(t.c.Kill, t.victim))
+		return errors.Join(err, t.terminate(t.cluster.Kill, t.victim))
 	}},
-	{name: "disk full on a majority", class: disk, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
-		return t.disk(cluster.DiskFull, t.majority()...)
+	{name: "disk full on a majority", class: disk, weight: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.setDisks(cluster.DiskFull, t.majority()...)
 	}},
 
 	{
-		name: "clock jump", class: wholeCluster, share: 1, needs: cluster.ClockJumps,
+		name: "clock jump", class: wholeCluster, weight: 1, needs: cluster.ClockJumps,
 		do: func(_ context.Context, t *torturer) error {
-			return t.c.ClockJump(time.Duration(t.r.IntN(121)-60)*time.Minute, t.victim)
+			return t.cluster.ClockJump(time.Duration(t.rand.IntN(121)-60)*time.Minute, t.victim)
 		},
 	},
-	{name: "transfer", class: wholeCluster, share: 1, do: func(ctx context.Context, t *torturer) error {
-		if err := t.c.Transfer(ctx); err != nil {
+	{name: "transfer", class: wholeCluster, weight: 1, do: func(ctx context.Context, t *torturer) error {
+		if err := t.cluster.Transfer(ctx); err != nil {
 			t.Log("          transfer: %v", err) // there is no leader, or no other node can lead
 		}
 		return nil
 	}},
-	{name: "change members", class: wholeCluster, share: 2, do: func(ctx context.Context, t *torturer) error {
+	{name: "change members", class: wholeCluster, weight: 2, do: func(ctx context.Context, t *torturer) error {
 		t.wantSpares = !t.wantSpares
 		t.changing = true
-		if err := t.members(ctx); err != nil {
+		if err := t.changeMembers(ctx); err != nil {
 			t.Log("          membership change: %v", err) // the change is completed during healing
 		}
 		return nil
@@ -219,10 +219,10 @@ var faults = []fault{
 
 func restartTwice(ctx context.Context, t *torturer) error {
 	for range 2 {
-		if err := t.terminate(t.c.Kill, t.victim); err != nil {
+		if err := t.terminate(t.cluster.Kill, t.victim); err != nil {
 			return err
 		}
-		if err := t.c.Start(t.victim); err != nil {
+		if err := t.cluster.Start(t.victim); err != nil {
 			return err
 		}
 		cluster.Sleep(ctx, 500*time.Millisecond)
@@ -238,11 +238,11 @@ func pauseLeaders(ctx context.Context, t *torturer) error {
 		if err := t.pause(id); err != nil {
 			return err
 		}
-		for end := time.Now().Add(3 * time.Second); t.c.Leader(ctx) == "" && time.Now().Before(end); {
+		for end := time.Now().Add(3 * time.Second); t.cluster.Leader(ctx) == "" && time.Now().Before(end); {
 			cluster.Sleep(ctx, 50*time.Millisecond)
 		}
 		cluster.Sleep(ctx, 200*time.Millisecond)
-		if err := t.c.Resume(id); err != nil {
+		if err := t.cluster.Resume(id); err != nil {
 			return err
 		}
 	}
@@ -250,12 +250,12 @@ func pauseLeaders(ctx context.Context, t *torturer) error {
 }
 
 func pauseInTurn(ctx context.Context, t *torturer) error {
-	for _, id := range t.c.Running() {
+	for _, id := range t.cluster.Running() {
 		if err := t.pause(id); err != nil {
 			return err
 		}
 		cluster.Sleep(ctx, 700*time.Millisecond)
-		if err := t.c.Resume(id); err != nil {
+		if err := t.cluster.Resume(id); err != nil {
 			return err
 		}
 	}
@@ -264,18 +264,18 @@ func pauseInTurn(ctx context.Context, t *torturer) error {
 
 // majority returns a random majority of the initial nodes.
 func (t *torturer) majority() []string {
-	ids := t.c.Nodes()
-	t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+	ids := t.cluster.Nodes()
+	t.rand.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
 	return ids[:len(ids)/2+1]
 }
 
 // terminate calls the callback with those of the given nodes that are running.
 func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error {
-	paused := t.c.Paused()
-	ids = slices.DeleteFunc(slices.Clone(ids), t.c.IsDown)
+	paused := t.cluster.Paused()
+	ids = slices.DeleteFunc(slices.Clone(ids), t.cluster.IsDown)
 	for _, id := range ids {
 		if slices.Contains(paused, id) { // a paused process must be resumed before it is terminated
-			if err := t.c.Resume(id); err != nil {
+			if err := t.cluster.Resume(id); err != nil {
 				return err
 			}
 		}
@@ -286,31 +286,31 @@ func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error
 // losePower cuts the power of several nodes at the same time. Spares have no disk of their own and
 // are killed instead.
 func (t *torturer) losePower(ids ...string) error {
-	spare := func(id string) bool { return slices.Contains(t.c.Spares(), id) }
+	spare := func(id string) bool { return slices.Contains(t.cluster.Spares(), id) }
 	return t.terminate(func(ids ...string) error {
 		i := slices.IndexFunc(ids, spare)
 		if i < 0 {
-			return t.c.PowerLoss(ids...)
+			return t.cluster.PowerLoss(ids...)
 		}
 		withDisks := slices.Delete(slices.Clone(ids), i, i+1)
-		killErr := t.c.Kill(ids[i])
-		powerErr := t.c.PowerLoss(withDisks...)
+		killErr := t.cluster.Kill(ids[i])
+		powerErr := t.cluster.PowerLoss(withDisks...)
 		return errors.Join(killErr, powerErr)
 	}, ids...)
 }
 
 func (t *torturer) stop(ctx context.Context, id string) error {
-	return t.terminate(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, id)
+	return t.terminate(func(ids ...string) error { return t.cluster.Stop(ctx, ids...) }, id)
 }
 
 func (t *torturer) pause(id string) error {
-	if !t.c.IsDown(id) {
-		return t.c.Pause(id)
+	if !t.cluster.IsDown(id) {
+		return t.cluster.Pause(id)
 	}
 	return nil
 }
 
-func (t *torturer) disk(mode cluster.DiskMode, ids ...string) error {
-	ids = slices.DeleteFunc(ids, func(id string) bool { return !slices.Contains(t.c.Running(), id) })
-	return t.c.Disk(mode, ids...)
+func (t *torturer) setDisks(mode cluster.DiskMode, ids ...string) error {
+	ids = slices.DeleteFunc(ids, func(id string) bool { return !slices.Contains(t.cluster.Running(), id) })
+	return t.cluster.Disk(mode, ids...)
 }

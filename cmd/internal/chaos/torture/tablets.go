@@ -17,69 +17,71 @@ import (
 // loses acknowledged rows. The next round can choose another server, because it starts only after
 // every ISR is full.
 var tabletFaults = []fault{
-	{name: "kill tablet server", share: 3, do: func(_ context.Context, t *torturer) error {
-		return t.terminate(t.c.Kill, t.anyTablet())
+	{name: "kill tablet server", weight: 3, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.cluster.Kill, t.anyTablet())
 	}},
-	{name: "stop tablet server", share: 3, do: func(ctx context.Context, t *torturer) error {
+	{name: "stop tablet server", weight: 3, do: func(ctx context.Context, t *torturer) error {
 		return t.stop(ctx, t.anyTablet())
 	}},
-	{name: "start tablet servers", share: 6, do: func(_ context.Context, t *torturer) error {
+	{name: "start tablet servers", weight: 6, do: func(_ context.Context, t *torturer) error {
 		return t.startTablets(t.someTablets()...)
 	}},
-	{name: "pause tablet server", share: 2, do: func(_ context.Context, t *torturer) error {
+	{name: "pause tablet server", weight: 2, do: func(_ context.Context, t *torturer) error {
 		return t.pause(t.anyTablet())
 	}},
 	{
-		name: "isolate tablet server", share: 2, needs: cluster.LinkFaults,
-		do: func(_ context.Context, t *torturer) error { return t.c.Isolate(t.anyTablet(), t.r.IntN(2) == 0) },
-	},
-	{
-		name: "split tablet servers", share: 3, needs: cluster.LinkFaults,
+		name: "isolate tablet server", weight: 2, needs: cluster.LinkFaults,
 		do: func(_ context.Context, t *torturer) error {
-			ids := t.shuffledTablets()
-			return t.c.Partition(ids[:1], ids[1:])
+			return t.cluster.Isolate(t.anyTablet(), t.rand.IntN(2) == 0)
 		},
 	},
-	{name: "heal", share: 2, do: func(_ context.Context, t *torturer) error { return t.c.Heal() }},
-	{name: "wipe tablet server", share: 4, do: func(_ context.Context, t *torturer) error {
-		if err := t.c.Wipe(t.lossy); err != nil {
+	{
+		name: "split tablet servers", weight: 3, needs: cluster.LinkFaults,
+		do: func(_ context.Context, t *torturer) error {
+			ids := t.shuffledTablets()
+			return t.cluster.Partition(ids[:1], ids[1:])
+		},
+	},
+	{name: "heal", weight: 2, do: func(_ context.Context, t *torturer) error { return t.cluster.Heal() }},
+	{name: "wipe tablet server", weight: 4, do: func(_ context.Context, t *torturer) error {
+		if err := t.cluster.Wipe(t.lossy); err != nil {
 			return err
 		}
 		return t.maybeStart(t.lossy)
 	}},
-	{name: "tablet server loses power", share: 3, do: func(_ context.Context, t *torturer) error {
+	{name: "tablet server loses power", weight: 3, do: func(_ context.Context, t *torturer) error {
 		id := t.anyTablet()
-		if t.c.NoSync() {
+		if t.cluster.NoSync() {
 			id = t.lossy
 		}
-		if err := t.c.PowerLoss(id); err != nil {
+		if err := t.cluster.PowerLoss(id); err != nil {
 			return err
 		}
 		return t.maybeStart(id)
 	}},
-	{name: "all tablet servers lose power", share: 3, do: allLosePower},
-	{name: "stop tablet servers in turn", share: 2, do: stopInTurn},
-	{name: "delay ISR changes", share: 3, do: func(_ context.Context, t *torturer) error {
-		return t.c.DelayISRChanges()
+	{name: "all tablet servers lose power", weight: 3, do: allLosePower},
+	{name: "stop tablet servers in turn", weight: 2, do: stopInTurn},
+	{name: "delay ISR changes", weight: 3, do: func(_ context.Context, t *torturer) error {
+		return t.cluster.DelayISRChanges()
 	}},
-	{name: "outdated ISR change", share: 2, needs: cluster.LinkFaults, do: outdatedISRChange},
-	{name: "deliver ISR changes", share: 2, do: attempt(deliverISRChanges)},
-	{name: "move bucket", share: 4, do: attempt(moveBucket)},
-	{name: "back up", share: 1, do: attempt(backUp)},
-	{name: "restore", share: 3, do: attempt(func(ctx context.Context, t *torturer) error {
-		return t.c.Restore(ctx, t.backup)
+	{name: "outdated ISR change", weight: 2, needs: cluster.LinkFaults, do: outdatedISRChange},
+	{name: "deliver ISR changes", weight: 2, do: attempt(deliverISRChanges)},
+	{name: "move bucket", weight: 4, do: attempt(moveBucket)},
+	{name: "back up", weight: 1, do: attempt(backUp)},
+	{name: "restore", weight: 3, do: attempt(func(ctx context.Context, t *torturer) error {
+		return t.cluster.Restore(ctx, t.backup)
 	})},
 }
 
 // addTabletFaults returns a round that has several tablet faults. In half of the rounds, the given
 // node faults are among them.
 func (t *torturer) addTabletFaults(round []fault) []fault {
-	if len(t.Nemeses) == 0 && t.r.IntN(2) == 0 {
+	if len(t.Nemeses) == 0 && t.rand.IntN(2) == 0 {
 		round = nil
 	}
 	t.lossy = t.anyTablet()
-	for range 3 + t.r.IntN(5) {
-		position := t.r.IntN(len(round) + 1)
+	for range 3 + t.rand.IntN(5) {
+		position := t.rand.IntN(len(round) + 1)
 		chosen := t.choose(tablets, false)
 		round = slices.Insert(round, position, chosen...)
 	}
@@ -90,13 +92,13 @@ func (t *torturer) addTabletFaults(round []fault) []fault {
 // faults overlap, and another third can be long enough for a lease to expire.
 func (t *torturer) gap() time.Duration {
 	limits := []time.Duration{20 * time.Millisecond, replica.TTL / 4, 2 * replica.TTL}
-	limit := limits[t.r.IntN(len(limits))]
-	return time.Duration(t.r.Int64N(int64(limit)))
+	limit := limits[t.rand.IntN(len(limits))]
+	return time.Duration(t.rand.Int64N(int64(limit)))
 }
 
 func (t *torturer) shuffledTablets() []string {
-	ids := t.c.Tablets()
-	t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+	ids := t.cluster.Tablets()
+	t.rand.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
 	return ids
 }
 
@@ -104,16 +106,16 @@ func (t *torturer) anyTablet() string { return t.shuffledTablets()[0] }
 
 func (t *torturer) someTablets() []string {
 	ids := t.shuffledTablets()
-	return ids[t.r.IntN(len(ids)):]
+	return ids[t.rand.IntN(len(ids)):]
 }
 
 func (t *torturer) startTablets(ids ...string) error {
-	return t.c.Start(slices.DeleteFunc(ids, func(id string) bool { return !t.c.IsDown(id) })...)
+	return t.cluster.Start(slices.DeleteFunc(ids, func(id string) bool { return !t.cluster.IsDown(id) })...)
 }
 
 // maybeStart restarts the given servers three times out of four.
 func (t *torturer) maybeStart(ids ...string) error {
-	if t.r.IntN(4) == 0 {
+	if t.rand.IntN(4) == 0 {
 		return nil
 	}
 	return t.startTablets(ids...)
@@ -122,15 +124,15 @@ func (t *torturer) maybeStart(ids ...string) error {
 // allLosePower cuts the power of all tablet servers. If they do not sync, that would lose
 // acknowledged rows, so all but one are only killed.
 func allLosePower(_ context.Context, t *torturer) error {
-	victims := t.c.Tablets()
-	if t.c.NoSync() {
-		if err := t.terminate(t.c.Kill, victims...); err != nil {
+	victims := t.cluster.Tablets()
+	if t.cluster.NoSync() {
+		if err := t.terminate(t.cluster.Kill, victims...); err != nil {
 			return err
 		}
 		victims = []string{t.lossy}
 	}
 
-	if err := t.c.PowerLoss(victims...); err != nil {
+	if err := t.cluster.PowerLoss(victims...); err != nil {
 		return err
 	}
 	return t.maybeStart(t.someTablets()...)
@@ -144,8 +146,8 @@ func stopInTurn(ctx context.Context, t *torturer) error {
 		}
 		cluster.Sleep(ctx, t.gap()/2)
 	}
-	if t.r.IntN(2) == 0 {
-		if err := t.c.Wipe(t.lossy); err != nil {
+	if t.rand.IntN(2) == 0 {
+		if err := t.cluster.Wipe(t.lossy); err != nil {
 			return err
 		}
 	}
@@ -164,25 +166,25 @@ func outdatedISRChange(ctx context.Context, t *torturer) error {
 	cluster.Sleep(ctx, settleTime)
 
 	// It catches up, but the requests to add it again are held back.
-	if err := t.c.DelayISRChanges(); err != nil {
+	if err := t.cluster.DelayISRChanges(); err != nil {
 		return err
 	}
-	if err := t.c.Start(t.lossy); err != nil {
+	if err := t.cluster.Start(t.lossy); err != nil {
 		return err
 	}
 	cluster.Sleep(ctx, settleTime)
 
 	// It loses its rows, and returns without a connection to the leaders.
-	if err := t.c.Wipe(t.lossy); err != nil {
+	if err := t.cluster.Wipe(t.lossy); err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(t.c.Tablets(), func(id string) bool { return id == t.lossy })
-	if err := t.c.Partition([]string{t.lossy}, others); err != nil {
+	others := slices.DeleteFunc(t.cluster.Tablets(), func(id string) bool { return id == t.lossy })
+	if err := t.cluster.Partition([]string{t.lossy}, others); err != nil {
 		return err
 	}
 	cluster.Sleep(ctx, settleTime)
 
-	if err := t.c.Start(t.lossy); err != nil {
+	if err := t.cluster.Start(t.lossy); err != nil {
 		return err
 	}
 	cluster.Sleep(ctx, settleTime+replica.TTL)
@@ -191,7 +193,9 @@ func outdatedISRChange(ctx context.Context, t *torturer) error {
 	return deliver(ctx, t)
 }
 
-func deliverISRChanges(ctx context.Context, t *torturer) error { return t.c.DeliverISRChanges(ctx) }
+func deliverISRChanges(ctx context.Context, t *torturer) error {
+	return t.cluster.DeliverISRChanges(ctx)
+}
 
 // attempt returns a fault that only logs its error, because it needs a cluster that responds.
 func attempt(do func(context.Context, *torturer) error) func(context.Context, *torturer) error {
@@ -206,7 +210,7 @@ func attempt(do func(context.Context, *torturer) error) func(context.Context, *t
 }
 
 func backUp(ctx context.Context, t *torturer) error {
-	snapshot, err := t.c.Backup(ctx)
+	snapshot, err := t.cluster.Backup(ctx)
 	if err != nil {
 		return err
 	}
@@ -216,8 +220,8 @@ func backUp(ctx context.Context, t *torturer) error {
 
 func moveBucket(ctx context.Context, t *torturer) error {
 	var to []catalog.ServerID
-	for _, id := range t.r.Perm(len(t.c.Tablets()))[:history.RowReplicas] {
+	for _, id := range t.rand.Perm(len(t.cluster.Tablets()))[:history.RowReplicas] {
 		to = append(to, catalog.ServerID(id))
 	}
-	return t.c.Move(ctx, history.RowTable, catalog.BucketID(t.r.IntN(history.RowBuckets)), to)
+	return t.cluster.Move(ctx, history.RowTable, catalog.BucketID(t.rand.IntN(history.RowBuckets)), to)
 }

@@ -64,9 +64,9 @@ func Many() map[string]int {
 // torturer is the state of one run.
 type torturer struct {
 	Config
-	c *cluster.Cluster
-	h *history.History
-	r *rand.Rand
+	cluster *cluster.Cluster
+	history *history.History
+	rand    *rand.Rand
 	// faults lists the faults that the cluster supports.
 	faults []fault
 	// victim is the node that the faults of this round affect.
@@ -87,7 +87,7 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	h := history.New(c.StartTime())
 	h.MaxOutage = cfg.MaxOutage
 	result := &history.Result{History: h, Logs: c.Logs()}
-	t := &torturer{Config: cfg, c: c, h: h, r: rand.New(rand.NewPCG(cfg.Seed, 2))}
+	t := &torturer{Config: cfg, cluster: c, history: h, rand: rand.New(rand.NewPCG(cfg.Seed, 2))}
 	omitted := t.selectFaults()
 	converged, err := t.run(ctx)
 
@@ -120,7 +120,7 @@ func (t *torturer) selectFaults() map[string][]string {
 	if len(t.Nemeses) == 0 {
 		all = slices.Clone(faults)
 	}
-	if len(t.c.Tablets()) > 0 {
+	if len(t.cluster.Tablets()) > 0 {
 		for _, f := range tabletFaults {
 			f.class = tablets
 			all = append(all, f)
@@ -128,7 +128,7 @@ func (t *torturer) selectFaults() map[string][]string {
 	}
 
 	for _, f := range all {
-		if err := f.unsupported(t.c); err != nil {
+		if err := f.checkSupport(t.cluster); err != nil {
 			omitted[err.Error()] = append(omitted[err.Error()], f.name)
 		} else {
 			t.faults = append(t.faults, f)
@@ -147,11 +147,11 @@ func (t *torturer) requiredEffects() (effects []string) {
 		if len(t.Nemeses) > 0 || t.Duration < after {
 			return
 		}
-		if f == "" || t.c.Supports(f) == nil {
+		if f == "" || t.cluster.Supports(f) == nil {
 			effects = append(effects, strings.Fields(names)...)
 		}
 	}
-	if len(t.c.Tablets()) > 0 {
+	if len(t.cluster.Tablets()) > 0 {
 		require(completeRun, "", "kill stop pause wipe power-loss move restore leader-change unknown")
 		require(completeRun, cluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
 		return effects
@@ -169,14 +169,14 @@ func (t *torturer) requiredEffects() (effects []string) {
 
 // open starts the cluster. With tablet servers, it also creates their table and the first backup.
 func (t *torturer) open(ctx context.Context) error {
-	if err := t.c.Open(ctx); err != nil {
+	if err := t.cluster.Open(ctx); err != nil {
 		return err
 	}
-	if len(t.c.Tablets()) == 0 {
+	if len(t.cluster.Tablets()) == 0 {
 		return nil
 	}
 
-	if err := history.CreateRowTable(ctx, t.c); err != nil {
+	if err := history.CreateRowTable(ctx, t.cluster); err != nil {
 		return err
 	}
 	return backUp(ctx, t)
@@ -189,8 +189,8 @@ func (t *torturer) run(ctx context.Context) (converged, err error) {
 		return nil, err
 	}
 
-	c := t.c
-	h := t.h
+	c := t.cluster
+	h := t.history
 	cfg := t.Config
 	load := history.NewLoad(c, h, cfg.Seed)
 	load.Pause = cfg.Pause
@@ -227,20 +227,20 @@ var errNotRecovered = errors.New("no recovery")
 func (t *torturer) injectFaults(ctx context.Context) error {
 	cluster.Sleep(ctx, time.Second)
 	var errs []error
-	bad := 0
+	failuresInARow := 0
 	unused := slices.Clone(t.faults)
 	end := time.Now().Add(t.Duration)
 	for round := 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
 		t.victim = t.leader(ctx)
-		if t.r.IntN(3) == 0 {
-			t.victim = t.any()
+		if t.rand.IntN(3) == 0 {
+			t.victim = t.anyNode()
 		}
 
-		before := len(t.c.Events())
+		before := len(t.cluster.Events())
 		var names []string
 		wide := round%4 == 0
 		chosen := t.pick(wide)
-		if len(t.c.Tablets()) > 0 {
+		if len(t.cluster.Tablets()) > 0 {
 			chosen = t.addTabletFaults(chosen)
 		} else if len(unused) > 0 && t.Duration >= completeRun && time.Until(end) < t.Duration/2 {
 			// Chance alone can miss a rare fault that requiredEffects lists.
@@ -261,12 +261,12 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 			}
 		}
 
-		at := time.Since(t.c.StartTime()).Seconds()
+		at := time.Since(t.cluster.StartTime()).Seconds()
 		t.Log("%6.1f s  %s: %s", at, strings.Join(names, " + "), t.actionsSince(before))
-		cluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
+		cluster.Sleep(ctx, t.Every/2+time.Duration(t.rand.Int64N(int64(t.Every))))
 		err := t.heal(ctx, wide)
 		if err == nil || ctx.Err() != nil {
-			bad = 0
+			failuresInARow = 0
 			if len(t.Nemeses) > 0 {
 				cluster.Sleep(ctx, t.Every/2)
 			}
@@ -275,8 +275,8 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 
 		errs = append(errs, fmt.Errorf("%w after %s at %.1f s: %w", errNotRecovered, strings.Join(names, " + "), at, err))
 		t.Log("%v", errs[len(errs)-1])
-		bad++
-		if bad == 3 || len(t.c.Tablets()) > 0 { // without full ISRs, more faults could lose rows
+		failuresInARow++
+		if failuresInARow == 3 || len(t.cluster.Tablets()) > 0 { // without full ISRs, more faults could lose rows
 			break
 		}
 	}
@@ -286,7 +286,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 // actionsSince describes the first few events that follow the given number of events.
 func (t *torturer) actionsSince(n int) string {
 	var texts []string
-	for _, e := range t.c.Events()[n:] {
+	for _, e := range t.cluster.Events()[n:] {
 		texts = append(texts, e.Text)
 	}
 	texts = slices.Compact(texts)
@@ -300,15 +300,15 @@ func (t *torturer) actionsSince(n int) string {
 // any number of nodes.
 func (t *torturer) pick(wide bool) []fault {
 	if len(t.Nemeses) > 0 {
-		name := t.Nemeses[t.r.IntN(len(t.Nemeses))]
-		inject := func(ctx context.Context, t *torturer) error { return t.c.Nemesis(ctx, name, t.r) }
+		name := t.Nemeses[t.rand.IntN(len(t.Nemeses))]
+		inject := func(ctx context.Context, t *torturer) error { return t.cluster.Nemesis(ctx, name, t.rand) }
 		return []fault{{name: name, do: inject}}
 	}
 
 	firstClasses := []class{network, disk, wholeCluster}
 	lastClass := process
-	wantDiskLast := t.r.IntN(4) == 0
-	if t.c.Supports(cluster.DiskFaults) != nil {
+	wantDiskLast := t.rand.IntN(4) == 0
+	if t.cluster.Supports(cluster.DiskFaults) != nil {
 		firstClasses = []class{network, network, wholeCluster}
 	} else if wantDiskLast {
 		firstClasses = []class{network}
@@ -316,8 +316,8 @@ func (t *torturer) pick(wide bool) []fault {
 	}
 
 	// In a wide round, the last fault is the wide one half of the time.
-	wideLast := wide && t.r.IntN(2) == 0
-	firstClass := firstClasses[t.r.IntN(len(firstClasses))]
+	wideLast := wide && t.rand.IntN(2) == 0
+	firstClass := firstClasses[t.rand.IntN(len(firstClasses))]
 	first := t.choose(firstClass, wide && !wideLast)
 	last := t.choose(lastClass, wideLast)
 	return append(first, last...)
@@ -328,20 +328,20 @@ func (t *torturer) choose(of class, wide bool) []fault {
 	var all []fault
 	for _, f := range t.faults {
 		if f.class == of && f.wide == wide {
-			all = append(all, slices.Repeat([]fault{f}, f.share)...)
+			all = append(all, slices.Repeat([]fault{f}, f.weight)...)
 		}
 	}
 	if len(all) == 0 {
 		return nil
 	}
-	return []fault{all[t.r.IntN(len(all))]}
+	return []fault{all[t.rand.IntN(len(all))]}
 }
 
 // heal clears the faults of one round. It returns an error if writes do not succeed again or a
 // pending membership change does not complete. If the all argument is true, it also waits for every
 // node to catch up.
 func (t *torturer) heal(ctx context.Context, all bool) error {
-	if err := history.Recover(ctx, t.c, t.h); err != nil {
+	if err := history.Recover(ctx, t.cluster, t.history); err != nil {
 		return err
 	}
 
@@ -349,7 +349,7 @@ func (t *torturer) heal(ctx context.Context, all bool) error {
 	defer cancel()
 
 	for {
-		err := t.members(change)
+		err := t.changeMembers(change)
 		if err == nil {
 			break
 		}
@@ -362,24 +362,24 @@ func (t *torturer) heal(ctx context.Context, all bool) error {
 	if !all {
 		return nil
 	}
-	return history.AwaitApplied(ctx, t.c)
+	return history.AwaitApplied(ctx, t.cluster)
 }
 
 // membershipTimeout is the time limit for a membership change in a healthy cluster.
 const membershipTimeout = time.Minute
 
-// members adds the spares as voters or removes them, depending on wantSpares.
-func (t *torturer) members(ctx context.Context) error {
+// changeMembers adds the spares as voters or removes them, depending on wantSpares.
+func (t *torturer) changeMembers(ctx context.Context) error {
 	if !t.changing {
 		return nil
 	}
 
-	do := t.c.Leave
+	do := t.cluster.Leave
 	if t.wantSpares {
-		do = t.c.Join
+		do = t.cluster.Join
 	}
 
-	for _, id := range t.c.Spares() {
+	for _, id := range t.cluster.Spares() {
 		if err := do(ctx, id); err != nil {
 			return err
 		}
@@ -389,18 +389,18 @@ func (t *torturer) members(ctx context.Context) error {
 	return nil
 }
 
-// any returns a random running node, or "" if no node is running.
-func (t *torturer) any() string {
-	if ids := t.c.Running(); len(ids) > 0 {
-		return ids[t.r.IntN(len(ids))]
+// anyNode returns a random running node, or "" if no node is running.
+func (t *torturer) anyNode() string {
+	if ids := t.cluster.Running(); len(ids) > 0 {
+		return ids[t.rand.IntN(len(ids))]
 	}
 	return ""
 }
 
 // leader returns the leader, or a random running node if there is no leader.
 func (t *torturer) leader(ctx context.Context) string {
-	if l := t.c.Leader(ctx); l != "" {
+	if l := t.cluster.Leader(ctx); l != "" {
 		return l
 	}
-	return t.any()
+	return t.anyNode()
 }
