@@ -19,6 +19,7 @@ import (
 
 // sharedStore implements tablet.Store with one file per bucket, in a directory that all servers
 // share. The leader locks the file, so its successor has to wait until it steps down or dies.
+// The files of dropped partitions are kept, so that CheckShared sees every write.
 type sharedStore struct {
 	tablet.SharedStore
 	dir    string
