@@ -77,6 +77,9 @@ func parseFlags(args []string) (options, error) {
 		if !ok {
 			return options{}, fmt.Errorf("-peers contains %q, want ID=HOST:PORT", peer)
 		}
+		if _, duplicate := opts.peers[id]; duplicate {
+			return options{}, fmt.Errorf("-peers lists %q twice", id)
+		}
 		opts.peers[id] = addr
 	}
 	if opts.peers[opts.id] == "" {
@@ -160,6 +163,9 @@ func printChanges(ctx context.Context, c *client.Client) (err error) {
 func campaign(ctx context.Context, c *client.Client, id string) {
 	for {
 		err := serveTerm(ctx, c, id)
+		if ctx.Err() != nil {
+			return
+		}
 		log.Print("not the publisher: ", err)
 
 		select {

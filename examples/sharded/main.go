@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -66,6 +67,9 @@ func parseFlags(args []string) (options, error) {
 	}
 
 	opts.peers = strings.Split(*peers, ",")
+	if slices.Contains(opts.peers, "") {
+		return options{}, fmt.Errorf("-peers is %q, want comma-separated HOST:PORT", *peers)
+	}
 	if opts.id < 0 || opts.id >= len(opts.peers) {
 		return options{}, fmt.Errorf("-id is %d, want 0 to %d", opts.id, len(opts.peers)-1)
 	}
@@ -97,7 +101,11 @@ func run(ctx context.Context, opts options) (err error) {
 	}
 	defer func() { err = errors.Join(err, node.Close()) }()
 
+	log.Print("waiting for a quorum")
 	shard, err := startShard(ctx, node.Client(), opts)
+	if err != nil && ctx.Err() != nil {
+		return nil // stopped by a signal
+	}
 	if err != nil {
 		return err
 	}
