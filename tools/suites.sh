@@ -34,6 +34,7 @@ suite  vitess          nightly  2m    -                        Vitess's conforma
 suite  bench-smoke     nightly  2m    -                        the benchmark tools still work
 suite  day             nightly  1m    -                        the operational procedures; one step needs root
 suite  netns           nightly  1m    ip,nft                   three partition scripts in network namespaces
+suite  shared-storage  nightly  2m    -                        the scripts with tablet servers on shared storage
 suite  upgrades        nightly  2m    -                        upgrades and rollbacks during partitions (Linux)
 suite  simulate        nightly  3m    -                        SEEDS simulations of each kind, or only that of SEED
 suite  model           nightly  4m    -                        the model checker with large bounds
@@ -181,6 +182,13 @@ suite_netns() {
 	build
 	bin/stave-chaos run testdata/scripts/partition/{isolated_leader,one_way,slow_links}.txt \
 		--net netns --parallel 3 --quiet --seed "$SEED" --report "$REPORTS/netns" $FLAGS
+}
+
+# These scripts need processes, so the suite "scripts" skips them.
+suite_shared_storage() {
+	build
+	bin/stave-chaos run $(grep -rlE '^cluster .* shared' testdata/scripts) \
+		--net proxy --parallel 2 --seed "$SEED" --report "$REPORTS/shared-storage" $FLAGS
 }
 
 suite_upgrades() {
