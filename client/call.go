@@ -26,7 +26,7 @@ const (
 //
 //	phaseNoEffect ---- an attempt that may have been executed ----> phaseInDoubt
 //
-// There is no way back: only a final response resolves the doubt, and that completes the call.
+// There is no way back: the call ends with the write's result (see resolvesDoubt), or with an unknown outcome.
 type callPhase uint8
 
 const (
@@ -243,7 +243,7 @@ func (c *call) handleLostRegistration(v verdict, err error) error {
 	}
 
 	c.client.registrar.drop(c.ticket.reg)
-	return c.discardTicket()
+	return c.discardTicket() // fails if the write is in doubt
 }
 
 // handleAmbiguousAttempt handles an attempt that may have been executed. It returns nil if the request
@@ -272,6 +272,7 @@ func (c *call) handleAmbiguousAttempt(err error) error {
 // awaitRetry chooses the target of the next attempt, and waits until that attempt is due. It returns
 // false if ctx is done or the client is closed.
 func (c *call) awaitRetry(ctx context.Context, failed *link, v verdict, err error) bool {
+	// The cluster stores a limited size of results for a client. Beyond it, writes must take turns.
 	if awaitsAck(err) {
 		if isNext := c.ticket.awaitTurn(ctx, c.client.pool.ctx.Done()); isNext {
 			return true

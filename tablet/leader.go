@@ -209,7 +209,7 @@ func (l *replicaLog) advance() {
 		return
 	}
 
-	// Rule 1: a record must be stored by the leader, and by every follower that may succeed it.
+	// Rule 1: a record must be stored by the leader, and by every follower that is in the ISR or entering it.
 	replicated := l.storedEnd()
 	for _, id := range l.latest.Replicas {
 		if id == l.server.cfg.ID {
@@ -232,7 +232,8 @@ func (l *replicaLog) advance() {
 	// Rule 3: an earlier epoch's record only commits together with a record of this epoch. Otherwise, a
 	// log without it could have a higher last epoch, and win an election that compares logs (Raft
 	// dissertation, section 3.6.2).
-	if replicated <= l.term.start {
+	includesThisEpoch := replicated > l.term.start
+	if !includesThisEpoch {
 		return
 	}
 

@@ -102,7 +102,7 @@ func (e *elector) isSettled(b *catalog.Bucket, since catalog.Revision) bool {
 // settle applies to a bucket what has happened to its servers since the given revision, and elects
 // a leader if the bucket needs one. It reports whether the bucket changed.
 func (e *elector) settle(old catalog.Bucket, since catalog.Revision) (catalog.Bucket, bool) {
-	if !old.Ready {
+	if !old.Ready { // an operator has abandoned all of its replicas
 		return e.restartEmpty(old)
 	}
 
@@ -265,7 +265,8 @@ func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status serverSta
 		}
 
 	case crashed, damaged:
-		// The replica may have lost the end of its log, so it must report what it has.
+		// The replica may have lost the end of its log, even after a sync if its disk lied. It must report
+		// what it has.
 		if isComplete(s, id) {
 			deleteInPlace(&s.ISR, id)
 			deleteInPlace(&s.Eligible, id)
@@ -273,7 +274,7 @@ func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status serverSta
 		}
 		// If a suspect lost acknowledged records, any other replica may have their only copy.
 		if status == damaged && slices.Contains(s.Suspect, id) {
-			s.Recovery = max(s.Recovery, catalog.RecoverAll)
+			s.Recovery = max(s.Recovery, catalog.RecoverAll) // a higher mode is stricter, and is kept
 		}
 
 	case wiped, abandoned:

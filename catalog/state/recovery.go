@@ -44,7 +44,7 @@ func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
 	}
 
 	// A suspect that synced its writes is still complete, unless its disk lied. Other logs can make up for
-	// that, and waiting for MinISR of them delays no write.
+	// that. Waiting for MinISR of them costs nothing, because fewer replicas could not commit anyway.
 	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) {
 		return true
 	}
@@ -165,7 +165,7 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 	case l.LeaderEpoch < b.LeaderEpoch || b.Leader != catalog.NoServer:
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:
-		return catalog.ErrInvalidCoordinator // this cluster has not issued that epoch
+		return catalog.ErrInvalidCoordinator // not issued by this cluster; an assignment epoch is a past bucket epoch
 	case !b.Ready || !tx.state.isAlive(server):
 		return catalog.ErrIneligibleReplica
 	}
