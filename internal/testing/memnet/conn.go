@@ -12,11 +12,11 @@ import (
 // queue is one direction of a connection. It contains bytes along with their arrival times. All
 // fields are guarded by Network.mu.
 type queue struct {
-	n     *Network
-	link  *link
-	ready *sync.Cond // signaled to make blocked readers and writers recheck the queue
-	segs  []segment
-	size  int // total length of segs, which is at most queueSize
+	network  *Network
+	link     *link
+	ready    *sync.Cond // signaled to make blocked readers and writers recheck the queue
+	segments []segment
+	size     int // total length of segs, which is at most queueSize
 
 	finished  bool      // the writer has closed, so the reader gets EOF after the queued bytes
 	finishAt  time.Time // when the reader observes that the writer has closed
@@ -26,19 +26,19 @@ type queue struct {
 
 // segment is the data from one write. Arrival times never decrease within a queue.
 type segment struct {
-	at   time.Time
-	data []byte
+	arrival time.Time
+	data    []byte
 }
 
 func newQueue(n *Network, l *link) *queue {
-	return &queue{n: n, link: l, ready: sync.NewCond(&n.mu)}
+	return &queue{network: n, link: l, ready: sync.NewCond(&n.mu)}
 }
 
-// arrival returns the time at which bytes written now reach the other side.
-func (q *queue) arrival(bytes int) time.Time {
+// scheduleArrival returns the time at which bytes written now reach the other side.
+func (q *queue) scheduleArrival(bytes int) time.Time {
 	at := q.link.transmit(bytes)
-	if k := len(q.segs); k > 0 && q.segs[k-1].at.After(at) {
-		return q.segs[k-1].at
+	if k := len(q.segments); k > 0 && q.segments[k-1].arrival.After(at) {
+		return q.segments[k-1].arrival
 	}
 	return at
 }
@@ -55,8 +55,8 @@ func (q *queue) wait(times ...time.Time) {
 
 	if !first.IsZero() {
 		timer := time.AfterFunc(time.Until(first), func() {
-			q.n.mu.Lock()
-			defer q.n.mu.Unlock()
+			q.network.mu.Lock()
+			defer q.network.mu.Unlock()
 			q.ready.Broadcast()
 		})
 		defer timer.Stop()
@@ -68,19 +68,19 @@ func (q *queue) wait(times ...time.Time) {
 func (q *queue) take(p []byte) int {
 	now := time.Now()
 	total := 0
-	for len(q.segs) > 0 && len(p) > 0 && !q.link.cut && !q.segs[0].at.After(now) {
+	for len(q.segments) > 0 && len(p) > 0 && !q.link.cut && !q.segments[0].arrival.After(now) {
 		want := p
 		if b := q.link.budget; b >= 0 && int64(len(want)) > b {
 			want = want[:b]
 		}
 
-		k := copy(want, q.segs[0].data)
+		k := copy(want, q.segments[0].data)
 		p = p[k:]
 		total = total + k
 		q.size = q.size - k
-		q.segs[0].data = q.segs[0].data[k:]
-		if len(q.segs[0].data) == 0 {
-			q.segs = q.segs[1:]
+		q.segments[0].data = q.segments[0].data[k:]
+		if len(q.segments[0].data) == 0 {
+			q.segments = q.segments[1:]
 		}
 		if q.link.budget >= 0 {
 			q.link.budget -= int64(k)
@@ -92,19 +92,19 @@ func (q *queue) take(p []byte) int {
 
 // conn is one end of a connection. Network.mu guards all mutable fields.
 type conn struct {
-	n                     *Network
+	network               *Network
 	local, remote         string // host names (immutable)
 	localAddr, remoteAddr Addr   // immutable
 	in, out               *queue // immutable
 
-	closed                bool
-	readUntil, writeUntil time.Time
+	closed                      bool
+	readDeadline, writeDeadline time.Time
 }
 
 // Read returns the bytes that have arrived. It blocks until at least one is available.
 func (c *conn) Read(p []byte) (int, error) {
-	c.n.mu.Lock()
-	defer c.n.mu.Unlock()
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 
 	if len(p) == 0 {
 		return 0, nil
@@ -117,7 +117,7 @@ func (c *conn) Read(p []byte) (int, error) {
 			return 0, c.fail("read", net.ErrClosed)
 		case q.broken:
 			return 0, c.fail("read", syscall.ECONNRESET)
-		case passed(c.readUntil):
+		case hasPassed(c.readDeadline):
 			return 0, c.fail("read", os.ErrDeadlineExceeded)
 		}
 
@@ -129,22 +129,22 @@ func (c *conn) Read(p []byte) (int, error) {
 		var next time.Time
 		switch {
 		case q.link.cut:
-		case len(q.segs) > 0:
-			next = q.segs[0].at
-		case q.finished && passed(q.finishAt):
+		case len(q.segments) > 0:
+			next = q.segments[0].arrival
+		case q.finished && hasPassed(q.finishAt):
 			return 0, io.EOF
 		case q.finished:
 			next = q.finishAt
 		}
-		q.wait(next, c.readUntil)
+		q.wait(next, c.readDeadline)
 	}
 }
 
 // Write queues all of p, blocking while the queue is full. If it fails, it returns the number of
 // bytes that were queued.
 func (c *conn) Write(p []byte) (int, error) {
-	c.n.mu.Lock()
-	defer c.n.mu.Unlock()
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 
 	total := 0
 	for {
@@ -156,7 +156,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			return total, c.fail("write", syscall.ECONNRESET)
 		case q.abandoned && !q.link.cut:
 			return total, c.fail("write", syscall.EPIPE)
-		case passed(c.writeUntil):
+		case hasPassed(c.writeDeadline):
 			return total, c.fail("write", os.ErrDeadlineExceeded)
 		}
 
@@ -165,7 +165,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			if q.link.rate > 0 || q.link.loss > 0 {
 				k = min(k, packetSize)
 			}
-			q.segs = append(q.segs, segment{at: q.arrival(k), data: append([]byte(nil), p[:k]...)})
+			q.segments = append(q.segments, segment{arrival: q.scheduleArrival(k), data: append([]byte(nil), p[:k]...)})
 			q.size += k
 			p = p[k:]
 			total = total + k
@@ -175,15 +175,15 @@ func (c *conn) Write(p []byte) (int, error) {
 		if len(p) == 0 {
 			return total, nil
 		}
-		q.wait(c.writeUntil)
+		q.wait(c.writeDeadline)
 	}
 }
 
 // Close closes this end of the connection. Bytes that were already written are still delivered,
 // after which the other end reads EOF. Unread bytes are discarded.
 func (c *conn) Close() error {
-	c.n.mu.Lock()
-	defer c.n.mu.Unlock()
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 	if c.closed {
 		return c.fail("close", net.ErrClosed)
 	}
@@ -193,8 +193,8 @@ func (c *conn) Close() error {
 
 func (c *conn) closeLocked() {
 	c.closed = true
-	delete(c.n.conns, c)
-	c.out.finished, c.out.finishAt = true, c.out.arrival(0)
+	delete(c.network.conns, c)
+	c.out.finished, c.out.finishAt = true, c.out.scheduleArrival(0)
 	c.in.abandoned = true
 	c.in.ready.Broadcast()
 	c.out.ready.Broadcast()
@@ -212,22 +212,22 @@ func (c *conn) RemoteAddr() net.Addr { return c.remoteAddr }
 
 func (c *conn) SetDeadline(t time.Time) error {
 	return c.setDeadlines(func() {
-		c.readUntil = t
-		c.writeUntil = t
+		c.readDeadline = t
+		c.writeDeadline = t
 	})
 }
 
 func (c *conn) SetReadDeadline(t time.Time) error {
-	return c.setDeadlines(func() { c.readUntil = t })
+	return c.setDeadlines(func() { c.readDeadline = t })
 }
 
 func (c *conn) SetWriteDeadline(t time.Time) error {
-	return c.setDeadlines(func() { c.writeUntil = t })
+	return c.setDeadlines(func() { c.writeDeadline = t })
 }
 
 func (c *conn) setDeadlines(set func()) error {
-	c.n.mu.Lock()
-	defer c.n.mu.Unlock()
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 	if c.closed {
 		return c.fail("set", net.ErrClosed)
 	}
@@ -241,5 +241,5 @@ func (c *conn) fail(op string, err error) error {
 	return &net.OpError{Op: op, Net: "mem", Source: c.localAddr, Addr: c.remoteAddr, Err: err}
 }
 
-// passed reports whether t is non-zero and is not in the future.
-func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
+// hasPassed reports whether t is non-zero and is not in the future.
+func hasPassed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }

@@ -37,10 +37,10 @@ type link struct {
 	cut    bool
 	budget int64 // bytes remaining until the link is cut; negative means unlimited
 
-	rate int64     // bits per second, or 0 if unlimited
-	idle time.Time // when the link will have transmitted everything written so far
-	loss float64   // probability that a packet is dropped
-	rand *rand.Rand
+	rate   int64     // bits per second, or 0 if unlimited
+	idleAt time.Time // when the link will have transmitted everything written so far
+	loss   float64   // probability that a packet is dropped
+	rand   *rand.Rand
 }
 
 const (
@@ -55,11 +55,11 @@ const (
 func (l *link) transmit(bytes int) time.Time {
 	at := time.Now()
 	if l.rate > 0 {
-		if l.idle.After(at) {
-			at = l.idle
+		if l.idleAt.After(at) {
+			at = l.idleAt
 		}
 		at = at.Add(time.Duration(int64(bytes) * 8 * int64(time.Second) / l.rate))
-		l.idle = at
+		l.idleAt = at
 	}
 	for timeout := minRetransmit + 2*l.delay; l.loss > 0 && l.rand.Float64() < l.loss; timeout *= 2 {
 		at = at.Add(timeout)
@@ -82,7 +82,7 @@ func New() *Network {
 }
 
 // Host returns the named host's view of the network. The same name always refers to the same host.
-func (n *Network) Host(name string) *Host { return &Host{n: n, name: name} }
+func (n *Network) Host(name string) *Host { return &Host{network: n, name: name} }
 
 // Cut stops all traffic from one host to another, including bytes that are already in flight. It
 // does not affect the opposite direction.
@@ -213,14 +213,14 @@ func (n *Network) link(from, to string) *link {
 
 // Host is one host's view of a Network.
 type Host struct {
-	n    *Network
-	name string
+	network *Network
+	name    string
 }
 
 // Listen starts accepting connections on addr, which can be any string that is not already in use.
 // An address that ends in ":0" is assigned a free port.
 func (h *Host) Listen(addr string) (net.Listener, error) {
-	n := h.n
+	n := h.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -232,7 +232,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 		return nil, &net.OpError{Op: "listen", Net: "mem", Addr: Addr(addr), Err: syscall.EADDRINUSE}
 	}
 
-	l := &listener{n: n, host: h.name, addr: addr, ready: sync.NewCond(&n.mu)}
+	l := &listener{network: n, host: h.name, addr: addr, ready: sync.NewCond(&n.mu)}
 	n.listeners[addr] = l
 	n.hosts[addr] = h.name
 	delete(n.crashed, h.name)
@@ -243,7 +243,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 // blocks until the link is healed or ctx is done, even if there is no listener. It also blocks
 // while the listener's backlog is full.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	n := h.n
+	n := h.network
 	stop := context.AfterFunc(ctx, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -307,8 +307,8 @@ func (n *Network) connect(from string, l *listener) *conn {
 	back := newQueue(n, n.link(l.host, from))
 	n.nextPort++
 	port := Addr(fmt.Sprintf("%s:%d", from, n.nextPort))
-	c := &conn{n: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward}
-	s := &conn{n: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: forward, out: back}
+	c := &conn{network: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward}
+	s := &conn{network: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: forward, out: back}
 	n.conns[c], n.conns[s] = struct{}{}, struct{}{}
 	l.waiting = append(l.waiting, s)
 	l.ready.Signal()
@@ -322,7 +322,7 @@ func cutZeroPort(addr string) (string, bool) {
 
 // listener accepts the connections for one address. Network.mu guards its fields.
 type listener struct {
-	n       *Network
+	network *Network
 	host    string
 	addr    string
 	ready   *sync.Cond
@@ -332,8 +332,8 @@ type listener struct {
 
 // Accept returns the next connection. It fails with net.ErrClosed after Close.
 func (l *listener) Accept() (net.Conn, error) {
-	l.n.mu.Lock()
-	defer l.n.mu.Unlock()
+	l.network.mu.Lock()
+	defer l.network.mu.Unlock()
 	for len(l.waiting) == 0 && !l.closed {
 		l.ready.Wait()
 	}
@@ -342,17 +342,17 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 	c := l.waiting[0]
 	l.waiting = l.waiting[1:]
-	l.n.changed.Broadcast()
+	l.network.changed.Broadcast()
 	return c, nil
 }
 
 // Close stops listening and resets connections that have not been accepted yet. Accepted
 // connections stay open.
 func (l *listener) Close() error {
-	l.n.mu.Lock()
-	defer l.n.mu.Unlock()
+	l.network.mu.Lock()
+	defer l.network.mu.Unlock()
 	l.closeLocked()
-	l.n.changed.Broadcast()
+	l.network.changed.Broadcast()
 	return nil
 }
 
@@ -361,7 +361,7 @@ func (l *listener) closeLocked() {
 		return
 	}
 	l.closed = true
-	delete(l.n.listeners, l.addr)
+	delete(l.network.listeners, l.addr)
 	for _, c := range l.waiting {
 		c.reset()
 	}
