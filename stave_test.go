@@ -193,11 +193,8 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		testkit.Must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
 		// only the leader executes this call
-		testkit.Must(
-			pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}),
-		)(
-			t,
-		)
+		transfer := &pb.TransferLeadershipRequest{NodeId: "b"}
+		testkit.Must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), transfer))(t)
 		time.Sleep(time.Second)
 		if !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())

@@ -218,7 +218,7 @@ func TestLock_Contenders(t *testing.T) {
 				t.Errorf("revision %d: a write with token %d was accepted after token %d (error %v)", b.Revision, token, last, err)
 			}
 			last = token
-			events = events + 1
+			events++
 		}
 
 		t.Logf("the lock was acquired %d times; %d writes were accepted and %d were acknowledged",

@@ -158,12 +158,8 @@ func TestReads_Kinds(t *testing.T) {
 		}
 
 		reply := from.New().Interface()
-		if err := fillReply(
-			reply,
-			nil,
-			o.Interface().(*pb.ReadOutcome),
-		); err != nil ||
-			!proto.Equal(reply, from.Interface()) {
+		outcome := o.Interface().(*pb.ReadOutcome)
+		if err := fillReply(reply, nil, outcome); err != nil || !proto.Equal(reply, from.Interface()) {
 			t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
 		}
 		if err := fillReply(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {

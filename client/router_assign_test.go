@@ -109,12 +109,8 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 	}
 
 	mustAssign(t, a, ledBy(t, 7, 3)) // no bucket has a leader
-	if _, err := a.Bucket(
-		&routing.LayoutPartition{Err: catalog.ErrStaleMetadata},
-	); !errors.Is(
-		err,
-		catalog.ErrStaleMetadata,
-	) {
+	unknown := &routing.LayoutPartition{Err: catalog.ErrStaleMetadata}
+	if _, err := a.Bucket(unknown); !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("Bucket() with an unknown bucket count: error = %v, want STALE_METADATA", err)
 	}
 }

@@ -47,9 +47,8 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		})
 
 		startedAt := time.Now()
-		next.comparer.marker.Store(
-			&marker{appliedAt: -checksumInterval},
-		) // make a marker due, so that a task has a command to propose
+		// Make a marker due, so that a task has a command to propose.
+		next.comparer.marker.Store(&marker{appliedAt: -checksumInterval})
 		for next.role.currentLeadership() == nil {
 			if at := next.Status().LastIndex; next.fsm.Index() <= last && at > last+2 { // the Raft no-op entry and NewTerm
 				t.Fatalf("the log grew to index %d while only %d of %d entries were applied", at, next.fsm.Index(), last)

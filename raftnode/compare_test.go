@@ -57,11 +57,8 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				name.Store(&bad.cfg.ID)
 				c.writeRaw(c.leader(), 3)
 				l := c.leader()
-				if _, err := l.proposer.proposeFenced(
-					c.timeout(5*time.Second),
-					l.role.currentLeadership(),
-					state.Checksum{},
-				); err != nil {
+				leadership := l.role.currentLeadership()
+				if _, err := l.proposer.proposeFenced(c.timeout(5*time.Second), leadership, state.Checksum{}); err != nil {
 					t.Fatal(err)
 				}
 

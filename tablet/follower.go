@@ -213,13 +213,8 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	})
 
 	if lost > 0 {
-		l.server.cfg.Logger.Error(
-			"discarding committed records that the leader lacks",
-			"bucket",
-			l.id.String(),
-			"records",
-			lost,
-		)
+		l.server.cfg.Logger.Error("discarding committed records that the leader lacks",
+			"bucket", l.id.String(), "records", lost)
 		if resettable {
 			return ErrStateAhead
 		}

@@ -325,7 +325,7 @@ func (l *memLog) Sync() error {
 	time.Sleep(time.Millisecond)
 	return l.locked(func() {
 		l.synced = l.end()
-		l.syncs = l.syncs + 1
+		l.syncs++
 	})
 }
 

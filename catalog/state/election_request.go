@@ -141,9 +141,7 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	tx.putServer(old, &v, old.ShuttingDown)
 	tx.failOver(v.ID)
 	return catalog.Result{
-		Changed: len(
-			tx.changes,
-		) > 0,
+		Changed:    len(tx.changes) > 0,
 		LedBuckets: int32(tx.state.hostedBy(v.ID).leaders),
 		More:       tree.Has(&tx.state.failing, v.ID),
 	}, nil

@@ -161,10 +161,8 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 	}
 
 	h.finishFailover()
-	if n := h.buckets(
-		func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) },
-	); n > 0 ||
-		tree.Has(&h.last.servers, 0) {
+	holds := func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }
+	if n := h.buckets(holds); n > 0 || tree.Has(&h.last.servers, 0) {
 		t.Errorf("the abandoned server counts in %d buckets, or is still registered", n)
 	}
 }

@@ -229,17 +229,8 @@ func (im *importer) finishTable(id catalog.TableID) {
 
 // finish updates the import record, or deletes it once the last batch has finished all tables.
 func (im *importer) finish() *catalog.Error {
-	n := len(
-		im.batch.Databases,
-	) + len(
-		im.batch.Tables,
-	) + len(
-		im.batch.Partitions,
-	) + len(
-		im.batch.KeyValues,
-	) + len(
-		im.batch.IDCounters,
-	)
+	n := len(im.batch.Databases) + len(im.batch.Tables) + len(im.batch.Partitions) +
+		len(im.batch.KeyValues) + len(im.batch.IDCounters)
 	if im.batch.Last {
 		for _, id := range im.row.Tables {
 			im.finishTable(id)

@@ -409,9 +409,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 		return catalog.AllocateIDs{Counter: r.pick("counter", "x", "y"), Count: r.upTo(0, 5)}
 	case opcode.RegisterServer:
 		return catalog.RegisterServer{
-			ID: catalog.ServerID(
-				r.between(0, 4),
-			),
+			ID:          catalog.ServerID(r.between(0, 4)),
 			DirectoryID: r.pick("dir", "d1", "d1", "d2"),
 			Listeners:   []string{"h:1"},
 			TTL:         10_000,
@@ -425,9 +423,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 		return ExpireServers{Servers: []Expiry{e}}
 	case opcode.TagServer:
 		return catalog.TagServer{
-			IDs: ids(
-				catalog.ServerID(r.between(0, 4)),
-			),
+			IDs:    ids(catalog.ServerID(r.between(0, 4))),
 			Tag:    one(r, []catalog.ServerTag{catalog.PermanentOffline, catalog.TemporaryOffline}),
 			Remove: r.coin("remove"),
 		}

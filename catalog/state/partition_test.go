@@ -116,9 +116,8 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	h.orders(1)
 	ok := 0
 	for i := range 20 {
-		if res, _ := h.try(
-			catalog.CreatePartitions{Table: "shop.orders", Specs: dt(itoa(int64(i)))},
-		); res.Rejection.Code == catalog.Done {
+		res, _ := h.try(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(itoa(int64(i)))})
+		if res.Rejection.Code == catalog.Done {
 			ok++
 		}
 	}

@@ -235,9 +235,8 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 		}
 	}
 
-	if r := h.must(
-		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)},
-	); r.LedBuckets != 2 {
+	shutdown := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)}
+	if r := h.must(shutdown); r.LedBuckets != 2 {
 		t.Errorf("with both servers shutting down, server 1 leads %d buckets, want 2", r.LedBuckets)
 	}
 }

@@ -138,9 +138,8 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 		h.must(catalog.AlterTable{Table: name, Set: off})
 		h.must(catalog.RescaleTable{Table: name, Buckets: 4})
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")
-		h.must(
-			catalog.AlterTable{Table: name, Set: []catalog.Property{{Key: "k", Value: "v"}}},
-		) // everything else may be altered
+		// Everything else may be altered.
+		h.must(catalog.AlterTable{Table: name, Set: []catalog.Property{{Key: "k", Value: "v"}}})
 	}
 }
 
@@ -153,9 +152,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 		Table:         "d.log",
 		Columns:       []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys: []string{"dt"},
-		Buckets: catalog.Some[int32](
-			2,
-		),
+		Buckets:       catalog.Some[int32](2),
 		Properties: []catalog.Property{
 			{Key: catalog.PropLakeFormat, Value: "paimon"},
 			{Key: catalog.PropLakeEnabled, Value: "true"},
@@ -198,9 +195,8 @@ func TestRescale_Lakes(t *testing.T) {
 	c := ordersTable("d.paimon", 2)
 	c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: "paimon"}}
 	h.must(c)
-	h.must(
-		catalog.RescaleTable{Table: "d.paimon", Buckets: 3},
-	) // the table is not tiered, so there is no lake table to rescale
+	// The table is not tiered, so there is no lake table to rescale.
+	h.must(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
 	h.must(catalog.AlterTable{Table: "d.paimon", Set: []catalog.Property{{Key: catalog.PropLakeEnabled, Value: "true"}}})
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
 	h.unchanged(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})

@@ -145,9 +145,8 @@ func TestSession_MaxSessions(t *testing.T) {
 	const share = MaxSessions * 4 / 5
 	for id := range catalog.ClientID(share) {
 		apply(catalog.RegisterClient{})
-		if r := apply(
-			catalog.PutKV{Key: utoa(uint64(id)), Value: make([]byte, 1000), Session: id + 1},
-		); r.Rejection.Code != catalog.Done {
+		r := apply(catalog.PutKV{Key: utoa(uint64(id)), Value: make([]byte, 1000), Session: id + 1})
+		if r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
@@ -159,10 +158,8 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 
 	newest := tx.View().cluster.NextClient - 1
-	if r := apply(
-		catalog.PutKV{Key: "one more", Session: newest},
-	); r.Rejection.Code != catalog.ErrTooLarge ||
-		r.Rejection.Limit != share {
+	oneMore := catalog.PutKV{Key: "one more", Session: newest}
+	if r := apply(oneMore); r.Rejection.Code != catalog.ErrTooLarge || r.Rejection.Limit != share {
 		t.Errorf("write beyond the account's share returned %+v, want ErrTooLarge", r)
 	}
 

@@ -130,12 +130,10 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	h.tx.state.cluster.NextPartition = needed
 	h.create("d.t", "p")
 	h.tx.putDropped(nil, &catalog.DroppedObject{ // as if its server had been unregistered late in a step
-		Partition: catalog.Some[catalog.PartitionID](
-			needed,
-		),
-		Bucket:  catalog.Some[catalog.BucketID](0),
-		Path:    "d.t",
-		Pending: []catalog.PendingDeletion{{Server: 9}},
+		Partition: catalog.Some[catalog.PartitionID](needed),
+		Bucket:    catalog.Some[catalog.BucketID](0),
+		Path:      "d.t",
+		Pending:   []catalog.PendingDeletion{{Server: 9}},
 	})
 
 	h.last = h.tx.Publish()

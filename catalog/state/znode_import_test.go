@@ -225,15 +225,13 @@ func FuzzImportZnodes(f *testing.F) {
 		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
 			n := int8(b[1])
 			cmd.Znodes = append(cmd.Znodes, catalog.ImportedZnode{
-				Path:     paths[int(b[0])%len(paths)],
-				Data:     []byte(strings.Repeat("x", int(b[2]&3))),
-				Offset:   uint32(b[2] >> 2 & 3),
-				NullData: b[2]&16 != 0,
-				ACL:      []znode.ACL{{Permissions: znode.PermAll - znode.Permissions(b[2]>>5), Identity: znode.Anyone}},
-				NewChild: b[3]&2 != 0,
-				Czxid: znode.Zxid(
-					n,
-				) << 56,
+				Path:       paths[int(b[0])%len(paths)],
+				Data:       []byte(strings.Repeat("x", int(b[2]&3))),
+				Offset:     uint32(b[2] >> 2 & 3),
+				NullData:   b[2]&16 != 0,
+				ACL:        []znode.ACL{{Permissions: znode.PermAll - znode.Permissions(b[2]>>5), Identity: znode.Anyone}},
+				NewChild:   b[3]&2 != 0,
+				Czxid:      znode.Zxid(n) << 56,
 				Pzxid:      znode.Zxid(b[3] >> 4),
 				UpdateTime: catalog.Millis(n),
 				Version:    int32(n),

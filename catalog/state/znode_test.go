@@ -194,12 +194,8 @@ func TestWriteZnodes_Random(t *testing.T) {
 		if create.Mode >= znode.ModeTTL {
 			create.TTL = 5
 		}
-		return rapid.SampledFrom(
-			[]znode.Op{create, createOp(path, znode.ModeContainer), deleteOp(path), setOp(path, 3)},
-		).Draw(
-			t,
-			"op",
-		)
+		choices := []znode.Op{create, createOp(path, znode.ModeContainer), deleteOp(path), setOp(path, 3)}
+		return rapid.SampledFrom(choices).Draw(t, "op")
 	})
 
 	rapid.Check(t, func(rt *rapid.T) {

@@ -120,8 +120,8 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 }
 
 func (r *recorder) wait(d catalog.Millis) {
-	r.env.Lease = r.env.Lease + d
-	r.env.Wall = r.env.Wall + d
+	r.env.Lease += d
+	r.env.Wall += d
 	r.do(state.Checksum{})
 }
 

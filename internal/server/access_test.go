@@ -240,11 +240,8 @@ func TestAccess_Tokens(t *testing.T) {
 		_, err = anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "other"})
 		wantCode(t, err, catalog.ErrAuthorization)
-		w := testkit.Must(
-			ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}),
-		)(
-			t,
-		)
+		watchReq := &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}
+		w := testkit.Must(ann.Watch.Watch(s.Ctx(), watchReq))(t)
 		for {
 			if b := testkit.Must(w.Recv())(t).GetBatch(); b != nil {
 				if b.GetActor() != "bob" {
@@ -511,9 +508,8 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if o := testkit.Must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
-			o.GetError().GetDetail().GetCode(),
-		) != catalog.ErrSecurityDisabled {
+		o := testkit.Must(c.Recv())(t).GetOutcomes()[0]
+		if catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {
 			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
 		}
 		if n.Node.State().AuthorizationEnabled() {

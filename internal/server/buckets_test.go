@@ -56,12 +56,8 @@ func TestListBuckets(t *testing.T) {
 
 		create("a.one", "1", "dt")
 		create("b.two", "2")
-		testkit.Must(
-			ann.Catalog.CreatePartitions(s.Ctx(),
-				&pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}),
-		)(
-			t,
-		)
+		partitionsReq := &pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}
+		testkit.Must(ann.Catalog.CreatePartitions(s.Ctx(), partitionsReq))(t)
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 1 expires
 
 		counts := testkit.Must(ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()

@@ -82,11 +82,8 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 			t.Error(d)
 		}
 
-		testkit.Must(
-			s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}),
-		)(
-			t,
-		)
+		drop := &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}
+		testkit.Must(s.Catalog.DropPartitions(s.Ctx(), drop))(t)
 		testkit.Must(s.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
 		testkit.Must(s.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
 		_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})

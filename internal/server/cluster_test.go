@@ -39,11 +39,8 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 					Incarnation: r.GetHeader().GetIncarnation(),
 				},
 			} {
-				testkit.Must(
-					leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}),
-				)(
-					t,
-				)
+				get := &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}
+				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), get))(t)
 			}
 
 			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
@@ -155,11 +152,8 @@ func TestCluster_InvalidRequests(t *testing.T) {
 			t.Log(tt.name)
 			before := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 			wantCode(t, tt.call(), tt.code)
-			if after := testkit.Must(
-				s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}),
-			)(
-				t,
-			).GetCounts(); after.String() != before.String() {
+			after := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
+			if after.String() != before.String() {
 				t.Errorf("rejected request %s changed the counts from %v to %v", tt.name, before, after)
 			}
 		}

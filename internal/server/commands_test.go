@@ -92,9 +92,8 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 					}
 				}
 
-				if c := catalog.Code(
-					got[1].GetResult().GetRejection().GetDetail().GetCode(),
-				); c != catalog.ErrDatabaseAlreadyExist {
+				rejection := got[1].GetResult().GetRejection()
+				if catalog.Code(rejection.GetDetail().GetCode()) != catalog.ErrDatabaseAlreadyExist {
 					t.Errorf("outcome of the duplicate CreateDatabase = %v, want ErrDatabaseAlreadyExist", got[1])
 				}
 				if c := catalog.Code(got[2].GetError().GetDetail().GetCode()); c != catalog.ErrInvalidArgument {

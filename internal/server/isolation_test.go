@@ -53,11 +53,8 @@ func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code 
 func diverge(s *testserver.Node, key string) *testserver.Node {
 	s.T.Helper()
 	s.Close()
-	stores := testkit.Must(
-		raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}),
-	)(
-		s.T,
-	)
+	logConfig := raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}
+	stores := testkit.Must(raftlog.Open(logConfig))(s.T)
 	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
 		l = &raft.Log{

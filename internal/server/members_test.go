@@ -49,13 +49,9 @@ func TestMembers_NoOpChange(t *testing.T) {
 			}
 		}
 
-		if r := testkit.Must(
-			leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}),
-		)(
-			t,
-		); r.Changed != nil ||
-			len(r.GetMembers()) != 3 {
-			t.Errorf("unexpected status: %v", r)
+		current := testkit.Must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
+		if current.Changed != nil || len(current.GetMembers()) != 3 {
+			t.Errorf("unexpected status: %v", current)
 		}
 
 		r := testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)

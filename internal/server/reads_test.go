@@ -294,9 +294,8 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 		follower := nodes[(i+1)%3]
 		ann := s.At(leader, "ann")
 		s.OK(ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
-		follower = s.Serve(
-			server.Config{Node: follower.Node, RequestTimeout: 190 * time.Millisecond},
-		) // less than a round trip
+		// The timeout is less than a round trip.
+		follower = s.Serve(server.Config{Node: follower.Node, RequestTimeout: 190 * time.Millisecond})
 		time.Sleep(time.Second)
 		s.Net.Delay(leader.Srv.ID, follower.Srv.ID, 100*time.Millisecond)
 		s.Net.Delay(follower.Srv.ID, leader.Srv.ID, 100*time.Millisecond)

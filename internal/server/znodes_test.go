@@ -38,22 +38,14 @@ func TestListZnodes_Pages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		znodes := pb.NewZnodesClient(s.Conn)
-		if got := all(
-			t,
-			testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t),
-			nil,
-		); len(
-			got[0].GetZnodes(),
-		) != 0 {
+		initial := testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t)
+		if got := all(t, initial, nil); len(got[0].GetZnodes()) != 0 {
 			t.Errorf("znodes in a new cluster = %v, want none", got)
 		}
 
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
-		testkit.Must(
-			znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)),
-		)(
-			t,
-		)
+		imported := append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)
+		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest(imported...)))(t)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
 			for limit := range uint64(len(below)) {
 				var got []string

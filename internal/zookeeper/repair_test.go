@@ -146,12 +146,8 @@ func TestConfigZnode_ListsMembersOnlyIfAllAdvertise(t *testing.T) {
 
 				two := "server.1=n1:2888:3888:participant;n1:2181\nserver.2=n2:2888:3888:participant;n2:2181\n"
 				equal(c.t, "config", servers(), map[string]string{"all": two + "server.3=n3:2888:3888:participant;n3:2181\n"}[name])
-				if _, err := pb.NewClusterClient(
-					c.Client(),
-				).RemoveMember(
-					c.t.Context(),
-					&pb.RemoveMemberRequest{NodeId: "n3"},
-				); err != nil {
+				remove := &pb.RemoveMemberRequest{NodeId: "n3"}
+				if _, err := pb.NewClusterClient(c.Client()).RemoveMember(c.t.Context(), remove); err != nil {
 					c.t.Fatal(err)
 				}
 

@@ -251,11 +251,12 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 						floor := syncTime + 2*roundTrip
 						if through == "follower" {
 							node = follower
-							floor = floor + roundTrip
+							floor += roundTrip
 						}
 
 						var writers []writer
-						switch host := c.Network.Host("client"); clients {
+						host := c.Network.Host("client")
+						switch clients {
 						case "one gRPC client":
 							writers = grpcWriters(t, host, node, 1)
 						case "16 gRPC clients":

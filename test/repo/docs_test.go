@@ -159,7 +159,7 @@ func TestExamples(t *testing.T) {
 		}
 
 		last = i
-		ran = ran + 1
+		ran++
 		script += fmt.Sprintf("exec >%d 2>&1; echo %d of %s >last\n", i, i, e)
 		switch kind {
 		case "":

@@ -275,9 +275,8 @@ func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 	}
 
 	g.Apply(Update{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
-	if err := g.CheckWhole(
-		[]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}},
-	); err != nil {
+	valid := []routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}}
+	if err := g.CheckWhole(valid); err != nil {
 		t.Errorf("CheckWhole() rejected valid requests: %v", err)
 	}
 

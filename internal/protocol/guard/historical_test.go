@@ -137,26 +137,14 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	}
 
 	w := testlayout.New(t, historicalNeeds...)
-	if _, err := w.Layout().Historical(
-		testlayout.Row(1, "2020"),
-		2,
-		&routing.Scratch{},
-	); !errors.Is(
-		err,
-		catalog.ErrPartitionNotExists,
-	) {
+	pastRow := testlayout.Row(1, "2020")
+	if _, err := w.Layout().Historical(pastRow, 2, &routing.Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("Historical() without a historical partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 
 	w.Must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
-	if _, err := w.Layout().Historical(
-		testlayout.Row(1, catalog.HistoricalPartition),
-		2,
-		&routing.Scratch{},
-	); !errors.Is(
-		err,
-		catalog.ErrPartitionNotExists,
-	) {
+	ownRow := testlayout.Row(1, catalog.HistoricalPartition)
+	if _, err := w.Layout().Historical(ownRow, 2, &routing.Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("Historical() for the historical partition itself: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 

@@ -175,11 +175,8 @@ func TestGuard_Order(t *testing.T) {
 	g.Apply(Update{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
 	var stale *routing.StaleError
-	if err := g.CheckWhole(
-		[]routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}},
-	); !errors.As(err, &stale) || stale.Count != 2 ||
-		stale.Sent != 4 ||
-		stale.Epoch != 1 {
+	mixed := []routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}}
+	if err := g.CheckWhole(mixed); !errors.As(err, &stale) || stale.Count != 2 || stale.Sent != 4 || stale.Epoch != 1 {
 		t.Errorf("CheckWhole() = %v, want a StaleError for count 4 at epoch 1", err)
 	}
 

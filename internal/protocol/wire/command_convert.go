@@ -298,9 +298,7 @@ func commandToProto(cmd catalog.Command) Request {
 		}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{
-			Reason: pb.ElectionReason(
-				c.Reason,
-			),
+			Reason:         pb.ElectionReason(c.Reason),
 			Buckets:        convertEach(c.Buckets, BucketRefToProto),
 			ServerId:       optToProto[int32](c.Server),
 			AcceptDataLoss: c.AcceptDataLoss,
@@ -317,9 +315,7 @@ func commandToProto(cmd catalog.Command) Request {
 		}
 	case catalog.CommitSnapshots:
 		return &pb.CommitSnapshotsRequest{
-			ServerId: int32(
-				c.Server,
-			),
+			ServerId:    int32(c.Server),
 			Incarnation: uint64(c.Incarnation),
 			Snapshots:   convertEach(c.Snapshots, snapshotCommitToProto),
 		}

@@ -24,14 +24,12 @@ func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
 
 func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 	return catalog.LogReport{
-		Bucket:      BucketRefFromProto(l.GetBucket()),
-		LeaderEpoch: catalog.LeaderEpoch(l.GetLeaderEpoch()),
-		LastEpoch:   catalog.LeaderEpoch(l.GetLastEpoch()),
-		End:         catalog.LogOffset(l.GetEndOffset()),
-		AssignmentEpoch: catalog.BucketEpoch(
-			l.GetAssignmentEpoch(),
-		),
-		Replicas: convertInts[catalog.ServerID](l.GetReplicas()),
+		Bucket:          BucketRefFromProto(l.GetBucket()),
+		LeaderEpoch:     catalog.LeaderEpoch(l.GetLeaderEpoch()),
+		LastEpoch:       catalog.LeaderEpoch(l.GetLastEpoch()),
+		End:             catalog.LogOffset(l.GetEndOffset()),
+		AssignmentEpoch: catalog.BucketEpoch(l.GetAssignmentEpoch()),
+		Replicas:        convertInts[catalog.ServerID](l.GetReplicas()),
 	}
 }
 
@@ -51,9 +49,7 @@ func deletionAckFromProto(d *pb.DeletionAck) catalog.DeletionAck {
 
 func deletionAckToProto(d catalog.DeletionAck) *pb.DeletionAck {
 	return &pb.DeletionAck{
-		TableId: uint64(
-			d.Table,
-		),
+		TableId:     uint64(d.Table),
 		PartitionId: optToProto[uint64](d.Partition),
 		Bucket:      optToProto[int32](d.Bucket),
 		Failed:      d.Failed,

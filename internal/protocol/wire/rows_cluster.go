@@ -70,9 +70,7 @@ func memberFromProto(p *pb.Member) *catalog.Member {
 
 func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 	return &pb.DroppedObject{
-		TableId: uint64(
-			d.Table,
-		),
+		TableId:      uint64(d.Table),
 		PartitionId:  optToProto[uint64](d.Partition),
 		Path:         d.Path,
 		Name:         d.Name,

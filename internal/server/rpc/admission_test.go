@@ -202,15 +202,9 @@ func checkOthersAreServed(t *testing.T, s *testserver.Cluster, n *testserver.Nod
 	row := testkit.Must(tablets.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 		ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
 	}))(t).GetServer()
-	testkit.Must(
-		testkit.Must(
-			tablets.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}),
-		)(
-			t,
-		).Recv(),
-	)(
-		t,
-	)
+	feedReq := &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}
+	feed := testkit.Must(tablets.Servers.Feed(s.Ctx(), feedReq))(t)
+	testkit.Must(feed.Recv())(t)
 	testkit.Must(healthpb.NewHealthClient(s.Conn(n, "")).Check(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
 	testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
 }
@@ -299,11 +293,8 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 		})
 		conn := s.Conn(n, "")
 		for range 1000 { // health checks whose request never arrives
-			testkit.Must(
-				conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName),
-			)(
-				t,
-			)
+			desc := &grpc.StreamDesc{ClientStreams: true}
+			testkit.Must(conn.NewStream(t.Context(), desc, healthpb.Health_Check_FullMethodName))(t)
 		}
 		synctest.Wait()
 		checkOthersAreServed(t, s, n)
@@ -423,11 +414,8 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
 		}
 
-		memory := testkit.Must(
-			s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil),
-		)(
-			t,
-		)
+		other := admission.Principal{Name: "other"}
+		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(other, 0, admission.High, nil))(t)
 		defer memory.Release()
 
 		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {

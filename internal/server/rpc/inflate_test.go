@@ -50,11 +50,8 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				}
 
 				var err error
-				if n := testserver.Allocated(
-					func() { err = callOnce(s, r.Method, data) },
-				); n > budget+4*uint64(
-					min(charged, budget),
-				) {
+				n := testserver.Allocated(func() { err = callOnce(s, r.Method, data) })
+				if n > budget+4*uint64(min(charged, budget)) {
 					t.Errorf("%s %s: a request of %d bytes allocated %d bytes, which exceeds the budget", r.Method, name, len(data), n)
 				}
 

@@ -76,8 +76,8 @@ func (q *queue) take(p []byte) int {
 
 		k := copy(want, q.segments[0].data)
 		p = p[k:]
-		total = total + k
-		q.size = q.size - k
+		total += k
+		q.size -= k
 		q.segments[0].data = q.segments[0].data[k:]
 		if len(q.segments[0].data) == 0 {
 			q.segments = q.segments[1:]
@@ -168,7 +168,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			q.segments = append(q.segments, segment{arrival: q.scheduleArrival(k), data: append([]byte(nil), p[:k]...)})
 			q.size += k
 			p = p[k:]
-			total = total + k
+			total += k
 			q.ready.Broadcast()
 		}
 

@@ -331,11 +331,9 @@ func (s *Node) ServiceNames() (names []string) {
 // buffer the whole response, and the server would never block.
 func (s *Node) DialFixed() *grpc.ClientConn {
 	s.T.Helper()
-	conn := testkit.Must(
-		s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)),
-	)(
-		s.T,
-	)
+	streamWindow := grpc.WithStaticStreamWindowSize(1 << 16)
+	connWindow := grpc.WithStaticConnWindowSize(1 << 20)
+	conn := testkit.Must(s.Srv.API.DialGateway(streamWindow, connWindow))(s.T)
 	s.T.Cleanup(func() { _ = conn.Close() }) // the test is over
 	return conn
 }

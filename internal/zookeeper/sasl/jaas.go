@@ -100,7 +100,7 @@ type parser struct {
 func (p *parser) advance() {
 	m := jaasToken.FindStringSubmatch(p.text[p.end:])
 	p.token = m[1]
-	p.end = p.end + len(m[0])
+	p.end += len(m[0])
 }
 
 func (p *parser) line() int { return 1 + strings.Count(p.text[:p.end], "\n") }

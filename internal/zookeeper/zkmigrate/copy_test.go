@@ -35,9 +35,8 @@ func TestCopy_PreservesTree(t *testing.T) {
 	}
 
 	to.edit(func(c *zk.Conn) {
-		if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(
-			t,
-		); path != "/app/queue/item-0000001502" {
+		path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t)
+		if path != "/app/queue/item-0000001502" {
 			t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
 		}
 	})

@@ -208,9 +208,8 @@ func (f *follower) run(l *link) error {
 func (f *follower) receiveAll(l *link) error {
 	// With a zxid that is ahead of the leader's, the follower is told to truncate, and gets no snapshot. Its epoch
 	// of 0 keeps it from looking newer than the leader.
-	if err := l.send(
-		packet{kind: packetAckEpoch, zxid: l.epoch | math.MaxUint32, data: jute.Encode(int32(0))},
-	); err != nil {
+	ackEpoch := packet{kind: packetAckEpoch, zxid: l.epoch | math.MaxUint32, data: jute.Encode(int32(0))}
+	if err := l.send(ackEpoch); err != nil {
 		return err
 	}
 

@@ -198,9 +198,8 @@ func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
 		t.Fatal("the command was not interrupted")
 	}
 	z.openSession() // a client was not blocked
-	if s := testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(
-		t,
-	); s.Sessions != 2 {
+	options := z.options(map[string]func(){"step 2": z.stopLeader})
+	if s := testkit.Must(Migrate(t.Context(), z.to, options))(t); s.Sessions != 2 {
 		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
 	}
 }

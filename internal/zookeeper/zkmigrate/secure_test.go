@@ -123,9 +123,8 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		z.TLS = testkit.Must(certs.OpenServer(files))(t)
 	})
 
-	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(
-		t,
-	)
+	rootLogin := Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}
+	k := testkit.Must(tryDial(t, time.Minute, rootLogin, from.addr))(t)
 	for i, c := range []struct{ scheme, id, remedy string }{
 		{"sasl", "bob", "--zookeeper-jaas-file"},
 		{"sasl", "kafka/host@EXAMPLE.COM", "Kerberos"},

@@ -127,11 +127,14 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil {
 			return err
 		}
-		if err := errors.Join(
-			os.WriteFile(settings, []byte(strings.Join(slices.Concat(shared, own), "\n")), 0o644),
-			os.WriteFile(logback, []byte(logbackConfig), 0o644),
-			os.WriteFile(filepath.Join(n.dir, "myid"), fmt.Appendln(nil, i+1), 0o644),
-		); err != nil {
+		lines := slices.Concat(shared, own)
+		if err := os.WriteFile(settings, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
+			return err
+		}
+		if err := os.WriteFile(logback, []byte(logbackConfig), 0o644); err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(n.dir, "myid"), fmt.Appendln(nil, i+1), 0o644); err != nil {
 			return err
 		}
 
