@@ -217,7 +217,7 @@ func WithoutRegistration() Option {
 // A switch has the same effects as a restore within a cluster. In-flight writes fail with
 // catalog.ErrOutcomeUnknown, and tablet servers must register again. Watches fail with an
 // *catalog.RestoredError unless WatchOptions.Snapshot is set. The new cluster rejects the sessions,
-// guards and leases of the old cluster.
+// lock comparisons and leases of the old cluster.
 func WithFollowRestore() Option {
 	return option(true, "", func(c *config) { c.followRestore = true })
 }

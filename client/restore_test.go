@@ -116,7 +116,7 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 	}
 }
 
-// A new cluster rejects the guards, sessions and leases of the cluster that it replaced, even if
+// A new cluster rejects the comparisons, sessions and leases of the cluster that it replaced, even if
 // both clusters ran the same commands.
 func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 	t.Parallel()
@@ -136,7 +136,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 
 		if _, err := old.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{oldLock.IfHeld()}}); !errors.Is(err,
 			catalog.ErrVersionConflict) {
-			t.Errorf("write with the old guard: error = %v, want VERSION_CONFLICT", err)
+			t.Errorf("write with the old comparison: error = %v, want VERSION_CONFLICT", err)
 		}
 		if err := c.node("n1").RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {
 			t.Errorf("renewing the old session: error = %v, want SESSION_EXPIRED", err)
@@ -152,7 +152,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 			t.Error(err)
 		}
 		if _, err := cl.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{newLock.IfHeld()}}); err != nil {
-			t.Errorf("write with the new guard failed after the old session was closed: %v", err)
+			t.Errorf("write with the new comparison failed after the old session was closed: %v", err)
 		}
 	})
 }

@@ -55,8 +55,8 @@ func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
 }
 
 // awaitHeld waits until the command is running under the lock. It returns the fencing token, the
-// lock's guard condition and the command's process ID.
-func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.Compare, pid int) {
+// lock's comparison and the command's process ID.
+func (l *lockedCommand) awaitHeld() (token uint64, ifHeld catalog.Compare, pid int) {
 	l.t.Helper()
 	testkit.AwaitState(l.t, "the lock", func() (bool, string) {
 		b, err := os.ReadFile(filepath.Join(l.dir, "token"))
@@ -66,10 +66,10 @@ func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.Compare, pid in
 		words := strings.Fields(string(b))
 		token, _ = strconv.ParseUint(words[0], 10, 64)
 		pid, _ = strconv.Atoi(words[2])
-		guard = catalog.Compare{Key: words[1], Version: catalog.Some[uint64](1)}
+		ifHeld = catalog.Compare{Key: words[1], Version: catalog.Some[uint64](1)}
 		return true, ""
 	})
-	return token, guard, pid
+	return token, ifHeld, pid
 }
 
 func (l *lockedCommand) signal(s syscall.Signal) {
@@ -102,22 +102,22 @@ func TestLock_PausedHolder(t *testing.T) {
 	}
 	defer c.Close()
 
-	write := func(token uint64, guard catalog.Compare) error {
-		_, err := c.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{guard}, Ops: []catalog.Op{
+	write := func(token uint64, ifHeld catalog.Compare) error {
+		_, err := c.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{ifHeld}, Ops: []catalog.Op{
 			{Key: "resource", Value: strconv.AppendUint(nil, token, 10)},
 		}})
 		return err
 	}
 
 	first := startLocked(t, r, "5s")
-	token, guard, pid := first.awaitHeld()
-	if err := write(token, guard); err != nil {
+	token, ifHeld, pid := first.awaitHeld()
+	if err := write(token, ifHeld); err != nil {
 		t.Errorf("the lock holder's write failed: %v", err)
 	}
 
 	second := startLocked(t, r, "1m")
 	first.signal(syscall.SIGSTOP)
-	later, laterGuard, _ := second.awaitHeld()
+	later, laterIfHeld, _ := second.awaitHeld()
 	if later <= token {
 		t.Errorf("new fencing token = %d, want more than %d", later, token)
 	}
@@ -125,10 +125,10 @@ func TestLock_PausedHolder(t *testing.T) {
 		t.Errorf("the paused holder's command exited early, so the test is inconclusive: %v", err)
 	}
 
-	if err := write(later, laterGuard); err != nil {
+	if err := write(later, laterIfHeld); err != nil {
 		t.Errorf("the new lock holder's write failed: %v", err)
 	}
-	if err := write(token, guard); !errors.Is(err, catalog.ErrVersionConflict) {
+	if err := write(token, ifHeld); !errors.Is(err, catalog.ErrVersionConflict) {
 		t.Errorf("the replaced holder's write returned %v, want ErrVersionConflict", err)
 	}
 

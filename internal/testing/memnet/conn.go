@@ -10,7 +10,7 @@ import (
 )
 
 // queue is one direction of a connection. It contains bytes along with their arrival times. All
-// fields are guarded by Network.mu.
+// fields are protected by Network.mu.
 type queue struct {
 	network  *Network
 	link     *link
@@ -90,7 +90,7 @@ func (q *queue) take(p []byte) int {
 	return total
 }
 
-// conn is one end of a connection. Network.mu guards all mutable fields.
+// conn is one end of a connection. Network.mu protects all mutable fields.
 type conn struct {
 	network               *Network
 	local, remote         string // host names (immutable)

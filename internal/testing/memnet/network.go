@@ -30,7 +30,7 @@ type Network struct {
 	nextPort  int
 }
 
-// link carries the traffic from one host to another, in one direction. Its fields are guarded by
+// link carries the traffic from one host to another, in one direction. Its fields are protected by
 // Network.mu.
 type link struct {
 	delay  time.Duration
@@ -320,7 +320,7 @@ func cutZeroPort(addr string) (string, bool) {
 	return host, err == nil && port == "0"
 }
 
-// listener accepts the connections for one address. Network.mu guards its fields.
+// listener accepts the connections for one address. Network.mu protects its fields.
 type listener struct {
 	network *Network
 	host    string

@@ -72,7 +72,7 @@ type Conn struct {
 	close  sync.Once
 	tasks  sync.WaitGroup
 
-	mu  sync.Mutex // guards writes to conn
+	mu  sync.Mutex // protects writes to conn
 	xid int32
 }
 
