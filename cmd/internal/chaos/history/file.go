@@ -58,54 +58,85 @@ type fileEntry struct {
 }
 
 // Write writes the history as JSON lines. All times are in nanoseconds.
-func (h *History) Write(w io.Writer) (err error) {
+func (h *History) Write(w io.Writer) error {
 	buffered := bufio.NewWriter(w)
-	enc := json.NewEncoder(buffered)
+	err := h.encodeLines(json.NewEncoder(buffered))
+	return errors.Join(err, buffered.Flush())
+}
+
+// encodeLines encodes the header, the records, and a trailer with the number of preceding lines.
+func (h *History) encodeLines(enc *json.Encoder) error {
 	lines := 0
-	put := func(l line) {
+	put := func(l line) error {
 		lines++
-		if err == nil {
-			err = enc.Encode(l)
-		}
+		return enc.Encode(l)
 	}
 
-	put(line{Header: &fileHeader{
+	header := &fileHeader{
 		Version: fileVersion, Started: h.started, MaxOutage: h.MaxOutage, Virtual: h.Virtual, Restores: len(h.Restores),
-	}})
-	for i := range h.Events {
-		put(line{Event: &h.Events[i]})
+	}
+	if err := put(line{Header: header}); err != nil {
+		return err
 	}
 
-	for i := 0; i < len(h.Ops) && err == nil; i++ {
-		op := &fileOp{Op: &h.Ops[i]}
-		if op.Command != nil {
-			op.Kind = op.Command.Kind().String()
-			op.Request, err = json.Marshal(op.Command)
+	for i := range h.Events {
+		if err := put(line{Event: &h.Events[i]}); err != nil {
+			return err
 		}
-		if op.Err != nil {
-			op.Error = op.Err.Error()
+	}
+
+	for i := range h.Ops {
+		op, err := newFileOp(&h.Ops[i])
+		if err != nil {
+			return err
 		}
-		put(line{Op: op})
+		if err := put(line{Op: op}); err != nil {
+			return err
+		}
 	}
 
 	for i := range h.Watches {
-		put(line{Watch: &h.Watches[i]})
+		if err := put(line{Watch: &h.Watches[i]}); err != nil {
+			return err
+		}
 	}
 
 	for i := range h.Samples {
-		put(line{Sample: &h.Samples[i]})
+		if err := put(line{Sample: &h.Samples[i]}); err != nil {
+			return err
+		}
 	}
 
 	for _, text := range h.Errors {
-		put(line{Violation: text})
+		if err := put(line{Violation: text}); err != nil {
+			return err
+		}
 	}
 
 	for _, l := range h.Log {
-		put(line{Entry: &fileEntry{Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data}})
+		entry := &fileEntry{Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data}
+		if err := put(line{Entry: entry}); err != nil {
+			return err
+		}
 	}
 
-	put(line{Lines: lines})
-	return errors.Join(err, buffered.Flush())
+	return put(line{Lines: lines})
+}
+
+func newFileOp(op *Op) (*fileOp, error) {
+	out := &fileOp{Op: op}
+	if op.Command != nil {
+		request, err := json.Marshal(op.Command)
+		if err != nil {
+			return nil, err
+		}
+		out.Kind = op.Command.Kind().String()
+		out.Request = request
+	}
+	if op.Err != nil {
+		out.Error = op.Err.Error()
+	}
+	return out, nil
 }
 
 // Read reads a history that Write has written. The input may be compressed with gzip.

@@ -94,16 +94,17 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	r := history.Check(c, h)
 	result.Report = r
 	r.AddError("convergence", history.ConvergenceRule, converged)
+	const faultsRule = "the faults took effect, and writes succeeded within 10 s of each healing"
 	switch {
 	case ctx.Err() != nil && !errors.Is(err, errNotRecovered):
 		result.Skipped = "interrupted"
 	case errors.Is(err, cluster.ErrUnsupported):
 		result.Skipped = err.Error()
+	case err != nil:
+		r.AddError("faults", faultsRule, err)
 	default:
-		if err == nil {
-			err = r.RequireEffects(t.requiredEffects()...)
-		}
-		r.AddError("faults", "the faults took effect, and writes succeeded within 10 s of each healing", err)
+		missing := r.RequireEffects(t.requiredEffects()...)
+		r.AddError("faults", faultsRule, missing)
 	}
 
 	for _, reason := range slices.Sorted(maps.Keys(omitted)) {
