@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -48,7 +49,10 @@ func (q *queue) scheduleArrival(bytes int) time.Time {
 func (q *queue) wait(times ...time.Time) {
 	var first time.Time
 	for _, t := range times {
-		if !t.IsZero() && (first.IsZero() || t.Before(first)) {
+		if t.IsZero() {
+			continue
+		}
+		if first.IsZero() || t.Before(first) {
 			first = t
 		}
 	}
@@ -64,11 +68,19 @@ func (q *queue) wait(times ...time.Time) {
 	q.ready.Wait()
 }
 
+// isReadable reports whether the first segment has arrived and the link lets it through.
+func (q *queue) isReadable(now time.Time) bool {
+	if q.link.cut || len(q.segments) == 0 {
+		return false
+	}
+	return !q.segments[0].arrival.After(now)
+}
+
 // take moves the bytes that have already arrived from the queue to p, and returns their count.
 func (q *queue) take(p []byte) int {
 	now := time.Now()
 	total := 0
-	for len(q.segments) > 0 && len(p) > 0 && !q.link.cut && !q.segments[0].arrival.After(now) {
+	for len(p) > 0 && q.isReadable(now) {
 		want := p
 		if b := q.link.budget; b >= 0 && int64(len(want)) > b {
 			want = want[:b]
@@ -129,6 +141,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		var next time.Time
 		switch {
 		case q.link.cut:
+			// Nothing arrives, not even EOF, until the link is healed.
 		case len(q.segments) > 0:
 			next = q.segments[0].arrival
 		case q.finished && hasPassed(q.finishAt):
@@ -165,7 +178,8 @@ func (c *conn) Write(p []byte) (int, error) {
 			if q.link.rate > 0 || q.link.loss > 0 {
 				k = min(k, packetSize)
 			}
-			q.segments = append(q.segments, segment{arrival: q.scheduleArrival(k), data: append([]byte(nil), p[:k]...)})
+			arrival := q.scheduleArrival(k)
+			q.segments = append(q.segments, segment{arrival: arrival, data: slices.Clone(p[:k])})
 			q.size += k
 			p = p[k:]
 			total += k
@@ -194,7 +208,8 @@ func (c *conn) Close() error {
 func (c *conn) closeLocked() {
 	c.closed = true
 	delete(c.network.conns, c)
-	c.out.finished, c.out.finishAt = true, c.out.scheduleArrival(0)
+	c.out.finished = true
+	c.out.finishAt = c.out.scheduleArrival(0)
 	c.in.abandoned = true
 	c.in.ready.Broadcast()
 	c.out.ready.Broadcast()
@@ -202,7 +217,8 @@ func (c *conn) closeLocked() {
 
 // reset breaks both directions. The caller must hold Network.mu.
 func (c *conn) reset() {
-	c.in.broken, c.out.broken = true, true
+	c.in.broken = true
+	c.out.broken = true
 	c.in.ready.Broadcast()
 	c.out.ready.Broadcast()
 }

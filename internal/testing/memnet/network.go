@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // queueSize is the number of bytes that one direction of a connection buffers before writes block.
@@ -22,13 +24,16 @@ const backlog = 128
 type Network struct {
 	mu        sync.Mutex
 	changed   *sync.Cond // signaled when blocked dials must recheck their conditions
-	links     map[[2]string]*link
+	links     map[direction]*link
 	listeners map[string]*listener
 	hosts     map[string]string // maps each address to its host, even after the listener is closed
 	crashed   map[string]bool   // hosts that have crashed and are not listening again yet
 	conns     map[*conn]struct{}
 	nextPort  int
 }
+
+// direction identifies a link by the names of its hosts.
+type direction struct{ from, to string }
 
 // link carries the traffic from one host to another, in one direction. Its fields are protected by
 // Network.mu.
@@ -61,8 +66,11 @@ func (l *link) transmit(bytes int) time.Time {
 		at = at.Add(time.Duration(int64(bytes) * 8 * int64(time.Second) / l.rate))
 		l.idleAt = at
 	}
-	for timeout := minRetransmit + 2*l.delay; l.loss > 0 && l.rand.Float64() < l.loss; timeout *= 2 {
+	// Each loss costs one retransmission timeout, which then doubles.
+	timeout := minRetransmit + 2*l.delay
+	for l.loss > 0 && l.rand.Float64() < l.loss {
 		at = at.Add(timeout)
+		timeout *= 2
 	}
 	return at.Add(l.delay)
 }
@@ -70,7 +78,7 @@ func (l *link) transmit(bytes int) time.Time {
 // New returns an empty network that has no delays or faults.
 func New() *Network {
 	n := &Network{
-		links:     map[[2]string]*link{},
+		links:     map[direction]*link{},
 		listeners: map[string]*listener{},
 		hosts:     map[string]string{},
 		crashed:   map[string]bool{},
@@ -92,7 +100,10 @@ func (n *Network) Cut(from, to string) {
 
 // CutBoth cuts both directions between two hosts.
 func (n *Network) CutBoth(a, b string) {
-	n.change(func() { n.link(a, b).cut, n.link(b, a).cut = true, true })
+	n.change(func() {
+		n.link(a, b).cut = true
+		n.link(b, a).cut = true
+	})
 }
 
 // Heal undoes Cut and DropAfter in both directions between two hosts. Queued bytes are then
@@ -155,7 +166,9 @@ func (n *Network) DropAfter(from, to string, bytes int64) {
 func (n *Network) Reset(a, b string) {
 	n.change(func() {
 		for c := range n.conns {
-			if (c.local == a && c.remote == b) || (c.local == b && c.remote == a) {
+			endOnA := c.local == a && c.remote == b
+			endOnB := c.local == b && c.remote == a
+			if endOnA || endOnB {
 				c.reset()
 			}
 		}
@@ -202,13 +215,18 @@ func (n *Network) change(f func()) {
 
 // link returns the link from one host to another. The caller must hold mu.
 func (n *Network) link(from, to string) *link {
-	k := [2]string{from, to}
+	k := direction{from: from, to: to}
 	l := n.links[k]
 	if l == nil {
 		l = &link{budget: -1}
 		n.links[k] = l
 	}
 	return l
+}
+
+// isCut reports whether either direction between two hosts is cut. The caller must hold mu.
+func (n *Network) isCut(a, b string) bool {
+	return n.link(a, b).cut || n.link(b, a).cut
 }
 
 // Host is one host's view of a Network.
@@ -268,12 +286,13 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		switch {
 		case n.crashed[h.name]:
 			return fail(syscall.ENETDOWN)
-		case known && (n.link(h.name, host).cut || n.link(host, h.name).cut):
+		case known && n.isCut(h.name, host):
 			n.changed.Wait()
 		case l != nil && !traveled:
+			// The handshake takes one round trip, during which any of these conditions may change.
 			traveled = true
-			d := n.link(h.name, l.host).delay + n.link(l.host, h.name).delay
-			n.sleep(ctx, d)
+			roundTrip := n.link(h.name, l.host).delay + n.link(l.host, h.name).delay
+			n.sleep(ctx, roundTrip)
 		case l == nil:
 			return fail(syscall.ECONNREFUSED)
 		case len(l.waiting) >= backlog:
@@ -292,12 +311,7 @@ func (n *Network) sleep(ctx context.Context, d time.Duration) {
 	}
 	n.mu.Unlock()
 	defer n.mu.Lock()
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
+	_ = platform.Sleep(ctx, d) // the caller checks ctx
 }
 
 // connect creates both ends of a connection and adds the server's end to the listener's backlog.
@@ -307,12 +321,18 @@ func (n *Network) connect(from string, l *listener) *conn {
 	back := newQueue(n, n.link(l.host, from))
 	n.nextPort++
 	port := Addr(fmt.Sprintf("%s:%d", from, n.nextPort))
-	c := &conn{network: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward}
-	s := &conn{network: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: forward, out: back}
-	n.conns[c], n.conns[s] = struct{}{}, struct{}{}
-	l.waiting = append(l.waiting, s)
+	client := &conn{
+		network: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward,
+	}
+	server := &conn{
+		network: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: forward, out: back,
+	}
+
+	n.conns[client] = struct{}{}
+	n.conns[server] = struct{}{}
+	l.waiting = append(l.waiting, server)
 	l.ready.Signal()
-	return c
+	return client
 }
 
 func cutZeroPort(addr string) (string, bool) {

@@ -12,14 +12,14 @@ import (
 
 // filler assigns pseudorandom values to fields.
 type filler struct {
-	n uint64
+	random uint64 // state of a linear congruential generator
 	// If sparse is true, the filler leaves about one in three fields zero.
 	sparse bool
 }
 
 func (f *filler) next() uint64 {
-	f.n = f.n*6364136223846793005 + 1442695040888963407
-	x := f.n ^ f.n>>29
+	f.random = f.random*6364136223846793005 + 1442695040888963407
+	x := f.random ^ f.random>>29
 	return x>>uint(x%48) | 1 // vary the bit width, and never return 0
 }
 
@@ -35,11 +35,14 @@ func (f *filler) fill(v reflect.Value) {
 		x := int64(f.next()) >> (64 - v.Type().Bits())
 		v.SetInt(x | 1)
 	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
-		v.SetUint(f.next()<<(64-v.Type().Bits())>>(64-v.Type().Bits()) | 1)
+		unusedBits := 64 - v.Type().Bits()
+		x := f.next() << unusedBits >> unusedBits
+		v.SetUint(x | 1)
 	case reflect.String:
 		v.SetString(fmt.Sprintf("é%x", f.next()))
 	case reflect.Slice:
-		s := reflect.MakeSlice(v.Type(), int(1+f.next()%3), 3)
+		length := int(1 + f.next()%3)
+		s := reflect.MakeSlice(v.Type(), length, 3)
 		for i := range s.Len() {
 			f.fill(s.Index(i))
 		}
@@ -59,12 +62,19 @@ func (f *filler) fill(v reflect.Value) {
 		}
 		// If an optional value is unset, its content must be zero, because it is not
 		// encoded.
-		if set := v.FieldByName("Set"); v.NumField() == 2 && set.IsValid() && set.Kind() == reflect.Bool && !set.Bool() {
+		if isUnsetOptional(v) {
 			v.SetZero()
 		}
 	default:
 		panic(fmt.Sprintf("unsupported type %s", v.Type()))
 	}
+}
+
+// isUnsetOptional reports whether the struct v has the shape of a catalog.Opt and is not set.
+func isUnsetOptional(v reflect.Value) bool {
+	set := v.FieldByName("Set")
+	optional := v.NumField() == 2 && set.Kind() == reflect.Bool
+	return optional && !set.Bool()
 }
 
 // placement returns a placement with three buckets. The ISR of bucket 1 equals its replica list,
@@ -90,7 +100,8 @@ func New[T any](seed uint64, sparse bool) *T {
 
 // Fill is like New, but fills the zero value that ptr points to.
 func Fill(ptr any, seed uint64, sparse bool) {
-	(&filler{n: seed, sparse: sparse}).fill(reflect.ValueOf(ptr).Elem())
+	f := &filler{random: seed, sparse: sparse}
+	f.fill(reflect.ValueOf(ptr).Elem())
 }
 
 // Command is like New, but returns a command of the given kind. It panics if the kind is unknown.

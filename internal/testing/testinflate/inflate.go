@@ -39,14 +39,18 @@ var (
 //	max, min, large   a number or enum; large is 4,096
 //	true              a boolean
 //
-// The distinct method extends the series formed by the first two elements of the list in the base
+// The "distinct" method extends the series formed by the first two elements of the list in the base
 // message. A number keeps increasing by the same step, a string that differs gets a suffix, and
 // equal fields stay equal. If the list has fewer than two elements, all strings and numbers vary. A
 // path that passes through a list follows its first element.
 func Variants(base proto.Message, limit int) iter.Seq2[string, proto.Message] {
 	return func(yield func(string, proto.Message) bool) {
 		for name, build := range Builders(base) {
-			if m := build(limit); m != nil && !yield(name, m) {
+			m := build(limit)
+			if m == nil {
+				continue
+			}
+			if !yield(name, m) {
 				return
 			}
 		}
@@ -63,7 +67,8 @@ func Builders(base proto.Message) iter.Seq2[string, Builder] {
 	return func(yield func(string, Builder) bool) {
 		for _, p := range paths(base.ProtoReflect().Descriptor(), nil) {
 			for _, how := range methods(p[len(p)-1]) {
-				if !yield(p.String()+"/"+how.name, func(limit int) proto.Message { return build(base, p, how, limit) }) {
+				builder := func(limit int) proto.Message { return build(base, p, how, limit) }
+				if !yield(p.String()+"/"+how.name, builder) {
 					return
 				}
 			}
@@ -110,17 +115,21 @@ type method struct {
 func sized(
 	name string, sizes []int, grow func(m protoreflect.Message, f protoreflect.FieldDescriptor, size, room int) int,
 ) []method {
-	out := []method{{name, func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
+	fillRoom := func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
 		grow(m, f, math.MaxInt, room)
 		return true
-	}}}
-	for _, n := range sizes {
-		out = append(out, method{
-			fmt.Sprintf("%s=%d", name, n),
-			func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
-				return n <= room && grow(m, f, n, room) >= n
-			},
-		})
+	}
+	out := []method{{name: name, apply: fillRoom}}
+
+	for _, size := range sizes {
+		growToSize := func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
+			if size > room {
+				return false
+			}
+			reached := grow(m, f, size, room)
+			return reached >= size
+		}
+		out = append(out, method{name: fmt.Sprintf("%s=%d", name, size), apply: growToSize})
 	}
 	return out
 }
@@ -139,7 +148,7 @@ func methods(f protoreflect.FieldDescriptor) (out []method) {
 	}
 
 	set := func(name string, v protoreflect.Value) method {
-		return method{name, func(m protoreflect.Message, f protoreflect.FieldDescriptor, _ int) bool {
+		return method{name: name, apply: func(m protoreflect.Message, f protoreflect.FieldDescriptor, _ int) bool {
 			setFirst(m, f, v)
 			return true
 		}}
@@ -171,7 +180,10 @@ func build(base proto.Message, p path, how method, limit int) proto.Message {
 
 	const header = 16 // a tag and a length or number, for each level of the path
 	room := limit - proto.Size(out) - header*(len(p)+1)
-	if room < 0 || !how.apply(m, p[len(p)-1], room) {
+	if room < 0 {
+		return nil
+	}
+	if fits := how.apply(m, p[len(p)-1], room); !fits {
 		return nil
 	}
 	return out

@@ -17,7 +17,9 @@ func TestVariants_FillTheLimit(t *testing.T) {
 		seen[name] = true
 		_, how, _ := strings.Cut(name, "/")
 		fills := how == "empty" || how == "same" || how == "distinct" || how == "long" || how == "deep"
-		if n := proto.Size(m); n > limit || fills && n < limit/2 {
+		n := proto.Size(m)
+		tooSmall := fills && n < limit/2
+		if n > limit || tooSmall {
 			t.Errorf("variant %s has unexpected size %d for a limit of %d bytes", name, n, limit)
 		}
 	}

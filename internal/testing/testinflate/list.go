@@ -1,6 +1,7 @@
 package testinflate
 
 import (
+	"encoding/binary"
 	"strconv"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -47,7 +48,7 @@ func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, roo
 // elementSize returns the encoded size of a list element, or slightly more.
 func elementSize(f protoreflect.FieldDescriptor, v protoreflect.Value) int {
 	tag := protowire.SizeTag(f.Number())
-	n := 10
+	n := binary.MaxVarintLen64
 	switch f.Kind() {
 	case protoreflect.MessageKind:
 		n = protowire.SizeBytes(proto.Size(v.Message().Interface()))
@@ -110,8 +111,16 @@ func messageSeries(a protoreflect.Message, second protoreflect.Value) func(i int
 			b = second.Message().Get(f)
 		}
 
-		switch v := a.Get(f); {
-		case !a.Has(f) && (f.HasPresence() || f.IsList() || f.IsMap() || b.IsValid() && v.Equal(b)):
+		v := a.Get(f)
+		// A scalar without presence is unset when it is zero, but can still start a series.
+		plainScalar := !f.HasPresence() && !f.IsList() && !f.IsMap()
+		constant := b.IsValid() && v.Equal(b)
+		variesFromZero := plainScalar && !constant
+		if !a.Has(f) && !variesFromZero {
+			continue
+		}
+
+		switch {
 		case f.IsList():
 			setters = append(setters, func(m protoreflect.Message, _ int) { m.Set(f, v) })
 		case f.IsMap():

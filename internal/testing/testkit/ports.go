@@ -62,12 +62,7 @@ func (r *Reservation) Close() (err error) {
 
 // addBound reserves a port by binding a socket to it. The socket never listens.
 func (r *Reservation) addBound() error {
-	syscall.ForkLock.RLock()
-	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
-	if err == nil {
-		syscall.CloseOnExec(fd)
-	}
-	syscall.ForkLock.RUnlock()
+	fd, err := openSocket()
 	if err != nil {
 		return err
 	}
@@ -84,6 +79,19 @@ func (r *Reservation) addBound() error {
 
 	r.Addrs = append(r.Addrs, fmt.Sprintf("127.0.0.1:%d", bound.(*syscall.SockaddrInet4).Port))
 	return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
+}
+
+// openSocket creates a TCP socket that child processes do not inherit.
+func openSocket() (int, error) {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
+	if err != nil {
+		return 0, err
+	}
+	syscall.CloseOnExec(fd)
+	return fd, nil
 }
 
 // addConnected reserves a port by keeping an accepted connection open after its listener is closed.
@@ -109,6 +117,7 @@ func (r *Reservation) addConnected() (err error) {
 		return err
 	}
 
-	r.sockets, r.Addrs = append(r.sockets, accepted), append(r.Addrs, l.Addr().String())
+	r.sockets = append(r.sockets, accepted)
+	r.Addrs = append(r.Addrs, l.Addr().String())
 	return nil
 }

@@ -19,7 +19,11 @@ const (
 // is small or does not allow executables.
 func TempDirInMemory() {
 	flag.Parse()
-	if os.Getenv("TMPDIR") != "" || flag.Lookup("test.bench").Value.String() != "" || !usableAsTempDir(memoryDir) {
+	if os.Getenv("TMPDIR") != "" {
+		return
+	}
+	benchmarking := flag.Lookup("test.bench").Value.String() != ""
+	if benchmarking || !usableAsTempDir(memoryDir) {
 		return
 	}
 	if err := os.Setenv("TMPDIR", memoryDir); err != nil {

@@ -40,15 +40,18 @@ type Event struct {
 // Event returns the watch event in the frame. The boolean result is false if the frame is a
 // response.
 func (f Frame) Event() (e Event, ok bool) {
-	if f.Xid == xidEvent {
-		Decode(f.Body, &e.Type, new(int32), &e.Path)
+	if f.Xid != xidEvent {
+		return Event{}, false
 	}
-	return e, f.Xid == xidEvent
+	var state int32
+	Decode(f.Body, &e.Type, &state, &e.Path)
+	return e, true
 }
 
 const (
-	xidEvent, xidPing = -1, -2
-	opPing            = 11
+	xidEvent = -1
+	xidPing  = -2
+	opPing   = 11
 )
 
 // Conn is a client connection that is attached to a session. Like ZooKeeper's own clients, it sends
@@ -79,29 +82,13 @@ type Conn struct {
 // Connect opens or resumes a session on conn. If Connect fails, it closes conn.
 func Connect(conn net.Conn, s Session) (*Conn, error) {
 	c := &Conn{conn: conn, frames: make(chan Frame, 1024), lost: make(chan struct{}), closed: make(chan struct{})}
-	if s.Password == nil {
-		s.Password = make([]byte, 16)
-	}
-
 	in := bufio.NewReader(conn)
-	timeoutMs := int32(s.Timeout.Milliseconds())
-	_, err := conn.Write(Encode(Encode(int32(0), int64(0), timeoutMs, s.ID, s.Password, false)))
-	var response []byte
-	if err == nil {
-		response, err = c.readFrame(in, s.Timeout)
-	}
-	if err == nil {
-		Decode(response, new(int32), &timeoutMs, &s.ID, &s.Password)
-		if timeoutMs == 0 {
-			err = ErrExpired
-		}
-	}
+	negotiated, err := c.handshake(in, s)
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 
-	s.Timeout = time.Duration(timeoutMs) * time.Millisecond
-	c.Session = s
+	c.Session = negotiated
 	c.tasks.Go(func() {
 		c.err = c.readFrames(in)
 		close(c.lost)
@@ -111,6 +98,36 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 
 	c.tasks.Go(c.ping)
 	return c, nil
+}
+
+// handshake requests the session s, and returns the session that the server granted.
+func (c *Conn) handshake(in io.Reader, s Session) (Session, error) {
+	if s.Password == nil {
+		s.Password = make([]byte, 16)
+	}
+
+	const (
+		protocolVersion int32 = 0
+		lastZxid        int64 = 0
+		readOnly              = false
+	)
+	timeoutMs := int32(s.Timeout.Milliseconds())
+	request := Encode(protocolVersion, lastZxid, timeoutMs, s.ID, s.Password, readOnly)
+	if _, err := c.conn.Write(Encode(request)); err != nil {
+		return Session{}, err
+	}
+
+	response, err := c.readFrame(in, s.Timeout)
+	if err != nil {
+		return Session{}, err
+	}
+	Decode(response, new(int32), &timeoutMs, &s.ID, &s.Password)
+	if timeoutMs == 0 {
+		return Session{}, ErrExpired
+	}
+
+	s.Timeout = time.Duration(timeoutMs) * time.Millisecond
+	return s, nil
 }
 
 func (c *Conn) readFrame(in io.Reader, timeout time.Duration) ([]byte, error) {
@@ -172,7 +189,8 @@ func (c *Conn) Send(requests ...Request) error {
 	var out []byte
 	for _, r := range requests {
 		c.xid++
-		out = append(append(out, Encode(int32(8+len(r.Body)), c.xid, r.Op)...), r.Body...)
+		out = append(out, Encode(int32(8+len(r.Body)), c.xid, r.Op)...)
+		out = append(out, r.Body...)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -195,9 +213,12 @@ func (c *Conn) Next() (Frame, error) {
 func (c *Conn) Receive() (Frame, error) {
 	for {
 		f, err := c.Next()
-		e, ok := f.Event()
-		if err != nil || !ok {
+		if err != nil {
 			return f, err
+		}
+		e, ok := f.Event()
+		if !ok {
+			return f, nil
 		}
 		c.Events = append(c.Events, e)
 	}

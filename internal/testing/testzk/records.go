@@ -58,7 +58,7 @@ type ACL struct {
 }
 
 // Open is the ACL entry that grants all permissions to everyone.
-var Open = ACL{31, "world", "anyone"}
+var Open = ACL{Permissions: 31, Scheme: "world", ID: "anyone"}
 
 // Stat is the metadata of a znode, in wire order.
 type Stat struct {
@@ -75,12 +75,14 @@ func Encode(values ...any) (out []byte) {
 	for _, value := range values {
 		switch v := value.(type) {
 		case string:
-			out = append(append(out, Encode(int32(len(v)))...), v...)
+			out = append(out, Encode(int32(len(v)))...)
+			out = append(out, v...)
 		case []byte:
 			if v == nil {
 				out = append(out, Encode(int32(-1))...)
 			} else {
-				out = append(append(out, Encode(int32(len(v)))...), v...)
+				out = append(out, Encode(int32(len(v)))...)
+				out = append(out, v...)
 			}
 		case []string:
 			out = append(out, Encode(int32(len(v)))...)
@@ -117,7 +119,8 @@ func Decode(data []byte, pointers ...any) []byte {
 			data = Decode(data, &n)
 			*p = nil
 			if n >= 0 {
-				*p, data = data[:n:n], data[n:]
+				*p = data[:n:n]
+				data = data[n:]
 			}
 		case *[]string:
 			data = Decode(data, &n)
@@ -143,7 +146,7 @@ func Decode(data []byte, pointers ...any) []byte {
 }
 
 // Raw returns a request whose body consists of the given values.
-func Raw(op int32, values ...any) Request { return Request{op, Encode(values...)} }
+func Raw(op int32, values ...any) Request { return Request{Op: op, Body: Encode(values...)} }
 
 // Create returns a request that creates a znode. The ACL defaults to Open. The response contains
 // the path.
@@ -182,14 +185,15 @@ func Sync() Request { return Raw(9, "/") }
 func Check(path string, version int32) Request { return Raw(13, path, version) }
 
 // Multi returns a request that executes several writes atomically.
-func Multi(parts ...Request) Request { return Request{14, encodeParts(parts)} }
+func Multi(parts ...Request) Request { return Request{Op: 14, Body: encodeParts(parts)} }
 
 // MultiRead returns a request that executes several reads.
-func MultiRead(parts ...Request) Request { return Request{22, encodeParts(parts)} }
+func MultiRead(parts ...Request) Request { return Request{Op: 22, Body: encodeParts(parts)} }
 
 func encodeParts(parts []Request) (body []byte) {
 	for _, p := range parts {
-		body = append(append(body, Encode(p.Op, false, int32(-1))...), p.Body...)
+		body = append(body, Encode(p.Op, false, int32(-1))...)
+		body = append(body, p.Body...)
 	}
 	return append(body, Encode(int32(-1), true, int32(-1))...)
 }
