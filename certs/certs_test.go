@@ -123,11 +123,10 @@ func TestCredentials_Peers(t *testing.T) {
 		old := node(t, short, "n3")
 		time.Sleep(2 * time.Hour)
 		for _, tt := range []struct {
-			name string
-			peer *certs.Credentials
-			// The rejected field is the error expected on n1. The peerErr field is the error
-			// expected on n1's peer.
-			rejected, peerErr string
+			name     string
+			peer     *certs.Credentials
+			rejected string // the error expected on n1
+			peerErr  string // the error expected on n1's peer
 		}{
 			{"client", client(t, ours, "alice"), "not a node certificate", "rejected the certificate of \"alice\""},
 			{"other CA", node(t, theirs, "n1"), "rejected the certificate of \"n1\"", "is not signed by a CA in"},

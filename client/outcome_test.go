@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// The ended variable is a context that has already been canceled.
-var ended = func() context.Context {
+// canceledCtx is a context that has already been canceled.
+var canceledCtx = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
@@ -143,7 +143,7 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 					t.Fatalf("error = %v, want a CallError that lists addresses and wraps DeadlineExceeded", err)
 				}
 
-				if _, s := c.Outcome(ended, call.Client, call.Sequence); s != OutcomePending {
+				if _, s := c.Outcome(canceledCtx, call.Client, call.Sequence); s != OutcomePending {
 					t.Errorf("Outcome() = %s, want pending", s)
 				}
 				if s := c.State(); s.Open != 1 || s.Watermark != 0 || s.Pending != 1 {
@@ -157,7 +157,7 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 				if s := c.State(); s.Open != 0 || s.Watermark != 1 || f.counter("c") != 1 {
 					t.Errorf("unexpected counter value %d or client state %s", f.counter("c"), s)
 				}
-				if _, s := c.Outcome(ended, call.Client, 99); s != OutcomeNone {
+				if _, s := c.Outcome(canceledCtx, call.Client, 99); s != OutcomeNone {
 					t.Errorf("Outcome() of an unknown sequence number = %s, want none", s)
 				}
 			})

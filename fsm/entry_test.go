@@ -38,8 +38,8 @@ func mustEntry(t testing.TB, env state.Envelope, cmd catalog.Command) []byte {
 	return data
 }
 
-// The packed function returns one entry that contains several commands.
-func packed(t testing.TB, cmds ...catalog.Command) []byte {
+// packCommands returns one entry that contains several commands.
+func packCommands(t testing.TB, cmds ...catalog.Command) []byte {
 	t.Helper()
 	var e Entry
 	for _, c := range cmds {
@@ -287,7 +287,7 @@ func TestGolden_Entries(t *testing.T) {
 		}
 	}
 
-	together := packed(t, catalog.PutKV{Key: "a", Value: []byte{1}}, state.Checksum{}, catalog.DeleteKV{Key: "a"})
+	together := packCommands(t, catalog.PutKV{Key: "a", Value: []byte{1}}, state.Checksum{}, catalog.DeleteKV{Key: "a"})
 	fmt.Fprintf(&text, "PutKV+Checksum+DeleteKV %x\n", together)
 	dir := filepath.Join("..", "testdata", "golden")
 	file := filepath.Join(dir, "entries-v1.txt")
@@ -337,7 +337,7 @@ func FuzzDecode(f *testing.F) {
 	}
 
 	f.Add(mustEntry(f, state.Envelope{}, state.Checksum{}), false)
-	f.Add(packed(f, catalog.PutKV{Key: "a"}, state.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
+	f.Add(packCommands(f, catalog.PutKV{Key: "a"}, state.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
 	f.Fuzz(func(t *testing.T, data []byte, sealed bool) {
 		if sealed {
 			data = seal(data)

@@ -325,7 +325,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 	panics := catalog.AlterTable{Table: "broken.schema", AddColumns: []catalog.NewColumn{{Name: "a", Type: "INT"}}}
 	bad := &raft.Log{
 		Index: fd.index, Type: raft.LogCommand,
-		Data: packed(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"}),
+		Data: packCommands(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"}),
 	}
 
 	broken := state.NewLoader() // Loader.Built does not validate the state

@@ -233,19 +233,19 @@ func dropPartitions(s *state.State, t *catalog.Table, limit int) catalog.DropPar
 	return c
 }
 
-// The scaled function reports whether a variant can be scaled down, which is the case if it fills
+// isScalable reports whether a variant can be scaled down, which is the case if it fills
 // the message with list elements.
-func scaled(name string) bool {
+func isScalable(name string) bool {
 	_, how, _ := strings.Cut(name, "/")
 	return slices.Contains([]string{"empty", "same", "distinct", "deep"}, how)
 }
 
-// The inflated function calls f with the base command and with each of its variants that can enter
+// forEachVariant calls f with the base command and with each of its variants that can enter
 // the log. For variants that can be scaled down, the message size limit is divided by the given
 // factor.
-func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string, cmd catalog.Command)) {
+func forEachVariant(tb testing.TB, base catalog.Command, scale int, f func(name string, cmd catalog.Command)) {
 	tb.Helper()
-	// The try function builds a variant at the message size limit. If the log entry is too large,
+	// try builds a variant at the message size limit. If the log entry is too large,
 	// it retries with a smaller size.
 	try := func(name string, build func(limit int) (catalog.Command, error)) {
 		for limit := api.MaxCommandBytes; ; {
@@ -285,7 +285,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 		}
 
 		try(name, func(limit int) (catalog.Command, error) {
-			if scaled(name) {
+			if isScalable(name) {
 				limit /= scale
 			}
 			if base.Kind() == opcode.ImportBatch { // the sample has more than one row
@@ -338,13 +338,13 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 					mustApply(t, roomy, c.cmd)
 				}
 
-				inflated(t, c.cmd, scale, func(name string, cmd catalog.Command) {
+				forEachVariant(t, c.cmd, scale, func(name string, cmd catalog.Command) {
 					for _, before := range []*state.State{roomy, full} {
 						var after *state.State
 						var res catalog.Result
 						bytes := allocated(func() { after, res = apply(before, cmd) })
 						limit := int64(maxApplyBytes)
-						if scaled(name) && res.Rejection.Code != catalog.Done && res.Rejection.Code != catalog.ErrNoSpace {
+						if isScalable(name) && res.Rejection.Code != catalog.Done && res.Rejection.Code != catalog.ErrNoSpace {
 							limit /= scale
 						}
 

@@ -33,9 +33,9 @@ func restoreOf(st, now *state.State, inc catalog.Incarnation) []catalog.Command 
 	})
 }
 
-// The restoring function returns an FSM that has rows and a term. It also returns a state to
+// setUpRestore returns an FSM that has rows and a term. It also returns a state to
 // restore into the FSM. That state comes from another cluster and has a higher revision.
-func restoring(t *testing.T, cfg Config) (*feed, *state.State) {
+func setUpRestore(t *testing.T, cfg Config) (*feed, *state.State) {
 	t.Helper()
 	src := newShop(t, Config{}, 3)
 	for i := range 30 {
@@ -59,7 +59,7 @@ func restoring(t *testing.T, cfg Config) (*feed, *state.State) {
 // its leader, and no ID is reused.
 func TestRestoreCommands(t *testing.T) {
 	var rec recorder
-	fd, src := restoring(t, Config{Publisher: &rec})
+	fd, src := setUpRestore(t, Config{Publisher: &rec})
 	inc := catalog.Incarnation{Number: 100, Random: 1}
 	cmds := restoreOf(src, fd.f.State(), inc)
 	was := fd.f.State().Cluster()
@@ -203,7 +203,7 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 // A snapshot taken between any two entries of a restore contains the partial restore. An FSM that
 // starts from such a snapshot reaches the same final state.
 func TestRestoreCommands_Snapshot(t *testing.T) {
-	fd, src := restoring(t, Config{})
+	fd, src := setUpRestore(t, Config{})
 	cmds := restoreOf(src, fd.f.State(), catalog.Incarnation{Number: 100})
 	var files [][]byte
 	var logs []*raft.Log
@@ -266,7 +266,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 		}, catalog.ErrVersionConflict},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			fd, src := restoring(t, Config{})
+			fd, src := setUpRestore(t, Config{})
 			var last catalog.Result
 			for _, c := range tt.change(restoreOf(src, fd.f.State(), inc)) {
 				last = results(fd.f.Apply(fd.log(state.Envelope{}, c)))[0]

@@ -34,7 +34,7 @@ func TestOpen_AllOrders(t *testing.T) {
 		t.Run(strings.Join(order, ","), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := emptyCluster(t)
-				var opening []<-chan opened
+				var opening []<-chan openResult
 				for i, id := range order {
 					if i > 0 {
 						time.Sleep(10 * time.Second)
@@ -47,7 +47,7 @@ func TestOpen_AllOrders(t *testing.T) {
 							}
 						}
 					}
-					opening = append(opening, c.opening(id))
+					opening = append(opening, c.startOpen(id))
 				}
 
 				for _, ch := range opening {

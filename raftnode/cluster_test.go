@@ -37,9 +37,9 @@ func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 		c.peers[id] = id + ":7001"
 	}
 
-	var coming []<-chan opened
+	var coming []<-chan openResult
 	for id := range c.peers {
-		coming = append(coming, c.opening(id))
+		coming = append(coming, c.startOpen(id))
 	}
 	t.Cleanup(c.close)
 
@@ -214,7 +214,7 @@ func (c *cluster) until(what string, holds func() bool) {
 // join adds a node that is not in the initial cluster, and opens it.
 func (c *cluster) join(id string) *Node {
 	c.t.Helper()
-	ch := c.opening(id)
+	ch := c.startOpen(id)
 	time.Sleep(time.Second)
 	if err := c.leader().AddMember(c.timeout(30*time.Second), id, id+":7001"); err != nil {
 		c.t.Fatalf("add %s: %v", id, err)
@@ -222,29 +222,29 @@ func (c *cluster) join(id string) *Node {
 	return c.take(ch)
 }
 
-// The opened type is the result of opening a node in the background.
-type opened struct {
+// openResult is the result of opening a node in the background.
+type openResult struct {
 	id  string
 	n   *Node
 	err error
 }
 
-// The opening method opens a node in the background. The test must pass the returned channel to the
+// startOpen opens a node in the background. The test must pass the returned channel to the
 // take method.
-func (c *cluster) opening(id string) <-chan opened {
-	ch := make(chan opened, 1)
+func (c *cluster) startOpen(id string) <-chan openResult {
+	ch := make(chan openResult, 1)
 	cfg := c.config(id)
 	go func() {
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 		defer cancel()
 		n, err := Open(ctx, cfg)
-		ch <- opened{id, n, err}
+		ch <- openResult{id, n, err}
 	}()
 	return ch
 }
 
 // take waits for a node that is being opened and adds it to the cluster.
-func (c *cluster) take(ch <-chan opened) *Node {
+func (c *cluster) take(ch <-chan openResult) *Node {
 	c.t.Helper()
 	o := <-ch
 	if o.err != nil {

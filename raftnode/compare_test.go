@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// The diverging function returns an option that makes the specified node apply a different command
+// withDivergence returns an option that makes the specified node apply a different command
 // than the other nodes.
-func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
+func withDivergence(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 	own, err := fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "own", Value: []byte("x")})
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +45,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 		t.Run(map[bool]string{true: "leader", false: "follower"}[leads], func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var name atomic.Pointer[string]
-				c := newCluster(t, 3, diverging(t, &name))
+				c := newCluster(t, 3, withDivergence(t, &name))
 				bad := c.leader()
 				if !leads {
 					bad = c.followers()[0]

@@ -174,12 +174,12 @@ func (r *leaseRound) finish() {
 	if r.renewed.Load() < 3 {
 		r.t.Errorf("the live server renewed its lease only %d times", r.renewed.Load())
 	}
-	r.late()
+	r.returnLate()
 }
 
-// The late method simulates the silent server returning with its old lease. Every call must report
+// returnLate simulates the silent server returning with its old lease. Every call must report
 // that the lease has expired, and the server's record must not change.
-func (r *leaseRound) late() {
+func (r *leaseRound) returnLate() {
 	r.t.Helper()
 	old := r.lease(silentServer)
 	lost, err := r.followers()[0].KeepAlive(r.timeout(5*time.Second), []catalog.Lease{

@@ -19,8 +19,8 @@ func (c *cluster) crash(id string) {
 	c.stop(id)
 }
 
-// The narrow method sets the bandwidth and the RTT on all links of a node.
-func (c *cluster) narrow(id string, bitsPerSecond int64, rtt time.Duration) {
+// throttle sets the bandwidth and the RTT on all links of a node.
+func (c *cluster) throttle(id string, bitsPerSecond int64, rtt time.Duration) {
 	for other := range c.peers {
 		for _, link := range [][2]string{{id, other}, {other, id}} {
 			c.net.Throttle(link[0], link[1], bitsPerSecond)
@@ -137,7 +137,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 					time.Sleep(50 * time.Millisecond)
 				}
 
-				c.narrow(f[0].cfg.ID, tt.rate, tt.rtt)
+				c.throttle(f[0].cfg.ID, tt.rate, tt.rtt)
 				late := c.start(f[0].cfg.ID)
 				c.stop(f[1].cfg.ID)
 				transfer := time.Duration(int64(tt.values) * size * 8 * int64(time.Second) / tt.rate)
@@ -165,7 +165,7 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 		f := c.followers()
 		term := l.Status().Term
 		for id := range c.peers {
-			c.narrow(id, 1e6, 300*time.Millisecond)
+			c.throttle(id, 1e6, 300*time.Millisecond)
 		}
 
 		time.Sleep(3 * time.Second)
@@ -201,7 +201,7 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 		c.stop(id)
 		c.propose(l, catalog.PutKV{Key: "large", Value: make([]byte, 500_000)})
 		write(20)
-		c.narrow(id, 1e6, 300*time.Millisecond)
+		c.throttle(id, 1e6, 300*time.Millisecond)
 		late := c.start(id)
 		write(100)
 		if s := late.Status(); s.SnapshotsInstalled != 1 || s.LastIndex+10 < l.Status().LastIndex {
@@ -223,7 +223,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				c := newCluster(t, 3, nil)
 				l := c.leader()
 				followers := c.followers()
-				c.narrow(l.cfg.ID, 0, 2*time.Millisecond)
+				c.throttle(l.cfg.ID, 0, 2*time.Millisecond)
 				for _, f := range followers {
 					c.propose(f, catalog.PutKV{Key: "before"})
 				}
@@ -322,7 +322,7 @@ func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
 				id := c.followers()[0].cfg.ID
 				c.stop(id)
 				for id := range c.peers {
-					c.narrow(id, 0, rtt)
+					c.throttle(id, 0, rtt)
 				}
 				time.Sleep(5 * time.Second)
 				late := c.start(id)
@@ -340,7 +340,7 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		f := c.followers()[0]
-		c.narrow(f.cfg.ID, 0, 10*time.Millisecond)
+		c.throttle(f.cfg.ID, 0, 10*time.Millisecond)
 		time.Sleep(time.Second)
 		c.net.Crash(l.cfg.ID)
 		time.Sleep(time.Millisecond)

@@ -11,27 +11,29 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// The logged type records the nodes' log messages at level Info and above, formatted as "LEVEL
+// logRecorder records the nodes' log messages at level Info and above, formatted as "LEVEL
 // message".
-type logged struct {
+type logRecorder struct {
 	mu    *sync.Mutex
 	lines map[string][]string // by node
 	node  string
 }
 
-func (l *logged) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelInfo }
-func (l *logged) WithGroup(string) slog.Handler                    { return l }
+func (l *logRecorder) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelInfo
+}
+func (l *logRecorder) WithGroup(string) slog.Handler { return l }
 
-func (l *logged) WithAttrs(attrs []slog.Attr) slog.Handler {
+func (l *logRecorder) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
 		if a.Key == "node" {
-			return &logged{l.mu, l.lines, a.Value.String()}
+			return &logRecorder{l.mu, l.lines, a.Value.String()}
 		}
 	}
 	return l
 }
 
-func (l *logged) Handle(_ context.Context, r slog.Record) error {
+func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lines[l.node] = append(l.lines[l.node], r.Level.String()+" "+r.Message)
@@ -40,7 +42,7 @@ func (l *logged) Handle(_ context.Context, r slog.Record) error {
 
 // take returns the lines that a node has logged since the last call. It also discards the lines of
 // all other nodes.
-func (l *logged) take(node string) string {
+func (l *logRecorder) take(node string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer clear(l.lines)
@@ -52,7 +54,7 @@ func (l *logged) take(node string) string {
 func TestNode_Log(t *testing.T) {
 	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
-		log := &logged{mu: &sync.Mutex{}, lines: map[string][]string{}}
+		log := &logRecorder{mu: &sync.Mutex{}, lines: map[string][]string{}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Logger = slog.New(log) })
 		want := func(when, node, lines string) {
 			t.Helper()

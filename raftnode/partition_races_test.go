@@ -11,9 +11,9 @@ import (
 	"github.com/stavedb/stave/fsm/watch"
 )
 
-// The parents type is a checker that watches a node's events. It verifies that every partition is
+// parentChecker is a checker that watches a node's events. It verifies that every partition is
 // created in an existing table and inherits that table's bucket count and epoch.
-type parents struct {
+type parentChecker struct {
 	t      *testing.T
 	sub    *watch.Subscription
 	tables map[catalog.TableID]*catalog.Table
@@ -21,7 +21,7 @@ type parents struct {
 	of map[catalog.PartitionID]catalog.TableID
 }
 
-func follow(t *testing.T, n *Node) *parents {
+func follow(t *testing.T, n *Node) *parentChecker {
 	t.Helper()
 	st := n.fsm.State()
 	sub, err := n.Watch(watch.Options{From: st.Revision(), Before: true})
@@ -29,7 +29,7 @@ func follow(t *testing.T, n *Node) *parents {
 		t.Fatal(err)
 	}
 
-	p := &parents{
+	p := &parentChecker{
 		t: t, sub: sub, tables: map[catalog.TableID]*catalog.Table{}, of: map[catalog.PartitionID]catalog.TableID{},
 	}
 	for v := range st.TablesByID() {
@@ -39,7 +39,7 @@ func follow(t *testing.T, n *Node) *parents {
 }
 
 // catchUp proposes a command and reads all events up to that command's event.
-func (p *parents) catchUp(c *cluster) {
+func (p *parentChecker) catchUp(c *cluster) {
 	p.t.Helper()
 	mark := c.propose(c.leader(), catalog.PutKV{Key: "mark"}).Revision
 	for {
@@ -54,7 +54,7 @@ func (p *parents) catchUp(c *cluster) {
 	}
 }
 
-func (p *parents) take(e *catalog.Event) {
+func (p *parentChecker) take(e *catalog.Event) {
 	for _, c := range e.Changes {
 		if v, ok := c.After.(*catalog.Table); ok {
 			p.tables[v.ID] = v

@@ -194,26 +194,26 @@ func TestNode_UnknownKindStops(t *testing.T) {
 			mustDo(t, err)
 		}
 
-		c.stopped(index)
+		c.awaitMajorityStop(index)
 		for id := range c.peers {
 			c.stop(id)
 		}
 
-		var coming []<-chan opened
+		var coming []<-chan openResult
 		for id := range c.peers {
-			coming = append(coming, c.opening(id))
+			coming = append(coming, c.startOpen(id))
 		}
 
 		for _, ch := range coming {
 			c.take(ch)
 		}
-		c.stopped(index)
+		c.awaitMajorityStop(index)
 	})
 }
 
-// The stopped method waits until a majority of the nodes have stopped, and checks that no node has
+// awaitMajorityStop waits until a majority of the nodes have stopped, and checks that no node has
 // applied entries beyond the given index.
-func (c *cluster) stopped(index uint64) {
+func (c *cluster) awaitMajorityStop(index uint64) {
 	c.t.Helper()
 	ended := 0
 	for id, n := range c.nodes {

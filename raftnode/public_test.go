@@ -9,10 +9,10 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 )
 
-// The disguised type is an internal command whose Kind method returns the kind of a public command.
-type disguised struct{ state.NewTerm }
+// disguisedCommand is an internal command whose Kind method returns the kind of a public command.
+type disguisedCommand struct{ state.NewTerm }
 
-func (disguised) Kind() catalog.Kind { return opcode.PutKV }
+func (disguisedCommand) Kind() catalog.Kind { return opcode.PutKV }
 
 func TestNode_RejectsInternalCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -23,7 +23,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				term, &term,
 				struct{ state.NewTerm }{term},
 				struct{ catalog.Command }{term},
-				disguised{term},
+				disguisedCommand{term},
 				nil, (*state.NewTerm)(nil),
 				state.ActivateIncarnation{},
 				state.SetFeatureLevel{},

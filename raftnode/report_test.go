@@ -83,7 +83,7 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.writeKeys(l, "before", 5)
-		coming := c.opening("n4")
+		coming := c.startOpen("n4")
 		time.Sleep(time.Second)
 		if err := l.AddMember(c.timeout(10*time.Second), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)

@@ -201,8 +201,8 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 	})
 }
 
-// The large method writes enough data that restoring the snapshot takes several parts.
-func (c *cluster) large(l *Node, count int) {
+// writeLargeState writes enough data that restoring the snapshot takes several parts.
+func (c *cluster) writeLargeState(l *Node, count int) {
 	c.t.Helper()
 	for i := range count {
 		c.propose(l, catalog.PutKV{Key: fmt.Sprint("large", i), Value: bytes.Repeat([]byte{byte(i)}, partBytes/2+1)})
@@ -230,7 +230,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				})
 
 				l := c.leader()
-				c.large(l, parts)
+				c.writeLargeState(l, parts)
 				file := c.snapshotOf(l)
 				c.propose(l, catalog.PutKV{Key: "kept"})
 				c.converge()
@@ -281,7 +281,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		l := c.leader()
-		c.large(l, 12)
+		c.writeLargeState(l, 12)
 		file := c.snapshotOf(l)
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)

@@ -47,9 +47,9 @@ func using(t *testing.T, i certs.Issue) func(*Config) {
 	}
 }
 
-// The certified function issues a certificate for each node and returns an option that configures
+// withCertificates issues a certificate for each node and returns an option that configures
 // the nodes to use them.
-func certified(t *testing.T, size int, valid time.Duration) func(*Config) {
+func withCertificates(t *testing.T, size int, valid time.Duration) func(*Config) {
 	t.Helper()
 	return using(t, issuer(t, size, valid))
 }

@@ -19,7 +19,7 @@ func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newCluster(t, size, certified(t, size, 100*time.Hour))
+				c := newCluster(t, size, withCertificates(t, size, 100*time.Hour))
 				for round := range 12 {
 					l := c.leader()
 					if round%3 != 0 { // in every third round, the previously killed node has only just restarted
@@ -72,14 +72,14 @@ func TestNode_LostConnectionsCauseNoElection(t *testing.T) {
 	})
 }
 
-// The closable type is a network whose listeners can refuse new connections while existing
+// firewalledNetwork is a network whose listeners can refuse new connections while existing
 // connections stay open, as if a firewall had been enabled.
-type closable struct {
+type firewalledNetwork struct {
 	Network
 	listeners []net.Listener
 }
 
-func (n *closable) Listen(addr string) (net.Listener, error) {
+func (n *firewalledNetwork) Listen(addr string) (net.Listener, error) {
 	l, err := n.Network.Listen(addr)
 	n.listeners = append(n.listeners, l)
 	return l, err
@@ -89,12 +89,12 @@ func (n *closable) Listen(addr string) (net.Listener, error) {
 // connections and one follower has lost its connection.
 func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		ports := map[string]*closable{}
+		ports := map[string]*firewalledNetwork{}
 		var mu sync.Mutex
 		c := newCluster(t, 3, func(cfg *Config) {
 			mu.Lock()
 			defer mu.Unlock()
-			n := &closable{Network: cfg.Network}
+			n := &firewalledNetwork{Network: cfg.Network}
 			ports[cfg.ID] = n
 			cfg.Network = n
 		})

@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/catalog/datatype"
 )
 
-// The encoded type is the expected result for one format in a row of key_encoders.json.
-type encoded struct {
+// expectedEncoding is the expected result for one format in a row of key_encoders.json.
+type expectedEncoding struct {
 	Key *string         `json:"key"`
 	B   json.RawMessage `json:"b"`
 	Err string          `json:"err"`
@@ -25,10 +25,10 @@ type encoderRow struct {
 	Group   string            `json:"g"`
 	Types   []string          `json:"types"`
 	Values  []json.RawMessage `json:"values"`
-	Fluss   *encoded          `json:"fluss"`
-	Paimon  *encoded          `json:"paimon"`
-	Iceberg *encoded          `json:"iceberg"`
-	Hudi    *encoded          `json:"hudi"`
+	Fluss   *expectedEncoding `json:"fluss"`
+	Paimon  *expectedEncoding `json:"paimon"`
+	Iceberg *expectedEncoding `json:"iceberg"`
+	Hudi    *expectedEncoding `json:"hudi"`
 }
 
 // columns returns the key columns, named a, b, c and so on as in the Fluss run that generated the
@@ -96,7 +96,7 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 			t.Fatalf("row %d has types %v, want %s", n, r.Types, floats)
 		}
 
-		for f, want := range map[Format]*encoded{
+		for f, want := range map[Format]*expectedEncoding{
 			FormatFluss: r.Fluss, FormatLance: r.Fluss, FormatPaimon: r.Paimon, FormatIceberg: r.Iceberg, FormatHudi: r.Hudi,
 		} {
 			switch {
@@ -122,7 +122,7 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 	}
 }
 
-func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column, row []Value, want *encoded) {
+func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column, row []Value, want *expectedEncoding) {
 	t.Helper()
 	var key []byte
 	e, err := NewKeyEncoder(f, cols)

@@ -98,7 +98,7 @@ func TestPaced_IntendedStart(t *testing.T) {
 	})
 }
 
-// The Each function stops at the first error and returns it.
+// Each stops at the first error and returns it.
 func TestEach_Error(t *testing.T) {
 	var calls atomic.Int64
 	stop := errors.New("stop")

@@ -29,7 +29,7 @@ func (h *history) problem(i int) string {
 // If a bucket in a rebalance plan has no surviving copy, the plan fails and reports the reason. The
 // plan's other moves still complete, and later plans are not affected.
 func TestRebalance_NoCopyLeft(t *testing.T) {
-	h := placed(t, 4, "1", 2)
+	h := newPlacedHistory(t, 4, "1", 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}}})
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]catalog.ServerID{{1}, {1}}})
 	h.lose(0)
@@ -168,7 +168,7 @@ func TestReassign_NoCopyLeft(t *testing.T) {
 // Unregistering an offline server that still has replicas requires Abandon. Buckets whose only copy
 // was on that server restart with higher epochs, and a rebalance plan assigns them new replicas.
 func TestUnregisterServer_Abandon(t *testing.T) {
-	h := placed(t, 3, "1", 1)
+	h := newPlacedHistory(t, 3, "1", 1)
 	h.must(catalog.DropTable{Table: "d.t"})
 	c := ordersTable("d.t", 1)
 	c.Properties = []catalog.Property{{Key: catalog.PropMinISR, Value: "1"}}

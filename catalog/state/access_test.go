@@ -32,7 +32,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 		t.Fatal("authorization is disabled after the first grant, want it enabled")
 	}
 
-	h.unchanged(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	h.mustNotChange(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Reader, "shop")})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "ann"}, "last operator")
 	h.mustReject(catalog.ErrInvalidArgument,
@@ -46,7 +46,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 		t.Error("principal ann exists after losing all permissions, want it removed")
 	}
 
-	h.unchanged(catalog.Revoke{Principal: "ann"})
+	h.mustNotChange(catalog.Revoke{Principal: "ann"})
 	reload(t, h.last)
 }
 
@@ -98,7 +98,7 @@ func TestAccess_Tokens(t *testing.T) {
 
 	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(2), TTL: 1000})
 	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
-	h.unchanged(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
+	h.mustNotChange(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
 	h.env.Wall += 1000
 	if got := ids(); !slices.Equal(got, []string{"01", "02"}) {
 		t.Errorf("token IDs = %v, want [01 02]", got)

@@ -119,7 +119,7 @@ func replayLog() []catalog.Command {
 		catalog.ImportBatch{
 			Import:    importID,
 			Databases: []catalog.Database{{Name: "imp"}},
-			Tables:    []catalog.ImportTable{exported(50, "imp.t", 4)},
+			Tables:    []catalog.ImportTable{exportedTable(50, "imp.t", 4)},
 		},
 		catalog.ImportBatch{
 			Import:     importID,

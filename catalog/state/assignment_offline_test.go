@@ -53,7 +53,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			c.Properties = append(c.Properties, replication(3))
 			h.must(c)
 			h.create("d.t", "pending")
-			imported := exported(7, "d.imported", 4)
+			imported := exportedTable(7, "d.imported", 4)
 			imported.Table.Properties = []catalog.Property{replication(3)}
 			imported.Table.Replication = 3
 			h.must(
@@ -96,30 +96,30 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 
 func TestOfflineReplicas_Rejected(t *testing.T) {
 	create := catalog.CreatePartitions{Table: "d.t", Specs: dt("a")}
-	h := placed(t, 3, "3", 2)
+	h := newPlacedHistory(t, 3, "3", 2)
 	h.expire(1, 2)
 	h.mustReject(catalog.ErrInvalidReplicationFactor, create, "replication factor 3", "minimum ISR of 2",
 		"1 live of 3 registered", "start 1 more", "[1 2]")
 
-	h = placed(t, 3, "3", 2)
+	h = newPlacedHistory(t, 3, "3", 2)
 	h.must(catalog.TagServer{IDs: ids(1), Tag: catalog.PermanentOffline})
 	h.mustReject(catalog.ErrInvalidReplicationFactor, create,
 		"3 exceeds the 2 available tablet servers", "1 tagged permanent-offline", "register 1 more")
 
-	h = placed(t, 2, "2", 2)
+	h = newPlacedHistory(t, 2, "2", 2)
 	h.expire(1)
 	h.mustReject(catalog.ErrInvalidReplicationFactor, create, "minimum ISR of 2", "1 live of 2 registered")
 }
 
 func TestOfflineReplicas_PendingWaitsForMinISR(t *testing.T) {
-	h := placed(t, 0, "3", 2)
+	h := newPlacedHistory(t, 0, "3", 2)
 	h.create("d.t", "a")
 	h.servers(0, 1, 2)
 	h.expire(1, 2)
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true with one live server, want false")
 	}
-	h.unchanged(catalog.AssignPending{})
+	h.mustNotChange(catalog.AssignPending{})
 	h.servers(2)
 	h.must(catalog.AssignPending{})
 	h.wantOffline(h.partition("d.t", "a").Placement, ids(0, 2), 1)
@@ -144,7 +144,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 		}, ids(3, 3, 3, 3)},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			h := placed(t, 0, "3", 4)
+			h := newPlacedHistory(t, 0, "3", 4)
 			for i, rack := range tt.racks {
 				h.must(
 					catalog.RegisterServer{
@@ -173,7 +173,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 }
 
 func TestOfflineReplicas_TwoOfFive(t *testing.T) {
-	h := placed(t, 6, "5", 6)
+	h := newPlacedHistory(t, 6, "5", 6)
 	h.expire(3, 4, 5)
 	h.create("d.t", "a")
 	for id, want := range []int{6, 6, 6, 4, 4, 4} {
@@ -184,7 +184,7 @@ func TestOfflineReplicas_TwoOfFive(t *testing.T) {
 }
 
 func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
-	h := placed(t, 3, "3", 1)
+	h := newPlacedHistory(t, 3, "3", 1)
 	h.expire(2)
 	h.create("d.t", "a")
 	ref := partitionRef(h, "a", 0)
@@ -203,7 +203,7 @@ func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
 }
 
 func TestOfflineReplicas_Supplied(t *testing.T) {
-	h := placed(t, 5, "3", 1)
+	h := newPlacedHistory(t, 5, "3", 1)
 	h.expire(0)
 	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)})
 	give := func(replicas ...catalog.ServerID) catalog.CreatePartitions {

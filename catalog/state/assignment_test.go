@@ -123,11 +123,11 @@ func TestAssignPending(t *testing.T) {
 	h.must(plainTable("shop.plain", 3))
 	h.must(plainTable("shop.five", 3, replication(5)))
 	h.create("shop.orders", "a", "b", "c")
-	h.unchanged(catalog.AssignPending{})
+	h.mustNotChange(catalog.AssignPending{})
 	h.must(
 		catalog.ImportBatch{
 			Import: importID,
-			Tables: []catalog.ImportTable{exported(50, "shop.imp", 4)},
+			Tables: []catalog.ImportTable{exportedTable(50, "shop.imp", 4)},
 			Partitions: []catalog.ImportPartition{
 				legacyRow(50, 500, "l"),
 			},
@@ -138,24 +138,24 @@ func TestAssignPending(t *testing.T) {
 	fill(h, "shop.big", 20_000)
 	h.must(catalog.DropTable{Table: "shop.big"})
 	h.servers(7)
-	placed := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
+	isPlaced := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
 	h.must(catalog.AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
-	if h.table("shop.plain").Placement == nil || placed("a") {
+	if h.table("shop.plain").Placement == nil || isPlaced("a") {
 		t.Error("with MaxReplicas = 4, want the table to be placed and partition \"a\" to stay unplaced")
 	}
 
 	h.must(catalog.AssignPending{MaxReplicas: 4})
-	if !placed("a") || !placed("b") || placed("c") {
+	if !isPlaced("a") || !isPlaced("b") || isPlaced("c") {
 		t.Error("the second command did not place both partitions \"a\" and \"b\"")
 	}
 
 	// An object that exceeds the limit is assigned by a separate command.
 	h.must(catalog.AssignPending{MaxReplicas: 1})
-	if !placed("c") {
+	if !isPlaced("c") {
 		t.Error("partition c has no placement, want it to be placed")
 	}
 
-	h.unchanged(catalog.AssignPending{})
+	h.mustNotChange(catalog.AssignPending{})
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true although nothing can be placed, so the leader would propose AssignPending forever")
 	}

@@ -29,11 +29,11 @@ func checkStep(before, after *State) error {
 		return true
 	})
 
-	c.reused()
+	c.checkIDReuse()
 	c.newBuckets()
 	tree.Scan(&before.remoteStorage, func(k string, r *catalog.RemoteStorage) bool {
 		if n, ok := tree.Get(&after.remoteStorage, k); ok && n != r {
-			c.stored(r, n)
+			c.checkRemoteStorage(r, n)
 		}
 		return true
 	})
@@ -146,8 +146,8 @@ func (c *stepChecker) newBuckets() {
 	})
 }
 
-// The stored method checks that snapshot IDs never decrease.
-func (c *stepChecker) stored(r, n *catalog.RemoteStorage) {
+// checkRemoteStorage checks that snapshot IDs never decrease.
+func (c *stepChecker) checkRemoteStorage(r, n *catalog.RemoteStorage) {
 	if n.Lake.ID < r.Lake.ID {
 		c.failf("I14: the lake snapshot of table %d decreased from %d to %d", r.Table, r.Lake.ID, n.Lake.ID)
 	}
@@ -159,9 +159,9 @@ func (c *stepChecker) stored(r, n *catalog.RemoteStorage) {
 	}
 }
 
-// The reused method reports new rows whose IDs had already been allocated. An import is allowed to
+// checkIDReuse reports new rows whose IDs had already been allocated. An import is allowed to
 // use any ID that was unallocated when the import started.
-func (c *stepChecker) reused() {
+func (c *stepChecker) checkIDReuse() {
 	table := c.before.cluster.NextTable
 	part := c.before.cluster.NextPartition
 	tree.Scan(&c.before.imports, func(_ string, i *catalog.Import) bool {

@@ -30,7 +30,7 @@ func corruptibleState(t *testing.T) (*State, *Txn) {
 	h.must(catalog.ImportBatch{
 		Import: importID,
 		Last:   true,
-		Tables: []catalog.ImportTable{exported(5, "shop.legacy", 3)},
+		Tables: []catalog.ImportTable{exportedTable(5, "shop.legacy", 3)},
 		Partitions: []catalog.ImportPartition{
 			legacyRow(5, 20, "l"),
 		},

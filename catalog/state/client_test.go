@@ -157,11 +157,11 @@ func TestClient_TTL(t *testing.T) {
 	}
 
 	h.env.Lease += catalog.MinClientTTL - 1
-	h.unchanged(expire())
+	h.mustNotChange(expire())
 	h.as(short, 1, 0).must(catalog.PutKV{Key: "k"}) // a command resets the TTL
 	h.as(0, 0, 0)
 	h.env.Lease += catalog.MinClientTTL - 1
-	h.unchanged(expire())
+	h.mustNotChange(expire())
 	h.env.Lease++
 	h.must(expire())
 	if _, ok := h.last.Client(short); ok {
@@ -184,11 +184,11 @@ func TestClient_Expired(t *testing.T) {
 	seen := ClientActivity{id, c.ActiveRevision}
 	h.as(0, 0, 0)
 	h.env.Lease += catalog.ClientTTL - 1
-	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has not been idle long enough
+	h.mustNotChange(ExpireClients{Clients: []ClientActivity{seen}}) // the client has not been idle long enough
 	h.as(id, 2, 0).must(put)
 	h.as(0, 0, 0)
 	h.env.Lease += catalog.ClientTTL
-	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since that revision
+	h.mustNotChange(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since that revision
 	c, _ = h.last.Client(id)
 	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveRevision}, {id, c.ActiveRevision}, {77, 1}}})
 	if !res.Changed {
@@ -311,7 +311,7 @@ func TestUnregisterClient(t *testing.T) {
 	id := h.client()
 	h.as(id, 1, 0).must(catalog.PutKV{Key: "k"})
 	h.as(0, 0, 0).must(catalog.UnregisterClient{ID: id})
-	h.unchanged(catalog.UnregisterClient{ID: id})
+	h.mustNotChange(catalog.UnregisterClient{ID: id})
 	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, catalog.PutKV{Key: "k"})
 	own := h.client()
 	h.as(own, 1, 0).must(catalog.UnregisterClient{ID: own})
@@ -382,7 +382,7 @@ func TestNewTerm_Idempotent(t *testing.T) {
 			t.Errorf("NewTerm(%d) = %+v, want epoch %d", term, res, i)
 		}
 		for _, again := range []uint64{term, term - 1, 0} {
-			if res := h.unchanged(NewTerm{Term: again, Leader: "x"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
+			if res := h.mustNotChange(NewTerm{Term: again, Leader: "x"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
 				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Coordinator, i)
 			}
 		}
@@ -395,7 +395,7 @@ func TestNewTerm_Idempotent(t *testing.T) {
 
 // An expired client record and an expired tablet server lease produce different errors.
 func TestClientExpired(t *testing.T) {
-	h := placed(t, 1, "1", 1)
+	h := newPlacedHistory(t, 1, "1", 1)
 	h.env.Lease = 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0)}})
 	ack := func(id catalog.ServerID, i catalog.ServerIncarnation) catalog.AckDeletion {

@@ -51,7 +51,7 @@ func TestPurgeDropped_FromWrongTime(t *testing.T) {
 	right := h.env.Wall
 	h.env.Wall += 400 * 86_400_000
 	h.must(catalog.DropTable{Table: "shop.t"})
-	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall = right
 	h.must(PurgeDropped{Max: 10, Before: 1})
 	for d := range h.last.DroppedTables() {

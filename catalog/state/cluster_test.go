@@ -12,7 +12,7 @@ func TestActivateIncarnation(t *testing.T) {
 	h.mustReject(catalog.ErrVersionConflict, ActivateIncarnation{ClusterID: "c"}, "incarnation number 0")
 	first := ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 10, Random: 1}, Level: 1}
 	h.must(first)
-	h.unchanged(first)
+	h.mustNotChange(first)
 	h.mustReject(catalog.ErrVersionConflict,
 		ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 10, Random: 2}})
 	h.mustReject(catalog.ErrInvalidArgument,
@@ -30,18 +30,18 @@ func TestMembersAndLevel(t *testing.T) {
 	n2 := AnnounceMember{NodeID: "n2", Level: 1}
 	h.must(n1)
 	h.must(n2)
-	h.unchanged(n1)
+	h.mustNotChange(n1)
 	h.must(SetFeatureLevel{Level: 1})
 	h.mustReject(catalog.ErrUnsupportedCommandVersion, SetFeatureLevel{Level: 2}, "member n2", "level 1")
 	n2.Level = 2
 	h.must(n2)
 	h.must(SetFeatureLevel{Level: 2})
-	h.unchanged(SetFeatureLevel{Level: 1})
+	h.mustNotChange(SetFeatureLevel{Level: 1})
 	h.mustReject(catalog.ErrUnsupportedCommandVersion, AnnounceMember{NodeID: "n3", Level: 1}, "n3")
 	h.mustReject(catalog.ErrInvalidArgument, AnnounceMember{Level: 2}, "node ID")
 	h.must(ForgetMember{NodeID: "n2"})
-	h.unchanged(ForgetMember{NodeID: "n2"})
-	h.unchanged(Checksum{})
+	h.mustNotChange(ForgetMember{NodeID: "n2"})
+	h.mustNotChange(Checksum{})
 	h.mustReject(catalog.ErrUnknownCommand, unknownCommand{}, "state.unknownCommand")
 }
 
@@ -59,8 +59,8 @@ func TestMemberSettings(t *testing.T) {
 		t.Errorf("settings = %v, want %v", got, want)
 	}
 
-	h.unchanged(catalog.SetMemberSettings{})
-	h.unchanged(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
+	h.mustNotChange(catalog.SetMemberSettings{})
+	h.mustNotChange(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
 	h.mustReject(catalog.ErrTooLarge, catalog.SetMemberSettings{Voters: catalog.Some[uint32](16)}, "voters", "16", "15")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](9_999)},
 		"9.999s", "10s")

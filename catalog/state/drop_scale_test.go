@@ -148,7 +148,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 // If a bucket leader is down when its partition is dropped, the server's deletion stays pending. It
 // is cleared once the server returns and either deletes its replicas or fails five times.
 func TestDrop_DuringOutage(t *testing.T) {
-	h := placed(t, 3, "3", 2)
+	h := newPlacedHistory(t, 3, "3", 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p")})
 	s, _ := h.bucket(partitionRef(h, "p", 0))
 	table := h.table("d.t").ID
@@ -166,7 +166,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 	}}
 	h.mustReject(catalog.ErrSessionExpired, ack)
 	h.env.Wall += catalog.Millis(30 * 24 * time.Hour / time.Millisecond)
-	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
+	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
 	h.must(
 		catalog.RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000},
 	)
@@ -192,7 +192,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 // A drop record whose deletion is never acknowledged does not block the purge of newer records, and
 // Forgettable ignores it. The record can be purged once its server is unregistered.
 func TestDrop_StuckRecord(t *testing.T) {
-	h := placed(t, 3, "1", 1)
+	h := newPlacedHistory(t, 3, "1", 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("old", "young")})
 	parts := []catalog.PartitionID{h.partition("d.t", "old").ID, h.partition("d.t", "young").ID}
 	table := h.table("d.t").ID

@@ -50,7 +50,7 @@ func TestDrop_LargeTable(t *testing.T) {
 
 	now := h.orders(3)
 	h.create("shop.orders", "1000000")
-	h.unchanged(PurgeDropped{})
+	h.mustNotChange(PurgeDropped{})
 	left := h.last.PartitionCount(was.ID)
 	for left > 0 {
 		h.must(PurgeDropped{Max: 1_500})
@@ -71,7 +71,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	// The drop record is kept until its servers acknowledge the deletion and the record is old
 	// enough.
 	h.env.Wall += 500
-	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if h.last.Counts().Tables != 1 {
 		t.Errorf("unexpected row counts: %+v", h.last.Counts())
 	}
@@ -88,7 +88,7 @@ func TestDrop_SmallTable(t *testing.T) {
 		t.Errorf("rows remain that should have been removed: %+v", c)
 	}
 
-	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall++
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {

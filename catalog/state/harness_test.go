@@ -93,8 +93,8 @@ func (h *history) mustReject(code catalog.Code, cmd catalog.Command, texts ...st
 	return res
 }
 
-// The unchanged method applies a command and checks that the command succeeds but changes nothing.
-func (h *history) unchanged(cmd catalog.Command) catalog.Result {
+// mustNotChange applies a command and checks that the command succeeds but changes nothing.
+func (h *history) mustNotChange(cmd catalog.Command) catalog.Result {
 	h.t.Helper()
 	hash := h.last.hash
 	res, ev := h.try(cmd)

@@ -96,7 +96,7 @@ func TestHistorical_Import(t *testing.T) {
 
 	h.must(
 		catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []catalog.ImportTable{
-			exported(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4))),
+			exportedTable(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4))),
 		}},
 	)
 	h.mustReject(catalog.ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")

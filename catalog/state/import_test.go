@@ -11,8 +11,8 @@ import (
 
 var importID = catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}
 
-// The exported function returns a table row as it appears in an export.
-func exported(id catalog.TableID, path string, buckets int32, edit ...func(*catalog.Table)) catalog.ImportTable {
+// exportedTable returns a table row as it appears in an export.
+func exportedTable(id catalog.TableID, path string, buckets int32, edit ...func(*catalog.Table)) catalog.ImportTable {
 	t := catalog.Table{
 		ID: id, Path: path, NextColumn: 2, Buckets: buckets, CreateTime: 5, UpdateTime: 6,
 		Schemas: []catalog.Schema{
@@ -54,7 +54,7 @@ func importLegacy(h *history, buckets int32, partitions ...string) {
 		Last:      true,
 		Databases: []catalog.Database{{Name: "shop"}},
 		Tables: []catalog.ImportTable{
-			exported(5, "shop.orders", buckets),
+			exportedTable(5, "shop.orders", buckets),
 		},
 	}
 
@@ -71,7 +71,7 @@ func TestImport_Batches(t *testing.T) {
 	first := catalog.ImportBatch{
 		Import: importID, Counters: catalog.Some(catalog.ImportCounters{NextTable: 10, NextPartition: 100}),
 		Databases: []catalog.Database{{Name: "shop", Comment: "c", Limits: catalog.Limits{Buckets: 64}, CreateTime: 4}},
-		Tables:    []catalog.ImportTable{exported(5, "shop.orders", 4), exported(6, "shop.clicks", 2)},
+		Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4), exportedTable(6, "shop.clicks", 2)},
 	}
 
 	second := catalog.ImportBatch{Import: importID, Skip: 3, Partitions: []catalog.ImportPartition{
@@ -151,7 +151,7 @@ func TestImport_Idempotent(t *testing.T) {
 			Import:    importID,
 			Counters:  catalog.Some(catalog.ImportCounters{NextTable: 10}),
 			Databases: []catalog.Database{{Name: "shop"}},
-			Tables:    []catalog.ImportTable{exported(5, "shop.orders", 4)},
+			Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
 		},
 		{Import: importID, Skip: 2, Partitions: []catalog.ImportPartition{legacyRow(5, 21, "l1")}},
 		{
@@ -167,7 +167,7 @@ func TestImport_Idempotent(t *testing.T) {
 	}
 
 	for _, b := range batches {
-		h.unchanged(b)
+		h.mustNotChange(b)
 	}
 }
 
@@ -178,7 +178,7 @@ func TestImport_IdenticalRowsSkipped(t *testing.T) {
 		Import:     importID,
 		Last:       true,
 		Databases:  []catalog.Database{{Name: "shop"}},
-		Tables:     []catalog.ImportTable{exported(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4)))},
+		Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4)))},
 		Partitions: []catalog.ImportPartition{legacyRow(5, 20, "l"), {Table: 5, ID: 21, Name: "p", Buckets: 6, Epoch: 1}},
 		KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 1}},
 		IDCounters: []catalog.ImportCounter{
@@ -188,10 +188,10 @@ func TestImport_IdenticalRowsSkipped(t *testing.T) {
 	}
 
 	h.must(b)
-	h.unchanged(b)
+	h.mustNotChange(b)
 	h.servers(1)
 	h.must(catalog.AssignPending{}) // placement is not compared
-	h.unchanged(b)
+	h.mustNotChange(b)
 }
 
 // Any difference from an existing row causes the whole batch to be rejected.
@@ -200,7 +200,7 @@ func TestImport_Conflicts(t *testing.T) {
 		return catalog.ImportBatch{
 			Import:     importID,
 			Databases:  []catalog.Database{{Name: "shop"}},
-			Tables:     []catalog.ImportTable{exported(5, "shop.orders", 4)},
+			Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
 			Partitions: []catalog.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
 			KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 2}},
 		}
@@ -327,7 +327,7 @@ func TestImport_BadRows(t *testing.T) {
 			b := catalog.ImportBatch{
 				Import:     importID,
 				Databases:  []catalog.Database{{Name: "shop"}},
-				Tables:     []catalog.ImportTable{exported(5, "shop.orders", 4)},
+				Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
 				Partitions: []catalog.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
 			}
 			c.edit(&b)
@@ -350,7 +350,7 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 		}
 		h.must(
 			catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []catalog.ImportTable{
-				exported(5, "shop.orders", 4, rescales...),
+				exportedTable(5, "shop.orders", 4, rescales...),
 			}},
 		)
 		h.must(batch(catalog.ImportPartition{Table: 5, ID: 20, Name: catalog.HistoricalPartition, Buckets: 4}))
@@ -378,7 +378,7 @@ func TestImport_LegacyRows(t *testing.T) {
 			Import:    importID,
 			Databases: []catalog.Database{{Name: "shop"}},
 			Tables: []catalog.ImportTable{
-				exported(5, "shop.orders", 4, edit...),
+				exportedTable(5, "shop.orders", 4, edit...),
 			},
 		}
 	}
@@ -435,7 +435,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 	b := catalog.ImportBatch{
 		Import:    importID,
 		Databases: []catalog.Database{{Name: "shop"}},
-		Tables:    []catalog.ImportTable{exported(5, "shop.orders", 4)},
+		Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
 	}
 
 	h.must(b)
@@ -457,9 +457,9 @@ func TestImport_UsedIDs(t *testing.T) {
 	h.create("shop.orders", "a", "b")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a")})
 	h.mustReject(catalog.ErrTableAlreadyExist,
-		catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exported(0, "shop.x", 4)}},
+		catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(0, "shop.x", 4)}},
 		"belongs to table shop.orders")
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exported(5, "shop.x", 4)}})
+	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.x", 4)}})
 	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
 		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 0, "l")},
 	}, "was dropped")

@@ -38,7 +38,7 @@ func TestKV_Versions(t *testing.T) {
 	h.mustReject(catalog.ErrVersionConflict, catalog.DeleteKV{Key: "k", ExpectedVersion: catalog.Some[uint64](2)})
 	h.must(catalog.DeleteKV{Key: "k", ExpectedVersion: catalog.Some[uint64](3)})
 	h.mustReject(catalog.ErrKeyNotExist, catalog.DeleteKV{Key: "k"}, `"k"`)
-	h.unchanged(catalog.DeleteKV{Key: "k", IfExists: true})
+	h.mustNotChange(catalog.DeleteKV{Key: "k", IfExists: true})
 }
 
 // Keys, values and transactions have size limits. Each rejection reports the limit that was
@@ -97,8 +97,8 @@ func TestTxn(t *testing.T) {
 		t.Error(d)
 	}
 
-	h.unchanged(catalog.Txn{Compares: []catalog.Compare{{Key: "a", Version: catalog.Some[uint64](0)}}})
-	h.unchanged(catalog.Txn{Ops: []catalog.Op{{Key: "absent", Delete: true}}})
+	h.mustNotChange(catalog.Txn{Compares: []catalog.Compare{{Key: "a", Version: catalog.Some[uint64](0)}}})
+	h.mustNotChange(catalog.Txn{Ops: []catalog.Op{{Key: "absent", Delete: true}}})
 }
 
 // Consecutive allocations return consecutive ID ranges, which never overlap or wrap around.

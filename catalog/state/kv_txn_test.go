@@ -31,7 +31,7 @@ func TestTxn_Comparisons(t *testing.T) {
 		{Key: "absent", Exists: no, Revision: catalog.Some[catalog.Revision](0)},
 	}
 
-	h.unchanged(catalog.Txn{Compares: holds})
+	h.mustNotChange(catalog.Txn{Compares: holds})
 	for _, c := range []catalog.Compare{
 		{Key: "k", Revision: catalog.Some(first), Version: catalog.Some[uint64](1)},
 		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](2)},

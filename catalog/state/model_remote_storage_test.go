@@ -17,8 +17,8 @@ type modelStored struct {
 
 func (s modelStored) String() string { return fmt.Sprint("lake ", s.offsets, " snapshots ", s.ids) }
 
-// The stored method returns the RemoteStorage row and the bucket count of a table or partition.
-func (m *model) stored(table uint64, part catalog.Opt[catalog.PartitionID]) (*modelStored, int) {
+// findStorage returns the RemoteStorage row and the bucket count of a table or partition.
+func (m *model) findStorage(table uint64, part catalog.Opt[catalog.PartitionID]) (*modelStored, int) {
 	for _, t := range m.tables {
 		if t.id != table {
 			continue
@@ -55,7 +55,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 		if outOfOrder || o.Partition.Set != t.partitioned {
 			return no(catalog.ErrInvalidArgument)
 		}
-		s, count := m.stored(t.id, o.Partition)
+		s, count := m.findStorage(t.id, o.Partition)
 		if s == nil {
 			return no(catalog.ErrPartitionNotExists)
 		}
@@ -67,7 +67,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 	}
 
 	for _, o := range c.Offsets {
-		s, count := m.stored(t.id, o.Partition)
+		s, count := m.findStorage(t.id, o.Partition)
 		for _, b := range o.Buckets {
 			if s.offsets == nil {
 				s.offsets = make([]int64, count)
@@ -92,7 +92,7 @@ func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
 	var res outcome
 	for _, s := range c.Snapshots {
 		code := catalog.Done
-		row, count := m.stored(uint64(s.Bucket.Table), s.Bucket.Partition)
+		row, count := m.findStorage(uint64(s.Bucket.Table), s.Bucket.Partition)
 		leader, epoch, ok := m.leads(s.Bucket)
 		switch {
 		case row == nil || int(s.Bucket.Bucket) >= count || !ok:

@@ -73,7 +73,7 @@ func modelPrelude() []catalog.Command {
 			Import: catalog.ImportID{
 				Revision: 1,
 			},
-			Tables: []catalog.ImportTable{exported(2, "a.u", 4)},
+			Tables: []catalog.ImportTable{exportedTable(2, "a.u", 4)},
 			Partitions: []catalog.ImportPartition{
 				legacyRow(2, 0, "l1"),
 			},
@@ -450,7 +450,7 @@ func (r *modelRun) importBatch() catalog.ImportBatch {
 		id = catalog.TableID(x.id)
 	}
 	if r.coin("with table") {
-		c.Tables = []catalog.ImportTable{exported(id, path, int32(r.between(1, 9)))}
+		c.Tables = []catalog.ImportTable{exportedTable(id, path, int32(r.between(1, 9)))}
 	}
 
 	for range r.between(0, 2) {

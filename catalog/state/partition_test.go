@@ -48,12 +48,12 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 
 	h.mustReject(catalog.ErrPartitionNotExists, catalog.DropPartitions{Table: "d.t", Specs: age("13")},
 		"partition 'age=13' does not exist for table d.t")
-	again := h.unchanged(catalog.CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
+	again := h.mustNotChange(catalog.CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.Partitions, eleven.Partitions) || again.BucketCount != 3 {
 		t.Errorf("repeated creation returned %+v, want IDs %v and 3 buckets", again, eleven.Partitions)
 	}
 
-	h.unchanged(catalog.DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
+	h.mustNotChange(catalog.DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
 		t.Error(d)
 	}
@@ -131,7 +131,7 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("0")})
 	h.mustReject(catalog.ErrPartitionMaxNum, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11", "12")})
 	h.create("shop.orders", "11")
-	h.unchanged(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11"), IfNotExists: true})
+	h.mustNotChange(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11"), IfNotExists: true})
 }
 
 // A partition name joins the values in the order of the table's partition keys.
@@ -193,7 +193,7 @@ func TestDropPartitions_IDs(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument,
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []catalog.PartitionID{0}})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.DropPartitions{Table: "shop.orders"})
-	h.unchanged(
+	h.mustNotChange(
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{7}, IfExists: true},
 	)
 	res := h.must(catalog.DropPartitions{Table: "shop.orders", IDs: []catalog.PartitionID{1, 0, 1}})

@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The placed function returns a history that has servers 0..n-1 and a partitioned table.
-func placed(t *testing.T, servers int, replication string, buckets int32) *history {
+// newPlacedHistory returns a history that has servers 0..n-1 and a partitioned table.
+func newPlacedHistory(t *testing.T, servers int, replication string, buckets int32) *history {
 	t.Helper()
 	h := newHistory(t)
 	h.must(NewTerm{Term: 1, Leader: "n1"})
@@ -46,11 +46,11 @@ func lease(h *history, id int) Expiry {
 // The few buckets that a dead server led get new leaders in one command and one event. Replicas do not
 // move, and leadership does not move back when the server returns.
 func TestExpireServers_ElectsNewLeaders(t *testing.T) {
-	h := placed(t, 3, "3", 6)
+	h := newPlacedHistory(t, 3, "3", 6)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	before, replicas, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	dead := before.Leader
-	h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // the TTL has not elapsed
+	h.mustNotChange(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // the TTL has not elapsed
 	h.env.Lease = 10_000
 	var others []catalog.Lease
 	for v := range h.last.Servers() {
@@ -65,9 +65,9 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 
 	stale := lease(h, int(dead))
 	stale.RenewRevision++
-	h.unchanged(ExpireServers{Servers: []Expiry{stale}})
+	h.mustNotChange(ExpireServers{Servers: []Expiry{stale}})
 	for _, o := range others { // a renewed lease does not expire, even if the command lists its server
-		h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})
+		h.mustNotChange(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})
 	}
 
 	_, ev := h.try(ExpireServers{Servers: []Expiry{lease(h, int(dead))}})
@@ -100,7 +100,7 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 
 // Servers that fail together stay eligible, and the first to return cleanly becomes the leader.
 func TestServers_AllLost(t *testing.T) {
-	h := placed(t, 3, "3", 1)
+	h := newPlacedHistory(t, 3, "3", 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	h.env.Lease = 20_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1), lease(h, 2)}})
@@ -120,7 +120,7 @@ func TestServers_AllLost(t *testing.T) {
 // expire. If the directory ID is the same, the registration replaces and fences the old incarnation
 // immediately.
 func TestRegisterServer_DuplicateID(t *testing.T) {
-	h := placed(t, 3, "3", 1)
+	h := newPlacedHistory(t, 3, "3", 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	id := s.Leader
@@ -144,7 +144,7 @@ func TestRegisterServer_DuplicateID(t *testing.T) {
 
 // AdjustISR runs its checks in the documented order, and a rejection leaves the bucket unchanged.
 func TestAdjustISR_CheckOrder(t *testing.T) {
-	h := placed(t, 4, "3", 1)
+	h := newPlacedHistory(t, 4, "3", 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	ref := partitionRef(h, "p", 0)
 	s, replicas, _ := h.last.Bucket(ref)
@@ -222,7 +222,7 @@ func TestDrain_Repeated(t *testing.T) {
 // In a controlled shutdown, the server hands over leadership and leaves the ISRs in which it is a
 // follower. It remains the leader of any bucket that no other server can lead.
 func TestDrain_ControlledShutdown(t *testing.T) {
-	h := placed(t, 2, "2", 2)
+	h := newPlacedHistory(t, 2, "2", 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	r := h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)})
 	if r.LedBuckets != 0 {
@@ -243,11 +243,11 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 
 // A tagged server gets no new replicas. Unknown tags and servers are rejected.
 func TestTagServer(t *testing.T) {
-	h := placed(t, 3, "2", 4)
+	h := newPlacedHistory(t, 3, "2", 4)
 	h.mustReject(catalog.ErrServerNotExist,
 		catalog.TagServer{IDs: []catalog.ServerID{0, 100}, Tag: catalog.PermanentOffline}, "100")
 	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
-	h.unchanged(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
+	h.mustNotChange(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
 	h.mustReject(catalog.ErrServerTagAlreadyExist,
 		catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.TemporaryOffline})
 	h.mustReject(catalog.ErrServerTagNotExist,
@@ -265,7 +265,7 @@ func TestPlacement_Random(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 1))
-	h := placed(t, 5, "3", 3)
+	h := newPlacedHistory(t, 5, "3", 3)
 	names := []string{"p0", "p1", "p2"}
 	for range 400 {
 		h.env.Lease += catalog.Millis(r.IntN(4_000))

@@ -25,7 +25,7 @@ func TestRebalance_Model(t *testing.T) {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &placementModel{
-				history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)),
+				history: newPlacedHistory(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)),
 				pendingDeletions: map[catalog.BucketRef]map[catalog.ServerID]bool{},
 			}
 			m.must(plainTable("d.plain", 4, replication(3)))
@@ -205,7 +205,7 @@ func (m *placementModel) step(cmd catalog.Command) {
 		}
 	}
 
-	m.deleted(cmd, res)
+	m.clearDeletion(cmd, res)
 	for ref, pendingDeletions := range m.pendingDeletions {
 		got := m.toDelete(ref)
 		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id catalog.ServerID) bool {
@@ -279,9 +279,9 @@ func (m *placementModel) trackDeletions(ref catalog.BucketRef, had, replicas []c
 	}
 }
 
-// The deleted method clears a pending deletion if the command acknowledged the deletion or
+// clearDeletion clears a pending deletion if the command acknowledged the deletion or
 // unregistered the server.
-func (m *placementModel) deleted(cmd catalog.Command, res catalog.Result) {
+func (m *placementModel) clearDeletion(cmd catalog.Command, res catalog.Result) {
 	if res.Rejection.Code != catalog.Done {
 		return
 	}

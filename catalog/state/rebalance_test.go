@@ -12,7 +12,7 @@ func ids(list ...catalog.ServerID) []catalog.ServerID { return list }
 // oneBucket returns a history with servers 0..n-1 and one bucket with the given replicas.
 func oneBucket(t *testing.T, servers int, replicas ...catalog.ServerID) (*history, catalog.BucketRef) {
 	t.Helper()
-	h := placed(t, servers, itoa(int64(len(replicas))), 1)
+	h := newPlacedHistory(t, servers, itoa(int64(len(replicas))), 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{replicas}})
 	return h, partitionRef(h, "p", 0)
 }
@@ -166,7 +166,7 @@ func TestReassign_Kinds(t *testing.T) {
 				return
 			}
 
-			h.unchanged(StepRebalance{ID: h.last.Rebalance().ID})
+			h.mustNotChange(StepRebalance{ID: h.last.Rebalance().ID})
 			h.inSync(ref, c.isrAfter...)
 			h.wantBucket(ref, c.leader2, c.epoch2, c.isr2, c.replicas2)
 			if h.last.Rebalance().Status != catalog.RebalanceCompleted {
@@ -191,7 +191,7 @@ func TestReassign_AbandonedBucket(t *testing.T) {
 // One step completes a move that is copying and a waiting move of an earlier bucket of the same
 // partition. A server must never be told to delete a replica that is still assigned to it.
 func TestRebalance_StepCompletesCopyingAndWaitingMoves(t *testing.T) {
-	h := placed(t, 4, "3", 2)
+	h := newPlacedHistory(t, 4, "3", 2)
 	h.must(catalog.DropTable{Table: "d.t"})
 	c := ordersTable("d.t", 2)
 	c.Properties = []catalog.Property{replication(3), {Key: catalog.PropMinISR, Value: "1"}}
@@ -260,7 +260,7 @@ func TestReassign_Rejections(t *testing.T) {
 	}
 
 	h.t = t
-	h.unchanged(catalog.Reassign{Moves: move(0, 1)})
+	h.mustNotChange(catalog.Reassign{Moves: move(0, 1)})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
 	h.mustReject(catalog.ErrVersionConflict,
 		catalog.StartRebalance{ID: "r", Moves: []catalog.Move{{Bucket: ref, To: ids(2)}}}, "not []")
@@ -282,7 +282,7 @@ func TestReassign_Rejections(t *testing.T) {
 // The number of moves that copy data concurrently never exceeds the plan's limit. When a move
 // finishes, the next one starts. Moves to an offline server do not delay other moves.
 func TestRebalance_Throttle(t *testing.T) {
-	h := placed(t, 4, "1", 8)
+	h := newPlacedHistory(t, 4, "1", 8)
 	h.must(catalog.CreatePartitions{
 		Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}, {0}, {0}, {0}, {0}, {0}, {0}},
 	})
@@ -315,7 +315,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	}
 
 	want(0, 1)
-	h.unchanged(StepRebalance{ID: "r"})
+	h.mustNotChange(StepRebalance{ID: "r"})
 	h.env.Lease += 20_000
 	h.must(RenewLeases{Leases: []catalog.Lease{{ID: 0, Incarnation: 1}, {ID: 1, Incarnation: 1}, {ID: 3, Incarnation: 1}}})
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 2)}})
@@ -325,7 +325,7 @@ func TestRebalance_Throttle(t *testing.T) {
 
 	h.must(StepRebalance{ID: "r"})
 	want(0, 1, 2, 3)
-	h.unchanged(StepRebalance{ID: "r"})
+	h.mustNotChange(StepRebalance{ID: "r"})
 	h.inSync(partitionRef(h, "p", 3), 0, 1)
 	want(0, 1, 2, 4) // the same command started the next move
 	for len(copying()) > 2 {
@@ -333,7 +333,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	}
 
 	want(0, 1)
-	h.unchanged(StepRebalance{ID: "r"})
+	h.mustNotChange(StepRebalance{ID: "r"})
 	h.must(catalog.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.inSync(partitionRef(h, "p", 0), 0, 2)
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
@@ -346,7 +346,7 @@ func TestRebalance_Throttle(t *testing.T) {
 
 // Moves to a server that has been unregistered or is being decommissioned are abandoned.
 func TestRebalance_TargetGone(t *testing.T) {
-	h := placed(t, 4, "1", 3)
+	h := newPlacedHistory(t, 4, "1", 3)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}, {0}}})
 	to := []catalog.ServerID{1, 2, 3}
 	var moves []catalog.Move
@@ -358,7 +358,7 @@ func TestRebalance_TargetGone(t *testing.T) {
 	h.must(catalog.UnregisterServer{ID: 2})
 	h.must(catalog.TagServer{IDs: ids(3), Tag: catalog.TemporaryOffline})
 	h.inSync(partitionRef(h, "p", 0), 0, 1)
-	h.unchanged(StepRebalance{ID: "r"}) // server 3 may come back
+	h.mustNotChange(StepRebalance{ID: "r"}) // server 3 may come back
 	h.must(catalog.TagServer{IDs: ids(3), Tag: catalog.TemporaryOffline, Remove: true})
 	h.must(catalog.TagServer{IDs: ids(3), Tag: catalog.PermanentOffline})
 	h.must(StepRebalance{ID: "r"})
@@ -371,7 +371,7 @@ func TestRebalance_TargetGone(t *testing.T) {
 // Canceling a plan keeps finished moves and reverts moves in flight. A new replica is kept if it
 // has the only copy of the data.
 func TestRebalance_Cancel(t *testing.T) {
-	h := placed(t, 4, "1", 3)
+	h := newPlacedHistory(t, 4, "1", 3)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}, {0, 1}}})
 	ref := func(i int) catalog.BucketRef { return partitionRef(h, "p", i) }
 	h.must(catalog.StartRebalance{ID: "r", InFlight: 2, Moves: []catalog.Move{
@@ -429,7 +429,7 @@ func TestRebalance_CancelUnderShutdown(t *testing.T) {
 
 // A Reassign adds its moves to the running plan.
 func TestReassign_Joins(t *testing.T) {
-	h := placed(t, 4, "1", 4)
+	h := newPlacedHistory(t, 4, "1", 4)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}, {0}, {0}}})
 	ref := func(i int) catalog.BucketRef { return partitionRef(h, "p", i) }
 	h.must(catalog.StartRebalance{ID: "r", InFlight: 1, Moves: []catalog.Move{

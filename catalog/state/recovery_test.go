@@ -221,7 +221,7 @@ func TestReportLogs_Rejections(t *testing.T) {
 			l.Replicas = ids(1)
 		}), catalog.ErrInvalidCoordinator},
 	} {
-		if res := h.unchanged(c.cmd); res.Buckets[0] != c.want {
+		if res := h.mustNotChange(c.cmd); res.Buckets[0] != c.want {
 			t.Errorf("%s: code = %v, want %v", name, res.Buckets[0], c.want)
 		}
 	}
@@ -251,7 +251,7 @@ func TestElectReplica(t *testing.T) {
 
 	h.must(elect(2, false))
 	h.wantBucket(ref, 2, 1, ids(0, 1, 2), ids(0, 1, 2))
-	h.unchanged(elect(2, true))
+	h.mustNotChange(elect(2, true))
 	h.inSync(ref, 2, 1)
 	h.mustReject(catalog.ErrIneligibleReplica, elect(0, true), "not in sync with server 2")
 	h.mustReject(catalog.ErrIneligibleReplica, elect(3, true), "has no replica", "[0 1 2]")

@@ -67,7 +67,7 @@ func TestRescale_LegacyPartitions(t *testing.T) {
 func TestRescale_SameCountIsNoOp(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
-	res := h.unchanged(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
+	res := h.mustNotChange(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
 	if res.BucketCount != 4 || res.LayoutEpoch != 0 {
 		t.Errorf("result = %+v, want 4 buckets at epoch 0", res)
 	}
@@ -199,7 +199,7 @@ func TestRescale_Lakes(t *testing.T) {
 	h.must(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
 	h.must(catalog.AlterTable{Table: "d.paimon", Set: []catalog.Property{{Key: catalog.PropLakeEnabled, Value: "true"}}})
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
-	h.unchanged(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
+	h.mustNotChange(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
 	h.must(catalog.RescaleTable{Table: "d.paimon", Buckets: 4, Propagated: true})
 }
 
@@ -219,7 +219,7 @@ func TestRescale_RecreatedTable(t *testing.T) {
 		h.mustReject(catalog.ErrTableNotExist, c, "ID 0", "current ID is 1")
 	}
 
-	h.unchanged(catalog.DropTable{Table: "shop.orders", TableID: catalog.Some(was.ID), IfExists: true})
+	h.mustNotChange(catalog.DropTable{Table: "shop.orders", TableID: catalog.Some(was.ID), IfExists: true})
 	if got := h.table("shop.orders"); got != now || got.Epoch != 0 || h.last.PartitionCount(now.ID) != 0 {
 		t.Errorf("the new table was modified: %+v", got)
 	}

@@ -172,7 +172,7 @@ func TestRestore_ExpiresLeases(t *testing.T) {
 	backup := h.last
 	h.must(leaseFor(1_000))
 	h.restoreAt(2, backup)
-	h.unchanged(RenewLeases{Leases: []catalog.Lease{old}})
+	h.mustNotChange(RenewLeases{Leases: []catalog.Lease{old}})
 	if b := h.table("shop.placed").Placement.Bucket(0); b.Leader != catalog.NoServer || len(b.Eligible) != 1 {
 		t.Errorf("bucket state = %+v, want an eligible replica and no leader", b)
 	}

@@ -62,7 +62,7 @@ func TestUnregisterServer(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 1}, "3 bucket replicas")
 	h.must(catalog.DropTable{Table: "d.t"})
 	h.env.Wall++
-	h.unchanged(PurgeDropped{Max: 9, Before: h.env.Wall}) // deletions are still pending
+	h.mustNotChange(PurgeDropped{Max: 9, Before: h.env.Wall}) // deletions are still pending
 	h.must(catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(was)})
 	h.must(catalog.UnregisterServer{ID: 2})
 	h.must(PurgeDropped{Max: 9, Before: h.env.Wall}) // no pending deletions remain
@@ -91,7 +91,7 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 			"not "+utoa(uint64(old)))
 		h.mustReject(catalog.ErrFenced, catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(old)},
 			"not "+utoa(uint64(old)))
-		h.unchanged(RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: old}}})
-		h.unchanged(ExpireServers{Servers: []Expiry{{1, old, v.RenewRevision}}})
+		h.mustNotChange(RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: old}}})
+		h.mustNotChange(ExpireServers{Servers: []Expiry{{1, old, v.RenewRevision}}})
 	}
 }

@@ -103,7 +103,7 @@ func TestSession_Renewal(t *testing.T) {
 
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
-	h.unchanged(RenewLeases{Clients: []catalog.ClientID{id}})
+	h.mustNotChange(RenewLeases{Clients: []catalog.ClientID{id}})
 	if err := h.last.SessionError(id, h.rev); errors.Is(err, catalog.ErrClientExpired) || err == nil {
 		t.Errorf("renewing an expired session returned %v, "+
 			"want an error that is distinct from the expiry of the calling client", err)

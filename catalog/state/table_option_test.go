@@ -11,7 +11,7 @@ import (
 func importOrders(edit func(*catalog.Table)) catalog.ImportBatch {
 	return catalog.ImportBatch{
 		Import: importID, Last: true, Databases: []catalog.Database{{Name: "shop"}},
-		Tables: []catalog.ImportTable{exported(5, "shop.orders", 4, edit)},
+		Tables: []catalog.ImportTable{exportedTable(5, "shop.orders", 4, edit)},
 	}
 }
 
@@ -117,7 +117,7 @@ func TestProperties_EquivalentValues(t *testing.T) {
 		{Key: catalog.PropReplication, Value: "01"},
 	}
 
-	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: same})
+	h.mustNotChange(catalog.AlterTable{Table: "shop.orders", Set: same})
 	h.must(with(same...))
 	for _, p := range []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"}, {Key: catalog.PropReplication, Value: "1ms"}} {
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{p}},

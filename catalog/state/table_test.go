@@ -15,7 +15,7 @@ func TestCreateDatabase_Duplicate(t *testing.T) {
 	h.must(catalog.CreateDatabase{Name: "d", Comment: "first", Properties: []catalog.Property{{Key: "k", Value: "1"}}})
 	h.mustReject(catalog.ErrDatabaseAlreadyExist, catalog.CreateDatabase{Name: "d", Comment: "second"},
 		"database d already exists")
-	h.unchanged(catalog.CreateDatabase{Name: "d", Comment: "second", IfNotExists: true})
+	h.mustNotChange(catalog.CreateDatabase{Name: "d", Comment: "second", IfNotExists: true})
 	d, _ := h.last.Database("d")
 	if d.Comment != "first" || !cmp.Equal(d.Properties, []catalog.Property{{Key: "k", Value: "1"}}) {
 		t.Errorf("database = %+v, want its original comment and properties", d)
@@ -39,13 +39,13 @@ func TestDropDatabase_NotEmpty(t *testing.T) {
 func TestDatabase_Missing(t *testing.T) {
 	h := newHistory(t)
 	h.mustReject(catalog.ErrDatabaseNotExist, catalog.DropDatabase{Name: "fluss"}, "fluss")
-	h.unchanged(catalog.DropDatabase{Name: "fluss", IfExists: true})
+	h.mustNotChange(catalog.DropDatabase{Name: "fluss", IfExists: true})
 	h.must(catalog.CreateDatabase{Name: "fluss"})
 	h.must(catalog.DropDatabase{Name: "fluss"})
 	h.mustReject(catalog.ErrDatabaseNotExist, plainTable("fluss.t", 1), "fluss")
 	h.mustReject(catalog.ErrDatabaseNotExist,
 		catalog.AlterDatabase{Name: "fluss", Set: []catalog.Property{{Key: "k", Value: "v"}}})
-	h.unchanged(catalog.AlterDatabase{Name: "fluss", IfExists: true})
+	h.mustNotChange(catalog.AlterDatabase{Name: "fluss", IfExists: true})
 }
 
 // A table path must consist of two valid names. TestVectors_Identifiers covers the names
@@ -112,7 +112,7 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	h.must(plainTable("d.t40", 40))
 	h.must(catalog.CreateDatabase{Name: "e"})
 	h.mustReject(catalog.ErrBucketMaxNum, plainTable("e.t31", 31))
-	h.unchanged(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Buckets: 40}})
+	h.mustNotChange(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Buckets: 40}})
 	h.mustReject(catalog.ErrDatabaseNotExist, catalog.SetLimits{Database: "no", Limits: catalog.Limits{Buckets: 40}})
 	h.mustReject(catalog.ErrTooLarge, catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_001}}, "partitions",
 		"10000001", "10000000")
@@ -173,7 +173,7 @@ func TestCreateTable_Duplicate(t *testing.T) {
 
 	again := plainTable("d.t", 5)
 	again.IfNotExists = true
-	got := h.unchanged(again)
+	got := h.mustNotChange(again)
 	if got.Table != first.Table || got.BucketCount != 3 {
 		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.Table, got.BucketCount,
 			first.Table)
@@ -269,12 +269,12 @@ func TestAlterTable_Properties(t *testing.T) {
 	}
 
 	// Set is applied before Reset.
-	h.unchanged(
+	h.mustNotChange(
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "n", Value: "1"}}, Reset: []string{"n"}},
 	)
 	h.mustReject(catalog.ErrTableNotExist,
 		catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}})
-	h.unchanged(catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}, IfExists: true})
+	h.mustNotChange(catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}, IfExists: true})
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{
 		Table:      "shop.orders",
 		AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}},
@@ -313,7 +313,7 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	)
 	before := h.table("shop.orders")
 	h.env.Wall += 10
-	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
+	h.mustNotChange(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
 		{Key: "k", Value: "v"}, {Key: catalog.PropReplication, Value: "1"},
 	}, Reset: []string{"absent"}, Comment: catalog.Some("c")})
 
@@ -322,7 +322,7 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	}
 
 	h.must(catalog.AlterDatabase{Name: "shop", Set: []catalog.Property{{Key: "k", Value: "v"}}})
-	h.unchanged(
+	h.mustNotChange(
 		catalog.AlterDatabase{Name: "shop", Set: []catalog.Property{{Key: "k", Value: "v"}}, Reset: []string{"absent"}},
 	)
 }

@@ -27,7 +27,7 @@ func (h *history) quickly(n int, cmd func(i int) catalog.Command) {
 // widePartitions returns a history with servers 0 and 1, and a table of n partitions whose 4,096
 // buckets are all on server 0. It also returns the first bucket of each partition.
 func widePartitions(t *testing.T, n int) (h *history, refs []catalog.BucketRef) {
-	h = placed(t, 1, "1", 4096)
+	h = newPlacedHistory(t, 1, "1", 4096)
 	h.quickly(n, func(i int) catalog.Command {
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
 	})
@@ -51,7 +51,7 @@ func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
 }
 
 func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
-	h := placed(t, maxReplication, fmt.Sprint(maxReplication), 256)
+	h := newPlacedHistory(t, maxReplication, fmt.Sprint(maxReplication), 256)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
 	h.servers(maxReplication)
 	var moves []catalog.Move
@@ -72,7 +72,7 @@ func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
 }
 
 func TestReassign_CannotGrowPartitionBeyondReplicaLimit(t *testing.T) {
-	h := placed(t, 3, "1", 4)
+	h := newPlacedHistory(t, 3, "1", 4)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Replicas: 7}})
 	grow := func(i int) catalog.Reassign {
@@ -83,7 +83,7 @@ func TestReassign_CannotGrowPartitionBeyondReplicaLimit(t *testing.T) {
 }
 
 func TestDropDatabase_TooLarge(t *testing.T) {
-	h := placed(t, 1, "1", 1)
+	h := newPlacedHistory(t, 1, "1", 1)
 	h.quickly(40, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.x", i), 4096) })
 	h.mustReject(catalog.ErrTooLarge, catalog.DropDatabase{Name: "d", Cascade: true}, "41 tables")
 }
@@ -92,7 +92,7 @@ func TestDropDatabase_TooLarge(t *testing.T) {
 // uses, and by one that only has a moved replica.
 func TestDropTable_TooLargeToScan(t *testing.T) {
 	testkit.FullOnly(t)
-	h := placed(t, 16, "16", 4096)
+	h := newPlacedHistory(t, 16, "16", 4096)
 	h.quickly(20, func(i int) catalog.Command {
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
 	})
@@ -120,7 +120,7 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 }
 
 func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
-	h := placed(t, 1, "1", 1)
+	h := newPlacedHistory(t, 1, "1", 1)
 	const needed = stepBytes / 176
 	for id := range catalog.PartitionID(needed) {
 		h.tx.putDropped(nil,
@@ -138,7 +138,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 
 	h.last = h.tx.Publish()
 	purge := PurgeDropped{Max: 10, Before: 1}
-	h.unchanged(purge)
+	h.mustNotChange(purge)
 	purge.From = h.last.Forgettable(purge.Before)
 	h.must(purge)
 	if h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != needed {
@@ -148,7 +148,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 
 func TestAssignPending_RunsInSteps(t *testing.T) {
 	testkit.FullOnly(t)
-	h := placed(t, 0, "1", 1)
+	h := newPlacedHistory(t, 0, "1", 1)
 	h.quickly(stepBytes/(2*readRowWork),
 		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) })
 	h.quickly(4000, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.b", i), 1) })
@@ -217,7 +217,7 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 	h := newHistory(t)
 	batch := catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
 	for id := range catalog.TableID(3000) {
-		batch.Tables = append(batch.Tables, exported(id, fmt.Sprint("shop.t", id), 1))
+		batch.Tables = append(batch.Tables, exportedTable(id, fmt.Sprint("shop.t", id), 1))
 	}
 
 	if !h.must(batch).More {
@@ -233,7 +233,7 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 }
 
 func TestAlterTable_LimitsSchemaHistory(t *testing.T) {
-	h := placed(t, 0, "1", 1)
+	h := newPlacedHistory(t, 0, "1", 1)
 	comment := string(make([]byte, maxComment))
 	add := func(i int) catalog.Command {
 		return catalog.AlterTable{

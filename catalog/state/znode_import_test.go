@@ -60,7 +60,7 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 		}),
 		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
-	h.unchanged(cmd)
+	h.mustNotChange(cmd)
 	want := znode.Stat{
 		Czxid: sourceZxid + 1, Mzxid: sourceZxid + 2, Pzxid: sourceZxid + 3, CreateTime: 100, UpdateTime: 200,
 		Version: 5, ChildVersion: 78, ACLVersion: 2, DataLength: 4, Children: 2,
@@ -103,7 +103,7 @@ func TestImportZnodes_Root(t *testing.T) {
 	})
 
 	h.must(importOf(root))
-	h.unchanged(importOf(root))
+	h.mustNotChange(importOf(root))
 	z := h.existingZnode("/")
 	if string(z.Data) != "data" || z.Version != 5 || z.Sequence != 1 || z.Pzxid != sourceZxid+1 {
 		t.Errorf("root = %+v, want the imported data and version with its own sequence and pzxid", z)
@@ -130,7 +130,7 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 	h.must(piece(0, size))
 	h.mustReject(catalog.ErrZnodeConflict, piece(2*size, 3*size), "offset")
 	h.must(piece(size, 2*size))
-	h.unchanged(piece(0, size))
+	h.mustNotChange(piece(0, size))
 	h.must(piece(size+1, 4*size))
 	h.mustReject(catalog.ErrTooLarge, piece(4*size, 4*size+1), "limit 8388608")
 	if !bytes.Equal(h.existingZnode("/big").Data, data[:znode.MaxDataBytes]) {

@@ -378,7 +378,7 @@ func TestExpireZnodes(t *testing.T) {
 
 	s.must(createOp("/refilled/child", znode.ModePersistent))
 	h.env.Wall += 99
-	h.unchanged(ExpireZnodes{ContainerRetention: 100})
+	h.mustNotChange(ExpireZnodes{ContainerRetention: 100})
 	s.must(setOp("/ttl-updated", 1))
 	h.env.Wall++
 	h.must(ExpireZnodes{ContainerRetention: 100})

@@ -193,7 +193,7 @@ func TestHistory_Concurrent(t *testing.T) {
 			n := catalog.Revision(rnd.IntN(20))
 			var events []*catalog.Event
 			for i := range n {
-				if !quiet(rev + i + 1) {
+				if !isQuiet(rev + i + 1) {
 					events = append(events, keyEvent(rev+i+1, 10))
 				}
 			}
@@ -212,8 +212,8 @@ func TestHistory_Concurrent(t *testing.T) {
 	}
 }
 
-// The quiet function reports whether a revision has no event.
-func quiet(rev catalog.Revision) bool { return rev%5 == 0 }
+// isQuiet reports whether a revision has no event.
+func isQuiet(rev catalog.Revision) bool { return rev%5 == 0 }
 
 // follow reads from a random position until the subscription terminates. A reader must not continue
 // across a gap left by a snapshot install.
@@ -243,7 +243,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 		}
 
 		if b.Bookmark() {
-			if b.Revision != last+1 || !quiet(b.Revision) {
+			if b.Revision != last+1 || !isQuiet(b.Revision) {
 				t.Errorf("unexpected bookmark at revision %d after revision %d", b.Revision, last)
 				return delivered, 0
 			}
@@ -252,7 +252,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 		}
 
 		b.Entry.Encoded(func() []byte { return []byte{1} })
-		if quiet(last + 1) {
+		if isQuiet(last + 1) {
 			last++
 		}
 		if b.Revision != last+1 {

@@ -63,8 +63,8 @@ func (s *source) tablePath(id catalog.TableID) (string, bool) {
 	return t.Path, true
 }
 
-// The after method returns the events that are newer than the given revision.
-func (s *source) after(rev catalog.Revision) []*catalog.Event {
+// eventsAfter returns the events that are newer than the given revision.
+func (s *source) eventsAfter(rev catalog.Revision) []*catalog.Event {
 	i, _ := slices.BinarySearchFunc(s.events, rev+1, func(e *catalog.Event, r catalog.Revision) int {
 		return int(int64(e.Revision) - int64(r))
 	})
@@ -114,9 +114,9 @@ func createTable(path string) catalog.CreateTable {
 
 func spec(v string) catalog.PartitionSpec { return catalog.PartitionSpec{{Key: "dt", Value: v}} }
 
-// The wanted method is the reference implementation of filters. It returns the changes in ev that a
+// filterChanges is the reference implementation of filters. It returns the changes in ev that a
 // subscription must receive.
-func (s *source) wanted(ev *catalog.Event, f watch.Filter, before bool) []catalog.Change {
+func (s *source) filterChanges(ev *catalog.Event, f watch.Filter, before bool) []catalog.Change {
 	var out []catalog.Change
 	for _, c := range ev.Changes {
 		if !s.passes(c, f) {

@@ -111,7 +111,7 @@ func (m *model) publish(t *rapid.T) {
 
 	events := m.src.apply(cmds...)
 	if rapid.Bool().Draw(t, "again") { // replay entries, as happens after a snapshot
-		events = m.src.after(m.published - min(m.published, 3))
+		events = m.src.eventsAfter(m.published - min(m.published, 3))
 	}
 
 	m.published = m.src.state.Revision()
@@ -262,12 +262,12 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 	b, ok, err := try(f.sub)
 	var behind *watch.SlowError
 	if err == nil && errors.As(expected, &behind) && behind.Last+1 >= behind.Oldest {
-		m.behind(t, behind) // the reader exceeds the lag limit, but Next still delivers events
+		m.checkLag(t, behind) // the reader exceeds the lag limit, but Next still delivers events
 	} else if fmt.Sprint(expected) != fmt.Sprint(err) {
 		t.Fatalf("Err returned %v, but Next returned %v", expected, err)
 	}
 	if err != nil {
-		m.failed(t, f, err)
+		m.handleFailure(t, f, err)
 		return false
 	}
 
@@ -284,11 +284,11 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 			m.inc)
 	}
 
-	for _, ev := range m.src.after(f.last) {
+	for _, ev := range m.src.eventsAfter(f.last) {
 		if ev.Revision > upTo {
 			break
 		}
-		want := m.src.wanted(ev, f.opts.Filter, f.opts.Before)
+		want := m.src.filterChanges(ev, f.opts.Filter, f.opts.Before)
 		if b.Event != nil && ev.Revision == b.Revision {
 			m.compare(t, f, ev, b, want)
 		} else if len(want) > 0 {
@@ -315,9 +315,9 @@ func (m *model) compare(t *rapid.T, f *follower, ev *catalog.Event, b watch.Batc
 	}
 }
 
-// The failed method checks that a subscription was terminated for the correct reason. It then
+// handleFailure checks that a subscription was terminated for the correct reason. It then
 // subscribes again, as a client would.
-func (m *model) failed(t *rapid.T, f *follower, err error) {
+func (m *model) handleFailure(t *rapid.T, f *follower, err error) {
 	f.sub.Close()
 	m.followers = slices.DeleteFunc(m.followers, func(g *follower) bool { return f == g })
 	var (
@@ -347,8 +347,8 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 }
 
 func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
-	for _, ev := range m.src.after(f.last) {
-		if ev.Revision <= err.Last && len(m.src.wanted(ev, f.opts.Filter, true)) > 0 {
+	for _, ev := range m.src.eventsAfter(f.last) {
+		if ev.Revision <= err.Last && len(m.src.filterChanges(ev, f.opts.Filter, true)) > 0 {
 			t.Fatalf("event %d was skipped before the subscription failed with %v", ev.Revision, err)
 		}
 	}
@@ -357,11 +357,11 @@ func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 	}
 }
 
-// The behind method checks that the reader's lag is large enough to justify the SlowError from
+// checkLag checks that the reader's lag is large enough to justify the SlowError from
 // Subscription.Err.
-func (m *model) behind(t *rapid.T, err *watch.SlowError) {
+func (m *model) checkLag(t *rapid.T, err *watch.SlowError) {
 	var bytes int64
-	for _, ev := range m.src.after(err.Last) {
+	for _, ev := range m.src.eventsAfter(err.Last) {
 		bytes += state.EventSize(ev) + 1000
 	}
 	if bytes <= m.cfg.MaxPending {

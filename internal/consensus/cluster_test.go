@@ -248,8 +248,8 @@ func propose(r *Replica, entry string, d time.Duration) error {
 	}
 }
 
-// The converged method waits until every replica has the same entries, and returns them.
-func (c *cluster) converged() []string {
+// awaitConvergence waits until every replica has the same entries, and returns them.
+func (c *cluster) awaitConvergence() []string {
 	c.t.Helper()
 	var want []string
 	c.until("equal journals", func() bool {

@@ -21,7 +21,7 @@ func grownAndWiped(t *testing.T, others ...string) *cluster {
 		}
 		opened()
 		c.write(l, id, 1)
-		c.converged()
+		c.awaitConvergence()
 		if err := l.PromoteMember(id); err != nil {
 			t.Fatal(err)
 		}
@@ -87,7 +87,7 @@ func TestReplica_ReplacedFounderJoins(t *testing.T) {
 		c.until("n1 is added", func() bool { return l.AddMember(t.Context(), "n1", addr) == nil })
 		opened()
 		c.write(l, "b", 1)
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 

@@ -34,7 +34,7 @@ func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.converged()
+		c.awaitConvergence()
 		f := c.followers(l)
 		defer disks[f[0]].Hang()()
 		defer disks[f[1]].Hang()()
@@ -76,7 +76,7 @@ func (c *cluster) leaveBehind() (l *Replica, followers []string) {
 	c.t.Helper()
 	l = c.leader()
 	c.write(l, "a", 10)
-	c.converged()
+	c.awaitConvergence()
 	f := c.followers(l)
 	c.partition([]string{f[0]}, []string{l.cfg.ID, f[1]})
 	c.write(l, "b", 300)
@@ -91,7 +91,7 @@ func TestReplica_ResponseLostAfterInstall(t *testing.T) {
 		c, disks := newDiskCluster(t, 3, compacting)
 		l := c.leader()
 		c.write(l, "a", 10)
-		c.converged()
+		c.awaitConvergence()
 		f := c.followers(l)
 		late := c.replicas[f[0]]
 		c.partition([]string{f[0]}, []string{l.cfg.ID, f[1]})
@@ -108,7 +108,7 @@ func TestReplica_ResponseLostAfterInstall(t *testing.T) {
 			repair()
 			time.Sleep(20 * time.Millisecond)
 		}
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -123,7 +123,7 @@ func TestReplica_SnapshotRestoreFails(t *testing.T) {
 		late.failRestores = 1
 		late.mu.Unlock()
 		c.net.HealAll()
-		c.converged()
+		c.awaitConvergence()
 		if late.failRestores != 0 {
 			t.Error("no snapshot was sent")
 		}
@@ -164,13 +164,13 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 3)
-		c.converged()
+		c.awaitConvergence()
 		old := c.followers(l)[0]
 		c.stop(old)
 		copyOf(t, c.dir+"/"+old, c.dir+"/copy")
 		c.start(old, old)()
 		c.write(l, "b", 3)
-		c.converged()
+		c.awaitConvergence()
 		c.stop(old)
 		copyOf(t, c.dir+"/copy", c.dir+"/"+old)
 		c.start(old, old)()
@@ -198,7 +198,7 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.write(c.leader(), "a", 3)
-		c.converged()
+		c.awaitConvergence()
 		c.stop("n3")
 		copyOf(t, c.dir+"/n3", c.dir+"/copy")
 		c.stop("n1")
@@ -211,7 +211,7 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 		}
 
 		c.write(c.leader(), "forgotten", 3)
-		c.converged()
+		c.awaitConvergence()
 		c.stop("n2")
 		c.stop("n3")
 		copyOf(t, c.dir+"/copy", c.dir+"/n3")
@@ -219,7 +219,7 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 		c.start("n3", "n3")()
 		wait()
 		c.write(c.leader(), "instead", 3)
-		c.converged()
+		c.awaitConvergence()
 		c.start("n2", "n2")()
 		c.until("the replica that applied the entries stops", func() bool {
 			return errors.Is(c.replicas["n1"].Err(), ErrForked)
@@ -287,7 +287,7 @@ func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 1)
-		c.converged()
+		c.awaitConvergence()
 		term := l.terms.term()
 		followers := c.followers(l)
 		for i, want := range []error{nil, ErrUnavailable} {
@@ -308,7 +308,7 @@ func TestReplica_TransferStuck(t *testing.T) {
 		c, disks := newDiskCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 3)
-		c.converged()
+		c.awaitConvergence()
 		target := c.followers(l)[0]
 		repair := disks[target].Hang()
 		defer repair()
@@ -354,7 +354,7 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 			}
 		}
 
-		if got := len(c.converged()); got < want {
+		if got := len(c.awaitConvergence()); got < want {
 			t.Errorf("replicas have %d entries, want at least the %d that were acknowledged", got, want)
 		}
 	})

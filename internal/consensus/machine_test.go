@@ -33,7 +33,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 				}
 
 				_ = instance.raft.Snapshot().Error() // this snapshot may be rejected as outdated
-				c.converged()
+				c.awaitConvergence()
 				time.Sleep(10 * time.Second)
 				newest, _ := late.snaps.newest()
 				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) ||
@@ -71,7 +71,7 @@ func TestReplica_SlowStartCampaignsAtOnce(t *testing.T) {
 			t.Errorf("the election took %s, want at most %s", took, l.cfg.Timeout/2)
 		}
 
-		c.converged()
+		c.awaitConvergence()
 		term := l.Status().Term
 		follower := hosts[(slices.Index(hosts, l.cfg.ID)+1)%len(hosts)]
 		c.stop(follower)

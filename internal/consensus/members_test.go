@@ -50,7 +50,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 3)
-		c.converged()
+		c.awaitConvergence()
 		f := c.followers(l)
 		c.net.CutBoth(l.cfg.ID, f[1])
 		removed, _ := l.Member(f[0])
@@ -64,7 +64,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		}
 
 		c.net.HealAll()
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -105,7 +105,7 @@ func TestReplica_RemoveNotCommitted(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 3)
-		c.converged()
+		c.awaitConvergence()
 		f := c.followers(l)
 		c.partition([]string{l.cfg.ID}, f)
 		removed, _ := l.Member(f[0])
@@ -125,7 +125,7 @@ func TestReplica_RemoveNotCommitted(t *testing.T) {
 
 		c.write(c.leader(f...), "b", 1)
 		c.net.HealAll()
-		c.converged()
+		c.awaitConvergence()
 		if _, known := l.Member(f[0]); !known {
 			t.Error("the removal was committed")
 		}
@@ -139,7 +139,7 @@ func TestReplica_RemoveWhileDiskHangs(t *testing.T) {
 		c, disks := newDiskCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 1)
-		c.converged()
+		c.awaitConvergence()
 		f := c.followers(l)
 		defer disks[f[1]].Hang()()
 

@@ -18,7 +18,7 @@ func TestReplica_AgreesOnALog(t *testing.T) {
 				}
 			}
 
-			if got := c.converged(); len(got) != 10*(round+1) {
+			if got := c.awaitConvergence(); len(got) != 10*(round+1) {
 				t.Fatalf("replicas have %d entries after %d rounds, want 10 per round", len(got), round+1)
 			}
 
@@ -73,7 +73,7 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.converged()
+		c.awaitConvergence()
 		var others []string
 		for id := range c.initial {
 			if id != l.cfg.ID {
@@ -112,7 +112,7 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 		})
 
 		c.stop(lost)
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -158,7 +158,7 @@ func TestReplica_AllReplacedAllRestarted(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.converged()
+		c.awaitConvergence()
 		ids := []string{"n4", "n5", "n6"}
 		for _, id := range ids {
 			c.stop(id)
@@ -171,7 +171,7 @@ func TestReplica_AllReplacedAllRestarted(t *testing.T) {
 		if err := propose(c.leader(), "after", time.Second); err != nil {
 			t.Fatal(err)
 		}
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -184,7 +184,7 @@ func TestReplica_NewAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.converged()
+		c.awaitConvergence()
 		moved := "n1"
 		if l.cfg.ID == moved {
 			moved = "n2"
@@ -203,7 +203,7 @@ func TestReplica_NewAddress(t *testing.T) {
 		if err := propose(c.leader(), "second", time.Second); err != nil {
 			t.Fatal(err)
 		}
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -316,6 +316,6 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		}
 
 		c.start("n4", "n4")()
-		c.converged()
+		c.awaitConvergence()
 	})
 }

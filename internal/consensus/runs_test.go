@@ -47,7 +47,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				copyOf(t, dir, dir+".old")
 				c.start(id, id)()
 				c.write(l, "a", 3)
-				c.converged()
+				c.awaitConvergence()
 
 				// A member that has not seen this start would accept the copy, and then reject the original.
 				later := c.replicas[id].self()
@@ -73,7 +73,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				restart()
 				time.Sleep(2 * time.Second)
 				c.write(l, "b", 3)
-				c.converged()
+				c.awaitConvergence()
 			})
 		})
 	}
@@ -84,7 +84,7 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.write(l, "a", 1)
-		c.converged()
+		c.awaitConvergence()
 		id := c.followers(l)[0]
 		token := l.self().Run.Token
 		c.stop(id)
@@ -99,7 +99,7 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		c.start(id, id)()
 		time.Sleep(2 * time.Second)
 		c.write(l, "b", 1)
-		c.converged()
+		c.awaitConvergence()
 	})
 }
 
@@ -113,7 +113,7 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		id, witness := followers[0], followers[1]
 		dir := c.dir + "/" + id
 		c.write(l, "a", 1)
-		c.converged()
+		c.awaitConvergence()
 		c.stop(id)
 		copyOf(t, dir, dir+".old")
 		c.partition([]string{id}, []string{l.cfg.ID})

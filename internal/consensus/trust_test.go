@@ -35,7 +35,7 @@ func (c *cluster) roles() (leader *Replica, followers []*Replica) {
 	if err := propose(leader, "entry", time.Second); err != nil {
 		c.t.Fatal(err)
 	}
-	c.converged()
+	c.awaitConvergence()
 	for _, r := range c.replicas {
 		if r != leader {
 			followers = append(followers, r)

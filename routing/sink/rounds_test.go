@@ -88,7 +88,7 @@ func TestNextRound_Errors(t *testing.T) {
 // tableLog records, for each bucket of one partition, how many times each row was read.
 type tableLog [][]int
 
-// The readers type models a table that is read in rounds. It keeps a log for each partition name,
+// readers models a table that is read in rounds. It keeps a log for each partition name,
 // and starts a new log whenever the partition is created.
 type readers struct {
 	w       *testlayout.Catalog

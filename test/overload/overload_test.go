@@ -43,7 +43,7 @@ const (
 	blobBytes     = 256 << 10
 )
 
-// The run type holds a cluster, its attackers and its well-behaved callers (victims).
+// run holds a cluster, its attackers and its well-behaved callers (victims).
 type run struct {
 	*cluster
 	target  *node

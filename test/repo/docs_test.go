@@ -28,7 +28,7 @@ type example struct {
 	line int
 	// note is the HTML comment right before the block.
 	note, language, text string
-	// The follows field is true if this block comes directly after the previous block.
+	// follows is true if this block comes directly after the previous block.
 	follows bool
 }
 

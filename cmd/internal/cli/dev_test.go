@@ -22,8 +22,8 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// The running type represents a command that runs in the background until it is interrupted.
-type running struct {
+// backgroundCommand represents a command that runs in the background until it is interrupted.
+type backgroundCommand struct {
 	out, errs syncBuffer
 	interrupt context.CancelFunc
 	done      chan struct{}
@@ -32,9 +32,9 @@ type running struct {
 
 // inBackground starts a command. The test's cleanup waits for it, because a server that is still
 // shutting down writes to the directory that the cleanup removes next.
-func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Writer) int) *running {
+func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Writer) int) *backgroundCommand {
 	ctx, cancel := context.WithCancel(t.Context())
-	b := &running{interrupt: cancel, done: make(chan struct{})}
+	b := &backgroundCommand{interrupt: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(b.done)
 		b.code = run(ctx, &b.out, &b.errs)
@@ -43,11 +43,11 @@ func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Write
 	return b
 }
 
-func (r runner) background(t *testing.T, args ...string) *running {
+func (r runner) background(t *testing.T, args ...string) *backgroundCommand {
 	return inBackground(t, func(ctx context.Context, out, errs io.Writer) int { return r.start(ctx, out, errs, args...) })
 }
 
-func (b *running) exited() bool {
+func (b *backgroundCommand) exited() bool {
 	select {
 	case <-b.done:
 		return true
@@ -57,14 +57,14 @@ func (b *running) exited() bool {
 }
 
 // end interrupts the command and returns its exit code.
-func (b *running) end(t *testing.T) int {
+func (b *backgroundCommand) end(t *testing.T) int {
 	t.Helper()
 	b.interrupt()
 	return b.wait(t)
 }
 
 // wait waits for the command to exit and returns its exit code.
-func (b *running) wait(t *testing.T) int {
+func (b *backgroundCommand) wait(t *testing.T) int {
 	t.Helper()
 	select {
 	case <-b.done:
@@ -76,7 +76,7 @@ func (b *running) wait(t *testing.T) int {
 }
 
 // awaitText waits until the command's output contains the given string.
-func (b *running) awaitText(t *testing.T, text string) {
+func (b *backgroundCommand) awaitText(t *testing.T, text string) {
 	t.Helper()
 	testkit.AwaitState(t, text, func() (bool, string) {
 		return strings.Contains(b.out.String(), text), b.out.String() + b.errs.String()
@@ -85,7 +85,7 @@ func (b *running) awaitText(t *testing.T, text string) {
 
 func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b *running
+		var b *backgroundCommand
 		t.Cleanup(func() { // runs last, like the removal of a data directory
 			if !b.exited() {
 				t.Error("the cleanup continued while the command was shutting down")
@@ -100,7 +100,7 @@ func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
 }
 
 // devUp starts `stave dev` and returns it with a runner for its cluster.
-func devUp(t *testing.T, args ...string) (*running, runner) {
+func devUp(t *testing.T, args ...string) (*backgroundCommand, runner) {
 	t.Helper()
 	b := runner{}.background(t, append([]string{"dev"}, args...)...)
 	b.awaitText(t, "ready: ")

@@ -43,7 +43,7 @@ func TestFollowRestore(t *testing.T) {
 		{"tablet", "register", "2", "--listener", "h:2", "--ttl", "3s", "--keep", "--follow-restore"},
 	}
 
-	var all []*running
+	var all []*backgroundCommand
 	for _, args := range commands {
 		p := r.background(t, args...)
 		all = append(all, p)

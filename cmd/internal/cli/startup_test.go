@@ -48,8 +48,8 @@ func serviceManager(t *testing.T) (runner, *net.UnixConn) {
 	return runner{env: map[string]string{"NOTIFY_SOCKET": path}}, l
 }
 
-// The notified function returns the next message on the socket, or "" if none arrives within d.
-func notified(t *testing.T, l *net.UnixConn, d time.Duration) string {
+// readNotification returns the next message on the socket, or "" if none arrives within d.
+func readNotification(t *testing.T, l *net.UnixConn, d time.Duration) string {
 	t.Helper()
 	if err := l.SetReadDeadline(time.Now().Add(d)); err != nil {
 		t.Fatal(err)
@@ -73,18 +73,18 @@ func TestServer_Notifies(t *testing.T) {
 		return strings.Contains(text, "stave cluster add"), text
 	})
 
-	if got := notified(t, l, time.Millisecond); got != "" {
+	if got := readNotification(t, l, time.Millisecond); got != "" {
 		t.Errorf("the node sent notification %q before it was a member", got)
 	}
 
 	r.must(t, "cluster", "add", "n2="+flagOf(second, "--raft-addr"))
-	if got := notified(t, l, time.Minute); got != "READY=1" {
+	if got := readNotification(t, l, time.Minute); got != "READY=1" {
 		t.Errorf("notification after the node was added = %q, want READY=1: %s", got, b.errs.String())
 	}
 	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
-	if got := notified(t, l, time.Millisecond); got != "" {
+	if got := readNotification(t, l, time.Millisecond); got != "" {
 		t.Errorf("unexpected second notification %q", got)
 	}
 	stop()
@@ -106,13 +106,13 @@ func TestServer_StartedOneByOne(t *testing.T) {
 	}
 
 	for _, when := range []string{"new", "stopped"} {
-		var nodes []*running
+		var nodes []*backgroundCommand
 		for i := range size {
 			manager, l := serviceManager(t) // systemctl start waits for READY=1
 			nodes = append(nodes, manager.background(t, "server", "--id", nodeID(i), "--data-dir", filepath.Join(dir, nodeID(i)),
 				"--raft-addr", raftAddrs[i],
 				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
-			if got := notified(t, l, time.Minute); got != "READY=1" {
+			if got := readNotification(t, l, time.Minute); got != "READY=1" {
 				t.Errorf("node %s sent notification %q, want READY=1: %s", nodeID(i), got, nodes[i].errs.String())
 			}
 

@@ -126,7 +126,7 @@ func TestWatch_Until(t *testing.T) {
 func TestTablet_Keep(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
-	keep := func(id string) *running {
+	keep := func(id string) *backgroundCommand {
 		b := r.background(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "3s", "--keep")
 		b.awaitText(t, "h:"+id)
 		return b

@@ -15,15 +15,15 @@ import (
 	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
-// The commands type is a state machine that records the commands that it has applied.
-type commands struct {
+// commandRecorder is a state machine that records the commands that it has applied.
+type commandRecorder struct {
 	mu  sync.Mutex
 	got []string
-	// The trans field is nil if the node uses the library's transport.
+	// trans is nil if the node uses the library's transport.
 	trans *Transport
 }
 
-func (c *commands) Apply(l *raft.Log) any {
+func (c *commandRecorder) Apply(l *raft.Log) any {
 	if c.trans != nil {
 		c.trans.Committed()
 	}
@@ -33,15 +33,15 @@ func (c *commands) Apply(l *raft.Log) any {
 	return nil
 }
 
-func (c *commands) list() []string {
+func (c *commandRecorder) list() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]string(nil), c.got...)
 }
 
-func (c *commands) Snapshot() (raft.FSMSnapshot, error) { return blob(1 << 20), nil }
+func (c *commandRecorder) Snapshot() (raft.FSMSnapshot, error) { return blob(1 << 20), nil }
 
-func (c *commands) Restore(r io.ReadCloser) error {
+func (c *commandRecorder) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	_, err := io.Copy(io.Discard, r)
 	return err
@@ -87,7 +87,7 @@ type node struct {
 	trans *Transport // nil if the node uses the library's transport
 	raft  *raft.Raft
 	log   *slowStore
-	fsm   *commands
+	fsm   *commandRecorder
 }
 
 // raftCluster is a cluster of Raft nodes connected by a memnet.
@@ -125,7 +125,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 
 	for _, id := range nodeNames(k) {
 		n := &node{
-			id: id, mux: newMux(t, c.net, id, o.mux), log: &slowStore{InmemStore: raft.NewInmemStore()}, fsm: &commands{},
+			id: id, mux: newMux(t, c.net, id, o.mux), log: &slowStore{InmemStore: raft.NewInmemStore()}, fsm: &commandRecorder{},
 		}
 		c.nodes = append(c.nodes, n)
 		for _, other := range nodeNames(k) {

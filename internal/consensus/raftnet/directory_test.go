@@ -21,10 +21,10 @@ func headerOf(node string, t *Transport) raft.RPCHeader {
 	}
 }
 
-// The replaced function returns two transports for a node that was replaced. The old transport
+// newReplacedNode returns two transports for a node that was replaced. The old transport
 // belongs to the node's old machine, which has come back. The current transport belongs to its new
 // machine. They have the same node ID but different directories, and both are reachable.
-func replaced(t *testing.T, net *memnet.Network, node string) (old, current *Transport) {
+func newReplacedNode(t *testing.T, net *memnet.Network, node string) (old, current *Transport) {
 	t.Helper()
 	open := func(directory string) *Transport {
 		return newTransport(newMux(t, net, directory, func(c *MuxConfig) { c.Self.Node = node }), testOwner{})
@@ -38,7 +38,7 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memnet.New()
 		l := newTransport(newMux(t, net, "n1", nil), testOwner{})
-		old, current := replaced(t, net, "n2")
+		old, current := newReplacedNode(t, net, "n2")
 		const rounds = 4
 		for i, tr := range []*Transport{old, current} {
 			go func() {
@@ -85,7 +85,7 @@ func TestTransport_Replaced_Vote(t *testing.T) {
 			conf.ElectionTimeout = time.Hour
 			conf.LeaderLeaseTimeout = time.Hour
 		}})
-		old, current := replaced(t, c.net, "n2")
+		old, current := newReplacedNode(t, c.net, "n2")
 		for _, tt := range []struct {
 			from *Transport
 			want bool

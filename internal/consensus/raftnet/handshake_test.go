@@ -89,7 +89,7 @@ func TestMux_Handshake(t *testing.T) {
 				}
 				defer c.Close()
 
-				_, err = plain(c).exchange(h)
+				_, err = newPlainConn(c).exchange(h)
 				var rejected *RejectedError
 				switch {
 				case tt.code == Accepted && err == nil:
@@ -107,8 +107,8 @@ func TestMux_Handshake(t *testing.T) {
 	}
 }
 
-// The framed function returns a frame with a valid checksum.
-func framed(typ frameType, payload []byte) []byte {
+// buildFrame returns a frame with a valid checksum.
+func buildFrame(typ frameType, payload []byte) []byte {
 	return append(appendFrameHead(nil, &frame{typ: typ, payload: payload}), payload...)
 }
 
@@ -141,11 +141,11 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 		{name: "flipped bit", send: edit(func(b []byte) { b[40] ^= 4 }), code: RejectedMalformed},
 		{name: "longest length", send: edit(func(b []byte) { b[4] = 255 }), code: RejectedMalformed},
 		{
-			name: "trailing byte in body", send: framed(frameHello, append(bytes.Clone(good[frameHead:]), 0)),
+			name: "trailing byte in body", send: buildFrame(frameHello, append(bytes.Clone(good[frameHead:]), 0)),
 			code: RejectedMalformed,
 		},
-		{name: "a request", send: framed(frameRequest, good[frameHead:]), code: RejectedMalformed},
-		{name: "string beyond body", send: framed(frameHello, []byte{0x94, 0xd9, 200}), code: RejectedMalformed},
+		{name: "a request", send: buildFrame(frameRequest, good[frameHead:]), code: RejectedMalformed},
+		{name: "string beyond body", send: buildFrame(frameHello, []byte{0x94, 0xd9, 200}), code: RejectedMalformed},
 	}
 
 	for _, tt := range tests {
@@ -353,7 +353,7 @@ func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T) {
 	f.Add(b[frameHead:])
 	f.Add([]byte{0x95, 0xdd, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, body []byte) {
-		b := framed(typ, body)
+		b := buildFrame(typ, body)
 		var v T
 		if err := readHandshake(bytes.NewReader(b), typ, limit, &v); err != nil {
 			return

@@ -53,20 +53,20 @@ func newMux(t testing.TB, n *memnet.Network, node string, change func(*MuxConfig
 	return m
 }
 
-// The static type resolves directories to fixed addresses.
-type static map[string]string
+// staticResolver resolves directories to fixed addresses.
+type staticResolver map[string]string
 
-func (s static) Resolve(directory string) (string, bool) {
+func (s staticResolver) Resolve(directory string) (string, bool) {
 	a, ok := s[directory]
 	return a, ok
 }
 
-func (static) ReportUnreachable(string, string) {}
+func (staticResolver) ReportUnreachable(string, string) {}
 
 // tcpMuxes returns the Raft ports of two nodes, a and b, on real sockets.
 func tcpMuxes(t testing.TB) (a, b *Mux) {
 	t.Helper()
-	addrs := static{}
+	addrs := staticResolver{}
 	open := func(id string) *Mux {
 		m, err := Listen(MuxConfig{Listen: "127.0.0.1:0", Self: peerOf(id), Resolver: addrs})
 		if err != nil {
@@ -94,5 +94,5 @@ func nodeNames(k int) []string {
 	return names
 }
 
-// The plain function wraps a non-TLS connection for use with conn.exchange.
-func plain(c net.Conn) *conn { return &conn{stream: c, reader: bufio.NewReader(c)} }
+// newPlainConn wraps a non-TLS connection for use with conn.exchange.
+func newPlainConn(c net.Conn) *conn { return &conn{stream: c, reader: bufio.NewReader(c)} }

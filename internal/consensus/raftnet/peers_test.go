@@ -25,8 +25,8 @@ const (
 	methodUnknown
 )
 
-// The serving function registers the test handlers on a Mux and returns the Mux.
-func serving(t testing.TB, p *Mux) *Mux {
+// addHandlers registers the test handlers on a Mux and returns the Mux.
+func addHandlers(t testing.TB, p *Mux) *Mux {
 	t.Helper()
 	p.Handle(methodEcho, func(_ context.Context, from Peer, req []byte) ([]byte, error) {
 		return append([]byte(from.Node+":"), req...), nil
@@ -45,8 +45,8 @@ func serving(t testing.TB, p *Mux) *Mux {
 func TestPeers_Call(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -98,8 +98,8 @@ func wantPeerError(t *testing.T, err error, maybeSent bool, cause error) {
 func TestPeers_Call_Deadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -143,8 +143,8 @@ func TestPeers_Call_Deadline(t *testing.T) {
 func TestPeers_SilentNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -182,8 +182,8 @@ func TestPeers_SilentNetwork(t *testing.T) {
 func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -225,8 +225,8 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 func TestPeers_Restart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer a.Close()
 
 		errs := make(chan error)
@@ -251,7 +251,7 @@ func TestPeers_Restart(t *testing.T) {
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, false, nil)
 		_ = b.Close()
-		b = serving(t, newMux(t, n, "b", nil))
+		b = addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
@@ -264,8 +264,8 @@ func TestPeers_Restart(t *testing.T) {
 func TestPeers_Close(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		errs := make(chan error)
 		for range 3 {
 			go func() {
@@ -304,8 +304,8 @@ func TestMux_Disconnect(t *testing.T) {
 			}
 		})
 
-		a := serving(t, ma)
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, ma)
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -338,8 +338,8 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 	t.Logf("seed %d", seed)
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -424,8 +424,8 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 func TestPeers_Busy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a := serving(t, newMux(t, n, "a", nil))
-		b := serving(t, newMux(t, n, "b", nil))
+		a := addHandlers(t, newMux(t, n, "a", nil))
+		b := addHandlers(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 
@@ -456,7 +456,7 @@ func TestPeers_Busy(t *testing.T) {
 func TestPeers_UnreadResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		b := serving(t, newMux(t, n, "n1", nil))
+		b := addHandlers(t, newMux(t, n, "n1", nil))
 		defer b.Close()
 
 		asked := make(chan struct{}) // holds the responses until all requests have arrived, so that none is rejected
@@ -471,7 +471,7 @@ func TestPeers_UnreadResponses(t *testing.T) {
 		}
 		defer c.Close()
 
-		if _, err := plain(c).exchange(validHello()); err != nil {
+		if _, err := newPlainConn(c).exchange(validHello()); err != nil {
 			t.Fatal(err)
 		}
 
@@ -522,7 +522,7 @@ func TestPeers_TCP(t *testing.T) {
 func tcpPair(t testing.TB) (a, b *Mux) {
 	t.Helper()
 	ma, mb := tcpMuxes(t)
-	return serving(t, ma), serving(t, mb)
+	return addHandlers(t, ma), addHandlers(t, mb)
 }
 
 func BenchmarkPeers_Call(b *testing.B) {

@@ -10,9 +10,9 @@ import (
 
 const testDelay = 2 * time.Second
 
-// The delaying function returns a cluster whose nodes delay pre-vote requests, along with three of
+// newDelayingCluster returns a cluster whose nodes delay pre-vote requests, along with three of
 // its nodes. The node returned as the voter is not allowed to campaign.
-func delaying(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
+func newDelayingCluster(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
 	c = newCluster(t, 3, clusterOptions{preVoteDelay: testDelay})
 	leader = c.leader()
 	voter = c.others(leader)[0]
@@ -45,7 +45,7 @@ func (c *raftCluster) preVote(voter, candidate *node) (*raft.RequestPreVoteRespo
 // A pre-vote request is delayed while the voter follows another leader, for at most PreVoteDelay.
 func TestTransport_PreVoteDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, leader, voter, candidate := delaying(t)
+		c, leader, voter, candidate := newDelayingCluster(t)
 		resp, took := c.preVote(voter, candidate)
 		if resp.Granted || took < testDelay || took > testDelay+testDelay/8 {
 			t.Errorf("with a leader: granted = %t after %s, want false after %s", resp.Granted, took, testDelay)
@@ -81,7 +81,7 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 // A delayed request does not delay other Raft messages, and fails when the transport is closed.
 func TestTransport_DelayedPreVoteDoesNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, leader, voter, candidate := delaying(t)
+		c, leader, voter, candidate := newDelayingCluster(t)
 		asked := make(chan error, 1)
 		go func() {
 			var resp raft.RequestPreVoteResponse

@@ -97,14 +97,14 @@ func TestTransport_AwaitReachable(t *testing.T) {
 	}
 }
 
-// The dials type counts how often a directory is resolved for dialing.
-type dials struct {
+// dialCounter counts how often a directory is resolved for dialing.
+type dialCounter struct {
 	anyNode
 	directory string
 	n         atomic.Int64
 }
 
-func (d *dials) Resolve(directory string) (string, bool) {
+func (d *dialCounter) Resolve(directory string) (string, bool) {
 	if directory == d.directory {
 		d.n.Add(1)
 	}
@@ -118,7 +118,7 @@ func TestTransport_RemovedWhileUnreachable(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
 		away := c.others(l)[0]
-		tried := &dials{directory: dirOf(away.id)}
+		tried := &dialCounter{directory: dirOf(away.id)}
 		l.mux.cfg.Resolver = tried
 		c.isolate(away)
 		time.Sleep(5 * time.Second)

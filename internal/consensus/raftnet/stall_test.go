@@ -30,7 +30,7 @@ func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Ne
 	n = memnet.New()
 	a := newMux(t, n, "a", change("a"))
 	b := newMux(t, n, "b", change("b"))
-	serving(t, a)
+	addHandlers(t, a)
 	if _, err := b.Call(t.Context(), dirOf("a"), methodEcho, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -146,8 +146,8 @@ func TestPeers_Stall(t *testing.T) {
 		t.Run(side, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New()
-				a := serving(t, newMux(t, n, "a", nil))
-				b := serving(t, newMux(t, n, "b", nil))
+				a := addHandlers(t, newMux(t, n, "a", nil))
+				b := addHandlers(t, newMux(t, n, "b", nil))
 				defer b.Close()
 				defer a.Close()
 

@@ -27,8 +27,8 @@ func issuer(t testing.TB) certs.Issue {
 	return i
 }
 
-// The certified function issues credentials for a node or a client.
-func certified(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Credentials {
+// issueCredentials issues credentials for a node or a client.
+func issueCredentials(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Credentials {
 	t.Helper()
 	var err error
 	if isNode {
@@ -49,7 +49,7 @@ func certified(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Cre
 
 // withTLS makes a node's port require certificates.
 func withTLS(t testing.TB, i certs.Issue, node string) func(*MuxConfig) {
-	return func(c *MuxConfig) { c.TLS = certified(t, i, node, true) }
+	return func(c *MuxConfig) { c.TLS = issueCredentials(t, i, node, true) }
 }
 
 // A caller without a node's private key can neither read nor change anything, even if it knows all
@@ -61,7 +61,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		n := memnet.New()
 		calls := 0
 		m := newMux(t, n, "n1", func(c *MuxConfig) {
-			c.TLS = certified(t, ours, "n1", true)
+			c.TLS = issueCredentials(t, ours, "n1", true)
 			c.Admit = func(Peer) error { calls++; return nil }
 			c.Identity = func() ([]byte, error) { calls++; return []byte(testCluster), nil }
 		})
@@ -74,9 +74,9 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			tls  *certs.Credentials // nil if the caller does not use TLS
 		}{
 			{"without TLS", nil},
-			{"client", certified(t, ours, "alice", false)},
-			{"node from another CA", certified(t, theirs, "n2", true)},
-			{"another node", certified(t, ours, "n3", true)},
+			{"client", issueCredentials(t, ours, "alice", false)},
+			{"node from another CA", issueCredentials(t, theirs, "n2", true)},
+			{"another node", issueCredentials(t, ours, "n3", true)},
 		} {
 			forged := newMux(t, n, "n2", func(c *MuxConfig) {
 				c.TLS = who.tls
@@ -124,7 +124,7 @@ func TestTLS_Impersonation(t *testing.T) {
 		n := memnet.New()
 		received := 0
 		here := newMux(t, n, "n1", func(c *MuxConfig) {
-			c.TLS = certified(t, ca, "n1", true)
+			c.TLS = issueCredentials(t, ca, "n1", true)
 			c.OnRejected = func(r *RejectedError) {
 				if r.Code != RejectedCertificate {
 					received++
@@ -133,7 +133,7 @@ func TestTLS_Impersonation(t *testing.T) {
 		})
 
 		newMux(t, n, "n2", func(c *MuxConfig) {
-			c.TLS = certified(t, ca, "n3", true)
+			c.TLS = issueCredentials(t, ca, "n3", true)
 			c.Admit = func(Peer) error { return &RejectedError{Code: RejectedOldCopy} }
 		})
 
@@ -190,7 +190,7 @@ func TestTLS_Cluster(t *testing.T) {
 		ca.ValidFor = 5 * time.Second
 		creds := map[string]*certs.Credentials{}
 		c := newCluster(t, 3, clusterOptions{mux: func(m *MuxConfig) {
-			creds[m.Self.Node] = certified(t, ca, m.Self.Node, true)
+			creds[m.Self.Node] = issueCredentials(t, ca, m.Self.Node, true)
 			m.TLS = creds[m.Self.Node]
 		}})
 		defer c.close()

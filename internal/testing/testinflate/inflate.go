@@ -110,9 +110,9 @@ type method struct {
 	apply func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool
 }
 
-// sized returns one inflation method that fills all the available space, and one for each fixed
+// sizedMethods returns one inflation method that fills all the available space, and one for each fixed
 // size. The grow callback inflates the field and returns the resulting size.
-func sized(
+func sizedMethods(
 	name string, sizes []int, grow func(m protoreflect.Message, f protoreflect.FieldDescriptor, size, room int) int,
 ) []method {
 	fillRoom := func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
@@ -137,14 +137,14 @@ func sized(
 func methods(f protoreflect.FieldDescriptor) (out []method) {
 	switch {
 	case f.IsMap():
-		out = slices.Concat(sized("distinct", counts, growMap), sized("long", lengths, padMap))
+		out = slices.Concat(sizedMethods("distinct", counts, growMap), sizedMethods("long", lengths, padMap))
 		if f.ContainingMessage().FullName() == "google.protobuf.Struct" {
-			out = append(out, sized("deep", depths, nest)...)
+			out = append(out, sizedMethods("deep", depths, nest)...)
 		}
 		return out
 	case f.IsList():
-		out = slices.Concat(sized("empty", nil, repeatEmpty), sized("same", nil, repeatFirst),
-			sized("distinct", counts, growList))
+		out = slices.Concat(sizedMethods("empty", nil, repeatEmpty), sizedMethods("same", nil, repeatFirst),
+			sizedMethods("distinct", counts, growList))
 	}
 
 	set := func(name string, v protoreflect.Value) method {
@@ -158,7 +158,7 @@ func methods(f protoreflect.FieldDescriptor) (out []method) {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
 		return out
 	case protoreflect.StringKind, protoreflect.BytesKind:
-		return append(out, sized("long", lengths, pad)...)
+		return append(out, sizedMethods("long", lengths, pad)...)
 	case protoreflect.BoolKind:
 		return append(out, set("true", protoreflect.ValueOfBool(true)))
 	default:
@@ -172,7 +172,7 @@ func build(base proto.Message, p path, how method, limit int) proto.Message {
 	m := out.ProtoReflect()
 	for _, f := range p[:len(p)-1] {
 		if f.IsList() {
-			m = first(m, f).Message()
+			m = ensureFirst(m, f).Message()
 		} else {
 			m = m.Mutable(f).Message()
 		}
@@ -189,9 +189,9 @@ func build(base proto.Message, p path, how method, limit int) proto.Message {
 	return out
 }
 
-// first returns the value of a singular field, or the first element of a list. If the list is
+// ensureFirst returns the value of a singular field, or the first element of a list. If the list is
 // empty, it adds an element.
-func first(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.Value {
+func ensureFirst(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.Value {
 	if !f.IsList() {
 		return m.Get(f)
 	}
@@ -207,7 +207,7 @@ func setFirst(m protoreflect.Message, f protoreflect.FieldDescriptor, v protoref
 		m.Set(f, v)
 		return
 	}
-	first(m, f)
+	ensureFirst(m, f)
 	m.Mutable(f).List().Set(0, v)
 }
 
@@ -239,7 +239,7 @@ func pad(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room in
 		setFirst(m, f, protoreflect.ValueOfBytes(bytes.Repeat([]byte{'x'}, length)))
 		return length
 	}
-	s := first(m, f).String()
+	s := ensureFirst(m, f).String()
 	setFirst(m, f, protoreflect.ValueOfString(s+strings.Repeat("x", max(0, length-len(s)))))
 	return length
 }

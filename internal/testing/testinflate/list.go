@@ -15,7 +15,7 @@ func repeatEmpty(m protoreflect.Message, f protoreflect.FieldDescriptor, _, room
 }
 
 func repeatFirst(m protoreflect.Message, f protoreflect.FieldDescriptor, _, room int) int {
-	return repeat(m.Mutable(f).List(), f, first(m, f), room)
+	return repeat(m.Mutable(f).List(), f, ensureFirst(m, f), room)
 }
 
 func repeat(list protoreflect.List, f protoreflect.FieldDescriptor, v protoreflect.Value, room int) int {
@@ -27,7 +27,7 @@ func repeat(list protoreflect.List, f protoreflect.FieldDescriptor, v protorefle
 
 func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, room int) int {
 	list := m.Mutable(f).List()
-	a := first(m, f)
+	a := ensureFirst(m, f)
 	var b protoreflect.Value
 	if list.Len() > 1 {
 		b = list.Get(1)

@@ -80,8 +80,8 @@ func healthy(s series, now time.Duration) (float64, bool) {
 	return 0, true
 }
 
-// The all function returns every series that the alerts query.
-func all() (out []series) {
+// allSeries returns every series that the alerts query.
+func allSeries() (out []series) {
 	variants := map[string][]string{
 		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""},
 		"stave_raft_applied_index": {""},
@@ -124,7 +124,7 @@ func (s series) labels() labels.Labels {
 // modifies the values of cluster c1 from the time of the fault onward.
 func scraped(change func(s series, since time.Duration, was float64) (float64, bool)) storage.Queryable {
 	var list []storage.Series
-	for _, s := range all() {
+	for _, s := range allSeries() {
 		var points []chunks.Sample
 		stale := false
 		for now := time.Duration(0); now <= length; now += scrape {

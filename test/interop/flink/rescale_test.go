@@ -82,8 +82,10 @@ type scenario struct {
 	t     *testing.T
 	ctx   context.Context
 	flink *session
-	// The options field is passed to "flink run". The flags field is passed to the job.
-	options, flags []string
+	// options are passed to "flink run".
+	options []string
+	// flags are passed to the job.
+	flags []string
 	// active lists the partitions that receive rows.
 	active   []string
 	rescales int
