@@ -140,7 +140,7 @@ func (d *leaderDuties) openTerm(ctx context.Context, term uint64) (*leadership, 
 // greater than every earlier incarnation of the cluster.
 func nextIncarnation(prev catalog.Incarnation, wall catalog.Millis) catalog.Incarnation {
 	var b [8]byte
-	rand.Read(b[:]) //nolint:errcheck // crypto/rand never fails
+	rand.Read(b[:]) // crypto/rand never fails
 	return catalog.Incarnation{
 		Number: max(prev.Number+1, uint64(max(wall, 0))),
 		Random: binary.BigEndian.Uint64(b[:]),

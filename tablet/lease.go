@@ -91,7 +91,7 @@ func (s *Server) run(lastErr *error) error {
 		*lastErr = err
 		s.cfg.Logger.Warn("tablet server is not registered, retrying", "error", err)
 		if platform.Sleep(s.ctx, backoff(failures)) != nil {
-			return nil
+			return nil //nolint:nilerr // the server is closing
 		}
 	}
 }

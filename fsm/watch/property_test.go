@@ -251,7 +251,7 @@ func (m *model) read(t *rapid.T) {
 }
 
 func (m *model) drain(t *rapid.T, f *follower) {
-	for m.step(t, f) { //nolint:revive // the condition does the work
+	for m.step(t, f) { // the condition does the work
 	}
 }
 

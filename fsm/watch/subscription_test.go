@@ -228,7 +228,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		subs := make([]*watch.Subscription, 5)
 		results := make([]chan error, len(subs))
-		wait := func(i int, ctx context.Context) { //nolint:revive // the index names the subscription
+		wait := func(i int, ctx context.Context) { // the index names the subscription
 			go func() {
 				_, err := subs[i].Next(ctx)
 				results[i] <- err

@@ -201,7 +201,7 @@ func newIdentity(cfg *Config) (identity, error) {
 		}
 	}
 	b := make([]byte, 8)
-	rand.Read(b) //nolint:errcheck // crypto/rand never fails
+	rand.Read(b) // crypto/rand never fails
 	return identity{Format: identityFormat, Node: cfg.ID, Directory: hex.EncodeToString(b)}, nil
 }
 
@@ -246,7 +246,7 @@ func (d *directory) change(f func(*identity)) error {
 func (d *directory) checkPresent() error {
 	own, err := d.lock.Stat()
 	if err != nil {
-		return nil //nolint:nilerr // already closed
+		return nil // already closed
 	}
 
 	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftSnapshots)} {

@@ -22,7 +22,7 @@ const tokenBytes = 4
 // extend returns the history with a new run appended.
 func (h runHistory) extend() runHistory {
 	var token [tokenBytes]byte
-	rand.Read(token[:]) //nolint:errcheck // crypto/rand never fails
+	rand.Read(token[:]) // crypto/rand never fails
 	token[0] |= 1       // a token is never 0
 	return append(h, token[:]...)
 }

@@ -62,7 +62,7 @@ func TestAccess_Watch(t *testing.T) {
 				return err
 			}())
 
-			//nolint:revive // the loop only waits
+			// the loop only waits
 			for m := testkit.Must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = testkit.Must(only.Recv())(t) {
 			}
 

@@ -41,7 +41,7 @@ func (c *conn) attach(r connectRequest) error {
 
 	r.timeout = min(max(r.timeout, s.cfg.MinTimeout), s.cfg.MaxTimeout)
 	fresh := make([]byte, passwordBytes)
-	rand.Read(fresh) //nolint:errcheck // crypto/rand never fails
+	rand.Read(fresh) // crypto/rand never fails
 	if r.session == 0 {
 		r.password = fresh
 	}

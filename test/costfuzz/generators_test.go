@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/api"
-	. "github.com/stavedb/stave/catalog" //nolint:revive,staticcheck // nearly every line names a catalog type
+	. "github.com/stavedb/stave/catalog" //nolint:revive // nearly every line names a catalog type
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/opcode"

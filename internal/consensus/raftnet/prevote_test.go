@@ -55,7 +55,7 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 		c.isolate(leader)
 		lost := make(chan time.Time, 1)
 		go func() {
-			for voter.raft.Leader() != "" { //nolint:staticcheck // only checks whether there is a leader
+			for voter.raft.Leader() != "" { // only checks whether there is a leader
 				time.Sleep(time.Millisecond)
 			}
 			lost <- time.Now()

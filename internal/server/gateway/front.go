@@ -159,7 +159,7 @@ func (f *Front) Serve(l net.Listener) error {
 func (f *Front) Close(ctx context.Context) error {
 	if g := f.gateway; g != nil {
 		g.handlers.Stop()
-		defer g.conn.Close() //nolint:errcheck // it fails only if it is already closed
+		defer g.conn.Close() // it fails only if it is already closed
 	}
 	f.setHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusServiceUnavailable, server.ClosingError())

@@ -377,7 +377,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 		r := bufio.NewReader(c)
 		until := func(text string) {
 			t.Helper()
-			for !strings.Contains(testkit.Must(r.ReadString('\n'))(t), text) { //nolint:revive // the loop only waits
+			for !strings.Contains(testkit.Must(r.ReadString('\n'))(t), text) { // the loop only waits
 			}
 		}
 

@@ -132,7 +132,7 @@ func (s *Cluster) Get(n *Node, name, token, path string) (status int, body strin
 	}
 
 	res := testkit.Must(transport.RoundTrip(r))(s.T)
-	defer res.Body.Close() //nolint:errcheck // the body is fully read
+	defer res.Body.Close() // the body is fully read
 	return res.StatusCode, string(testkit.Must(io.ReadAll(res.Body))(s.T))
 }
 

@@ -111,7 +111,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 			})
 			mirroring := !cutOver && !abort && !o.Once
 			if mirroring && c.Context().Err() != nil {
-				return nil // this is the usual way to end mirroring
+				return nil //nolint:nilerr // this is the usual way to end mirroring
 			}
 			return err
 		},
