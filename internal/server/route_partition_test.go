@@ -105,7 +105,8 @@ func TestCatalog_RoutePartition_RejectionsCreateNothing(t *testing.T) {
 		}
 
 		// The limit of one partition has not been used up.
-		testkit.Must(s.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Create: true, Name: "z"}))(t)
+		createZ := &pb.RoutePartitionRequest{Table: "shop.orders", Create: true, Name: "z"}
+		testkit.Must(s.Catalog.RoutePartition(s.Ctx(), createZ))(t)
 		wantRejected(&pb.RoutePartitionRequest{Create: true, Name: "x"}, catalog.ErrPartitionMaxNum)
 	})
 }

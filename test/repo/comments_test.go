@@ -163,38 +163,38 @@ func (x *nameIndex) checkComments(file sourceFile, report func(c *ast.Comment, n
 			for _, name := range dottedName.FindAllString(prose, -1) {
 				if x.isMissing(file.dir(), name) {
 					report(c, name)
-}
-}
-}
-}
+				}
+			}
+		}
+	}
 
-// After a rename, the old name may still exist elsewhere.
-for n := range ast.Preorder(file.syntax) {
-doc, declared := docOf(n)
-subject := dottedName.FindString(doc.Text())
-if lowerCamel.MatchString(subject) && subject != declared {
-report(doc.List[0], subject)
-}
-}
+	// After a rename, the old name may still exist elsewhere.
+	for n := range ast.Preorder(file.syntax) {
+		doc, declared := docOf(n)
+		subject := dottedName.FindString(doc.Text())
+		if lowerCamel.MatchString(subject) && subject != declared {
+			report(doc.List[0], subject)
+		}
+	}
 }
 
 // docOf returns the doc comment and the name of a function, a single field or a single type.
 func docOf(n ast.Node) (*ast.CommentGroup, string) {
-switch n := n.(type) {
-case *ast.FuncDecl:
-if !testName.MatchString(n.Name.Name) { // the comment of a test starts with its subject
-return n.Doc, n.Name.Name
-}
-case *ast.Field:
-if len(n.Names) == 1 {
-return n.Doc, n.Names[0].Name
-}
-case *ast.GenDecl:
-if n.Tok == token.TYPE && len(n.Specs) == 1 {
-return n.Doc, n.Specs[0].(*ast.TypeSpec).Name.Name
-}
-}
-return nil, ""
+	switch n := n.(type) {
+	case *ast.FuncDecl:
+		if !testName.MatchString(n.Name.Name) { // the comment of a test starts with its subject
+			return n.Doc, n.Name.Name
+		}
+	case *ast.Field:
+		if len(n.Names) == 1 {
+			return n.Doc, n.Names[0].Name
+		}
+	case *ast.GenDecl:
+		if n.Tok == token.TYPE && len(n.Specs) == 1 {
+			return n.Doc, n.Specs[0].(*ast.TypeSpec).Name.Name
+		}
+	}
+	return nil, ""
 }
 
 // isMissing reports whether a word in a comment looks like one of Stave's Go names, but is none.

@@ -26,7 +26,8 @@ func TestHTTP_WatchBehindProxy(t *testing.T) {
 		c := testkit.Must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
 
-		testkit.Must(io.WriteString(c, "GET /v1/watch?filter.key_prefix=a HTTP/1.0\r\nHost: n1\r\nConnection: close\r\n\r\n"))(t)
+		const request = "GET /v1/watch?filter.key_prefix=a HTTP/1.0\r\nHost: n1\r\nConnection: close\r\n\r\n"
+		testkit.Must(io.WriteString(c, request))(t)
 		res := testkit.Must(http.ReadResponse(bufio.NewReader(c), nil))(t)
 		if res.Header.Get("X-Accel-Buffering") != "no" {
 			t.Errorf("header = %v, want X-Accel-Buffering: no", res.Header)

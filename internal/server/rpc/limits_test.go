@@ -47,8 +47,8 @@ func TestLimits_DecodedSize(t *testing.T) {
 				err = s.Conn.Invoke(s.Ctx(), tt.method, message, &pb.WriteResponse{}, grpc.ForceCodecV2(rawCodec{}))
 				return
 			}
-			stream := testkit.Must(s.Conn.NewStream(s.Ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, tt.method,
-				grpc.ForceCodecV2(rawCodec{})))(t)
+			bidirectional := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+			stream := testkit.Must(s.Conn.NewStream(s.Ctx(), bidirectional, tt.method, grpc.ForceCodecV2(rawCodec{})))(t)
 			if err = stream.SendMsg(message); err == nil {
 				err = stream.RecvMsg(&pb.CommandsResponse{})
 			}

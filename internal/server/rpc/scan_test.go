@@ -115,7 +115,8 @@ func TestScan_OtherCallsDoNotWait(t *testing.T) {
 		server := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
 		}))(t).GetServer()
-		testkit.Must(testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{Incarnation: server.GetIncarnation()}))(t).Recv())(t)
+		feedStream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{Incarnation: server.GetIncarnation()}))(t)
+		testkit.Must(feedStream.Recv())(t)
 		for range cap(slots) {
 			<-slots
 		}
