@@ -51,7 +51,7 @@ func liveMemory() int64 {
 	return int64(m.HeapAlloc + m.StackInuse)
 }
 
-// newHostile type is a misbehaving HTTP/2 client. It grants the server no flow control window, so
+// hostile is a misbehaving HTTP/2 client. It grants the server no flow control window, so
 // the server can never send it a response.
 type hostile struct {
 	t      testing.TB
