@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/opcode"
 )
 
@@ -31,10 +32,10 @@ type Publisher interface {
 }
 
 // Limits of the watch history in a snapshot.
-const (
-	historyEvents  = 4096
-	historyBytes   = 8 << 20
-	historyChanges = 65_536 // in one event
+var (
+	historyEvents  = knob.New("fsm.historyEvents", 4096, 1)
+	historyBytes   = knob.New("fsm.historyBytes", 8<<20, 1)
+	historyChanges = knob.New("fsm.historyChanges", 65_536, 1) // in one event
 )
 
 // keptMarkers is the number of checksum markers for which the FSM retains the state hash.
@@ -150,7 +151,7 @@ func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 // work (see state.Txn.Work), the remaining commands are skipped and get no revision, and the
 // leader proposes them again. The leader cannot enforce this limit, because it learns the cost of a
 // command only after the command is in the log.
-const MaxEntryWork = 8 << 20
+var MaxEntryWork = knob.New[int64]("fsm.MaxEntryWork", 8<<20, 1)
 
 // Response is the outcome of a command entry. It has one element for each command that was
 // executed, and there is at least one; see MaxEntryWork.
@@ -201,7 +202,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 // batch that exceeds the limit is published in parts, so that the watch history can trim the
 // earlier events. Otherwise, a single entry could exhaust the memory of every node by creating and
 // dropping large partitions, while staying within the quota.
-const maxReplaced = 32 << 20
+var maxReplaced = knob.New[int64]("fsm.maxReplaced", 32<<20, 1)
 
 // batchRun is the outcome of applying a batch. The done field counts the entries that were applied.
 type batchRun struct {
@@ -250,7 +251,7 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	elapsed := time.Duration(0)
 	work := int64(0)
 	k := 0
-	for ; k < len(list) && work < MaxEntryWork; k++ {
+	for ; k < len(list) && work < MaxEntryWork.Get(); k++ {
 		r.apply(&list[k], &out.Results[k])
 		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
 		if err := f.checkLevel(list[k].Command); err != nil && out.Results[k].Err() == nil {
@@ -259,7 +260,7 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 		}
 
 		work += r.tx.Work()
-		if r.tx.Replaced() > maxReplaced {
+		if r.tx.Replaced() > maxReplaced.Get() {
 			f.publishState(r, f.Index())
 			r.partial = true
 		}

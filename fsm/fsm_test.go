@@ -451,7 +451,7 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 	rec.revs = nil
 	rec.events = nil
 	var batch []*raft.Log
-	for range maxReplaced/catalog.MaxValueBytes + 4 {
+	for range maxReplaced.Get()/catalog.MaxValueBytes + 4 {
 		batch = append(batch, fd.log(state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
 	}
 

@@ -20,10 +20,10 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 
 	c := &capture{snapshots.Content{Index: f.Index(), State: f.State()}}
 	if f.cfg.Publisher != nil {
-		c.History = f.cfg.Publisher.Tail(historyEvents, historyBytes)
+		c.History = f.cfg.Publisher.Tail(historyEvents.Get(), historyBytes.Get())
 		// The tail includes the newest event regardless of its size. After a failover, that event
 		// can contain every partition twice.
-		if len(c.History) == 1 && len(c.History[0].Changes) > historyChanges {
+		if len(c.History) == 1 && len(c.History[0].Changes) > historyChanges.Get() {
 			c.History = nil
 		}
 	}

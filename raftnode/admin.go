@@ -208,7 +208,7 @@ func (a *admin) serveReadUpload(_ context.Context, _ consensus.Member, req []byt
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		if u.source != nil {
-			return io.ReadAll(io.LimitReader(u.source, partBytes))
+			return io.ReadAll(io.LimitReader(u.source, int64(partBytes.Get())))
 		}
 	}
 	return nil, errors.New("the restore was canceled")

@@ -11,16 +11,16 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
 
-const (
-	// autoPartitionInterval is how often all tables are checked. A table that has changed is
-	// checked sooner, on the next run of the task.
-	autoPartitionInterval = 10 * time.Second
-	// autoPartitionWindow is the maximum number of commands that the task proposes at a time.
-	autoPartitionWindow = 256
-)
+// autoPartitionInterval is how often all tables are checked. A table that has changed is
+// checked sooner, on the next run of the task.
+const autoPartitionInterval = 10 * time.Second
+
+// autoPartitionWindow is the maximum number of commands that the task proposes at a time.
+var autoPartitionWindow = knob.New("raftnode.autoPartitionWindow", 256, 1)
 
 // autoPartitions is the leader task that creates and drops time-based partitions. It runs for one
 // term. It needs no information from earlier terms, because the state and the current time
@@ -158,7 +158,7 @@ func (c autoCommand) split(rejection *catalog.Error) (parts []autoCommand) {
 // proposeAll proposes the commands in order, in batches. A rejected command does not stop the
 // others, but any other error aborts the run.
 func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []autoCommand) error {
-	for window := range slices.Chunk(list, autoPartitionWindow) {
+	for window := range slices.Chunk(list, autoPartitionWindow.Get()) {
 		var together []Submission
 		for _, o := range window {
 			together = append(together, l.fenced(o.cmd))

@@ -25,7 +25,7 @@ func TestNode_ClientsExpire(t *testing.T) {
 			}
 		}
 
-		const short = clientStep + 100
+		short := clientStep.Get() + 100
 		for range short {
 			register(catalog.MinClientTTL)
 		}

@@ -8,14 +8,14 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
-const (
-	// The leader writes a checksum marker every checksumEvery revisions. It also writes one when
-	// checksumInterval has elapsed and the state has changed.
-	checksumEvery    = 1000
-	checksumInterval = 10 * time.Minute
-)
+const checksumInterval = 10 * time.Minute
+
+// The leader writes a checksum marker every checksumEvery revisions. It also writes one when
+// checksumInterval has elapsed and the state has changed.
+var checksumEvery = knob.New[catalog.Revision]("raftnode.checksumEvery", 1000, 10)
 
 // divergence records why a node is fenced: its state at a checksum marker differs from the state of
 // a majority of the voters.
@@ -63,7 +63,7 @@ func (c *comparer) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Comma
 		last = *m
 	}
 	now := st.Revision()
-	if now >= last.revision+checksumEvery {
+	if now >= last.revision+checksumEvery.Get() {
 		return state.Checksum{}, false
 	}
 

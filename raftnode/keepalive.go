@@ -272,7 +272,7 @@ func expire(st *state.State, now catalog.Clocks) (cmd catalog.Command, again boo
 	if due := st.ExpiredServers(now.Lease, maxLeases); len(due) > 0 {
 		return state.ExpireServers{Servers: due}, true
 	}
-	if due := st.ExpiredClients(now.Lease, clientStep); len(due) > 0 {
+	if due := st.ExpiredClients(now.Lease, clientStep.Get()); len(due) > 0 {
 		return state.ExpireClients{Clients: due}, true
 	}
 

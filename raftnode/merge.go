@@ -5,13 +5,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
 // maxMergedBytes limits a message that carries the commands of several callers, so that none of them waits
 // for a long transfer.
-const maxMergedBytes = 256 << 10
+var maxMergedBytes = knob.New("raftnode.maxMergedBytes", 256<<10, 1)
 
 // merger lets callers that forward commands at the same time share a message to the leader. It never waits
 // for a caller that is not runnable. Queues do not share a message, because the leader may delay one
@@ -101,7 +102,7 @@ func (g *merger) join(
 // canAdd reports whether the message can take more commands with the given total size.
 func (m *mergedMessage) canAdd(commands, size int) bool {
 	canceled := m.waiting == 0
-	return !canceled && m.bytes+size <= maxMergedBytes && len(m.commands)+commands <= maxForwarded
+	return !canceled && m.bytes+size <= maxMergedBytes.Get() && len(m.commands)+commands <= maxForwarded
 }
 
 // leave records that a caller no longer waits for a message.

@@ -58,7 +58,7 @@ func TestMerger_SharesMessage(t *testing.T) {
 		f.env.Account = "b"
 		other := f.put(t.Context(), "other", 1)
 		f.env.Account = "a"
-		large := f.put(t.Context(), "large", maxMergedBytes)
+		large := f.put(t.Context(), "large", maxMergedBytes.Get())
 		if len(m.commands) != len(calls) {
 			t.Errorf("the message has %d commands, want %d", len(m.commands), len(calls))
 		}
@@ -134,7 +134,7 @@ func TestMerger_LeaderDropsExpiredCommand(t *testing.T) {
 		f := newForwarder(c)
 		l := c.leader()
 		repair := disks[l.cfg.ID].Hang()
-		for range maxEntriesInFlight {
+		for range maxEntriesInFlight.Get() {
 			f.put(t.Context(), "k", 1)
 			time.Sleep(100 * time.Millisecond)
 		}

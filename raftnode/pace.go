@@ -3,6 +3,7 @@ package raftnode
 import (
 	"time"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/latency"
 )
 
@@ -11,21 +12,24 @@ const (
 	// entryCost is roughly the CPU time that an entry takes on three nodes, apart from its commands. It is
 	// the most that sharing an entry saves on a fast disk, so it sets the scale of the waits there.
 	entryCost = time.Millisecond
-	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates, so that
-	// waiting for more would add latency for little throughput.
-	fullEntry = 64
 	// fastEntry is the latency of an entry below which a light load does not wait. An idle process's timers
 	// fire up to a millisecond late, which would cost such an entry more than it saves.
 	fastEntry = 5 * time.Millisecond
-	// fewCommands is the number of commands in two consecutive entries below which the load is light: there
-	// is little to merge, and CPU time to spare. Two entries count, because callers may take turns.
-	fewCommands = 8
 	// maxGathering limits the wait for callers, because the estimates stay high after a disk has stalled.
 	maxGathering = 10 * time.Millisecond
 	// skipGathering is the number of entries for which the leader does not wait for callers after they have
 	// not returned in time. Callers that do not write in a loop then rarely pay for a useless wait, and the
 	// leader still notices soon when the load changes.
 	skipGathering = 16
+)
+
+var (
+	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates, so that
+	// waiting for more would add latency for little throughput.
+	fullEntry = knob.New("raftnode.fullEntry", 64, 2)
+	// fewCommands is the number of commands in two consecutive entries below which the load is light: there
+	// is little to merge, and CPU time to spare. Two entries count, because callers may take turns.
+	fewCommands = knob.New("raftnode.fewCommands", 8, 1)
 )
 
 // pacer decides when the leader proposes its next entry. This is the only place where a write waits for
@@ -62,12 +66,12 @@ func (p *pacer) arrive(commands int) {
 // log sync.
 func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.Duration) {
 	fastHardware := sync < entryCost && p.latency.Get() < fastEntry
-	lightLoad := !p.backlog && p.size+p.arrived < fewCommands
+	lightLoad := !p.backlog && p.size+p.arrived < fewCommands.Get()
 	if fastHardware && lightLoad {
 		return 0
 	}
 
-	full := p.backlog || p.arrived >= fullEntry
+	full := p.backlog || p.arrived >= fullEntry.Get()
 	if inFlight > 0 {
 		gap := max(p.latency.Get()/2, sync)
 		if !full { // a few commands are not worth an entry, unless the wait is mostly for the network

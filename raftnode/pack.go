@@ -13,13 +13,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
 // maxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently.
 // While the limit is reached, new commands accumulate for the next entry. If the limit were higher,
 // each entry would contain fewer commands, and the per-entry cost would limit throughput.
-const maxEntriesInFlight = 2
+var maxEntriesInFlight = knob.New("raftnode.maxEntriesInFlight", 2, 1)
 
 // forwardedBytes is charged to Config.MaxInFlight for each forwarded call. It keeps the waiting
 // calls below the limit of the peer connection, which also carries renewals and reads.
@@ -120,7 +121,7 @@ func (p *packer) proposeLocked() {
 	p.proposing = true
 	defer func() { p.proposing = false }()
 
-	for !p.closed && p.inFlight < maxEntriesInFlight && len(p.sched.ready) > 0 {
+	for !p.closed && p.inFlight < maxEntriesInFlight.Get() && len(p.sched.ready) > 0 {
 		now := time.Now()
 		if delay := p.pace.delay(now, p.inFlight, p.replica.SyncLatency()); delay > 0 {
 			p.resumeAt(now.Add(delay))

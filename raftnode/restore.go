@@ -9,17 +9,19 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/snapshots"
 )
 
-const (
+// abortTimeout is the timeout for aborting a failed restore.
+const abortTimeout = 5 * time.Second
+
+var (
 	// partBytes is the approximate size of one part of a restore. It is small enough that other
 	// writes can proceed between parts. partsInFlight is the number of parts that are proposed at a
 	// time.
-	partBytes     = 256 << 10
-	partsInFlight = 4
-	// abortTimeout is the timeout for aborting a failed restore.
-	abortTimeout = 5 * time.Second
+	partBytes     = knob.New("raftnode.partBytes", 256<<10, 4<<10)
+	partsInFlight = knob.New("raftnode.partsInFlight", 4, 1)
 )
 
 // RestoreOption configures Node.Restore.
@@ -129,7 +131,7 @@ func (rs *restorer) sendRestore(
 	_, wall := l.clock.now() // use the voters' median time, because it determines how far the ID counters skip ahead
 	inc := nextIncarnation(from, wall)
 	st := now.PrepareRestore(snapshot, inc)
-	parts, err := st.RestoreParts(partBytes)
+	parts, err := st.RestoreParts(partBytes.Get())
 	if err != nil {
 		return state.CommitRestore{}, err
 	}
@@ -150,7 +152,7 @@ func (rs *restorer) proposeParts(
 ) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
-		for i := done; i < min(len(parts), done+partsInFlight); i++ {
+		for i := done; i < min(len(parts), done+partsInFlight.Get()); i++ {
 			part := parts[i]
 			part.Restore = id
 			next = append(next, l.fenced(part))

@@ -205,7 +205,8 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 func (c *cluster) writeLargeState(l *Node, count int) {
 	c.t.Helper()
 	for i := range count {
-		c.propose(l, catalog.PutKV{Key: fmt.Sprint("large", i), Value: bytes.Repeat([]byte{byte(i)}, partBytes/2+1)})
+		value := bytes.Repeat([]byte{byte(i)}, partBytes.Get()/2+1)
+		c.propose(l, catalog.PutKV{Key: fmt.Sprint("large", i), Value: value})
 	}
 }
 

@@ -3,16 +3,16 @@ package raftnode
 import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
 // The default snapshot threshold is minSnapshotWork changed rows, or one for every bytesPerWork
 // bytes of state, whichever is larger. At that ratio, replaying the log takes about as long as
 // loading the snapshot, and the cost of snapshots per write does not grow with the state.
-const (
-	minSnapshotWork = 65_536
-	bytesPerWork    = 2048
-)
+const bytesPerWork = 2048
+
+var minSnapshotWork = knob.New[int64]("raftnode.minSnapshotWork", 65_536, 64)
 
 func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
 	policy := consensus.SnapshotPolicy{
@@ -27,7 +27,7 @@ func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
 }
 
 func snapshotThreshold(u state.Usage) uint64 {
-	return uint64(max(minSnapshotWork, (u.Data+u.Clients)/bytesPerWork))
+	return uint64(max(minSnapshotWork.Get(), (u.Data+u.Clients)/bytesPerWork))
 }
 
 // postponedThreshold postpones a snapshot until a tablet server failover has finished. The snapshot

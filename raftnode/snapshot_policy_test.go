@@ -12,7 +12,8 @@ import (
 )
 
 func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
-	for data, want := range map[int64]uint64{0: minSnapshotWork, 1 << 20: minSnapshotWork, 1 << 30: 1 << 19} {
+	least := uint64(minSnapshotWork.Get())
+	for data, want := range map[int64]uint64{0: least, 1 << 20: least, 1 << 30: 1 << 19} {
 		if got := snapshotThreshold(state.Usage{Data: data}); got != want {
 			t.Errorf("threshold for %d bytes = %d, want %d", data, got, want)
 		}
@@ -35,7 +36,7 @@ func TestSnapshot_CountsChangedRows(t *testing.T) {
 		const commands = 8
 		for i := range commands {
 			cmd := catalog.CreatePartitions{Table: "d.t"}
-			for k := range minSnapshotWork / commands {
+			for k := range minSnapshotWork.Get() / commands {
 				cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "p", Value: fmt.Sprintf("p%d-%d", i, k)}})
 			}
 			c.propose(l, cmd)

@@ -10,18 +10,22 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
 const (
 	taskInterval = time.Second
-	clientStep   = 1000
 	maxBackoff   = 30 * time.Second
-	purgeStep    = 4096
 	// dropRetention is how long the record of a dropped object is retained. recordSweep is how
 	// often those records are checked.
 	dropRetention = 7 * 24 * time.Hour
 	recordSweep   = time.Minute
+)
+
+var (
+	clientStep = knob.New("raftnode.clientStep", 1000, 1)
+	purgeStep  = knob.New[uint32]("raftnode.purgeStep", 4096, 1)
 )
 
 // leaderTask is a function that runs periodically while this node serves as leader. It proposes any
@@ -158,7 +162,7 @@ func purgeDropped(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	if !st.Purging() {
 		return nil, false
 	}
-	return state.PurgeDropped{Max: purgeStep}, true
+	return state.PurgeDropped{Max: purgeStep.Get()}, true
 }
 
 // forgetDropped removes the records of dropped objects after dropRetention.
@@ -176,5 +180,5 @@ func forgetBefore(st *state.State, before catalog.Millis) (catalog.Command, bool
 	if !from.Set {
 		return nil, false
 	}
-	return state.PurgeDropped{Max: purgeStep, Before: before, From: from}, true
+	return state.PurgeDropped{Max: purgeStep.Get(), Before: before, From: from}, true
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // publisher passes the events of applied commands to the watch history, and passes znode events to
@@ -39,16 +40,14 @@ func (p publisher) Reset(inc catalog.Incarnation, rev catalog.Revision, events [
 	p.History.Reset(inc, rev, events)
 }
 
-const (
-	// maxZnodeBacklog limits the size, in bytes, of the undelivered events in a ZnodeFeed.
-	maxZnodeBacklog = 32 << 20
-	// maxZnodeWait is how long a full ZnodeFeed delays the state machine before it fails.
-	maxZnodeWait = time.Second
-)
+// maxZnodeWait is how long a full ZnodeFeed delays the state machine before it fails.
+const maxZnodeWait = time.Second
 
 var (
 	errSnapshotInstalled = errors.New("the node installed a snapshot, which skipped znode events")
 	errZnodeBacklog      = errors.New("too many znode events were waiting to be delivered")
+	// maxZnodeBacklog limits the size, in bytes, of the undelivered events in a ZnodeFeed.
+	maxZnodeBacklog = knob.New[int64]("raftnode.maxZnodeBacklog", 32<<20, 4<<10)
 )
 
 // ZnodeFeed delivers successive states of a node, each with the znode events that occurred since
@@ -125,7 +124,7 @@ func (f *ZnodeFeed) awaitRoom() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	if f.size <= maxZnodeBacklog {
+	if f.size <= maxZnodeBacklog.Get() {
 		return
 	}
 
@@ -139,7 +138,7 @@ func (f *ZnodeFeed) awaitRoom() {
 	}
 
 	f.mu.Lock()
-	if f.size > maxZnodeBacklog {
+	if f.size > maxZnodeBacklog.Get() {
 		f.fail(errZnodeBacklog)
 	}
 }

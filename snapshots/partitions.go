@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // partitionColumns is a record that holds consecutive partitions of one table, with one slice per
@@ -32,9 +33,9 @@ type partitionLayout struct {
 
 // A record ends after runPartitions partitions, or once its distinct placements have runBuckets
 // buckets.
-const (
-	runPartitions = 1024
-	runBuckets    = 16_384
+var (
+	runPartitions = knob.New("snapshots.runPartitions", 1024, 1)
+	runBuckets    = knob.New("snapshots.runBuckets", 16_384, 1)
 )
 
 // partitionRun collects the partitions of one record. The zero value is an empty run.
@@ -51,7 +52,7 @@ func (r *partitionRun) accepts(p *catalog.Partition) bool {
 	if n == 0 {
 		return true
 	}
-	return p.Table == r.columns.Table && n < runPartitions && r.buckets < runBuckets
+	return p.Table == r.columns.Table && n < runPartitions.Get() && r.buckets < runBuckets.Get()
 }
 
 func (r *partitionRun) add(p *catalog.Partition) {
@@ -156,7 +157,7 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 type placements map[catalog.Placement]*catalog.Placement
 
 // maxShared limits the size of the set.
-const maxShared = 16_384
+var maxShared = knob.New("snapshots.maxShared", 16_384, 1)
 
 // share returns a known placement that equals p, or else p, which may be nil.
 func (known placements) share(p *catalog.Placement) *catalog.Placement {
@@ -166,7 +167,7 @@ func (known placements) share(p *catalog.Placement) *catalog.Placement {
 	if equal, ok := known[*p]; ok {
 		return equal
 	}
-	if len(known) < maxShared {
+	if len(known) < maxShared.Get() {
 		known[*p] = p
 	}
 	return p

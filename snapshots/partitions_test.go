@@ -62,8 +62,8 @@ func TestPartitionColumns_EveryField(t *testing.T) {
 // A table is split into records of limited size. Equal placements are shared across the records.
 func TestPartitionColumns_LargeTable(t *testing.T) {
 	for name, tt := range map[string]struct{ partitions, buckets int }{
-		"many partitions":  {3*runPartitions + 1, 2},
-		"large placements": {6, runBuckets},
+		"many partitions":  {3*runPartitions.Get() + 1, 2},
+		"large placements": {6, runBuckets.Get()},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var want []any

@@ -11,14 +11,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 const (
 	kindBlock   = 'B'
 	kindTrailer = 'T'
-	// blockBytes is the size at which the writer ends a block. A record is never split, so a block may
-	// be longer.
-	blockBytes = 64 << 10
 	// frameBytes is the size of the kind and length that precede a block.
 	frameBytes = 5
 	crcBytes   = 4
@@ -26,6 +24,10 @@ const (
 	// maxBlock is the maximum value of a block's length field. Every record is much smaller than this.
 	maxBlock = 1 << 30
 )
+
+// blockBytes is the size at which the writer ends a block. A record is never split, so a block may
+// be longer.
+var blockBytes = knob.New("snapshots.blockBytes", 64<<10, 16)
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -52,7 +54,7 @@ func Write(w io.Writer, c Content) error {
 	}
 
 	h := headerOf(&c, n)
-	wr := writer{w: w, sum: xxhash.New(), block: make([]byte, frameBytes, blockBytes*5/4)}
+	wr := writer{w: w, sum: xxhash.New(), block: make([]byte, frameBytes, blockBytes.Get()*5/4)}
 	if err := wr.head(&h); err != nil {
 		return err
 	}
@@ -169,7 +171,7 @@ func (w *writer) record(tag uint8, record any, rows int) error {
 	}
 
 	w.rows += uint64(rows)
-	if len(w.block)-frameBytes < blockBytes {
+	if len(w.block)-frameBytes < blockBytes.Get() {
 		return nil
 	}
 	return w.flush(kindBlock)

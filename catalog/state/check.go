@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Check scans the whole state and verifies the invariants listed in the package documentation. It
@@ -50,10 +51,9 @@ type checker struct {
 	servers [stackServers]catalog.ServerID // scratch space
 }
 
-const (
-	maxViolations = 100
-	maxValid      = 16_384 // limits the size of checker.checked
-)
+const maxViolations = 100
+
+var maxValid = knob.New("state.maxValid", 16_384, 1) // limits the size of checker.checked
 
 func (c *checker) failf(format string, args ...any) {
 	if len(c.errs) < maxViolations {

@@ -20,7 +20,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 	if c.checked[p] {
 		return
 	}
-	if len(c.checked) < maxValid {
+	if len(c.checked) < maxValid.Get() {
 		c.checked[p] = true // if p is invalid, the loop below fails the whole check
 	}
 

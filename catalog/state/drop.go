@@ -34,7 +34,7 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 		Pending: pendingOf(holders),
 	})
 
-	if tx.state.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
+	if tx.state.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes.Get() {
 		n := *t
 		n.Dropped = true
 		n.Import = catalog.ImportID{}
@@ -61,7 +61,7 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 	visit := func(row catalog.Object, moreServers bool) bool {
 		size += sizeOf(row)
 		tx.addWork(readRowWork)
-		if size > stepBytes && !moreServers {
+		if size > stepBytes.Get() && !moreServers {
 			return false
 		}
 		if moreServers && t.Partitioned() && tx.stepDone() {
@@ -291,7 +291,7 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 	for left > 0 && tx.state.Purging() && !tx.stepDone() {
 		id, _, _ := tree.First(&tx.state.purging)
 		t, _ := tree.Get(&tx.state.tableIDs, id)
-		left -= tx.purgeTable(t, left, stepBytes)
+		left -= tx.purgeTable(t, left, stepBytes.Get())
 		r.Changed = true
 	}
 

@@ -66,7 +66,8 @@ func TestDrop_Wide(t *testing.T) {
 		before := h.last.PartitionCount(was.ID)
 		_, ev := h.try(PurgeDropped{Max: 4096})
 		steps++
-		if n := before - h.last.PartitionCount(was.ID); n < 1 || (n-1)*64*bucketBytes > stepBytes || len(ev.Changes) > n+1 {
+		n := before - h.last.PartitionCount(was.ID)
+		if n < 1 || (n-1)*64*bucketBytes > int(stepBytes.Get()) || len(ev.Changes) > n+1 {
 			t.Fatalf("step %d purged %d partitions with %d changes, want a nonempty step within the limits",
 				steps, n, len(ev.Changes))
 		}

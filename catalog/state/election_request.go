@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
@@ -158,9 +159,10 @@ const (
 	// One call of LeaderBalancer.Next returns about 1/balanceShare of each server's buckets that
 	// are led elsewhere, and at most maxBalanced in total. It examines at most maxBalanceScan rows.
 	balanceShare   = 10
-	maxBalanced    = 4 * catalog.MaxBucketChanges
 	maxBalanceScan = 65_536
 )
+
+var maxBalanced = knob.New("state.maxBalanced", 4*catalog.MaxBucketChanges, 1)
 
 // Next returns the next buckets for an ElectBalance election at the given wall clock time. It skips
 // servers that are tagged or have just registered, and returns nothing during a failover.
@@ -179,7 +181,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 			continue
 		}
 
-		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced)
+		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced.Get())
 		at, ok := h.objects.next(l.next[id])
 		for ; ok && scan > 0 && len(out) < want; scan-- {
 			ref, p, _ := s.findPlacement(at)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // leaderPass is the value of Failover.Passes during the first of the two passes, which only visits the rows
@@ -44,12 +45,13 @@ func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
 // step, which takes about 2 ms, and the cost of finding and of writing a row. A step always
 // completes the row that it has started.
 const (
-	failoverStepWork = 12_288
-	findRowWork      = 4
-	writeRowWork     = 16
+	findRowWork  = 4
+	writeRowWork = 16
 	// settleWork is the work, in the units of [Txn.Work], of settling one replica.
 	settleWork = 16
 )
+
+var failoverStepWork = knob.New("state.failoverStepWork", 12_288, 32)
 
 // StepFailover continues to update the buckets of a server that has expired, registered, started to
 // drain or been abandoned. Servers whose buckets may need leaders take turns, and go first.
@@ -82,7 +84,7 @@ func (s *State) FailingOver() bool { return tree.Len(&s.failing) > 0 }
 
 // failOver runs one step of the failover of the given servers.
 func (tx *Txn) failOver(ids ...catalog.ServerID) {
-	work := cmp.Or(tx.stepWork, failoverStepWork)
+	work := cmp.Or(tx.stepWork, failoverStepWork.Get())
 	for pass := uint8(leaderPass); pass > 0; pass-- {
 		for _, id := range ids {
 			if n, _ := tree.Get(&tx.state.failing, id); n == pass && work > 0 {

@@ -50,7 +50,7 @@ func (h *history) buckets(f func(catalog.BucketRef, catalog.BucketState) bool) (
 }
 
 func TestFailover_StepsAreLimitedAndElectLeadersFirst(t *testing.T) {
-	const maxRows = failoverStepWork / (findRowWork + writeRowWork)
+	maxRows := failoverStepWork.Get() / (findRowWork + writeRowWork)
 	for name, event := range map[string]func(*history) catalog.Command{
 		"expiry":  func(h *history) catalog.Command { return ExpireServers{Servers: []Expiry{lease(h, 0)}} },
 		"restart": func(h *history) catalog.Command { return h.crashed(0) },
@@ -493,8 +493,9 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 	before := h.buckets(counts)
 	res, _ := h.tx.Apply(h.rev+1, h.env, cmd)
 	h.last = h.tx.Publish()
-	if n := before - h.buckets(counts); n > failoverStepWork {
-		t.Errorf("one command failed over %d buckets, but a step examines at most %d replicas", n, failoverStepWork)
+	if n := before - h.buckets(counts); n > failoverStepWork.Get() {
+		t.Errorf("one command failed over %d buckets, but a step examines at most %d replicas",
+			n, failoverStepWork.Get())
 	}
 	if !slices.Contains(res.Buckets, catalog.ErrBusy) {
 		t.Errorf("no change was deferred: %v", res.Buckets)

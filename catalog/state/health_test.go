@@ -58,7 +58,7 @@ func TestUnhealthyBuckets_FollowAnOutage(t *testing.T) {
 func TestUnhealthyBuckets_ExcludeTableBeingPurged(t *testing.T) {
 	h := outageHistory(t)
 	h.expire(1)
-	h.tx.work = stepBytes // as if the table were large
+	h.tx.work = stepBytes.Get() // as if the table were large
 	h.tx.removeTable(h.table("shop.orders"))
 	h.last = h.tx.Publish()
 	if !h.last.Purging() {

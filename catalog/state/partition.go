@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // maxSpecs is the maximum number of partitions in one CreatePartitions or DropPartitions.
@@ -51,7 +52,7 @@ func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *ca
 
 // keptPlan is the maximum capacity at which a transaction keeps its scratch slice of planned
 // partitions for reuse.
-const keptPlan = 1024
+var keptPlan = knob.New("state.keptPlan", 1024, 1)
 
 // plannedPartition describes one spec of a CreatePartitions command. It holds either the existing
 // partition or the name of the partition to create.
@@ -120,7 +121,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		plan = append(plan, plannedPartition{name: name})
 	}
 
-	if cap(plan) <= keptPlan {
+	if cap(plan) <= keptPlan.Get() {
 		tx.plan = plan
 	}
 	return plan, nil

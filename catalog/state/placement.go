@@ -90,8 +90,8 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 	}
 
 	edited, read := e.rows[objectOf(ref)]
-	tooMuchWriting := !edited && e.tx.work+e.writing >= stepBytes
-	tooMuchSettling := !read && e.settling > failoverStepWork
+	tooMuchWriting := !edited && e.tx.work+e.writing >= stepBytes.Get()
+	tooMuchSettling := !read && e.settling > failoverStepWork.Get()
 	if tooMuchWriting || tooMuchSettling {
 		return catalog.Bucket{}, catalog.ErrBusy
 	}

@@ -125,7 +125,7 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 	var growth int
 	for i, m := range r.Moves {
 		work += movesWork(r.Moves[i : i+1])
-		if i == catalog.MaxMoves || work > stepBytes {
+		if i == catalog.MaxMoves || work > maxAtomicWork/2 {
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(len(r.Moves)),
 				"rebalance %s would have %d moves, limit %d for buckets of this size", r.ID, len(r.Moves), i)
 		}

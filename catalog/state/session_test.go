@@ -181,7 +181,8 @@ func TestSession_MaxSessions(t *testing.T) {
 	// All sessions reach their TTL at the same time, but a command stops after one step.
 	expire := ExpireClients{Clients: s.ExpiredClients(2*catalog.ClientTTL, MaxClients)}
 	tx.Apply(rev+1, Envelope{Lease: 2 * catalog.ClientTTL}, expire)
-	if left := tx.View().Counts().Clients; tx.Work() > stepBytes+2000 || left == 0 || left == len(expire.Clients) {
+	left := tx.View().Counts().Clients
+	if tx.Work() > stepBytes.Get()+2000 || left == 0 || left == len(expire.Clients) {
 		t.Errorf("%d of %d clients remain after %d units of work", left, len(expire.Clients), tx.Work())
 	}
 }

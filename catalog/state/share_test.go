@@ -356,7 +356,7 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 	}
 
 	for b.do("", ExpireZnodes{}).Changed {
-		if b.Work() > stepBytes+1000 {
+		if b.Work() > stepBytes.Get()+1000 {
 			t.Fatalf("a step did %d units of work", b.Work())
 		}
 	}

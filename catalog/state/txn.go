@@ -6,6 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Txn applies commands to a private copy of a state. A Txn is not safe for concurrent use, and two
@@ -74,10 +75,10 @@ func (tx *Txn) Work() int64 { return tx.work }
 func (tx *Txn) addWork(n int64) { tx.work += n }
 
 // stepBytes is the work of one step of a long job. A step takes about 20 ms at most.
-const stepBytes = 4 << 20
+var stepBytes = knob.New[int64]("state.stepBytes", 4<<20, 256)
 
 // stepDone reports whether the command must leave the rest of its job to later commands.
-func (tx *Txn) stepDone() bool { return tx.work >= stepBytes }
+func (tx *Txn) stepDone() bool { return tx.work >= stepBytes.Get() }
 
 // View returns the transaction's working state. It is valid until the next call to Apply, and must
 // not be shared with other goroutines.

@@ -4,7 +4,7 @@ import "github.com/stavedb/stave/catalog"
 
 const (
 	// maxAtomicWork limits the work of a command that the leader cannot continue in later steps.
-	maxAtomicWork = 2 * stepBytes
+	maxAtomicWork = 8 << 20
 	// readRowWork is the work of examining a row without writing it. The next two are the work of
 	// unpacking one bucket and one replica of its placement.
 	readRowWork     = 64

@@ -103,7 +103,7 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 	)
 	h.tx.requestDeletions(partitionRef(h, "z", 0), ids(17))
 	h.must(catalog.DropTable{Table: "d.t"})
-	if work := h.tx.Work(); work > stepBytes*9/8 {
+	if work := h.tx.Work(); work > stepBytes.Get()*9/8 {
 		t.Errorf("the drop did %d units of work, want about one step", work)
 	}
 
@@ -121,8 +121,8 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 
 func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 1)
-	const needed = stepBytes / 176
-	for id := range catalog.PartitionID(needed) {
+	needed := catalog.PartitionID(stepBytes.Get() / 176)
+	for id := range needed {
 		h.tx.putDropped(nil,
 			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}})
 	}
@@ -130,7 +130,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	h.tx.state.cluster.NextPartition = needed
 	h.create("d.t", "p")
 	h.tx.putDropped(nil, &catalog.DroppedObject{ // as if its server had been unregistered late in a step
-		Partition: catalog.Some[catalog.PartitionID](needed),
+		Partition: catalog.Some(needed),
 		Bucket:    catalog.Some[catalog.BucketID](0),
 		Path:      "d.t",
 		Pending:   []catalog.PendingDeletion{{Server: 9}},
@@ -141,7 +141,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	h.mustNotChange(purge)
 	purge.From = h.last.Forgettable(purge.Before)
 	h.must(purge)
-	if h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != needed {
+	if h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != int(needed) {
 		t.Errorf("the purge from %+v did not remove exactly the last record", purge.From)
 	}
 }
@@ -149,7 +149,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 func TestAssignPending_RunsInSteps(t *testing.T) {
 	testkit.FullOnly(t)
 	h := newPlacedHistory(t, 0, "1", 1)
-	h.quickly(stepBytes/(2*readRowWork),
+	h.quickly(int(stepBytes.Get())/(2*readRowWork),
 		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) })
 	h.quickly(4000, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.b", i), 1) })
 	h.quickly(1, func(int) catalog.Command { return catalog.CreatePartitions{Table: "d.t", Specs: dt("p")} })
@@ -159,7 +159,7 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 		h.quickly(1, func(int) catalog.Command { return catalog.AssignPending{From: h.last.Assignable()} })
 	}
 
-	if n := h.last.Counts().Unassigned; steps != 2 || n != stepBytes/(2*readRowWork) {
+	if n := h.last.Counts().Unassigned; steps != 2 || n != int(stepBytes.Get())/(2*readRowWork) {
 		t.Errorf("%d steps left %d objects unassigned, want 2 steps that leave only the tables with two replicas", steps, n)
 	}
 }

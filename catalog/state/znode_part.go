@@ -10,10 +10,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // znodePartBytes is the size of the parts that WriteZnodes.Split returns.
-const znodePartBytes = 512 << 10
+var znodePartBytes = knob.New("state.znodePartBytes", 512<<10, 64<<10)
 
 // WriteZnodesPart carries one part of a large WriteZnodes command. A command is split into parts if
 // it does not fit in a single log entry. The parts are buffered in the session's record, until the
@@ -39,7 +40,7 @@ func (c WriteZnodes) Split() (parts []WriteZnodesPart, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode znode operations: %w", err)
 	}
-	chunks := slices.Collect(slices.Chunk(data, znodePartBytes))
+	chunks := slices.Collect(slices.Chunk(data, znodePartBytes.Get()))
 	for i, chunk := range chunks {
 		parts = append(parts, WriteZnodesPart{Number: uint32(i), Last: i == len(chunks)-1, Data: chunk})
 	}

@@ -246,7 +246,8 @@ func TestWriteZnodes_Quota(t *testing.T) {
 func TestWriteZnodesPart_ExecutesOnlyCompleteWrites(t *testing.T) {
 	h := newHistory(t)
 	s := h.attach(0)
-	parts, err := WriteZnodes{Ops: []znode.Op{createOp("/a", znode.ModePersistent), setOp("/a", 2*znodePartBytes)}}.Split()
+	ops := []znode.Op{createOp("/a", znode.ModePersistent), setOp("/a", 2*znodePartBytes.Get())}
+	parts, err := WriteZnodes{Ops: ops}.Split()
 	if err != nil || len(parts) != 3 {
 		t.Fatalf("Split returned %d parts and error %v, want 3 parts", len(parts), err)
 	}

@@ -1,10 +1,20 @@
 package watch
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
+)
 
 // DefaultBookmarkEvery is the recommended value for Options.BookmarkEvery. A much smaller interval
 // would wake idle subscriptions for almost every command.
 const DefaultBookmarkEvery = 1000
+
+// The defaults of Config.
+var (
+	defaultEvents  = knob.New("watch.defaultEvents", 100_000, 32)
+	defaultBytes   = knob.New[int64]("watch.defaultBytes", 64<<20, 64<<10)
+	defaultPending = knob.New[int64]("watch.defaultPending", 8<<20, 16<<10)
+)
 
 // Config configures a History. Limits that are zero or negative use their defaults.
 type Config struct {
@@ -31,13 +41,13 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	if c.MaxEvents <= 0 {
-		c.MaxEvents = 100_000
+		c.MaxEvents = defaultEvents.Get()
 	}
 	if c.MaxBytes <= 0 {
-		c.MaxBytes = 64 << 20
+		c.MaxBytes = defaultBytes.Get()
 	}
 	if c.MaxPending <= 0 {
-		c.MaxPending = 8 << 20
+		c.MaxPending = defaultPending.Get()
 	}
 	if c.TablePath == nil {
 		c.TablePath = func(catalog.TableID) (string, bool) { return "", false }

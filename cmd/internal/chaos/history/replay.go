@@ -74,7 +74,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 
 		var work int64
 		for _, s := range list {
-			if work >= fsm.MaxEntryWork {
+			if work >= fsm.MaxEntryWork.Get() {
 				break // the nodes do not execute the rest of the entry either
 			}
 
