@@ -16,20 +16,21 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Limits on the size of a batch and on the number of batches in flight. While the limit is
 // reached, new calls are queued and later sent together.
-const (
-	maxBatchCalls = 1024
-	maxBatchBytes = 1 << 20
-	maxBatches    = 2
+var (
+	maxBatchCalls = knob.New("client.maxBatchCalls", 1024, 1)
+	maxBatchBytes = knob.New("client.maxBatchBytes", 1<<20, 64)
+	maxBatches    = knob.New("client.maxBatches", 2, 1)
 	// maxPipelined replaces maxBatches for commands, because the leader decides which of them share a sync.
-	maxPipelined = 64
+	maxPipelined = knob.New("client.maxPipelined", 64, 1)
 	// efficientBatch is the number of calls at which the fixed cost of a batch (a round trip, and a
 	// log sync on every node) no longer dominates. Smaller batches are merged, and larger ones are
 	// divided, so that the node executes one batch while the callers process the responses to another.
-	efficientBatch = 64
+	efficientBatch = knob.New("client.efficientBatch", 64, 1)
 )
 
 // batcher multiplexes requests (type Q) and responses (type A) on a stream to one node. Requests
@@ -125,9 +126,9 @@ func (b *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 // window returns the maximum number of batches in flight.
 func (b *batcher[Q, A]) window() int {
 	if b.pipelined {
-		return maxPipelined
+		return maxPipelined.Get()
 	}
-	return maxBatches
+	return maxBatches.Get()
 }
 
 // push queues a call on the current stream, or on a new one.
@@ -255,20 +256,20 @@ func (p *pipeline[Q, A]) hasBatchReady() bool {
 		return true
 	}
 	// The node is still busy with the calls in flight, so a small batch can wait and grow.
-	return len(p.queue) >= min(len(p.inFlight), efficientBatch/2)
+	return len(p.queue) >= min(len(p.inFlight), efficientBatch.Get()/2)
 }
 
 // measureBatch returns the number and total size of the queued calls that form the next batch. The
 // caller must hold mu.
 func (p *pipeline[Q, A]) measureBatch() (count, size int) {
-	limit := min(len(p.queue), maxBatchCalls)
-	share := (len(p.queue) + len(p.inFlight) + 1) / maxBatches
-	if share >= efficientBatch {
+	limit := min(len(p.queue), maxBatchCalls.Get())
+	share := (len(p.queue) + len(p.inFlight) + 1) / maxBatches.Get()
+	if share >= efficientBatch.Get() {
 		limit = min(limit, share)
 	}
 
 	for _, queued := range p.queue[:limit] {
-		if count > 0 && size+queued.size > maxBatchBytes {
+		if count > 0 && size+queued.size > maxBatchBytes.Get() {
 			break
 		}
 		size += queued.size

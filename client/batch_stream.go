@@ -76,7 +76,7 @@ func encodeMember(fields map[protoreflect.MessageDescriptor]protowire.Number, re
 	}
 
 	size := proto.Size(req)
-	if size > maxBatchBytes {
+	if size > maxBatchBytes.Get() {
 		return nil
 	}
 

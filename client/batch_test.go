@@ -55,7 +55,7 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 
-		if len(f.batches) > 2+maxPipelined {
+		if len(f.batches) > 2+maxPipelined.Get() {
 			t.Errorf("101 commands were sent in %d messages, want fewer", len(f.batches))
 		}
 
@@ -206,10 +206,10 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		defer cancel()
 
 		var wg sync.WaitGroup
-		for i := range maxPipelined + 1 {
+		for i := range maxPipelined.Get() + 1 {
 			wg.Go(func() {
 				_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(i)})
-				if sent := i < maxPipelined; err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
+				if sent := i < maxPipelined.Get(); err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
 					t.Errorf("put #%d (sent=%t): error = %v, want OUTCOME_UNKNOWN only if it was sent", i, sent, err)
 				}
 			})
@@ -225,7 +225,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 
-		if _, ok := f.state.KeyValue(fmt.Sprint(maxPipelined)); ok {
+		if _, ok := f.state.KeyValue(fmt.Sprint(maxPipelined.Get())); ok {
 			t.Error("the unsent command was executed later")
 		}
 	})

@@ -50,7 +50,7 @@ func TestBatcher_BatchSizes(t *testing.T) {
 		{32, 500, 32},
 		{256, 0, 128},
 		{255, 1, 128},
-		{4000, 0, maxBatchCalls},
+		{4000, 0, maxBatchCalls.Get()},
 	} {
 		s := &pipeline[int, int]{batcher: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
 		s.inFlight = make([]*batchedCall[int, int], c.inFlight)

@@ -18,6 +18,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Connection timeouts. An unresponsive connection with calls in flight is closed after at most
@@ -41,9 +42,9 @@ const (
 // ping whenever data arrives, which triples the system calls for a small message. An unread stream
 // buffers at most streamWindow bytes, and a stream can transfer that much per round trip. The
 // connection's window limits only the data in flight, because gRPC replenishes it on receipt.
-const (
-	streamWindow = 4 << 20
-	connWindow   = 16 << 20
+var (
+	streamWindow = knob.New[int32]("client.streamWindow", 4<<20, 64<<10)
+	connWindow   = knob.New[int32]("client.connWindow", 16<<20, 64<<10)
 )
 
 // identity identifies the node on a connection. An address is not enough, because it can move to
@@ -231,7 +232,7 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 			return l.raw, nil
 		}),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithNoProxy(), grpc.WithIdleTimeout(0),
-		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow),
+		grpc.WithStaticStreamWindowSize(streamWindow.Get()), grpc.WithStaticConnWindowSize(connWindow.Get()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 	}, cfg.tracing...)
 	if cfg.token != nil {

@@ -82,7 +82,7 @@ func TestReads_BatchesConcurrentReads(t *testing.T) {
 			n += size
 		}
 
-		if n != 101 || len(f.readBatches) > 2+2*maxBatches {
+		if n != 101 || len(f.readBatches) > 2+2*maxBatches.Get() {
 			t.Errorf("%d reads were sent in batches of sizes %v, want 101 reads in fewer batches", n, f.readBatches)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {

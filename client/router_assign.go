@@ -6,12 +6,13 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/routing"
 )
 
 // assignerLimit is the maximum number of partitions that assigners tracks. Eviction is harmless: an
 // evicted partition restarts at a random bucket.
-const assignerLimit = 100_000
+var assignerLimit = knob.New("client.assignerLimit", 100_000, 1)
 
 // assigners chooses a bucket for each row of a table that has no bucket key. It skips buckets
 // without a leader, unless no bucket has a leader. It keeps separate state for each partition. When
@@ -98,7 +99,7 @@ func (a *assigners) assignerFor(p *routing.LayoutPartition) *assigner {
 	if s := a.mu.byID[p.ID]; s != nil && s.partition == p {
 		return s
 	}
-	if len(a.mu.byID) >= assignerLimit {
+	if len(a.mu.byID) >= assignerLimit.Get() {
 		clear(a.mu.byID)
 	}
 

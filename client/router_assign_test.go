@@ -118,10 +118,10 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 // The number of tracked partitions stays within the limit.
 func TestAssigners_Bounded(t *testing.T) {
 	a := newAssigners(true, 1)
-	for id := range catalog.PartitionID(assignerLimit + 10) {
+	for id := range catalog.PartitionID(assignerLimit.Get() + 10) {
 		mustAssign(t, a, &routing.LayoutPartition{ID: id, Count: 1})
 	}
-	if n := len(a.mu.byID); n > assignerLimit {
+	if n := len(a.mu.byID); n > assignerLimit.Get() {
 		t.Errorf("got %d assigners, want at most assignerLimit", n)
 	}
 }

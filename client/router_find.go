@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -54,8 +55,8 @@ type finder struct {
 func newFinder(r *Router) *finder {
 	f := &finder{router: r, pending: map[lookupKey]*lookup{}}
 	f.ctx, f.end = context.WithCancel(r.client.pool.ctx)
-	f.reads = newCoalescer(maxNamesPerRead, f.read)
-	f.creates = newCoalescer(maxSpecsPerCreate, f.create)
+	f.reads = newCoalescer(maxNamesPerRead.Get(), f.read)
+	f.creates = newCoalescer(maxSpecsPerCreate.Get(), f.create)
 	return f
 }
 
@@ -184,9 +185,9 @@ func (f *finder) run(q *lookup) {
 }
 
 // Limits per RPC. They usually keep the request and the response below the maximum message size.
-const (
-	maxNamesPerRead   = 1024
-	maxSpecsPerCreate = 256
+var (
+	maxNamesPerRead   = knob.New("client.maxNamesPerRead", 1024, 1)
+	maxSpecsPerCreate = knob.New("client.maxSpecsPerCreate", 256, 1)
 )
 
 // find reads the partition or table for a key. If the partition is missing and key.create is set,

@@ -28,7 +28,7 @@ func checkSendable(m proto.Message) error {
 	if err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
 	}
-	if cap(out) <= maxBatchBytes { // do not keep a large buffer
+	if cap(out) <= maxBatchBytes.Get() { // do not keep a large buffer
 		*buf = out
 		scratch.Put(buf)
 	}

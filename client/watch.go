@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -65,7 +66,7 @@ type Batch struct {
 func (b *Batch) Bookmark() bool { return b.Event == nil && !b.Snapshot }
 
 // watchBuffer is how many batches are read ahead of the caller.
-const watchBuffer = 16
+var watchBuffer = knob.New("client.watchBuffer", 16, 1)
 
 // Watcher delivers batches in order. Event revisions strictly increase, and each event is delivered
 // exactly once, even across reconnects and node failures.
@@ -110,7 +111,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer)}
+	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer.Get())}
 	started := c.spawn(func(life context.Context) {
 		stop := context.AfterFunc(life, func() { cancel(c.closeReason()) })
 		defer stop()

@@ -13,22 +13,23 @@ import (
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
-const (
+var (
 	// A watch's window is the number of bytes that the node may send ahead of the watch's reader.
 	// It starts small, because a client may have thousands of unread watches. It doubles whenever
 	// the reader has to wait because of the window, as happens on a link with high latency.
-	minWatchWindow = 64 << 10
-	maxWatchWindow = 4 << 20
+	minWatchWindow = knob.New("client.minWatchWindow", 64<<10, 2)
+	maxWatchWindow = knob.New("client.maxWatchWindow", 4<<20, 4<<10)
 	// maxDirectBytes is the size of the largest response that the receiving goroutine decodes
 	// itself.
-	maxDirectBytes = 2 << 10
-	// maxWatchControls is the node's limit on the number of controls in a message.
-	maxWatchControls = 128
+	maxDirectBytes = knob.New("client.maxDirectBytes", 2<<10, 1)
+	// maxWatchControls must not exceed the node's limit on the number of controls in a message.
+	maxWatchControls = knob.New("client.maxWatchControls", 128, 1)
 	// maxSharedWatchBytes is the size of the largest request that may share a stream. A message
 	// that is too large would close the stream for all watches.
-	maxSharedWatchBytes = 4 << 10
+	maxSharedWatchBytes = knob.New("client.maxSharedWatchBytes", 4<<10, 1)
 )
 
 // sharedWatches holds the stream that the watches on one link share.
@@ -41,7 +42,7 @@ type sharedWatches struct {
 func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (*muxedWatch, error) {
 	// Metadata and traces apply to a whole stream, so a watch that has either needs its own stream.
 	_, hasMetadata := metadata.FromOutgoingContext(ctx)
-	if hasMetadata || c.isTraced(ctx) || proto.Size(req) > maxSharedWatchBytes {
+	if hasMetadata || c.isTraced(ctx) || proto.Size(req) > maxSharedWatchBytes.Get() {
 		return c.startWatchMux(ctx, l, req)
 	}
 
@@ -102,11 +103,11 @@ func (m *watchMux) add(req *pb.WatchRequest) *muxedWatch {
 		return nil
 	}
 	m.lastID++
-	w := &muxedWatch{mux: m, id: m.lastID, ready: make(chan struct{}, 1), window: minWatchWindow}
+	w := &muxedWatch{mux: m, id: m.lastID, ready: make(chan struct{}, 1), window: minWatchWindow.Get()}
 	m.watches[w.id] = w
 	c := m.control(w.id)
 	c.Start = req
-	c.Credit = minWatchWindow
+	c.Credit = uint32(w.window)
 	return w
 }
 
@@ -157,7 +158,7 @@ func (m *watchMux) send(ctx context.Context, s pb.Watch_WatchesClient) {
 		controls := slices.Collect(maps.Values(m.controls))
 		clear(m.controls)
 		m.mu.Unlock()
-		for part := range slices.Chunk(controls, maxWatchControls) {
+		for part := range slices.Chunk(controls, maxWatchControls.Get()) {
 			_ = s.Send(&pb.WatchesRequest{Controls: part}) // the receiving goroutine reports the error
 		}
 	}
@@ -265,7 +266,7 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 		w.consume(o)
 		return o, nil
 	}
-	if w.exhausted && w.window < maxWatchWindow {
+	if w.exhausted && w.window < maxWatchWindow.Get() {
 		w.grant(w.window)
 		w.window *= 2
 	}
@@ -288,7 +289,7 @@ func (w *muxedWatch) receive(o *pb.WatchOutput) {
 // deliverDirectly delivers an output without waking the watch's goroutine, if it can do so without
 // delaying other watches. It reports whether it did. The caller must hold mux.mu.
 func (w *muxedWatch) deliverDirectly(o *pb.WatchOutput) bool {
-	if w.idleSink == nil || o.GetExhausted() || len(o.GetResponse()) > maxDirectBytes {
+	if w.idleSink == nil || o.GetExhausted() || len(o.GetResponse()) > maxDirectBytes.Get() {
 		return false
 	}
 	r := &pb.WatchResponse{}

@@ -29,9 +29,9 @@ func TestWatchMux_Window(t *testing.T) {
 	for _, tt := range []struct {
 		readerWaits bool
 		want        int
-	}{{false, minWatchWindow}, {true, maxWatchWindow}} {
+	}{{false, minWatchWindow.Get()}, {true, maxWatchWindow.Get()}} {
 		w := startedWatch()
-		credit := minWatchWindow
+		credit := minWatchWindow.Get()
 		for range 20 {
 			w.mux.dispatch([]*pb.WatchOutput{{Id: w.id, Response: make([]byte, credit), Exhausted: true}})
 			if o, err := w.take(&countingSink{}); o == nil || err != nil {
@@ -99,7 +99,7 @@ func TestWatchMux_LastFragmentIsNotDeliveredDirectly(t *testing.T) {
 		"event":    {Message: &pb.WatchResponse_Batch{Batch: &pb.EventBatch{Revision: 1, More: true}}},
 	} {
 		w := startedWatch()
-		sink := &assembly{cursor: &watchCursor{}, sawHello: true, out: make(chan Batch, watchBuffer)}
+		sink := &assembly{cursor: &watchCursor{}, sawHello: true, out: make(chan Batch, watchBuffer.Get())}
 		if err := sink.deliver(first); err != nil {
 			t.Fatal(err)
 		}

@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // maxSteps is the maximum number of drops in a plan, and also the maximum number of creations.
-const maxSteps = 1024
+var maxSteps = knob.New("autopartition.maxSteps", 1024, 1)
 
 // Steps are the changes that are due for one table. Apply the drops first, because they may free up
 // quota for the creations.
@@ -68,7 +69,7 @@ func (s *Strategy) planDrops(st State, t *catalog.Table, earliest string, out *S
 		if !s.isBefore(s.valueOf(p), earliest) {
 			continue
 		}
-		if len(out.Drop) == maxSteps {
+		if len(out.Drop) == maxSteps.Get() {
 			out.More = true
 			break
 		}
@@ -118,7 +119,7 @@ func (s *Strategy) planCreates(
 		case len(out.Create) >= room:
 			out.Held = true
 			return
-		case len(out.Create) == maxSteps:
+		case len(out.Create) == maxSteps.Get():
 			out.More = true
 			return
 		}

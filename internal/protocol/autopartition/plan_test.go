@@ -405,10 +405,10 @@ func TestPlan_Bounded(t *testing.T) {
 		catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "2147483647", catalog.PropAutoRetention: "2147483647",
 	})
 
-	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: maxSteps + 10}})
+	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: uint32(maxSteps.Get()) + 10}})
 	s := w.strategy()
 	steps := s.Plan(w.st, w.row(), w.wall)
-	if len(steps.Create) != maxSteps || !steps.More {
+	if len(steps.Create) != maxSteps.Get() || !steps.More {
 		t.Fatalf("plan has %d creations and More = %v, want maxSteps and true", len(steps.Create), steps.More)
 	}
 
@@ -435,7 +435,7 @@ func TestPlan_Bounded(t *testing.T) {
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
 	steps = s.Plan(w.st, w.row(), w.wall)
-	if len(steps.Drop) != maxSteps || !steps.More {
+	if len(steps.Drop) != maxSteps.Get() || !steps.More {
 		t.Fatalf("plan has %d drops and More = %v, want maxSteps and true", len(steps.Drop), steps.More)
 	}
 }

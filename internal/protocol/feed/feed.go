@@ -23,6 +23,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Activation is the state of a bucket that has a replica on the server.
@@ -86,7 +87,7 @@ func New(server catalog.ServerID) *Feed { return &Feed{server} }
 
 // partRows is the target number of rows in each part of a snapshot. A partition's buckets are never
 // split across parts.
-const partRows = 512
+var partRows = knob.New("feed.partRows", 512, 1)
 
 // State is the part of *state.State that a feed reads.
 type State interface {
@@ -110,7 +111,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
 		flush := func() bool {
-			if len(step.Activations)+len(step.Past)+len(step.Deletions) < partRows {
+			if len(step.Activations)+len(step.Past)+len(step.Deletions) < partRows.Get() {
 				return true
 			}
 			part := step

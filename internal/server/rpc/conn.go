@@ -13,6 +13,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
 )
 
@@ -28,12 +29,11 @@ const (
 const sharedWait = 3 * time.Second
 
 // A connection processes turnFrames frames before other goroutines get to run; see admission.Conn.Read.
-// A frame that starts a call counts as callFrames. After its first turn, an unauthenticated connection
-// gets one frame per turn.
-const (
-	turnFrames = 64
-	callFrames = 16
-)
+// After its first turn, an unauthenticated connection gets one frame per turn.
+var turnFrames = knob.New("rpc.turnFrames", 64, 1)
+
+// callFrames is what a frame that starts a call counts as.
+const callFrames = 16
 
 // meteredConn wraps a gRPC connection above the TLS layer. It tracks the HTTP/2 frames in both
 // directions, so that each call can be charged for the bytes that gRPC buffers for that call.
@@ -157,7 +157,7 @@ func (m *meteredConn) inspect() error {
 	}
 
 	m.frames++
-	if m.frames > turnFrames && m.socket != nil {
+	if m.frames > turnFrames.Get() && m.socket != nil {
 		runtime.Gosched()
 		if m.socket.Admitted() {
 			m.frames = 0

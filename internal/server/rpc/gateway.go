@@ -27,7 +27,7 @@ func (s *Server) DialGateway(opts ...grpc.DialOption) (*grpc.ClientConn, error) 
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.gateway.DialContext(ctx) }),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30), grpc.ForceCodecV2(codec{})),
-		grpc.WithStaticStreamWindowSize(GatewayWindow), grpc.WithStaticConnWindowSize(connWindow),
+		grpc.WithStaticStreamWindowSize(GatewayWindow), grpc.WithStaticConnWindowSize(connWindow.Get()),
 	}, opts...)...)
 }
 

@@ -23,6 +23,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -173,7 +174,7 @@ func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
 }
 
 // memoryBuffer is the buffer size of an in-memory connection in each direction.
-const memoryBuffer = 256 << 10
+var memoryBuffer = knob.New("rpc.memoryBuffer", 256<<10, 4<<10)
 
 // DialLocal returns an in-memory gRPC connection that does not use TLS. Calls on the connection are
 // authenticated as this node. The connection also has the methods of server.Direct, which package client
@@ -203,8 +204,9 @@ const (
 	// A unary handler waits for its whole message before reading it, so the message must fit in the
 	// window.
 	streamWindow = messageBytes + maxFrameBytes
-	connWindow   = 4 << 20
 )
+
+var connWindow = knob.New[int32]("rpc.connWindow", 4<<20, 64<<10)
 
 func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 	out := []grpc.ServerOption{
@@ -217,7 +219,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		// Use static windows, because gRPC's BDP estimator would keep pinging the peer while data
 		// arrives.
 		grpc.StaticStreamWindowSize(streamWindow),
-		grpc.StaticConnWindowSize(connWindow),
+		grpc.StaticConnWindowSize(connWindow.Get()),
 		grpc.ReadBufferSize(0), // meteredConn already buffers reads
 		// A pool would round frames up to sizes that gRPC or the embedding application chooses.
 		experimental.BufferPool(mem.NopBufferPool{}),
@@ -253,7 +255,7 @@ func (s *Server) Serve(l net.Listener) error {
 
 // serveMemory serves an in-memory listener, for the gateway or for the embedding application.
 func (s *Server) serveMemory(gateway bool) *bufconn.Listener {
-	l := bufconn.Listen(memoryBuffer)
+	l := bufconn.Listen(memoryBuffer.Get())
 	s.group.Go(func() {
 		err := s.grpc.Serve(memoryListener{Listener: l, gateway: gateway})
 		if err != nil && s.handlers.Stopping().Err() == nil {

@@ -17,6 +17,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
 )
 
@@ -25,9 +26,10 @@ const (
 	maxWatchControls = 128
 	// maxWatchCredit limits the credit of a watch, so that the credit cannot overflow.
 	maxWatchCredit = 1 << 40
-	// coalescedBytes is the size at which a WatchesResponse accepts no more outputs.
-	coalescedBytes = 64 << 10
 )
+
+// coalescedBytes is the size at which a WatchesResponse accepts no more outputs.
+var coalescedBytes = knob.New("rpc.coalescedBytes", 64<<10, 1)
 
 // watchMux serves one Watches stream. Each watch on it is a separate call, which passes through the
 // same admission, interceptor and handler as a Watch call. The mux only replaces the transport.
@@ -312,7 +314,7 @@ const (
 func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 	var head [maxHeadBytes]byte
 	copied := 0
-	for total := 0; n < len(outputs) && total < coalescedBytes; n++ {
+	for total := 0; n < len(outputs) && total < coalescedBytes.Get(); n++ {
 		size := outputs[n].body.Size()
 		headSize := len(outputs[n].appendHead(head[:0]))
 		total += headSize + size

@@ -16,7 +16,8 @@ import (
 func TestCoalesce(t *testing.T) {
 	var outputs []watchOutput
 	var want, got []*pb.WatchOutput
-	for i, size := range []int{1, 200, smallResponse, smallResponse + 1, 5, coalescedBytes, 7, 3 * coalescedBytes, 9} {
+	full := coalescedBytes.Get()
+	for i, size := range []int{1, 200, smallResponse, smallResponse + 1, 5, full, 7, 3 * full, 9} {
 		body := bytes.Repeat([]byte{byte(i)}, size)
 		id := uint64(math.MaxUint64) >> (7 * i)
 		outputs = append(outputs, watchOutput{
