@@ -144,7 +144,7 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	}
 	defer sink.Cancel() // only closes the file
 
-	if _, err := sink.Write(make([]byte, syncBytes)); err != nil {
+	if _, err := sink.Write(make([]byte, syncBytes.Get())); err != nil {
 		t.Fatal(err)
 	}
 
@@ -152,7 +152,7 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	if err := os.Remove(filepath.Join(s.pathOf(sink.ID())+unfinished, contentFile)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := sink.Write(make([]byte, syncBytes-1)); err != nil {
+	if _, err := sink.Write(make([]byte, syncBytes.Get()-1)); err != nil {
 		t.Errorf("write before the next sync: %v", err)
 	}
 	if _, err := sink.Write([]byte{0}); !errors.Is(err, os.ErrNotExist) || s.writeErr.Load() == nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -21,9 +22,10 @@ const (
 	// shutdownTimeout is how long Close waits for the replica to stop.
 	outcomeTimeout  = time.Second
 	shutdownTimeout = 2 * time.Second
-	// logBytes is the default for SnapshotPolicy.Bytes.
-	logBytes = 64 << 20
 )
+
+// logBytes is the default for SnapshotPolicy.Bytes.
+var logBytes = knob.New[uint64]("consensus.logBytes", 64<<20, 64<<10)
 
 // instance is a running hashicorp/raft instance on top of a replica's stores.
 type instance struct {

@@ -157,6 +157,6 @@ func (i *instance) takeSnapshots(m *machine) {
 // hasOutgrownSnapshot reports whether a log that has grown by the given number of bytes triggers a
 // snapshot; see SnapshotPolicy.Bytes. It may read from the disk.
 func (i *instance) hasOutgrownSnapshot(grown uint64) bool {
-	limit := cmp.Or(i.replica.cfg.Snapshots.Bytes, logBytes)
+	limit := cmp.Or(i.replica.cfg.Snapshots.Bytes, logBytes.Get())
 	return grown >= limit && grown >= i.replica.snaps.size()
 }

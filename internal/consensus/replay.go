@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
@@ -23,7 +24,7 @@ type Replayed struct {
 }
 
 // replayBatch is the number of entries that Replay applies at a time.
-const replayBatch = 256
+var replayBatch = knob.New("consensus.replayBatch", 256, 1)
 
 // Replay applies the data directory of a stopped replica to a state machine. It restores the newest
 // snapshot and applies all later entries. These are the entries that the replica would commit if it
@@ -95,7 +96,7 @@ func Replay(
 			entry := *l
 			batch = append(batch, &entry)
 		}
-		if len(batch) == replayBatch {
+		if len(batch) == replayBatch.Get() {
 			apply()
 		}
 		return ctx.Err()

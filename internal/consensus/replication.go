@@ -88,7 +88,7 @@ func (r *Replica) compactionLimit() uint64 {
 		return limit
 	}
 
-	snapshotTrigger := max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size())
+	snapshotTrigger := max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes.Get()), r.snaps.size())
 	if r.stores.Size() > retainFactor*snapshotTrigger {
 		return limit
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
@@ -31,10 +32,11 @@ const (
 	// retainSnapshots is the number of snapshots to keep. An older snapshot is useful only while
 	// the log contains all entries after it; see snapshotLog.
 	retainSnapshots = 2
-	// A snapshot is synced every syncBytes bytes. Syncing it only at the end would occupy the disk
-	// for long enough to delay the syncs of the log.
-	syncBytes = 2 << 20
 )
+
+// A snapshot is synced every syncBytes bytes. Syncing it only at the end would occupy the disk
+// for long enough to delay the syncs of the log.
+var syncBytes = knob.New("consensus.syncBytes", 2<<20, 4<<10)
 
 // snapshotStore wraps raft.FileSnapshotStore and adds a checksum for every meta file.
 type snapshotStore struct {
@@ -227,7 +229,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	if err != nil {
 		return k, s.store.recordWriteError(err)
 	}
-	if s.unsynced < syncBytes {
+	if s.unsynced < syncBytes.Get() {
 		return k, nil
 	}
 

@@ -6,10 +6,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // chunkBytes is the approximate size of one message of a list response.
-const chunkBytes = 64 << 10
+var chunkBytes = knob.New("server.chunkBytes", 64<<10, 1)
 
 // chunker collects the rows of a list and sends them in messages of limited size. It always sends
 // at least one message, so that the client receives the response header.
@@ -30,7 +31,7 @@ type chunker[R proto.Message] struct {
 // the limit was reached or a send failed.
 func (c *chunker[R]) add(key string, row R) bool {
 	full := c.limit > 0 && c.added == c.limit
-	if full || c.bytes >= chunkBytes {
+	if full || c.bytes >= chunkBytes.Get() {
 		c.flush(key)
 	}
 	if full || c.err != nil {

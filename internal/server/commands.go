@@ -10,27 +10,31 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// batchBytes limits the size of a batch, so that a follower can forward the batch in one message.
-// messageCommands limits the number of commands per message. queueBytes limits the total size of
-// the commands that a stream buffers before it stops reading.
 const (
-	batchBytes      = 512 << 10
+	// messageCommands limits the number of commands per message.
 	messageCommands = 4096
-	queueBytes      = 4 << 20
 	// minCommandBytes is the minimum size that a command counts as, even if it is smaller. It
 	// limits a batch to 1024 commands.
-	minCommandBytes = batchBytes / 1024
+	minCommandBytes = 512
+	goroutineBytes  = 32 << 10
+)
+
+var (
+	// batchBytes limits the size of a batch, so that a follower can forward the batch in one message.
+	batchBytes = knob.New("server.batchBytes", 1024*minCommandBytes, 1)
+	// queueBytes limits the total size of the items that a stream buffers before it stops reading.
+	queueBytes = knob.New("server.queueBytes", 4<<20, 1)
 	// maxStreamBatches limits the unordered batches that a stream has in flight. Each batch after the
 	// first is charged goroutineBytes.
-	maxStreamBatches = 64
-	goroutineBytes   = 32 << 10
+	maxStreamBatches = knob.New("server.maxStreamBatches", 64, 1)
 	// maxStreamBytes limits the total size of those batches. A larger backlog must wait on the stream,
 	// where its timeout has not started and its permissions have not been checked yet.
-	maxStreamBytes = 4 * batchBytes
+	maxStreamBytes = knob.New("server.maxStreamBytes", 2<<20, 1)
 )
 
 // queuedCommand is a command that was received on a stream. If the command was rejected, err is
@@ -75,7 +79,7 @@ type commandBatch struct {
 func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]) error {
 	ctx := stream.Context()
 	b := &commandStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(ctx)}
-	in := receive(ctx, s.Server, queueBytes, b.receive)
+	in := receive(ctx, s.Server, queueBytes.Get(), b.receive)
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 	end := b.serve(ctx, in)
@@ -132,7 +136,7 @@ func (b *commandStream) hasRoomForBatch() bool {
 	if len(b.running) == 0 {
 		return true
 	}
-	return b.running[0].unordered && len(b.running) < maxStreamBatches
+	return b.running[0].unordered && len(b.running) < maxStreamBatches.Get()
 }
 
 // start executes a batch in the background. It returns false if the batch has to wait for an earlier one.
@@ -146,7 +150,7 @@ func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
 
 	if len(b.running) > 0 {
 		mayOverlap := batch.unordered && b.hasRoomForBatch()
-		if !mayOverlap || b.runningBytes+batch.bytes > maxStreamBytes {
+		if !mayOverlap || b.runningBytes+batch.bytes > maxStreamBytes.Get() {
 			return false
 		}
 		if err := b.call.Meter.Charge(goroutineBytes); err != nil {
@@ -200,7 +204,7 @@ func batchSize(list []queuedCommand) int {
 	size := list[0].size
 	for i := 1; i < len(list); i++ {
 		size += list[i].size
-		if size > batchBytes {
+		if size > batchBytes.Get() {
 			return i
 		}
 	}

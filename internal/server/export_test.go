@@ -10,13 +10,16 @@ import (
 )
 
 const (
-	FragmentBytes        = fragmentBytes
 	MaxAuditedRejections = maxAuditedRejections
 	MaxReadsPerMessage   = maxReadsPerMessage
 	MessageCommands      = messageCommands
 	MaxLayout            = maxLayout
-	PastChunk            = pastChunk
-	MaxSpools            = maxSpools
+)
+
+var (
+	FragmentBytes = fragmentBytes.Get()
+	PastChunk     = pastChunk.Get()
+	MaxSpools     = maxSpools.Get()
 )
 
 var Requirements = requirements

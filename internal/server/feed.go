@@ -12,15 +12,16 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
 // Maximum number of elements per feed message.
-const (
-	feedChunk = 512    // activations per message
-	pastChunk = 16_384 // past partitions per message
+var (
+	feedChunk = knob.New("server.feedChunk", 512, 1)    // activations per message
+	pastChunk = knob.New("server.pastChunk", 16_384, 1) // past partitions per message
 )
 
 // progressPerTTL is how many times per lease TTL a feed reports its revision, if the revision has
@@ -238,9 +239,9 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 		msg.Removed = append(msg.Removed, wire.BucketRefToProto(r))
 	}
 
-	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
-		n := min(len(step.Activations), feedChunk)
-		past := min(len(step.Past), pastChunk)
+	for len(step.Activations) > feedChunk.Get() || len(step.Past) > pastChunk.Get() {
+		n := min(len(step.Activations), feedChunk.Get())
+		past := min(len(step.Past), pastChunk.Get())
 		msg.Activations = activationsToProto(step.Activations[:n])
 		step.Activations = step.Activations[n:]
 		msg.PastPartitions = pastPartitionsToProto(step.Past[:past])

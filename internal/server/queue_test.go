@@ -72,9 +72,9 @@ func TestCommands_Batch(t *testing.T) {
 		want  []int
 	}{
 		{"small", []int{1, 2, 3}, []int{3}},
-		{"one large", []int{batchBytes * 2}, []int{1}},
-		{"large first", []int{batchBytes + 1, 1, 1}, []int{1, 2}},
-		{"large last", []int{1, 1, batchBytes}, []int{2, 1}},
+		{"one large", []int{batchBytes.Get() * 2}, []int{1}},
+		{"large first", []int{batchBytes.Get() + 1, 1, 1}, []int{1, 2}},
+		{"large last", []int{1, 1, batchBytes.Get()}, []int{2, 1}},
 		{"many", make([]int, 1025), []int{1024, 1}},
 	} {
 		var list []queuedCommand

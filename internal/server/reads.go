@@ -13,17 +13,18 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Limits for a read stream: the maximum number of reads per request, and the approximate maximum
-// size of a response.
 const (
 	maxReadsPerMessage = 1024
-	readResponseBytes  = 1 << 20
 	outcomeOverhead    = 64 // estimated overhead of one outcome
 )
+
+// readResponseBytes is the approximate maximum size of a response on a read stream.
+var readResponseBytes = knob.New("server.readResponseBytes", 1<<20, 1)
 
 // readStream serves one Reads stream.
 type readStream struct {
@@ -45,7 +46,7 @@ type queuedRead struct {
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
 	r := &readStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(stream.Context())}
-	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
+	in := receive(stream.Context(), s.Server, queueBytes.Get(), r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
 		if len(batch) == 0 {
@@ -193,7 +194,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 		out, n := r.execute(v, header.AgeMs, &batch[i])
 		size += n
 		outs = append(outs, out)
-		if size >= readResponseBytes || i == len(batch)-1 {
+		if size >= readResponseBytes.Get() || i == len(batch)-1 {
 			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
 				return err
 			}

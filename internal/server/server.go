@@ -65,8 +65,12 @@ func New(cfg Config) (*Server, error) {
 	}
 
 	s := &Server{
-		cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools),
-		id: cfg.Node.Status().ID, metrics: newMetrics(cfg.Registerer),
+		cfg:      cfg.withDefaults(),
+		node:     cfg.Node,
+		planning: make(chan struct{}, 1),
+		spools:   make(chan struct{}, maxSpools.Get()),
+		id:       cfg.Node.Status().ID,
+		metrics:  newMetrics(cfg.Registerer),
 	}
 	s.requests = newRateLimiter(s.cfg.MaxRequests)
 	s.rejections = newRateLimiter(maxAuditedRejections)

@@ -14,6 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -23,7 +24,7 @@ const snapshotChunk = 256 << 10
 
 // maxSpools limits the number of concurrent snapshot transfers. Each needs a temporary file as
 // large as the state, usually on the same disk as the log.
-const maxSpools = 4
+var maxSpools = knob.New("server.maxSpools", 4, 1)
 
 // spool creates a temporary file for a snapshot. The file is unlinked immediately, so nothing is
 // left behind if the process is killed. The caller must call the returned function to close the
@@ -33,8 +34,11 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	case s.spools <- struct{}{}:
 	default:
 		s.Rejected("snapshots")()
-		return nil, nil, Busy(maxSpools,
-			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
+		return nil, nil, Busy(
+			maxSpools.Get(),
+			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node",
+			maxSpools.Get(),
+		)
 	}
 
 	f, err = createUnlinked(s.cfg.SpoolDir)

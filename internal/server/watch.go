@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -278,7 +279,7 @@ func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error 
 }
 
 // groupBytes is the approximate size of a combined message.
-const groupBytes = 32 << 10
+var groupBytes = knob.New("server.groupBytes", 32<<10, 1)
 
 // add sends a message, or appends it to the current group if the client accepts groups. Grouping
 // reduces the cost per event, which helps a lagging watch catch up.
@@ -289,7 +290,7 @@ func (w *watcher) add(e element) error {
 	}
 	w.group = append(w.group, mem.SliceBuffer(piece))
 	w.groupSize += len(piece)
-	if !w.grouped || w.groupSize >= groupBytes {
+	if !w.grouped || w.groupSize >= groupBytes.Get() {
 		return w.flush()
 	}
 	return nil

@@ -11,12 +11,13 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // fragmentBytes is the approximate size at which a large event is split into several messages. A
 // single change is never split.
-const fragmentBytes = 128 << 10
+var fragmentBytes = knob.New("server.fragmentBytes", 128<<10, 1)
 
 // encodeEvent encodes an event as one block, which is a sequence of elements (see element). It
 // omits the previous values of updated rows. It returns nil if a row cannot be encoded, which
@@ -63,7 +64,7 @@ func encodeFragment(
 ) (message []byte, n int, err error) {
 	var batch *pb.EventBatch
 	part := *ev
-	for size := 0; n < len(changes) && size < fragmentBytes; n++ {
+	for size := 0; n < len(changes) && size < fragmentBytes.Get(); n++ {
 		part.Changes = changes[n : n+1]
 		one, err := wire.EventToProto(&part, before, tables)
 		if err != nil {

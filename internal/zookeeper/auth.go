@@ -142,7 +142,7 @@ func (c *conn) addAuth(r *request) error {
 	switch {
 	case r.scheme == znode.SchemeDigest:
 		var id znode.Identity
-		if err := c.compute(r.size > heavyBytes, func() { id = digestIdentity(r.credentials) }); err != nil {
+		if err := c.compute(r.size > heavyBytes.Get(), func() { id = digestIdentity(r.credentials) }); err != nil {
 			return err
 		}
 		// ZooKeeper accepts a wrong password as just another identity, but it is still a guess.

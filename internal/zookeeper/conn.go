@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
@@ -29,11 +30,12 @@ const (
 	// lingerTimeout is how long the server waits for the client to close the connection after the
 	// server has sent its last frame.
 	lingerTimeout = time.Second
-	// maxQueued is the maximum number of requests that can wait for execution on one connection. A
-	// connection can also have a batch of the same size in flight, so 2*maxQueued must be less than
-	// catalog.ClientWindow.
-	maxQueued = 256
 )
+
+// maxQueued is the maximum number of requests that can wait for execution on one connection. A
+// connection can also have a batch of the same size in flight, so 2*maxQueued must be less than
+// catalog.ClientWindow.
+var maxQueued = knob.New("zookeeper.maxQueued", 256, 1)
 
 // conn is a client connection. After the handshake, it has four goroutines: readRequests, execute,
 // writeFrames and keepAlive. The first goroutine that fails closes the connection.
@@ -151,7 +153,7 @@ func (c *conn) run() error {
 		}
 	}
 
-	c.requests = make(chan *request, maxQueued)
+	c.requests = make(chan *request, maxQueued.Get())
 	c.responded = make(chan struct{}, 1)
 	c.out = newOutbox()
 	if err := c.attach(connect); err != nil {
@@ -397,7 +399,7 @@ func (c *conn) readBody(size int64) (*request, error) {
 		return nil, err
 	}
 
-	heavy := size > heavyBytes
+	heavy := size > heavyBytes.Get()
 	if heavy {
 		c.pause()
 		defer c.resume()

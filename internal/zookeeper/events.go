@@ -11,14 +11,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 const (
-	// The publisher encodes a connection's events itself if there are at most maxEagerEvents, and if
-	// it has encoded fewer than maxEagerBatch events of the batch. Otherwise, the connection's
-	// writer does, so that the work under the view's lock is not events times watchers.
-	maxEagerEvents = 16
-	maxEagerBatch  = 4096
 	// eventWindow is the number of a batch's events that a writer filters in one step.
 	eventWindow = 4096
 	// maxRetainedEvents limits the memory of the batches that wait for a writer, in bytes. It holds
@@ -27,6 +23,14 @@ const (
 	batchBytes        = 160 // the size of a batch with its references
 	deliveryBytes     = 192 // the size of a delivery with its references
 	sliceBytes        = 24  // the size of a slice header
+)
+
+var (
+	// The publisher encodes a connection's events itself if there are at most maxEagerEvents, and if
+	// it has encoded fewer than maxEagerBatch events of the batch. Otherwise, the connection's
+	// writer does, so that the work under the view's lock is not events times watchers.
+	maxEagerEvents = knob.New("zookeeper.maxEagerEvents", 16, 1)
+	maxEagerBatch  = knob.New("zookeeper.maxEagerBatch", 4096, 1)
 )
 
 // batch holds the events of one published state that match a watch. Connections share it.
@@ -111,7 +115,7 @@ func (s *Server) deliver(deliveries []*delivery) {
 	for _, d := range deliveries {
 		c := d.conn
 		// A client that is behind gets references, so that its events take no memory of their own.
-		if d.count > maxEagerEvents || eager > maxEagerBatch || c.out.backlog()+int64(d.bytes) > smallResponse {
+		if d.count > maxEagerEvents.Get() || eager > maxEagerBatch.Get() || c.out.backlog()+int64(d.bytes) > smallResponse {
 			lazy = append(lazy, d)
 			continue
 		}
@@ -162,7 +166,7 @@ var errSlowClient = errors.New("the client is not reading its watch events fast 
 func (c *conn) writeEvents(w *bufio.Writer, d *delivery) (frames int, err error) {
 	var indexes []int32
 	for len(d.lists) > 0 {
-		if err := c.compute(d.count > heavyItems, func() { indexes = d.next(indexes[:0]) }); err != nil {
+		if err := c.compute(d.count > heavyItems.Get(), func() { indexes = d.next(indexes[:0]) }); err != nil {
 			return 0, err
 		}
 		for _, i := range indexes {

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
@@ -37,13 +38,16 @@ const (
 	// connectionBytes covers.
 	smallRequest  = 4 << 10
 	smallResponse = 16 << 10
-	// Work is heavy, and needs a turn at the gate, if it covers more than heavyItems znodes, watches
-	// or events, or a request of more than heavyBytes.
-	heavyItems = 1024
-	heavyBytes = 256 << 10
 	// stallTimeout is how long a client may hold memory that others need without sending or reading,
 	// and how long a watch waits for memory.
 	stallTimeout = 10 * time.Second
+)
+
+var (
+	// Work is heavy, and needs a turn at the gate, if it covers more than heavyItems znodes, watches
+	// or events, or a request of more than heavyBytes.
+	heavyItems = knob.New("zookeeper.heavyItems", 1024, 1)
+	heavyBytes = knob.New[int64]("zookeeper.heavyBytes", 256<<10, 1)
 )
 
 // requestBytes estimates the memory used by a request of the given size, from its arrival until its
@@ -110,7 +114,7 @@ func (c *conn) chargeNow(n int64) {
 
 // awaitRoom blocks until the client has read enough for the connection to produce more output.
 func (c *conn) awaitRoom() error {
-	limit := int64(maxBacklog)
+	limit := int64(maxBacklog.Get())
 	if c.overdrawn.Swap(false) {
 		limit = 0
 	}

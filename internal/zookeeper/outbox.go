@@ -7,12 +7,13 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // maxBacklog limits the total size of a connection's queued frames. Above this limit, the
 // connection stops executing requests until the queue drains.
-const maxBacklog = 256 << 10
+var maxBacklog = knob.New("zookeeper.maxBacklog", 256<<10, 1<<10)
 
 // item is an element of an outbox. It holds either encoded frames, or events that the writer must
 // encode.
@@ -138,7 +139,7 @@ func (o *outbox) backlog() int64 {
 // from the previous call as the spare argument.
 func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 	clear(spare)
-	if cap(spare) > maxQueued {
+	if cap(spare) > maxQueued.Get() {
 		spare = nil
 	}
 
@@ -255,7 +256,7 @@ type leasedWriter struct{ conn *conn }
 // Write implements io.Writer. It writes in chunks, so that a slow client shows progress.
 func (w leasedWriter) Write(p []byte) (total int, err error) {
 	c := w.conn
-	for chunk := range slices.Chunk(p, maxBacklog) {
+	for chunk := range slices.Chunk(p, maxBacklog.Get()) {
 		if err := c.lease.awaitSendable(c.ctx); err != nil {
 			return total, err
 		}

@@ -109,7 +109,7 @@ func hasLargeSubtree(st *state.State, path string) bool {
 	work := 0
 	for z := range st.ZnodeSubtree(path, "") {
 		work += 1 + len(z.Path)/128
-		if work > heavyItems {
+		if work > heavyItems.Get() {
 			return true
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // watchTypes is a set of watch types. A connection's watches of different types on one path are
@@ -252,7 +253,7 @@ func (t *watchTable) removeAll(c *conn) {
 	for k := range keys {
 		t.leaveLocked(c, k)
 		n++
-		if n%heavyItems == 0 {
+		if n%heavyItems.Get() == 0 {
 			t.mu.Unlock()
 			runtime.Gosched()
 			t.mu.Lock()
@@ -398,7 +399,7 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 }
 
 // maxRestoreBytes limits the total length of the paths that are restored in one step.
-const maxRestoreBytes = 128 << 10
+var maxRestoreBytes = knob.New("zookeeper.maxRestoreBytes", 128<<10, 1)
 
 // restoreWatches sets the watches that a client had on its previous connection. It works in steps,
 // so that it never holds the view's lock for long.
@@ -453,7 +454,7 @@ func (c *conn) restoreGroup(r *request, group watchGroup) error {
 // restoreStepLen returns how many of the paths are restored in the next step.
 func restoreStepLen(paths []string) int {
 	var n, bytes int
-	for n < min(len(paths), heavyItems) && bytes < maxRestoreBytes {
+	for n < min(len(paths), heavyItems.Get()) && bytes < maxRestoreBytes.Get() {
 		bytes += len(paths[n])
 		n++
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -17,9 +18,6 @@ const (
 	// maxUnsplitBytes is the size of the largest request that is submitted as a single command. Any
 	// request of this size is guaranteed to fit in a log entry.
 	maxUnsplitBytes = 256 << 10
-	// maxBatchBytes limits the number of bytes submitted at a time, so that a large request does
-	// not delay other clients or heartbeats.
-	maxBatchBytes = 1 << 20
 	// A session's stored results are normally deleted by its next write. If more than maxStored
 	// results are stored and no write follows within acknowledgeDelay, the connection submits an
 	// empty command to delete them.
@@ -28,11 +26,17 @@ const (
 	// storedPathBytes of paths count as one more result. It must be low enough that maxStored results
 	// never take the catalog's space for large writes, because an idle session keeps them.
 	storedPathBytes = 96
-	// Above maxStoredBriefly results, the connection deletes them at once, because other sessions may
-	// be waiting for the space.
-	maxStoredBriefly = 4096
 	// maxBusyPause is the longest delay before a command that the cluster had no room for is retried.
 	maxBusyPause = 500 * time.Millisecond
+)
+
+var (
+	// maxBatchBytes limits the number of bytes submitted at a time, so that a large request does
+	// not delay other clients or heartbeats.
+	maxBatchBytes = knob.New[int64]("zookeeper.maxBatchBytes", 1<<20, 1)
+	// Above maxStoredBriefly results, the connection deletes them at once, because other sessions may
+	// be waiting for the space.
+	maxStoredBriefly = knob.New("zookeeper.maxStoredBriefly", 4096, maxStored)
 )
 
 // writeQueue holds a connection's commands that have no result yet. Only conn.execute uses it.
@@ -72,7 +76,7 @@ func (cmd command) isLarge() bool {
 func (c *conn) writeBatch(r *request) (following *request, err error) {
 	var size int64
 	for r != nil && r.isWrite() {
-		if full := size >= maxBatchBytes || len(c.writes.commands) >= maxQueued; full {
+		if full := size >= maxBatchBytes.Get() || len(c.writes.commands) >= maxQueued.Get(); full {
 			break
 		}
 		if err := c.enqueueWrite(r); err != nil {
@@ -89,7 +93,7 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 	if err := c.flushWrites(); err != nil {
 		return r, err
 	}
-	if c.writes.stored > maxStoredBriefly {
+	if c.writes.stored > maxStoredBriefly.Get() {
 		return r, c.acknowledge()
 	}
 	return r, nil
@@ -243,7 +247,7 @@ func (c *conn) nextSubmissions(window int) []raftnode.Submission {
 	var list []raftnode.Submission
 	var size int64
 	for i, cmd := range c.writes.commands {
-		if i >= window || size >= maxBatchBytes {
+		if i >= window || size >= maxBatchBytes.Get() {
 			break
 		}
 		list = append(list, raftnode.Submission{Envelope: c.envelope(i), Command: cmd.Command})

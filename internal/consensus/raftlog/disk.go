@@ -6,14 +6,17 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 const (
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// maxReaders is the maximum number of goroutines that read the files concurrently.
-	maxReaders = 64
 )
+
+// maxReaders is the maximum number of goroutines that read the files concurrently.
+var maxReaders = knob.New("raftlog.maxReaders", 64, 1)
 
 // disk owns the files and performs all writes in order on a single writer goroutine. As a result, a
 // hung write holds no lock, and a hashicorp/raft goroutine that is waiting for the write can still
@@ -192,7 +195,7 @@ func (d *disk) reopen() error {
 
 	d.log = log
 	d.closed = false
-	for range maxReaders {
+	for range maxReaders.Get() {
 		<-d.readers
 	}
 	return nil
@@ -203,7 +206,7 @@ func (d *disk) closeLog() {
 	if d.closed {
 		return
 	}
-	for range maxReaders {
+	for range maxReaders.Get() {
 		d.readers <- struct{}{}
 	}
 	d.closed = true

@@ -11,19 +11,21 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 const (
-	// maxAppendBytes limits the size of one append, because raft-wal uses 32-bit file offsets and
-	// all other writes wait for the append.
-	maxAppendBytes = 4 << 20
 	// maxEntryBytes limits the size of one entry. It is half of the maximum size that raft-wal can
 	// read back.
 	maxEntryBytes = 32 << 20
 	// maxCacheBytes limits the total size of the cached entries, regardless of their number.
 	maxCacheBytes = 32 << 20
 )
+
+// maxAppendBytes limits the size of one append, because raft-wal uses 32-bit file offsets and
+// all other writes wait for the append.
+var maxAppendBytes = knob.New("raftlog.maxAppendBytes", 4<<20, 1<<10)
 
 // pendingAppend is a group of appends that have returned to hashicorp/raft but have not been synced
 // yet. They are written with one sync.
@@ -160,7 +162,7 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 	for len(logs) > 0 {
 		n := 1
 		bytes := entryBytes(logs[0])
-		for n < len(logs) && bytes+entryBytes(logs[n]) <= maxAppendBytes {
+		for n < len(logs) && bytes+entryBytes(logs[n]) <= maxAppendBytes.Get() {
 			bytes += entryBytes(logs[n])
 			n++
 		}
@@ -224,7 +226,7 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 
 // accepts reports whether more entries can join the group.
 func (p *pendingAppend) accepts(entries, bytes, maxEntries int) bool {
-	return !p.started && p.bytes+bytes <= maxAppendBytes && len(p.sealed)+entries <= maxEntries
+	return !p.started && p.bytes+bytes <= maxAppendBytes.Get() && len(p.sealed)+entries <= maxEntries
 }
 
 // appendJob returns a job that writes the sealed entries that the take function returns. Once they are
@@ -261,7 +263,7 @@ func (s *Stores) mayBePending(logs []*raft.Log) bool {
 		return false
 	}
 	return !slices.ContainsFunc(logs, func(l *raft.Log) bool {
-		return l.Type != raft.LogCommand || entryBytes(l) > maxAppendBytes
+		return l.Type != raft.LogCommand || entryBytes(l) > maxAppendBytes.Get()
 	})
 }
 

@@ -65,7 +65,7 @@ func Open(c Config) (_ *Stores, err error) {
 	}
 
 	d := &disk{
-		cfg: &c, health: &health{cfg: &c, changed: make(chan struct{}, 1)}, readers: make(chan struct{}, maxReaders),
+		cfg: &c, health: &health{cfg: &c, changed: make(chan struct{}, 1)}, readers: make(chan struct{}, maxReaders.Get()),
 		jobs: make(chan *job, 1), closing: make(chan struct{}),
 	}
 	d.lock, err = Lock(c.Dir, os.O_RDONLY)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // ProtocolVersion is the version of the wire format. In each frame, the version follows the magic
@@ -26,9 +27,10 @@ const (
 	frameHead = 30
 	// maxBudget is the maximum time budget of a request.
 	maxBudget = 24 * time.Hour
-	// payloadStep is how much memory is allocated for a payload before any of it has arrived.
-	payloadStep = 64 << 10
 )
+
+// payloadStep is how much memory is allocated for a payload before any of it has arrived.
+var payloadStep = knob.New("raftnet.payloadStep", 64<<10, 1)
 
 // Every frame starts with frameMagic and a version byte. This prefix must have the same layout in
 // all protocol versions, so that nodes with different versions can recognize each other.
@@ -115,7 +117,7 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 		budget: time.Duration(budget) * time.Microsecond,
 	}
 	for at := 0; at < size; at = len(f.payload) {
-		f.payload = append(f.payload, make([]byte, min(size-at, max(at, payloadStep)))...)
+		f.payload = append(f.payload, make([]byte, min(size-at, max(at, payloadStep.Get())))...)
 		if _, err := io.ReadFull(r, f.payload[at:]); err != nil {
 			return f, err
 		}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Raft methods. The numbers are part of protocol version 1 and must not change. Requests and
@@ -213,7 +215,7 @@ func (t *Transport) awaitSynced(ctx context.Context, index uint64) error {
 }
 
 // snapshotPart is the number of snapshot bytes sent at a time.
-const snapshotPart = 512 << 10
+var snapshotPart = knob.New("raftnet.snapshotPart", 512<<10, 4<<10)
 
 // snapshotBody is an incoming snapshot that arrives in parts. hashicorp/raft reads it on its main
 // goroutine, so a stalled sender must not block the read indefinitely.
@@ -282,7 +284,7 @@ func (t *Transport) sendSnapshot(
 		responded()
 	}()
 
-	part := make([]byte, snapshotPart)
+	part := make([]byte, snapshotPart.Get())
 	for {
 		n, readErr := io.ReadFull(data, part)
 		atEnd := errors.Is(readErr, io.EOF) || errors.Is(readErr, io.ErrUnexpectedEOF)

@@ -252,7 +252,7 @@ func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 // disk. That limit is needed because hashicorp/raft counts the leader toward the quorum as soon as
 // the log store accepts an entry, which may be before the entry is synced.
 func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) error {
-	trim(args, maxAppend)
+	trim(args, maxAppend.Get())
 	args.LeaderCommitIndex = t.cfg.Owner.Synced(args.LeaderCommitIndex)
 	return checkRemoval(id, args)
 }
@@ -294,7 +294,7 @@ func (t *Transport) AppendEntries(
 		return err
 	}
 
-	trim(args, maxCatchUp)
+	trim(args, maxCatchUp.Get())
 	if err := t.prepare(id, args); err != nil {
 		return err
 	}

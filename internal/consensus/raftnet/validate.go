@@ -5,6 +5,8 @@ import (
 	"math"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // validate rejects messages that would make hashicorp/raft panic.
@@ -92,15 +94,16 @@ func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.Term != 0 && a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
 
-const (
+// entryOverhead is the size of an encoded entry without its data, rounded up.
+const entryOverhead = 128
+
+var (
 	// maxAppend limits the total size of the entries in one append, although an append always keeps
 	// at least one entry. maxAppend must be less than maxMessage.
-	maxAppend = 8 << 20
+	maxAppend = knob.New("raftnet.maxAppend", 8<<20, 4<<10)
 	// maxCatchUp replaces maxAppend outside a pipeline. It limits the traffic that is wasted when a
 	// follower rejects the append or the connection breaks.
-	maxCatchUp = 1 << 20
-	// entryOverhead is the size of an encoded entry without its data, rounded up.
-	entryOverhead = 128
+	maxCatchUp = knob.New("raftnet.maxCatchUp", 1<<20, 4<<10)
 )
 
 // trim shortens an append so that its entries total about the given number of bytes. It keeps at

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/rpc"
 )
@@ -184,7 +185,7 @@ func (g *gateway) interceptStream(
 
 // pageBytes is the approximate size of a list page in protobuf encoding. The page is sent as one
 // JSON document, which is about three times as large. A page has at least one row.
-const pageBytes = 1 << 20
+var pageBytes = knob.New("gateway.pageBytes", 1<<20, 1)
 
 // listPage merges the chunks of a list into one message of up to pageBytes. The message's "next"
 // field identifies the start of the next page. Streams that are not lists pass through unchanged.
@@ -215,7 +216,7 @@ func (p *listPage) RecvMsg(into any) error {
 	}
 
 	m := page.ProtoReflect()
-	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
+	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes.Get(); {
 		chunk := m.New()
 		err := p.chargedStream.RecvMsg(chunk.Interface())
 		if err == io.EOF { //nolint:errorlint // gRPC returns io.EOF unwrapped
