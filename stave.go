@@ -476,7 +476,11 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 	conf := s.cfg.TLS.Client()
 	conf.ServerName, _, _ = net.SplitHostPort(addr) // addr is valid, because dialing it succeeded
 	conf.NextProtos = []string{"h2"}
-	return tls.Client(c, conf), nil
+	secured := tls.Client(c, conf)
+	if err := secured.HandshakeContext(ctx); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return secured, nil
 }
 
 // Handler returns an HTTP handler for the JSON API, console, probes and metrics. To mount it under
