@@ -354,7 +354,8 @@ func (c Config) nodeConfig() raftnode.Config {
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
 		AutoFinalize: c.AutoFinalize, LookupHost: c.lookupHost(),
-		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
+		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults,
+		Observer: c.seams.Observer, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr = inProcessHost + ":0"

@@ -54,6 +54,16 @@ type Config struct {
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
 	// state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
+	// Observer is for tests.
+	Observer Observer
+}
+
+// Observer lets a test delay and inspect the apply goroutine.
+type Observer interface {
+	// BeforeCommand is called before each command. Its time counts toward the command's duration.
+	BeforeCommand(catalog.Command)
+	// AfterEntry is called after each command entry. The state is valid only during the call.
+	AfterEntry(*state.State)
 }
 
 // FSM is the replicated state machine. It implements raft.BatchingFSM.
@@ -236,6 +246,9 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 			if r.cause != nil {
 				return r
 			}
+			if f.cfg.Observer != nil {
+				f.cfg.Observer.AfterEntry(r.tx.View())
+			}
 		}
 		r.done++
 	}
@@ -252,6 +265,9 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	work := int64(0)
 	k := 0
 	for ; k < len(list) && work < MaxEntryWork.Get(); k++ {
+		if f.cfg.Observer != nil {
+			f.cfg.Observer.BeforeCommand(list[k].Command)
+		}
 		r.apply(&list[k], &out.Results[k])
 		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
 		if err := f.checkLevel(list[k].Command); err != nil && out.Results[k].Err() == nil {

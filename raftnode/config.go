@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -142,6 +143,8 @@ type Config struct {
 	Network Network
 	Clock   Clock
 	Faults  Faults
+	// Observer lets a test delay and inspect the state machine.
+	Observer fsm.Observer
 	// Logger receives lifecycle events, leadership changes, and failures that may require operator
 	// action. If it is nil, nothing is logged.
 	Logger *slog.Logger

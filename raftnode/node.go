@@ -111,6 +111,7 @@ func newNode(cfg Config) *Node {
 		Publisher:  publisher{History: n.history, znodes: &n.znodes, state: n.State},
 		OnStop:     n.handleStop,
 		OnChecksum: n.comparer.recordMarker,
+		Observer:   cfg.Observer,
 	})
 	n.znodes.state = n.fsm.State()
 	n.znodes.published = make(chan struct{}, 1)

@@ -5,6 +5,7 @@ package seams
 import (
 	"context"
 
+	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -17,6 +18,7 @@ type Set struct {
 	LookupHost func(context.Context, string) ([]string, error)
 	Clock      raftnode.Clock
 	Faults     raftnode.Faults
+	Observer   fsm.Observer
 }
 
 type key struct{}
