@@ -3,7 +3,6 @@ package ensemble
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
