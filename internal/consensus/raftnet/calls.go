@@ -23,7 +23,8 @@ var (
 )
 
 // Handler serves a request from a verified node and takes ownership of req. ctx is canceled when
-// the caller's deadline passes, the connection breaks, or the Mux is closed. Handlers run
+// the caller's deadline passes, the connection breaks, or the Mux is closed. For methods below 0xF0, it
+// is also canceled when the caller cancels the call. Handlers run
 // concurrently, each in its own goroutine. The caller receives only the message of a returned
 // error, truncated to 1,024 bytes.
 type Handler func(ctx context.Context, from Peer, req []byte) ([]byte, error)
@@ -51,13 +52,47 @@ func (m *Mux) Call(ctx context.Context, directory string, method uint8, req []by
 	return c.send(ctx, method, req).wait(ctx)
 }
 
+// isCancelable reports whether a method's handler learns that its caller has given up. The other methods
+// are quick, and are routinely canceled once a quorum has responded.
+func isCancelable(method uint8) bool { return method < 0xF0 }
+
+// handlerContext returns the context for the handler of a request.
+func (c *conn) handlerContext(f frame) (context.Context, context.CancelFunc) {
+	var ctx context.Context
+	var cancel context.CancelFunc
+	switch {
+	case f.budget > 0:
+		ctx, cancel = context.WithTimeout(c.ctx, f.budget)
+	case isCancelable(f.method):
+		ctx, cancel = context.WithCancel(c.ctx)
+	default:
+		return c.ctx, func() {}
+	}
+	if !isCancelable(f.method) {
+		return ctx, cancel
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.serving[f.id] = cancel
+	return ctx, func() { c.cancelHandler(f.id) }
+}
+
+// cancelHandler cancels the handler of a request, unless it has returned.
+func (c *conn) cancelHandler(id uint64) {
+	c.mu.Lock()
+	cancel := c.mu.serving[id]
+	delete(c.mu.serving, id)
+	c.mu.Unlock()
+
+	if cancel != nil {
+		cancel()
+	}
+}
+
 // serve starts the handler for a request, or rejects the request.
 func (c *conn) serve(f frame) {
-	ctx := c.ctx
-	cancel := func() {}
-	if f.budget > 0 {
-		ctx, cancel = context.WithTimeout(ctx, f.budget)
-	}
+	ctx, cancel := c.handlerContext(f)
 
 	size := int64(len(f.payload) + requestCost)
 	var work func() ([]byte, error)

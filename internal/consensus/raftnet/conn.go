@@ -3,6 +3,7 @@ package raftnet
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"runtime"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // connKind identifies the traffic that a connection carries. Each kind has its own connection to a
@@ -60,6 +62,8 @@ type conn struct {
 		queue   []frame               // unsent frames (a frame may have been sent once it leaves the queue)
 		waiting map[uint64]chan frame // by request ID
 		last    uint64                // the last request ID that was assigned
+		// serving holds the cancelable handlers that are running, by request ID.
+		serving map[uint64]context.CancelFunc
 	}
 }
 
@@ -148,6 +152,8 @@ func (c *conn) run() error {
 			c.recordTransfer()
 		case f.typ == frameRequest && c.accepted:
 			c.serve(f)
+		case f.typ == frameCancel && c.accepted:
+			c.cancelHandler(f.id)
 		case isReply && !c.accepted:
 			c.deliver(f)
 		default:
@@ -201,9 +207,7 @@ func (c *conn) write() error {
 		}
 
 		for {
-			c.mu.Lock()
-			frames, c.mu.queue = c.mu.queue, frames[:0]
-			c.mu.Unlock()
+			frames = c.dequeue(frames[:0])
 			if len(frames) == 0 {
 				break
 			}
@@ -222,6 +226,31 @@ func (c *conn) write() error {
 			return err
 		}
 	}
+}
+
+// dequeueBytes is the size at which the writer stops taking frames. The others stay in the queue, from
+// which their callers can withdraw them.
+var dequeueBytes = knob.New("raftnet.dequeueBytes", 64<<10, 1)
+
+// dequeue moves the next frames from the queue to an empty slice, and sets their budgets.
+func (c *conn) dequeue(frames []frame) []frame {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	room := dequeueBytes.Get()
+	for _, f := range c.mu.queue {
+		if !f.deadline.IsZero() {
+			f.budget = min(max(time.Until(f.deadline), time.Microsecond), maxBudget)
+		}
+		frames = append(frames, f)
+		room -= len(f.payload)
+		if room <= 0 {
+			break
+		}
+	}
+
+	c.mu.queue = slices.Delete(c.mu.queue, 0, len(frames))
+	return frames
 }
 
 // queue adds a frame to the writer's queue. If the response channel is not nil, the frame is a
@@ -247,18 +276,17 @@ func (c *conn) queue(f frame, response chan frame) (id uint64) {
 type call struct {
 	conn     *conn
 	id       uint64
+	method   uint8
 	response chan frame // receives at most one response
 }
 
 // send queues a request. The frame includes the time remaining until the deadline of ctx.
 func (c *conn) send(ctx context.Context, method uint8, req []byte) call {
 	f := frame{typ: frameRequest, method: method, payload: req}
-	if d, ok := ctx.Deadline(); ok {
-		f.budget = min(max(time.Until(d), time.Microsecond), maxBudget)
-	}
+	f.deadline, _ = ctx.Deadline()
 	response := make(chan frame, 1)
 	id := c.queue(f, response)
-	return call{conn: c, id: id, response: response}
+	return call{conn: c, id: id, method: method, response: response}
 }
 
 // wait blocks until the response arrives, ctx is done, or the connection closes.
@@ -274,6 +302,15 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 		ctx = k.conn.ctx
 	}
 
+	withdrawn := k.withdraw()
+	if !withdrawn && isCancelable(k.method) && errors.Is(ctx.Err(), context.Canceled) {
+		k.conn.queue(frame{typ: frameCancel, id: k.id}, nil)
+	}
+	return nil, &PeerError{Directory: k.conn.peer.Directory, MaybeSent: !withdrawn, Err: context.Cause(ctx)}
+}
+
+// withdraw stops waiting for the response, and reports whether the request was still unsent.
+func (k call) withdraw() bool {
 	k.conn.mu.Lock()
 	defer k.conn.mu.Unlock()
 
@@ -281,6 +318,5 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 	queued := len(k.conn.mu.queue)
 	isOwn := func(f frame) bool { return f.typ == frameRequest && f.id == k.id }
 	k.conn.mu.queue = slices.DeleteFunc(k.conn.mu.queue, isOwn)
-	withdrawn := len(k.conn.mu.queue) < queued
-	return nil, &PeerError{Directory: k.conn.peer.Directory, MaybeSent: !withdrawn, Err: context.Cause(ctx)}
+	return len(k.conn.mu.queue) < queued
 }

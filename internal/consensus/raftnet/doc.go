@@ -38,7 +38,7 @@
 // budget, which is the caller's remaining time in microseconds. The response or error carries the
 // request's ID, and responses can arrive in any order. Each side sends a ping every second, and
 // sends progress frames while it is receiving a large frame. A connection that makes no progress is
-// closed; see stallAfter.
+// closed; see stallAfter. A caller that gives up before its deadline sends a cancel frame.
 //
 // Hello and Welcome payloads are the structs, encoded by internal/base/codec. For the
 // payloads of Raft messages, see methodAppend.

@@ -49,16 +49,18 @@ const (
 	frameWelcome  frameType = 6
 	framePong     frameType = 7 // a ping response, which carries the ID of the ping
 	frameProgress frameType = 8 // reports that part of a frame has arrived
+	frameCancel   frameType = 9 // cancels the handler of the request with the same ID
 )
 
 // frame is a single message on a connection.
 type frame struct {
-	typ     frameType
-	method  uint8         // set only in requests
-	id      uint64        // a response carries the ID of its request
-	budget  time.Duration // the caller's timeout for a request (sent in microseconds), or 0 if there is none
-	payload []byte
-	held    int64 // bytes to subtract from conn.held once the frame is written (not sent to the peer)
+	typ      frameType
+	method   uint8         // set only in requests
+	id       uint64        // a response carries the ID of its request
+	budget   time.Duration // the caller's timeout for a request (sent in microseconds), or 0 if there is none
+	payload  []byte
+	deadline time.Time // from which the writer computes the budget (not sent to the peer)
+	held     int64     // bytes to subtract from conn.held once the frame is written (not sent to the peer)
 }
 
 // appendFrameHead appends the frame header to b.
