@@ -183,7 +183,9 @@ func (d *dispatcher) attemptUnsequenced(
 	r := d.forwarded.track(leader.Term, len(list))
 	defer d.forwarded.forget(r)
 
-	out := d.sendForward(ctx, leader, forwardMessage{Request: r.id, Term: leader.Term, Commands: encoded})
+	out := d.sendForward(ctx, leader, forwardMessage{
+		Request: r.id, Term: leader.Term, Commands: encoded, TimeoutsMs: appendTimeouts(nil, list, time.Time{}),
+	})
 	if !slices.ContainsFunc(out, isUnknown) {
 		return out
 	}

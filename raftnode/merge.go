@@ -31,6 +31,7 @@ type mergeKey struct {
 
 type mergedMessage struct {
 	commands [][]byte
+	timeouts []uint32 // see forwardMessage.TimeoutsMs
 	bytes    int
 	waiting  int       // callers; the last one that gives up cancels the message
 	deadline time.Time // the latest of the callers' deadlines, or zero if a caller has none
@@ -39,14 +40,15 @@ type mergedMessage struct {
 	outcomes []Outcome
 }
 
-// forwardMerged sends encoded commands of one queue to the leader.
+// forwardMerged sends commands of one queue to the leader. encoded[i] is the encoded entry for list[i].
 func (g *merger) forwardMerged(
 	ctx context.Context,
 	leader consensus.RemoteLeader,
 	q queueKey,
-	list [][]byte,
+	list []Submission,
+	encoded [][]byte,
 ) []Outcome {
-	m, first, err := g.join(ctx, leader, mergeKey{queueKey: q, term: leader.Term}, list)
+	m, first, err := g.join(ctx, leader, mergeKey{queueKey: q, term: leader.Term}, list, encoded)
 	if err != nil {
 		return failAll(len(list), err)
 	}
@@ -64,10 +66,10 @@ func (g *merger) forwardMerged(
 // join adds commands to the open message for key, or to a new one. It returns the message and the
 // position of the first of the commands.
 func (g *merger) join(
-	ctx context.Context, leader consensus.RemoteLeader, key mergeKey, list [][]byte,
+	ctx context.Context, leader consensus.RemoteLeader, key mergeKey, list []Submission, encoded [][]byte,
 ) (m *mergedMessage, first int, err error) {
 	size := 0
-	for _, c := range list {
+	for _, c := range encoded {
 		size += len(c)
 	}
 
@@ -93,7 +95,8 @@ func (g *merger) join(
 		m.deadline = deadline
 	}
 
-	m.commands = append(m.commands, list...)
+	m.commands = append(m.commands, encoded...)
+	m.timeouts = appendTimeouts(m.timeouts, list, deadline)
 	m.bytes += size
 	m.waiting++
 	return m, first, nil
@@ -136,6 +139,10 @@ func (g *merger) sendMerged(ctx context.Context, leader consensus.RemoteLeader, 
 		defer cancel()
 	}
 
-	m.outcomes = g.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: m.commands})
+	m.outcomes = g.sendForward(
+		ctx,
+		leader,
+		forwardMessage{Term: leader.Term, Commands: m.commands, TimeoutsMs: m.timeouts},
+	)
 	close(m.done)
 }

@@ -54,13 +54,16 @@ type call struct {
 	// results has one element for each command that was executed. Once done is closed,
 	// the fields do not change, and err applies to all other commands.
 	results []catalog.Result
+	dropped []int // the positions of the commands that dropAbandoned has removed
 	err     error
 	done    chan struct{}
 }
 
 type encodedCommand struct {
-	data  []byte
-	index int // position in the submission
+	data     []byte
+	index    int // position in the submission
+	write    writeID
+	deadline time.Time
 }
 
 // segment is the next count commands of a call. A call has only one segment in flight, because the
@@ -72,14 +75,14 @@ type segment struct {
 }
 
 // add queues the commands of a call that fit in its share of Config.MaxInFlight, and removes the
-// others from the call. If it returns an error, the removed commands will not enter the log.
-func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
+// others from the call. It returns the number of queued commands, and the reason why the others will not
+// enter the log.
+func (p *packer) add(c *call, key queueKey, overhead int64) (queued int, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	if p.closed {
-		c.commands = nil
-		return consensus.ErrNotLeader
+		return 0, consensus.ErrNotLeader
 	}
 
 	c.queued = time.Now()
@@ -102,12 +105,13 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 		overhead = 0 // charged once per call
 	}
 
-	if len(c.commands) > 0 {
+	queued = len(c.commands)
+	if queued > 0 {
 		p.sched.push(c)
 		p.pace.arrive(len(c.commands))
 		p.proposeLocked()
 	}
-	return err
+	return queued, err
 }
 
 // proposeLocked passes entries to the replica as long as fewer than maxEntriesInFlight are in

@@ -1,16 +1,19 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/protocol/deadline"
 )
 
 // Peer protocol methods. The numbers are part of peer protocol v1 and must not change.
@@ -34,6 +37,18 @@ type forwardMessage struct {
 	Request  uint64   // the ID for forwardTag, or 0 if the follower does not track the commands
 	Term     uint64   // the only term in which the commands may be proposed
 	Commands [][]byte `limit:"4096"` // the limit must equal maxForwarded
+	// TimeoutsMs has the remaining time of each command, or 0 for a command without a deadline.
+	TimeoutsMs []uint32 `limit:"4096"`
+}
+
+// appendTimeouts appends the values for forwardMessage.TimeoutsMs. The fallback applies to commands
+// without a deadline of their own.
+func appendTimeouts(timeouts []uint32, list []Submission, fallback time.Time) []uint32 {
+	now := time.Now()
+	for i := range list {
+		timeouts = append(timeouts, deadline.ToMillis(cmp.Or(list[i].Deadline, fallback), now))
+	}
+	return timeouts
 }
 
 // serveForward executes commands forwarded by another node. It never forwards them again.
@@ -87,6 +102,7 @@ func (d *dispatcher) executeForwarded(ctx context.Context, m forwardMessage) []O
 	}
 
 	list := make([]Submission, 0, len(commands))
+	now := time.Now()
 	var decoder fsm.Decoder
 	unknown := map[int]error{} // by position; the other commands may belong to other callers
 	for i, data := range commands {
@@ -102,7 +118,12 @@ func (d *dispatcher) executeForwarded(ctx context.Context, m forwardMessage) []O
 			unknown[i] = err
 			continue
 		}
-		list = append(list, one...)
+
+		s := Submission{Envelope: one[0].Envelope, Command: one[0].Command}
+		if i < len(m.TimeoutsMs) {
+			s.Deadline = deadline.FromMillis(m.TimeoutsMs[i], now)
+		}
+		list = append(list, s)
 	}
 
 	out := d.proposer.submitTagged(ctx, l, list, m.Request, forwardedBytes)
@@ -183,8 +204,8 @@ func (d *dispatcher) forward(ctx context.Context, list []Submission) []Outcome {
 
 // countFitting returns how many of the encoded commands fit in one message.
 func countFitting(commands [][]byte) int {
-	const overhead = 8 // bytes per command
-	size := 32         // bytes for the other fields of a forwardMessage
+	const overhead = 16 // bytes per command
+	size := 32          // bytes for the other fields of a forwardMessage
 	for i, c := range commands {
 		size += len(c) + overhead
 		overflows := i > 0 && size > raftnet.MaxPayload // the first command is always sent
@@ -204,7 +225,7 @@ func (d *dispatcher) executeAtLeader(ctx context.Context, list []Submission, enc
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
 		// These commands have sequence numbers, so the client can safely retry them on any node.
-		return d.merger.forwardMerged(ctx, leader, d.proposer.queueOf(list), encoded)
+		return d.merger.forwardMerged(ctx, leader, d.proposer.queueOf(list), list, encoded)
 	}
 	return d.forwardUnsequenced(ctx, list, encoded)
 }

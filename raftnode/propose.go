@@ -30,7 +30,13 @@ func (n *Node) Submit(ctx context.Context, env state.Envelope, cmd catalog.Comma
 }
 
 // Submission is a command and its envelope, as passed to SubmitAll.
-type Submission = fsm.Submission
+type Submission struct {
+	Envelope state.Envelope
+	Command  catalog.Command
+	// Deadline is optional. If the command has not entered the log by then, it is dropped and fails with
+	// catalog.ErrRequestTimeOut. The commands after it are still proposed.
+	Deadline time.Time
+}
 
 // Outcome contains the values that Submit would return for a Submission.
 type Outcome struct {
@@ -66,13 +72,17 @@ func (p *proposer) submitLocal(ctx context.Context, l *leadership, list []Submis
 func (p *proposer) submitTagged(
 	ctx context.Context, l *leadership, list []Submission, request uint64, overhead int64,
 ) []Outcome {
+	if ctx.Err() != nil {
+		return failAll(len(list), outcomeUnknown("propose", context.Cause(ctx)))
+	}
+
 	out := make([]Outcome, len(list))
 	c := &call{request: request, commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
 	for i, s := range list {
 		var data []byte
 		data, out[i].Err = p.encode(l, s.Envelope, s.Command, request)
 		if out[i].Err == nil {
-			c.commands = append(c.commands, encodedCommand{data: data, index: i})
+			c.commands = append(c.commands, encodedCommand{data: data, index: i, write: s.writeID(), deadline: s.Deadline})
 		}
 	}
 
@@ -80,15 +90,25 @@ func (p *proposer) submitTagged(
 	if len(valid) == 0 {
 		return out
 	}
-	if err := l.packer.add(c, p.queueOf(list[valid[0].index:]), overhead); err != nil {
-		first := valid[len(c.commands)].index
+
+	key := p.queueOf(list[valid[0].index:])
+	if key.cancellations {
+		l.packer.markCanceled(key, list[valid[0].index:])
+	}
+
+	queued, err := l.packer.add(c, key, overhead)
+	if err != nil {
+		first := valid[queued].index
 		copy(out[first:], failAll(len(list)-first, p.callError(err)))
 	}
-	if len(c.commands) == 0 {
+	if queued == 0 {
 		return out
 	}
 
-	err := p.wait(ctx, l, c)
+	err = p.wait(ctx, l, c)
+	for _, index := range c.dropped {
+		out[index].Err = errDropped
+	}
 	for i, cmd := range c.commands {
 		if i < len(c.results) {
 			out[cmd.index] = newOutcome(c.results[i])

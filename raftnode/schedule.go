@@ -62,6 +62,8 @@ type queueKey struct {
 	admission.Principal
 	control bool
 	task    catalog.Kind
+	// cancellations is set for the account's CancelWrite commands, which must not wait for their writes.
+	cancellations bool
 }
 
 type queue struct {
@@ -70,6 +72,8 @@ type queue struct {
 	listed   bool      // in scheduler.ready
 	reserved *admission.Reservation
 	active   time.Time
+	// canceled records when the leader received the cancellation of a write that may be in calls.
+	canceled map[writeID]time.Time
 	// used is the queue's virtual time.
 	used time.Duration
 	// total is the time that was recently charged to the queue.
@@ -99,8 +103,9 @@ func (p *proposer) queueOf(list []Submission) queueKey {
 	actor, _ := p.fsm.State().Principal(env.Actor)
 	hasOrdinary := slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) })
 	return queueKey{
-		Principal: admission.Principal{Name: account, Privileged: actor.Allows(catalog.Tablet, catalog.AllDatabases)},
-		control:   !hasOrdinary,
+		Principal:     admission.Principal{Name: account, Privileged: actor.Allows(catalog.Tablet, catalog.AllDatabases)},
+		control:       !hasOrdinary,
+		cancellations: areCancellations(list),
 	}
 }
 
@@ -221,7 +226,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 	limit := b.estimate + entryTime/time.Duration(len(s.ready))
 	for q.calls.Len() > 0 {
 		c := q.front()
-		if c.err != nil { // abandoned
+		if hasMore := c.dropAbandoned(now); !hasMore {
 			q.pop().finish(nil)
 			continue
 		}

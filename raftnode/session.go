@@ -111,7 +111,7 @@ func isFinal(err error) bool {
 	}
 	switch e.Code {
 	case catalog.ErrNotLeader, catalog.ErrOutcomeUnknown, catalog.ErrUnavailable, catalog.ErrBusy,
-		catalog.ErrAlreadyAcknowledged:
+		catalog.ErrAlreadyAcknowledged, catalog.ErrRequestTimeOut:
 		return false
 	}
 	return !errors.Is(err, catalog.ErrClientExpired)
