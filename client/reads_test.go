@@ -133,8 +133,8 @@ func TestReads_ReplyUsedAgain(t *testing.T) {
 func TestReads_Kinds(t *testing.T) {
 	c := newFake(t, 1).client()
 	reads := (&pb.Read{}).ProtoReflect()
-	for i := range reads.Descriptor().Fields().Len() {
-		fd := reads.Descriptor().Fields().Get(i)
+	for i := range reads.Descriptor().Oneofs().Get(0).Fields().Len() {
+		fd := reads.Descriptor().Oneofs().Get(0).Fields().Get(i)
 		req := reads.NewField(fd).Message()
 		m := &pb.Read{}
 		if err := proto.Unmarshal(c.encodeBatchedRead(t.Context(), req.Interface(), nil), m); err != nil ||

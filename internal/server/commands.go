@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -11,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -224,6 +226,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
 
+	now := time.Now()
 	b.client = catalog.Some(m.GetClientId())
 	out = make([]queuedCommand, 0, len(m.GetCommands()))
 	for i, c := range m.GetCommands() {
@@ -234,6 +237,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 		item.err = in.Failed[i]
 		if item.err == nil {
 			item.sub, item.err = b.newSubmission(m, c, item.req)
+			item.sub.Deadline = deadline.FromMillis(c.GetTimeoutMs(), now)
 		}
 
 		out = append(out, item)
@@ -265,6 +269,7 @@ func (b *commandStream) newSubmission(
 // Permissions are checked here rather than on receipt, because a client that does not read its
 // responses can keep commands queued for minutes.
 func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
+	dropExpired(list)
 	subs := make([]raftnode.Submission, 0, len(list))
 	st, stateErr := b.server.latestAccessState(ctx)
 	for i := range list {
@@ -283,11 +288,55 @@ func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg 
 		}
 	}
 
-	bounded, cancel := b.server.withRequestTimeout(ctx)
+	bounded, cancel := context.WithTimeout(ctx, b.batchTimeout(list))
 	outcomes := b.server.node.SubmitAll(bounded, subs)
 	cancel()
 	b.server.metrics.commands.Add(float64(len(list)))
 	return b.buildResponse(list, outcomes)
+}
+
+// errExpired is the outcome of a command or read whose caller no longer waits.
+var errExpired = Reject(catalog.ErrRequestTimeOut,
+	"timeout_ms elapsed while the request was queued; retry with a longer timeout")
+
+// dropExpired fails the commands whose deadline has passed.
+func dropExpired(list []queuedCommand) {
+	now := time.Now()
+	for i := range list {
+		if c := &list[i]; c.err == nil && deadline.HasPassed(c.sub.Deadline, now) {
+			c.err = errExpired
+		}
+	}
+}
+
+// batchTimeout returns how long the outcomes of a batch are needed. That of an ordered or audited command
+// is needed even if its caller has stopped waiting.
+func (b *commandStream) batchTimeout(list []queuedCommand) time.Duration {
+	limit := b.server.cfg.RequestTimeout
+	var latest time.Time
+	for i := range list {
+		c := &list[i]
+		if c.err != nil {
+			continue
+		}
+		if c.sub.Deadline.IsZero() || !c.unordered || isAudited(c.req) {
+			return limit
+		}
+		if c.sub.Deadline.After(latest) {
+			latest = c.sub.Deadline
+		}
+	}
+	return min(time.Until(latest), limit)
+}
+
+// closesStream reports whether the command's error closes the stream. Neither BUSY nor one caller's
+// timeout does, because other callers share the stream.
+func (c *queuedCommand) closesStream(err error) bool {
+	if !raftnode.EndsBatch(err) || errors.Is(err, catalog.ErrBusy) {
+		return false
+	}
+	abandoned := c.unordered && deadline.HasPassed(c.sub.Deadline, time.Now())
+	return !abandoned
 }
 
 // buildResponse returns the response to a batch, with outcomes in command order. It also returns
@@ -313,8 +362,7 @@ func (b *commandStream) buildResponse(
 		}
 
 		err = b.server.clientError(err)
-		// BUSY must not close the stream, because other callers share it.
-		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) {
+		if end == nil && c.closesStream(err) {
 			end = err
 		}
 		if c.req != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -35,9 +36,10 @@ type readStream struct {
 
 // queuedRead is a read that was received on a stream. If the read was rejected, err is set.
 type queuedRead struct {
-	req  wire.Read
-	want wire.Consistency
-	err  error
+	req      wire.Read
+	want     wire.Consistency
+	deadline time.Time
+	err      error
 	// charged is the memory charged for the enclosing message. It is set only on the
 	// message's last read.
 	charged int64
@@ -68,10 +70,12 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 		return nil, 0, nil
 	}
 
+	now := time.Now()
 	out := make([]queuedRead, len(m.GetReads()))
 	for i, read := range m.GetReads() {
 		q := &out[i]
 		q.req = requestOf(read)
+		q.deadline = deadline.FromMillis(read.GetTimeoutMs(), now)
 		q.err = in.Failed[i]
 		if q.err == nil {
 			q.want, q.err = streamConsistency(q.req)
@@ -190,7 +194,12 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	header.AgeMs = age
 	outs := make([]*pb.ReadOutcome, 0, len(batch))
 	size := 0
+	now := time.Now()
 	for i := range batch {
+		if deadline.HasPassed(batch[i].deadline, now) {
+			batch[i].err = errExpired
+		}
+
 		out, n := r.execute(v, header.AgeMs, &batch[i])
 		size += n
 		outs = append(outs, out)
@@ -201,6 +210,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 			r.call.ReleaseResponse()
 			outs = make([]*pb.ReadOutcome, 0, len(batch)-1-i)
 			size = 0
+			now = time.Now() // the send may have blocked
 		}
 	}
 

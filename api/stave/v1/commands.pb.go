@@ -654,8 +654,12 @@ type SequencedCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// sequence is the client's sequence number, as in ClientRef. For an unregistered client, it is
 	// any number that identifies the command within this stream.
-	Sequence      uint64   `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	Command       *Command `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
+	Sequence uint64   `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Command  *Command `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
+	// timeout_ms is how much longer the caller will wait, or 0 if it has no deadline. It counts from
+	// when the node reads the message. A command that has not entered the log by then is dropped, and
+	// fails with REQUEST_TIME_OUT or OUTCOME_UNKNOWN. Later commands are still executed.
+	TimeoutMs     uint32 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -702,6 +706,13 @@ func (x *SequencedCommand) GetCommand() *Command {
 		return x.Command
 	}
 	return nil
+}
+
+func (x *SequencedCommand) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
 }
 
 // CommandsRequest contains commands that are proposed together, in order.
@@ -1146,10 +1157,12 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodes\x12E\n" +
 	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodes\x12E\n" +
 	"\rmirror_znodes\x18\x86\x01 \x01(\v2\x1d.stave.v1.MirrorZnodesRequestH\x00R\fmirrorZnodesB\t\n" +
-	"\acommand\"[\n" +
+	"\acommand\"z\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
-	"\acommand\x18\x02 \x01(\v2\x11.stave.v1.CommandR\acommand\"\x96\x01\n" +
+	"\acommand\x18\x02 \x01(\v2\x11.stave.v1.CommandR\acommand\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"\x96\x01\n" +
 	"\x0fCommandsRequest\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x10\n" +
 	"\x03ack\x18\x02 \x01(\x04R\x03ack\x126\n" +

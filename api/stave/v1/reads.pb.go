@@ -31,7 +31,10 @@ type Read struct {
 	//	*Read_Table
 	//	*Read_Partition
 	//	*Read_Layout
-	Read          isRead_Read `protobuf_oneof:"read"`
+	Read isRead_Read `protobuf_oneof:"read"`
+	// timeout_ms is how much longer the caller will wait, or 0 if it has no deadline. It counts from
+	// when the node reads the message. A read that has not started by then fails with REQUEST_TIME_OUT.
+	TimeoutMs     uint32 `protobuf:"varint,15,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -116,6 +119,13 @@ func (x *Read) GetLayout() *GetLayoutRequest {
 		}
 	}
 	return nil
+}
+
+func (x *Read) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
 }
 
 type isRead_Read interface {
@@ -404,13 +414,15 @@ var File_stave_v1_reads_proto protoreflect.FileDescriptor
 
 const file_stave_v1_reads_proto_rawDesc = "" +
 	"\n" +
-	"\x14stave/v1/reads.proto\x12\bstave.v1\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\"\x9c\x02\n" +
+	"\x14stave/v1/reads.proto\x12\bstave.v1\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\"\xbb\x02\n" +
 	"\x04Read\x12(\n" +
 	"\x03get\x18\x01 \x01(\v2\x14.stave.v1.GetRequestH\x00R\x03get\x12:\n" +
 	"\bdatabase\x18\x02 \x01(\v2\x1c.stave.v1.GetDatabaseRequestH\x00R\bdatabase\x121\n" +
 	"\x05table\x18\x03 \x01(\v2\x19.stave.v1.GetTableRequestH\x00R\x05table\x12=\n" +
 	"\tpartition\x18\x04 \x01(\v2\x1d.stave.v1.GetPartitionRequestH\x00R\tpartition\x124\n" +
-	"\x06layout\x18\x05 \x01(\v2\x1a.stave.v1.GetLayoutRequestH\x00R\x06layoutB\x06\n" +
+	"\x06layout\x18\x05 \x01(\v2\x1a.stave.v1.GetLayoutRequestH\x00R\x06layout\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x0f \x01(\rR\ttimeoutMsB\x06\n" +
 	"\x04read\"4\n" +
 	"\fReadsRequest\x12$\n" +
 	"\x05reads\x18\x01 \x03(\v2\x0e.stave.v1.ReadR\x05reads\"\xcb\x02\n" +
