@@ -60,6 +60,7 @@ bench  scaling         -        10m   -                        growing clusters;
 bench  leases          -        1m    -                        10,000 tablet server leases
 bench  failover        -        10m   -                        a tablet server failover among a million partitions
 bench  watchers        -        5m    -                        the cost and latency of watches
+bench  overload        -        5m    -                        latencies during attacks at three rates, for DURATION each (Linux)
 bench  zookeeper       -        4m    javac,mvn                the ZooKeeper listener, compared with ZooKeeper
 bench  migrate         -        10m   javac,mvn                the pause of a live migration from ZooKeeper
 demo   rescale         -        1m    -                        a rescale on a local cluster, and tiering to a lake
@@ -294,6 +295,11 @@ bench_failover() {
 bench_watchers() {
 	build_benchmarks
 	bin/bench watchers $FLAGS
+}
+
+bench_overload() {
+	use_disk
+	go_test_in . -timeout 0 -v ./test/overload -run TestLatency -latency -duration "${DURATION:-1m}"
 }
 
 bench_report() { go_test_in bench ./report -run TestPublished -update; }

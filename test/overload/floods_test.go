@@ -21,7 +21,7 @@ func TestFloods(t *testing.T) {
 	for _, names := range []string{
 		"hellos,http-hellos,raft-hellos", "frames", "resets", "anonymous-frames,anonymous-resets",
 	} {
-		t.Run(names, func(t *testing.T) { overload(t, names, min(*duration, 20*time.Second)) })
+		t.Run(names, func(t *testing.T) { overload(t, names, *scale, min(*duration, 20*time.Second)) })
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package overload checks that abusive callers cannot exhaust the nodes of a real cluster or lock
-// out other callers. See "Overload" in docs/internals/testing.md.
+// Package overload checks that abusive callers cannot exhaust the nodes of a real cluster, and measures
+// how much they delay other callers. See "Overload" in docs/internals/testing.md.
 package overload
 
 import (
@@ -36,7 +36,6 @@ var (
 )
 
 const (
-	maxP99        = 500 * time.Millisecond
 	victimTimeout = 5 * time.Second
 	leaseTTL      = 10 * time.Second
 	blobs         = 128
@@ -49,6 +48,11 @@ type run struct {
 	target  *node
 	loops   []func(context.Context)
 	victims map[string]*tally
+	scale   float64
+	// recoveries holds the calls that must succeed once the attacks have ended.
+	recoveries             map[string]func(context.Context) error
+	keyWrites, znodeWrites ledger
+	elections              uint64
 }
 
 func skipUnlessRequested(t *testing.T) {
@@ -62,14 +66,18 @@ func TestOverload(t *testing.T) {
 	if os.Getenv(attackerEnv) != "" {
 		runAttacks(t, selectAttacks(t, *only))
 	} else {
-		overload(t, *only, *duration)
+		overload(t, *only, *scale, *duration)
 	}
 }
 
-// overload attacks a new cluster. The names have the format of the -attacks flag.
-func overload(t *testing.T, names string, duration time.Duration) {
+// overload attacks a new cluster, and checks what does not depend on the machine's speed. The names have
+// the format of the -attacks flag.
+func overload(t *testing.T, names string, scale float64, duration time.Duration) *run {
 	selected := selectAttacks(t, names)
-	r := &run{cluster: startCluster(t), victims: map[string]*tally{}}
+	r := &run{
+		cluster: startCluster(t), scale: scale, victims: map[string]*tally{},
+		recoveries: map[string]func(context.Context) error{},
+	}
 	leader, before := r.leader()
 	r.target = leader
 	if *follower {
@@ -106,22 +114,37 @@ func overload(t *testing.T, names string, duration time.Duration) {
 		v := r.victims[name]
 		t.Logf("victim %-16s p50 %v, p99 %v, max %v; %v", name, v.percentile(50), v.percentile(99), v.percentile(100), v)
 		if err := v.err(); err != nil {
-			t.Errorf("%s failed: %v", name, err)
-		} else if p99 := v.percentile(99); p99 >= maxP99 && slices.Contains([]string{"put", "get", "zk-set", "zk-get"}, name) {
-			t.Errorf("%s: p99 is %v, want less than %v", name, p99, maxP99)
+			t.Logf("victim %-16s %v", name, err)
 		}
 	}
 
-	r.checkMemory()
+	defer r.checkMemory() // also explains why a node does not recover
+	r.awaitRecovery()
+	for _, n := range r.nodes {
+		r.checkWrites(n)
+	}
+
 	for _, c := range testkit.Must(pb.NewClusterClient(r.admin).Status(t.Context(), &pb.StatusRequest{}))(t).GetConditions() {
 		t.Logf("condition %s: %s", c.GetCode(), c.GetMessage())
 	}
 
 	_, after := r.leader()
 	t.Logf("Raft term: %d before the attacks, %d after", before, after)
-	if after != before {
-		t.Error("the attacks caused an election")
+	r.elections = after - before
+	return r
+}
+
+// awaitRecovery waits until each victim's call succeeds again.
+func (r *run) awaitRecovery() {
+	start := time.Now()
+	for _, name := range slices.Sorted(maps.Keys(r.recoveries)) {
+		testkit.AwaitNoError(r.t, name+" after the attacks", func() error {
+			ctx, cancel := context.WithTimeout(r.t.Context(), victimTimeout)
+			defer cancel()
+			return r.recoveries[name](ctx)
+		})
 	}
+	r.t.Logf("all victims recovered within %v", time.Since(start).Round(time.Millisecond))
 }
 
 func selectAttacks(t *testing.T, names string) (selected []attack) {
@@ -213,14 +236,20 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 	wg.Go(func() { // start renewing now, because the lease could expire during the setup
 		for ctx := r.t.Context(); platform.Sleep(ctx, leaseTTL/3) == nil; {
 			sent := time.Now()
-			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
-			if len(res.GetLost()) > 0 {
-				err = catalog.ErrSessionExpired
-			}
+			err := renew(ctx, c, lease)
 			renewals.addTimed(sent, err)
 		}
 	})
 	return lease
+}
+
+// renew renews a lease. Once the lease is lost, it never succeeds again.
+func renew(ctx context.Context, c pb.PlacementClient, lease catalog.Lease) error {
+	res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
+	if len(res.GetLost()) > 0 {
+		return catalog.ErrSessionExpired
+	}
+	return err
 }
 
 // addVictim calls f at a fixed rate, even while earlier calls are in flight, so that a longer stall
@@ -228,6 +257,7 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 func (r *run) addVictim(name string, every time.Duration, f func(context.Context) error) {
 	v := &tally{}
 	r.victims[name] = v
+	r.recoveries[name] = f
 	r.loops = append(r.loops, func(ctx context.Context) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
@@ -251,7 +281,14 @@ func (r *run) addVictims() catalog.Lease {
 	// An overwrite adds no bytes, so it succeeds even when the quota is used up.
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)}
 	testkit.Must(app.Do(r.t.Context(), put))(r.t)
-	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error { _, err := app.Do(ctx, put); return err })
+	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error {
+		res, err := app.Do(ctx, put)
+		if err != nil {
+			return err
+		}
+		r.keyWrites.add(res.Version)
+		return nil
+	})
 	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error {
 		_, _, err := app.KeyValue(ctx, put.Key)
 		return err
@@ -260,6 +297,9 @@ func (r *run) addVictims() catalog.Lease {
 	tablet := r.principal("tablet", everywhere(catalog.Tablet))
 	r.victims["keepalive"] = &tally{}
 	lease := r.addTablet(tablet, 1, r.victims["keepalive"])
+	placement := pb.NewPlacementClient(r.client(tablet))
+	r.recoveries["lease"] = func(ctx context.Context) error { return renew(ctx, placement, lease) }
+
 	r.addVictim("feed", 3*time.Second, func(ctx context.Context) error {
 		conn := tablet.dial(r.target)
 		defer conn.Close()
@@ -352,6 +392,12 @@ func (t *tally) percentile(p int) time.Duration {
 	}
 	slices.Sort(t.latencies)
 	return t.latencies[(len(t.latencies)*p+99)/100-1].Round(time.Millisecond)
+}
+
+func (t *tally) totals() (succeeded, total int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.counts[outcomeOf(nil)], len(t.latencies)
 }
 
 func (t *tally) err() error {

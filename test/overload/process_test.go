@@ -41,7 +41,7 @@ type identity struct {
 // for the Go scheduler behind thousands of attackers, and report that time as the node's latency.
 func (r *run) attack(ctx context.Context, names string, p plan) {
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestOverload$", "-attacks", names,
-		"-duration", duration.String(), "-scale", fmt.Sprint(*scale))
+		"-duration", duration.String(), "-scale", fmt.Sprint(r.scale))
 	cmd.Env = append(os.Environ(), attackerEnv+"="+string(testkit.Must(json.Marshal(p))(r.t)))
 	cmd.Cancel = testkit.Must(cmd.StdinPipe())(r.t).Close
 	cmd.Stderr = r.t.Output()

@@ -163,20 +163,45 @@ func (r *run) addZooKeeperVictims() {
 		idle <- testkit.Must(app.connect(r.t.Context(), r.target, testzk.Session{Timeout: leaseTTL}))(r.t)
 	}
 
-	do := func(request testzk.Request) func(context.Context) error {
-		return func(context.Context) error {
-			c := <-idle
-			defer func() { idle <- c }()
-			return exchange(c, request)
+	do := func(request testzk.Request) (testzk.Frame, error) {
+		c := <-idle
+		defer func() { idle <- c }()
+
+		response, err := c.Do(request)
+		if err != nil { // like a real client, resume the session for the next request
+			if resumed, resumeErr := app.connect(r.t.Context(), r.target, c.Session); resumeErr == nil {
+				c = resumed
+			}
+			return response, err
 		}
+		if response.Code != 0 {
+			return response, outcome(fmt.Sprint("ZK", response.Code))
+		}
+		return response, nil
+	}
+	testkit.Must(do(testzk.Create("/app", make([]byte, 100), testzk.Persistent)))(r.t)
+
+	r.recoveries["zk-sessions"] = func(context.Context) error { // fails for good if a session has expired
+		for range cap(idle) {
+			if _, err := do(testzk.Sync()); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
 
-	if err := do(testzk.Create("/app", make([]byte, 100), testzk.Persistent))(nil); err != nil {
-		r.t.Fatal(err)
-	}
-
-	r.addVictim("zk-set", 25*time.Millisecond, do(testzk.SetData("/app", make([]byte, 100), testzk.Any)))
-	r.addVictim("zk-get", 25*time.Millisecond, do(testzk.GetData("/app", false)))
+	r.addVictim("zk-set", 25*time.Millisecond, func(context.Context) error {
+		response, err := do(testzk.SetData("/app", make([]byte, 100), testzk.Any))
+		if err != nil {
+			return err
+		}
+		r.znodeWrites.add(versionOf(response))
+		return nil
+	})
+	r.addVictim("zk-get", 25*time.Millisecond, func(context.Context) error {
+		_, err := do(testzk.GetData("/app", false))
+		return err
+	})
 	r.addVictim("zk-lock", time.Second, func(ctx context.Context) error {
 		a := attacker{host: app, target: r.target}
 		return a.session(ctx, testzk.Create("/app/lock-", nil, testzk.EphemeralSequential))
