@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
@@ -31,6 +32,8 @@ var (
 	// log sync on every node) no longer dominates. Smaller batches are merged, and larger ones are
 	// divided, so that the node executes one batch while the callers process the responses to another.
 	efficientBatch = knob.New("client.efficientBatch", 64, 1)
+	// maxAbandonedBytes is the size of the abandoned commands from which resetting their stream pays off.
+	maxAbandonedBytes = knob.New("client.maxAbandonedBytes", 64<<10, 1)
 )
 
 // batcher multiplexes requests (type Q) and responses (type A) on a stream to one node. Requests
@@ -39,6 +42,7 @@ var (
 // a new stream.
 type batcher[Q, A any] struct {
 	pool *pool
+	link *link
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
 	load *batchLoad
 	// pipelined is set if the node executes a stream's batches concurrently.
@@ -57,22 +61,51 @@ type batchLoad struct {
 // batchStream is a stream whose messages each contain several requests or responses. Responses
 // arrive in request order.
 type batchStream[Q, A any] interface {
-	send(list []Q, size int) error // size is the total size of the requests in bytes
+	send(list []*batchedCall[Q, A], size int) error // size is the total size of the requests in bytes
 	receive() (*pb.ResponseHeader, []A, error)
 	CloseSend() error
 }
 
+// batchedPhase is the phase of a batchedCall.
+type batchedPhase uint8
+
+const (
+	batchedQueued batchedPhase = iota
+	batchedSent
+	batchedDone // an abandoned call stays in pipeline.inFlight, to which responses are matched
+)
+
 // batchedCall is one call in a batcher.
 type batchedCall[Q, A any] struct {
-	msg  Q
-	size int
-	last bool // set if this is the last call in its batch
+	msg      Q
+	size     int
+	deadline time.Time
+	// expendable is set if the call may be failed to get rid of abandoned ones; see resetIfWasteful.
+	expendable bool
+	pipeline   *pipeline[Q, A]
+
+	// These fields are protected by pipeline.mu.
+	phase batchedPhase
+	last  bool // set if this is the last call in its batch
 	// done is closed once header, response and err are set.
 	done     chan struct{}
 	header   *pb.ResponseHeader
 	response A
 	err      error
 }
+
+// finish wakes the caller. The caller of finish must hold pipeline.mu.
+func (k *batchedCall[Q, A]) finish(err error) {
+	if k.phase == batchedSent && !k.expendable {
+		k.pipeline.essential--
+	}
+	k.phase = batchedDone
+	k.err = err
+	close(k.done)
+}
+
+// interrupt implements interrupter.
+func (k *batchedCall[Q, A]) interrupt() { k.pipeline.abandon(k, errMoved) }
 
 // pipelinePhase is the phase of a pipeline. It only increases.
 type pipelinePhase uint8
@@ -89,7 +122,8 @@ type pipeline[Q, A any] struct {
 	batcher *batcher[Q, A]
 	reg     *registration // shared by all commands on the stream, or nil on a read stream
 	stream  batchStream[Q, A]
-	wake    chan struct{} // signals the sender that something changed
+	wake    chan struct{}      // signals the sender that something changed
+	cancel  context.CancelFunc // resets the stream; set before any call is sent
 
 	mu       sync.Mutex           // protects the fields below
 	queue    []*batchedCall[Q, A] // not yet sent
@@ -100,27 +134,28 @@ type pipeline[Q, A any] struct {
 	// expected is the length that the queue will have if every caller that received one of the latest
 	// responses calls again.
 	expected int
+	// abandoned and abandonedBytes measure the calls in flight that nobody waits for.
+	abandoned, abandonedBytes int
+	// essential counts the calls in flight that are neither abandoned nor expendable.
+	essential int
 }
 
-// do sends one request and waits for its response. For a command, reg is the client's registration;
-// for a read, it is nil. If the stream fails, the error is a *streamError.
-func (b *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size int) (*pb.ResponseHeader, A, error) {
-	var none A
+// do sends one attempt of a call and waits for its response. If none arrives, the error is a *streamError.
+func (b *batcher[Q, A]) do(ctx context.Context, owner *call, msg Q, size int) (*pb.ResponseHeader, A, error) {
 	pending := &batchedCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
-	s, err := b.push(pending, reg)
-	if err != nil {
-		return nil, none, err
-	}
+	pending.deadline, _ = ctx.Deadline()
+	pending.expendable = owner.kind == kindRepeatable && owner.failures == 0
+	b.push(pending, owner.ticket.reg)
+	b.link.traffic.allowMove(owner, pending)
 
 	select {
 	case <-pending.done:
-		return pending.header, pending.response, pending.err
 	case <-ctx.Done():
-		withdrawn := s.withdraw(pending) // the call may complete concurrently
 		// Do not use context.Cause. The cause may be another call's error, which would be mistaken
 		// for the response to this call.
-		return nil, none, &streamError{err: ctx.Err(), sent: !withdrawn}
+		pending.pipeline.abandon(pending, ctx.Err())
 	}
+	return pending.header, pending.response, pending.err
 }
 
 // window returns the maximum number of batches in flight.
@@ -132,14 +167,14 @@ func (b *batcher[Q, A]) window() int {
 }
 
 // push queues a call on the current stream, or on a new one.
-func (b *batcher[Q, A]) push(pending *batchedCall[Q, A], reg *registration) (*pipeline[Q, A], error) {
+func (b *batcher[Q, A]) push(pending *batchedCall[Q, A], reg *registration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	s := b.current
 	if s != nil && s.reg == reg {
 		if added := s.add(pending); added {
-			return s, nil
+			return
 		}
 	}
 	if s != nil {
@@ -149,12 +184,10 @@ func (b *batcher[Q, A]) push(pending *batchedCall[Q, A], reg *registration) (*pi
 	s = &pipeline[Q, A]{batcher: b, reg: reg, wake: make(chan struct{}, 1)}
 	s.add(pending) // queue the call before starting the stream, which may fail immediately
 	if started := b.pool.goFunc(s.run); !started {
-		s.withdraw(pending)
-		return nil, &streamError{err: context.Cause(b.pool.ctx)}
+		s.abandon(pending, context.Cause(b.pool.ctx))
+		return
 	}
-
 	b.current = s
-	return s, nil
 }
 
 // add queues a call. It returns false if the stream is retired.
@@ -164,6 +197,7 @@ func (p *pipeline[Q, A]) add(pending *batchedCall[Q, A]) bool {
 	if p.phase != pipelineAccepting {
 		return false
 	}
+	pending.pipeline = p
 	p.queue = append(p.queue, pending)
 	p.batcher.load.queued.Add(1)
 	notify(p.wake)
@@ -178,23 +212,50 @@ func (p *pipeline[Q, A]) retire() {
 	notify(p.wake)
 }
 
-// withdraw removes an abandoned call from the queue. It returns false if the call was already sent.
-func (p *pipeline[Q, A]) withdraw(pending *batchedCall[Q, A]) bool {
+// abandon fails a call, unless it is done. A call that is still queued is never sent.
+func (p *pipeline[Q, A]) abandon(k *batchedCall[Q, A], cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	i := slices.Index(p.queue, pending)
-	if i < 0 {
-		return false
+
+	switch k.phase {
+	case batchedQueued:
+		i := slices.Index(p.queue, k)
+		p.queue = slices.Delete(p.queue, i, i+1)
+		p.batcher.load.queued.Add(-1)
+		k.finish(&streamError{err: cause})
+		notify(p.wake) // a retired stream may be drained now
+	case batchedSent:
+		p.abandoned++
+		p.abandonedBytes += k.size
+		k.finish(&streamError{err: cause, sent: true})
+		p.resetIfWasteful()
+	case batchedDone:
 	}
-	p.queue = slices.Delete(p.queue, i, i+1)
-	p.batcher.load.queued.Add(-1)
-	return true
+}
+
+// errStreamReset makes the remaining calls of a stream retry on a new one.
+var errStreamReset = &catalog.Error{
+	Code: catalog.ErrBusy, Message: "the stream was reset, because most of its calls had timed out",
+}
+
+// resetIfWasteful resets the stream if it mostly works for callers that have given up. Nothing else removes
+// their requests and responses from gRPC's buffers on both sides. The caller must hold mu.
+func (p *pipeline[Q, A]) resetIfWasteful() {
+	mostlyAbandoned := p.abandoned > len(p.inFlight)/2
+	// The response to a small read can be large.
+	mayBeLarge := p.reg == nil || p.abandonedBytes >= maxAbandonedBytes.Get()
+	if mostlyAbandoned && mayBeLarge && p.essential == 0 {
+		p.endLocked(errStreamReset)
+		p.cancel()
+	}
 }
 
 // run opens the stream and serves it until it closes.
 func (p *pipeline[Q, A]) run() {
 	ctx, cancel := context.WithCancel(p.batcher.pool.ctx)
 	defer cancel()
+	p.cancel = cancel
+
 	str, err := p.batcher.open(ctx, p.reg)
 	if err != nil {
 		p.end(errorOf(err))
@@ -278,9 +339,9 @@ func (p *pipeline[Q, A]) measureBatch() (count, size int) {
 	return count, size
 }
 
-// take moves the next batch of calls from the queue to the in-flight list, and returns their
-// requests and total size. It returns finished=true if there will be no more batches.
-func (p *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
+// take moves the next batch of calls from the queue to the in-flight list, and returns them with
+// their total size. It returns finished=true if there will be no more batches.
+func (p *pipeline[Q, A]) take() (batch []*batchedCall[Q, A], size int, finished bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -293,9 +354,12 @@ func (p *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 	}
 
 	n, size := p.measureBatch()
-	batch = make([]Q, n)
-	for i, k := range p.queue[:n] {
-		batch[i] = k.msg
+	batch = slices.Clone(p.queue[:n])
+	for _, k := range batch {
+		k.phase = batchedSent
+		if !k.expendable {
+			p.essential++
+		}
 	}
 
 	p.queue[n-1].last = true
@@ -350,14 +414,21 @@ func (p *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		if k.last {
 			p.batches--
 		}
+		if k.phase == batchedDone {
+			p.abandoned--
+			p.abandonedBytes -= k.size
+			continue
+		}
+
 		k.header = h
 		k.response = a
-		close(k.done)
+		k.finish(nil)
 	}
 
 	p.served = true
 	p.expected = len(p.queue) + len(responses)
 	p.inFlight = slices.Delete(p.inFlight, 0, len(responses))
+	p.resetIfWasteful()
 	notify(p.wake)
 	return true
 }
@@ -366,18 +437,23 @@ func (p *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 func (p *pipeline[Q, A]) end(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.endLocked(err)
+}
 
+func (p *pipeline[Q, A]) endLocked(err error) {
 	p.phase = pipelineClosed
 	// A node that rejects the stream itself has executed none of its calls.
 	streamRejected := !p.served && classify(context.Background(), err) == verdictFinal
 	p.batcher.load.sent.Add(-int64(len(p.inFlight)))
 	p.batcher.load.queued.Add(-int64(len(p.queue)))
-	for i, k := range slices.Concat(p.inFlight, p.queue) {
-		k.err = err
-		if !streamRejected {
-			k.err = &streamError{err: err, sent: i < len(p.inFlight)}
+	for _, k := range slices.Concat(p.inFlight, p.queue) {
+		switch {
+		case k.phase == batchedDone:
+		case streamRejected:
+			k.finish(err)
+		default:
+			k.finish(&streamError{err: err, sent: k.phase == batchedSent})
 		}
-		close(k.done)
 	}
 
 	p.inFlight = nil
@@ -385,7 +461,7 @@ func (p *pipeline[Q, A]) end(err error) {
 	notify(p.wake)
 }
 
-// streamError reports why a batched call got no response.
+// streamError reports why a batched or queued call got no response.
 type streamError struct {
 	err error
 	// sent is set if the node may have received the call.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc"
 	grpcproto "google.golang.org/grpc/encoding/proto"
@@ -14,6 +15,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -43,11 +45,15 @@ const (
 	fieldUnordered = 4
 
 	// pb.SequencedCommand
-	fieldSequence = 1
-	fieldCommand  = 2
+	fieldSequence       = 1
+	fieldCommand        = 2
+	fieldCommandTimeout = 3
 
 	// pb.ReadsRequest
 	fieldReads = 1
+
+	// pb.Read
+	fieldReadTimeout = 15
 )
 
 // commandFields and readFields map each member of the oneof in pb.Command and pb.Read to its field
@@ -59,7 +65,7 @@ var (
 
 func fieldsByType(m proto.Message) map[protoreflect.MessageDescriptor]protowire.Number {
 	out := map[protoreflect.MessageDescriptor]protowire.Number{}
-	fields := m.ProtoReflect().Descriptor().Fields()
+	fields := m.ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
 	for i := range fields.Len() {
 		out[fields.Get(i).Message()] = fields.Get(i).Number()
 	}
@@ -116,22 +122,25 @@ func (batchCodec) Unmarshal(data mem.BufferSlice, v any) error {
 func (batchCodec) Name() string { return grpcproto.Name }
 
 // framingBytes is enough for the tags, lengths and numbers around one request in a batch.
-const framingBytes = 24
+const framingBytes = 32
 
 type commandStream struct {
 	pb.Cluster_CommandsClient
 	reg *registration
 }
 
-func (s commandStream) send(list []sequencedCommand, size int) error {
+func (s commandStream) send(list []*batchedCall[sequencedCommand, *pb.CommandOutcome], size int) error {
 	b := make([]byte, 0, size+(len(list)+2)*framingBytes)
 	b = appendVarint(b, fieldClientID, uint64(s.reg.id))
 	b = appendVarint(b, fieldAck, s.reg.watermark())
 	b = appendVarint(b, fieldUnordered, 1) // concurrent calls have no order
 
+	now := time.Now()
 	var scratch [framingBytes]byte
-	for _, c := range list {
+	for _, queued := range list {
+		c := queued.msg
 		head := appendVarint(scratch[:0], fieldSequence, c.sequence)
+		head = appendVarint(head, fieldCommandTimeout, uint64(deadline.ToMillis(queued.deadline, now)))
 		head = appendLength(head, fieldCommand, len(c.command))
 
 		b = appendLength(b, fieldCommands, len(head)+len(c.command))
@@ -148,11 +157,16 @@ func (s commandStream) receive() (*pb.ResponseHeader, []*pb.CommandOutcome, erro
 
 type readStream struct{ pb.Cluster_ReadsClient }
 
-func (s readStream) send(list []encodedRead, size int) error {
+func (s readStream) send(list []*batchedCall[encodedRead, *pb.ReadOutcome], size int) error {
 	b := make([]byte, 0, size+len(list)*framingBytes)
+	now := time.Now()
+	var scratch [framingBytes]byte
 	for _, read := range list {
-		b = appendLength(b, fieldReads, len(read))
-		b = append(b, read...)
+		head := appendVarint(scratch[:0], fieldReadTimeout, uint64(deadline.ToMillis(read.deadline, now)))
+
+		b = appendLength(b, fieldReads, len(head)+len(read.msg))
+		b = append(b, head...)
+		b = append(b, read.msg...)
 	}
 	return s.SendMsg(b)
 }
@@ -166,21 +180,27 @@ func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
 func (p *pool) addBatchers(l *link) {
 	node := pb.NewClusterClient(l.conn)
 	codec := grpc.ForceCodecV2(batchCodec{})
-	l.commands = &commandBatcher{
-		pool: p, load: &p.commands, pipelined: true,
-		open: func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
-			s, err := node.Commands(ctx, codec)
-			return commandStream{s, reg}, err
-		},
+	commands := func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
+		s, err := node.Commands(ctx, codec)
+		return commandStream{s, reg}, err
 	}
+	l.commands = &commandBatcher{pool: p, link: l, load: &p.commands, open: commands, pipelined: true}
+	l.cancellations = &commandBatcher{pool: p, link: l, load: &p.commands, open: commands, pipelined: true}
 
 	reads := func(ctx context.Context, _ *registration) (batchStream[encodedRead, *pb.ReadOutcome], error) {
 		s, err := node.Reads(ctx, codec)
 		return readStream{s}, err
 	}
-	l.reads = &readBatcher{pool: p, load: &p.reads, open: reads}
-	l.staleReads = &readBatcher{pool: p, load: &p.reads, open: reads}
-	l.maxAgeReads = &readBatcher{pool: p, load: &p.reads, open: reads}
+	l.reads = &readBatcher{pool: p, link: l, load: &p.reads, open: reads}
+	l.staleReads = &readBatcher{pool: p, link: l, load: &p.reads, open: reads}
+	l.maxAgeReads = &readBatcher{pool: p, link: l, load: &p.reads, open: reads}
+}
+
+func (l *link) batcherFor(req wire.Request) *commandBatcher {
+	if _, cancels := req.(*pb.CancelWriteRequest); cancels {
+		return l.cancellations
+	}
+	return l.commands
 }
 
 // encodeBatchedRead converts req to a message for the read stream. It returns nil if req cannot be
@@ -210,8 +230,8 @@ func (c *Client) isBatchable(ctx context.Context, opts []grpc.CallOption) bool {
 	return !more && c.cfg.batching && !c.isTraced(ctx)
 }
 
-// batchedReadAttempt returns the attempt function for a batched read.
-func batchedReadAttempt(m encodedRead, req, reply proto.Message) attemptFunc {
+// batchedRead returns the attempt function for a batched read.
+func (c *call) batchedRead(m encodedRead, req, reply proto.Message) attemptFunc {
 	return func(ctx context.Context, l *link) error {
 		reads := l.reads
 		if r, ok := req.(wire.Read); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
@@ -219,7 +239,12 @@ func batchedReadAttempt(m encodedRead, req, reply proto.Message) attemptFunc {
 		} else if isStale(req) {
 			reads = l.staleReads
 		}
-		h, out, err := reads.do(ctx, nil, m, len(m))
+
+		if err := c.enterLink(ctx, l, readCost); err != nil {
+			return err
+		}
+		h, out, err := reads.do(ctx, c, m, len(m))
+		c.leaveLink(ctx, l, readCost, err)
 		if err != nil {
 			return err
 		}

@@ -21,13 +21,13 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 		for range 8 {
 			callers.Go(func() {
 				n := &batcher[int, int]{
-					pool: p, load: &p.reads,
+					pool: p, link: &link{}, load: &p.reads,
 					open: func(context.Context, *registration) (batchStream[int, int], error) {
 						return nil, errors.New("failed to connect")
 					},
 				}
 				for i := range 10_000 {
-					if _, _, err := n.do(ctx, nil, 0, 0); err == nil || ctx.Err() != nil {
+					if _, _, err := n.do(ctx, &call{}, 0, 0); err == nil || ctx.Err() != nil {
 						t.Errorf("call #%d: error = %v, want the stream's error", i, err)
 						return
 					}

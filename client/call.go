@@ -3,9 +3,11 @@ package client
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -46,6 +48,7 @@ type attemptFunc func(context.Context, *link) error
 type call struct {
 	client *Client
 	kind   callKind
+	class  callClass
 	// classify maps the error of an attempt to a verdict. Watches have their own rules.
 	classify func(context.Context, *link, error) verdict
 
@@ -55,6 +58,12 @@ type call struct {
 	// target describes the node for the next attempt.
 	target linkChoice
 	trace  trace
+	// windowBytes is the part of the client's send window that a write holds.
+	windowBytes int
+
+	// The link's monitor also uses these fields; see takeMove.
+	moves         atomic.Int32
+	onDemotedNode bool
 
 	failures     int       // consecutive failed attempts
 	failingSince time.Time // time of the first of them
@@ -65,10 +74,37 @@ func (c *Client) newCall(method string, kind callKind, target linkChoice) *call 
 	return &call{
 		client:   c,
 		kind:     kind,
+		class:    classOf(method, kind, target),
 		classify: func(ctx context.Context, _ *link, err error) verdict { return classify(ctx, err) },
 		target:   target,
 		trace:    newTrace(method),
 	}
+}
+
+func classOf(method string, kind callKind, target linkChoice) callClass {
+	switch {
+	case method == pb.Watch_Watch_FullMethodName:
+		return classWatch
+	case kind.isWrite():
+		return classWrite
+	case target.readOnly:
+		return classRead
+	default:
+		return classOther
+	}
+}
+
+// takeMove reports whether the current attempt may be moved to another link, and counts the move. Leaving
+// a node that the call used only as a last resort is always allowed.
+func (c *call) takeMove() bool {
+	if c.onDemotedNode {
+		return true
+	}
+	if c.moves.Load() >= maxMoves {
+		return false
+	}
+	c.moves.Add(1)
+	return true
 }
 
 // run makes attempts until it gets a final response, another attempt would be unsafe, or ctx is done.
@@ -179,15 +215,27 @@ func (c *call) discardTicket() error {
 func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
-	l.calls.Add(1)
-	defer l.calls.Add(-1)
+	c.onDemotedNode = l.timing.isDemoted()
 
+	l.traffic.start(c)
 	err := attempt(ctx, l)
-	if err != nil && isExpired(ctx) {
-		l.abandoned.Store(true)
+	interrupted := l.traffic.finish(c, isResponse(ctx, err))
+	if rpc, ok := errors.AsType[*api.RPCError](err); ok && interrupted && rpc.Status == codes.Canceled {
+		return errMoved
 	}
+
 	c.client.learnLeaderFrom(err)
 	return err
+}
+
+// isResponse reports whether an attempt ended because the node had finished with it, and not because
+// either side stopped waiting.
+func isResponse(ctx context.Context, err error) bool {
+	if err == nil {
+		return true
+	}
+	gaveUp := isExpired(ctx) || isAnyOf(err, catalog.ErrRequestTimeOut, errMoved, errStreamReset, errCongested)
+	return !gaveUp && !classify(ctx, err).isAmbiguous()
 }
 
 // finish returns the call's result after a final response, whose error is err.
@@ -334,6 +382,7 @@ func (c *call) giveUp(ctx context.Context) error {
 func (c *call) resetFailures() {
 	c.failures = 0
 	c.unclassified = 0
+	c.moves.Store(0)
 	clear(c.target.avoid)
 }
 
@@ -358,13 +407,17 @@ func (c *Client) learnLeaderFrom(err error) {
 }
 
 // unary returns the attempt function for a unary call.
-func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) attemptFunc {
+func (c *call) unary(req, reply any, opts []grpc.CallOption) attemptFunc {
 	return func(ctx context.Context, l *link) error {
-		if err := l.conn.Invoke(ctx, method, req, reply, opts...); err != nil {
+		err := c.runRPC(ctx, l, req, func(ctx context.Context) error {
+			err := l.conn.Invoke(ctx, c.trace.Method, req, reply, opts...)
 			return errorOf(err)
+		})
+		if err != nil {
+			return err
 		}
 		if h, ok := reply.(hasHeader); ok {
-			c.pool.learnLeader(h.GetHeader().GetLeader())
+			c.client.pool.learnLeader(h.GetHeader().GetLeader())
 		}
 		return nil
 	}

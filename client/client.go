@@ -22,6 +22,7 @@ type Client struct {
 	registrar *registrar
 	metrics   *metrics
 	results   outcomes
+	window    sendWindow
 	closeOnce sync.Once
 }
 
@@ -43,6 +44,7 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	}
 
 	c := &Client{cfg: cfg, metrics: m}
+	c.window.limit = maxSendWindow.Get()
 	c.pool = newPool(&c.cfg, eps, c.metrics)
 	c.pool.onNewCluster = func() { c.registrar.drop(c.registrar.active()) }
 	c.registrar = &registrar{client: c}
@@ -125,7 +127,7 @@ func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(e
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
 	registering := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindRepeatable, linkChoice{preferLeader: true})
 	registering.trace.onRetry = onRetry
-	if err := registering.run(ctx, c.unary(registering.trace.Method, req, &res, nil)); err != nil {
+	if err := registering.run(ctx, registering.unary(req, &res, nil)); err != nil {
 		return 0, err
 	}
 	if res.GetClientId() == 0 {

@@ -24,7 +24,12 @@ type directNode interface {
 
 // commandDirect makes one attempt at a command. It returns no outcome and no error if the command must use
 // the connection.
-func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.Request) (*pb.CommandOutcome, error) {
+func (c *Client) commandDirect(
+	ctx context.Context,
+	l *link,
+	write *call,
+	req wire.Request,
+) (*pb.CommandOutcome, error) {
 	if l.direct == nil {
 		return nil, nil
 	}
@@ -32,7 +37,9 @@ func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.
 	defer cancel()
 	stop := context.AfterFunc(c.pool.ctx, cancel)
 	defer stop()
+	l.traffic.allowMove(write, cancelAttempt(cancel))
 
+	t := write.ticket
 	ref := wire.Ref{Client: t.reg.id, Sequence: t.seq, Ack: t.reg.watermark()}
 	out := l.direct.Command(callCtx, ref, req)
 

@@ -27,6 +27,16 @@
 // connection attempt times out after about two seconds. The client then keeps querying the other
 // endpoints, and closes with a *catalog.RestoredError if it finds a larger cluster that has a leader.
 //
+// # Slow nodes and overload
+//
+// If a node is silent, its link is narrow or calls hang in it, the client queries the other nodes. Once
+// one of them responds, calls and watches move there, and the client avoids the slow node for at least
+// 30 seconds, even if it is the leader. Until then, calls keep waiting on their connection.
+//
+// Nodes drop calls whose deadline has passed or whose context was canceled. If such calls pile up in the
+// network, the client sends fewer at a time, starting with those that have the most time left. Renewals
+// of sessions and leases are never held back.
+//
 // # Errors
 //
 // If the cluster rejects a request, the error is a *catalog.Error or one of the error types in

@@ -1,6 +1,8 @@
 package client_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -9,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -64,4 +67,49 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A stream that its caller resumes is closed on a narrow link, as it would be on a broken one.
+func TestFailover_OpenStreamLeavesNarrowLink(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		cl := c.client()
+		stream := testkit.Must(pb.NewWatchClient(cl).Watch(t.Context(), &pb.WatchRequest{}))(t)
+		testkit.Must(stream.Recv())(t)
+		for _, n := range cl.State().Nodes {
+			if n.Calls > 0 {
+				c.net.Throttle(n.Node, "client", 100_000)
+			}
+		}
+		testkit.Must(c.Client().Put(t.Context(), "k", make([]byte, 200<<10)))(t)
+
+		start := time.Now()
+		_, err := stream.Recv()
+		if took := time.Since(start); !errors.Is(err, catalog.ErrNetwork) || took > 5*time.Second {
+			t.Errorf("Recv() returned %v after %s, want NETWORK_EXCEPTION within 5s", err, took)
+		}
+	})
+}
+
+// The embedded client's own node responds to probes, but cannot apply anything.
+func TestFailover_EmbeddedClientLeavesOwnNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		leader := c.Leader()
+		own := c.Followers()[0]
+		cl := c.embedded(own)
+		c.net.Throttle(leader, own, 100_000)
+		testkit.Must(c.Client().Put(t.Context(), "large", make([]byte, 500<<10)))(t)
+
+		for range 5 {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			testkit.Must(cl.Put(ctx, "k", nil))(t)
+			_, _, err := cl.KeyValue(ctx, "large")
+			cancel()
+			testkit.NoError(t, err)
+			time.Sleep(time.Second)
+		}
+	})
 }

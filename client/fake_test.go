@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,6 +64,8 @@ type fakeNode struct {
 	cluster string
 	srv     *grpc.Server
 	done    chan struct{}
+	// While hung is set, the node responds to status requests, but not to reads of keys or to writes.
+	hung atomic.Bool
 	pb.UnimplementedKVServer
 	pb.UnimplementedCatalogServer
 }
@@ -287,7 +290,19 @@ func (n *fakeNode) write(req wire.Request) (*pb.WriteResponse, error) {
 	return &pb.WriteResponse{Header: h, Result: r}, nil
 }
 
-func (n *fakeNode) Put(_ context.Context, r *pb.PutRequest) (*pb.WriteResponse, error) {
+// waitIfHung blocks until ctx is done if the node is hung.
+func (n *fakeNode) waitIfHung(ctx context.Context) error {
+	if !n.hung.Load() {
+		return nil
+	}
+	<-ctx.Done()
+	return status.FromContextError(ctx.Err()).Err()
+}
+
+func (n *fakeNode) Put(ctx context.Context, r *pb.PutRequest) (*pb.WriteResponse, error) {
+	if err := n.waitIfHung(ctx); err != nil {
+		return nil, err
+	}
 	return n.write(r)
 }
 
@@ -295,7 +310,11 @@ func (n *fakeNode) AllocateIDs(_ context.Context, r *pb.AllocateIDsRequest) (*pb
 	return n.write(r)
 }
 
-func (n *fakeNode) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
+func (n *fakeNode) Get(ctx context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
+	if err := n.waitIfHung(ctx); err != nil {
+		return nil, err
+	}
+
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -426,6 +445,10 @@ func (n *fakeCluster) Commands(s grpc.BidiStreamingServer[pb.CommandsRequest, pb
 		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
+			return err
+		}
+
+		if err := n.waitIfHung(s.Context()); err != nil {
 			return err
 		}
 

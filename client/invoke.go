@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	otelcodes "go.opentelemetry.io/otel/codes"
 	oteltrace "go.opentelemetry.io/otel/trace"
@@ -69,7 +70,7 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 		readOnly:     !wire.Mutates(req),
 	})
 	if m := c.encodeBatchedRead(ctx, req, opts); m != nil {
-		return invocation.run(ctx, batchedReadAttempt(m, req, reply))
+		return invocation.run(ctx, invocation.batchedRead(m, req, reply))
 	}
 	if err := checkSendable(req); err != nil {
 		return err
@@ -78,19 +79,25 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, invocation, w, reply, opts)
 	}
-	return invocation.run(ctx, c.unary(method, req, reply, opts))
+	return invocation.run(ctx, invocation.unary(req, reply, opts))
 }
 
 // write performs a unary write.
 func (c *Client) write(
 	ctx context.Context, write *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
 ) error {
+	if write.kind.needsTicket() {
+		if err := c.enterWindow(ctx, write, proto.Size(req)); err != nil {
+			return err
+		}
+	}
+
 	err := write.run(ctx, func(ctx context.Context, l *link) error {
 		ref := req.GetClient()
 		if write.kind != kindCallerSequencedWrite {
 			ref = write.ticket.ref()
 		}
-		attempt := c.unary(write.trace.Method, withRef(req, ref), reply, opts)
+		attempt := write.unary(withRef(req, ref), reply, opts)
 		return attempt(ctx, l)
 	})
 
@@ -98,27 +105,46 @@ func (c *Client) write(
 	return err
 }
 
+// enterWindow waits until the send window has room for a write. After it has succeeded, the caller must
+// call resolveOutcome.
+func (c *Client) enterWindow(ctx context.Context, write *call, size int) error {
+	size += writeOverhead
+	if admitted := c.window.acquire(ctx, size, c.pool.ctx.Done()); admitted {
+		write.windowBytes = size
+		return nil
+	}
+
+	if err := c.pool.checkReachable(); err != nil {
+		write.trace.recordNoNode(err)
+	} else {
+		write.trace.record(errCongested)
+	}
+	return write.giveUp(ctx)
+}
+
 // resolveOutcome cancels a write in the background if the write failed with an unknown outcome. The
 // cluster responds to the cancellation either with the write's result, or with a guarantee that the
 // write will never be executed. Only then may the watermark advance past the write's sequence
 // number.
 //
-// Cancellations always use the command stream. It distinguishes the write's result from a refusal of the
+// Cancellations always use a command stream. It distinguishes the write's result from a refusal of the
 // cancellation, and adds less load than unary calls when a cluster is overloaded.
 func (c *Client) resolveOutcome(write *call, err error) {
 	t := write.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
+		c.window.release(write.windowBytes)
 		return
 	}
 
 	o := c.results.open(t)
 	if t.isLost() {
+		c.window.release(write.windowBytes)
 		o.resolve(OutcomeLost, catalog.Result{})
 		return
 	}
 
 	started := c.spawn(func(ctx context.Context) {
-		state, result := c.cancelWrite(ctx, t)
+		state, result := c.cancelWrite(ctx, t, write.windowBytes)
 		o.resolve(state, result)
 	})
 	if !started {
@@ -127,8 +153,9 @@ func (c *Client) resolveOutcome(write *call, err error) {
 }
 
 // cancelWrite sends a cancellation with the sequence number of a write that is in doubt, until the
-// outcome is known or can no longer be determined.
-func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
+// outcome is known or can no longer be determined. It releases the write's part of the send window.
+func (c *Client) cancelWrite(ctx context.Context, t ticket, windowBytes int) (OutcomeState, catalog.Result) {
+	leaveWindow := sync.OnceFunc(c.window.startCancellation(windowBytes))
 	for {
 		cancellation := c.newBatchedWrite(pb.Cluster_CancelWrite_FullMethodName)
 		cancellation.ticket = t
@@ -136,6 +163,8 @@ func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catal
 
 		req := &pb.CancelWriteRequest{}
 		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
+		leaveWindow() // a cancellation that nodes keep rejecting must not block other writes
+
 		switch {
 		case errors.Is(err, catalog.ErrCanceled):
 			return OutcomeNever, catalog.Result{}
@@ -183,6 +212,10 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	defer cancel()
 
 	write := c.newBatchedWrite(cmd.Kind().String())
+	if err := c.enterWindow(ctx, write, len(encoded)); err != nil {
+		return resultOf(nil, err), err
+	}
+
 	res, err := c.runBatched(ctx, write, req, encoded)
 	c.resolveOutcome(write, err)
 	return res, err
@@ -201,13 +234,13 @@ func (c *Client) runBatched(
 ) (catalog.Result, error) {
 	var out *pb.CommandOutcome
 	err := write.run(ctx, func(ctx context.Context, l *link) (err error) {
-		out, err = c.commandDirect(ctx, l, write.ticket, req)
+		out, err = c.commandDirect(ctx, l, write, req)
 		if err != nil {
 			return err
 		}
 		if out == nil {
 			cmd := sequencedCommand{sequence: write.ticket.seq, command: encoded}
-			_, out, err = l.commands.do(ctx, write.ticket.reg, cmd, len(encoded))
+			_, out, err = l.batcherFor(req).do(ctx, write, cmd, len(encoded))
 			if err != nil {
 				return err
 			}

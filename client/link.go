@@ -18,22 +18,16 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
-// Connection timeouts. An unresponsive connection with calls in flight is closed after at most
-// probeEvery + probeTimeout. The cluster replaces a hung leader within one second.
-//
-// An overloaded node may be slower than that, and reconnecting only adds to its load. So helloTimeout
-// doubles each time that it expires, and after a slow response, probes get more time for slowPeriod.
+// Connection timeouts. An overloaded node may be slower than that, and reconnecting only adds to its
+// load. So helloTimeout doubles each time that it expires, and allows for the node's recent timing.
 const (
-	dialTimeout  = 2 * time.Second
-	helloTimeout = 2 * time.Second
-	probeEvery   = 500 * time.Millisecond
-	probeTimeout = time.Second
-
+	dialTimeout      = 2 * time.Second
+	helloTimeout     = 2 * time.Second
 	maxStatusTimeout = 8 * time.Second
-	slowPeriod       = 30 * time.Second
 
 	maxMessageBytes = 64 << 20
 )
@@ -62,18 +56,19 @@ type link struct {
 	// direct is nil unless the node is in this process.
 	direct directNode
 	// token is sent with every call, unless it is empty.
-	token string
-	// calls counts the calls in flight. A link is probed only if it has in-flight or abandoned calls.
-	calls atomic.Int64
-	// abandoned is set if a call timed out or was canceled since the last probe.
-	abandoned atomic.Bool
-	// A recent probe or identification took statusTook, and finished at statusAt. Once the link is in
-	// the pool, only its monitor uses these fields.
-	statusTook time.Duration
-	statusAt   time.Time
+	token   string
+	traffic linkTraffic
+	// rivalQueries counts the status requests of other links' contests that are in flight.
+	rivalQueries atomic.Int32
+	timing       *nodeTiming // set when the link joins the pool
+	identifyTook time.Duration
+	// window limits reads, and writes that have no sequence number; see enterLink.
+	window     sendWindow
+	roundTrips *coalescer[struct{}, *pb.StatusResponse]
+	// Cancellations have their own batcher, so that they do not wait for the writes that they cancel.
+	commands, cancellations *commandBatcher
 	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
 	// read or a read with a maximum age.
-	commands                       *commandBatcher
 	reads, staleReads, maxAgeReads *readBatcher
 	watches                        sharedWatches
 }
@@ -214,6 +209,8 @@ func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
 	if err != nil {
 		return nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
 	}
+
+	admission.LimitUnsent(conn) // an abandoned call cannot be recalled from the socket
 	return conn, nil
 }
 
@@ -251,10 +248,12 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 
 // identify queries the node's status, and records its identity.
 func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
-	st, err := l.timedStatus(ctx)
+	start := time.Now()
+	st, err := l.status(ctx)
 	if err != nil {
 		return nil, err
 	}
+	l.identifyTook = time.Since(start)
 
 	l.id = identity{cluster: st.GetCluster().GetClusterId(), node: st.GetNodeId()}
 	if l.id.cluster == "" || l.id.node == "" {
@@ -291,23 +290,6 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 	})
 }
 
-func (l *link) timedStatus(ctx context.Context) (*pb.StatusResponse, error) {
-	start := time.Now()
-	st, err := l.status(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	// An overloaded node responds quickly at times, which must not end the slow period.
-	took := time.Since(start)
-	slowPeriodOver := time.Since(l.statusAt) >= slowPeriod
-	if took > l.statusTook/2 || slowPeriodOver {
-		l.statusTook = took
-		l.statusAt = time.Now()
-	}
-	return st, nil
-}
-
 // request opens a server-streaming call and sends its request.
 func (l *link) request(
 	ctx context.Context, method string, req any, opts ...grpc.CallOption,
@@ -338,19 +320,4 @@ func (l *link) isReady() bool {
 	default:
 		return l.conn.GetState() == connectivity.Ready
 	}
-}
-
-// probe requests the node's status. It returns an error if the node sends nothing until the timeout.
-func (l *link) probe(ctx context.Context) (*pb.StatusResponse, error) {
-	timeout := probeTimeout
-	if time.Since(l.statusAt) < slowPeriod {
-		timeout = min(max(timeout, 2*l.statusTook), maxStatusTimeout)
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	st, err := l.timedStatus(ctx)
-	if status.Code(err) == codes.DeadlineExceeded && l.raw.silence() >= timeout {
-		return nil, fmt.Errorf("no response from %s for %s", l.addr, l.raw.silence().Round(time.Millisecond))
-	}
-	return st, nil
 }

@@ -173,7 +173,7 @@ func TestWrite_ClosedBeforeSent(t *testing.T) {
 		a := c.newCall("x", kindWrite, linkChoice{preferLeader: true})
 		err := a.run(t.Context(), func(ctx context.Context, l *link) error {
 			c.pool.end(ErrClosed)
-			_, _, err := l.commands.do(ctx, a.ticket.reg, sequencedCommand{sequence: a.ticket.seq}, 1)
+			_, _, err := l.commands.do(ctx, a, sequencedCommand{sequence: a.ticket.seq}, 1)
 			return err
 		})
 		if !errors.Is(err, ErrClosed) || errors.Is(err, catalog.ErrOutcomeUnknown) {

@@ -199,8 +199,12 @@ func (p *pool) choose(now time.Time, waited time.Duration, choice linkChoice) (*
 		}
 	}
 
-	if l := p.findLink(func(l *link) bool { return !choice.avoid[l.addr] }); l != nil {
+	untried := func(l *link) bool { return !choice.avoid[l.addr] }
+	if l := p.findLink(func(l *link) bool { return untried(l) && !l.timing.isDemoted() }); l != nil {
 		p.mu.current = l
+		return l, 0
+	}
+	if l := p.findLink(untried); l != nil {
 		return l, 0
 	}
 	return p.connectAnother(now, waited, choice.avoid)
@@ -257,7 +261,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 // leaderGrace.
 func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait time.Duration) {
 	h := p.mu.leader
-	if h == (hint{}) {
+	if h == (hint{}) || p.timingOf(h.node).isDemoted() {
 		return nil, 0
 	}
 	if l := p.findLink(func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }); l != nil {

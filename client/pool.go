@@ -31,6 +31,8 @@ type peer struct {
 	// identifyTook is the duration of the last connection attempt, if the address accepted the connection but the
 	// node could not be identified.
 	identifyTook time.Duration
+	// timing belongs to the node that was last reached at this address, or is nil.
+	timing *nodeTiming
 	// otherCluster is non-nil if the last connection attempt reached a node of a different
 	// cluster.
 	otherCluster *otherCluster
@@ -75,6 +77,10 @@ type pool struct {
 		resolving    bool
 		resolveAfter time.Time
 		changed      chan struct{} // closed and replaced at every change
+		// timings is keyed by node ID.
+		timings map[string]*nodeTiming
+		// stuck is the timeout after which stuck calls were last moved.
+		stuck recentDelay
 	}
 }
 
@@ -124,6 +130,7 @@ func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
 
 	p.ctx, p.stop = context.WithCancelCause(context.Background())
 	p.mu.changed = make(chan struct{})
+	p.mu.timings = map[string]*nodeTiming{}
 	p.mu.Lock()
 	p.rebuild()
 	p.mu.Unlock()
@@ -211,6 +218,10 @@ func (p *pool) connect(q *peer) {
 	name := cmp.Or(p.mu.resolved[q.addr], q.addr)
 	q.connectingSince = time.Now()
 	timeout := min(max(helloTimeout, 2*q.identifyTook), maxStatusTimeout)
+	if q.timing != nil {
+		timeout = q.timing.status.timeout(timeout, maxStatusTimeout)
+	}
+
 	q.connecting = p.goLocked(func() {
 		l, st, err := openLink(p.ctx, q.addr, name, timeout, p.cfg)
 		if err != nil {
@@ -286,6 +297,8 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 
 	q.failures = 0
 	q.err = nil
+	q.timing = p.timingOf(l.id.node)
+	q.timing.status.observe(l.identifyTook)
 	q.link = p.findLink(func(o *link) bool { return o.id == l.id }) // two addresses of one node share a link
 	if q.link == nil {
 		q.link = l
@@ -298,7 +311,9 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 
 // startLink prepares a new link for calls, and starts its monitor. The caller must hold mu.
 func (p *pool) startLink(l *link) {
+	l.timing = p.timingOf(l.id.node)
 	p.addBatchers(l)
+	p.addWindow(l)
 	if l.direct != nil {
 		p.direct.Store(l)
 	}
@@ -306,63 +321,9 @@ func (p *pool) startLink(l *link) {
 	p.goLocked(func() { p.monitor(l) })
 }
 
-// replacedGrace is how long in-flight calls may keep using the old token after the token has
-// changed. Their connection is then closed, so that watches and writes move to a new connection.
-const replacedGrace = DefaultTimeout
-
-// monitor supervises a link until the link closes. It removes the link from the pool when the node
-// shuts down or the token changes. It closes the link if the node stops responding.
-func (p *pool) monitor(l *link) {
-	defer l.close()
-	t := time.NewTicker(probeEvery)
-	defer t.Stop()
-
-	var grace <-chan time.Time
-	pooled := true
-	for {
-		select {
-		case <-p.ctx.Done():
-			return
-		case <-grace:
-			return
-		case <-l.raw.closed:
-			if pooled {
-				p.forget(l, nil)
-			}
-			return
-		case <-t.C:
-		}
-
-		p.retryUnreached()
-		replaced := p.cfg.token != nil && p.cfg.token.read() != l.token
-		usable := !replaced && l.isReady()
-		if pooled && !usable {
-			pooled = false
-			p.forget(l, nil)
-		}
-		if replaced && grace == nil {
-			grace = time.After(replacedGrace)
-		}
-
-		st, err := p.probe(l)
-		t.Reset(probeEvery - l.raw.silence()%probeEvery)
-		if err != nil {
-			p.cfg.logger.Warn("node is not responding", slog.String("addr", l.addr), slog.String("node", l.id.node),
-				slog.Any("cause", err))
-			p.forget(l, err)
-			return
-		}
-		if st != nil {
-			p.mu.Lock()
-			p.observeStatus(st)
-			p.mu.Unlock()
-		}
-	}
-}
-
-// forget removes a link from the pool. If cause is not nil, the pool backs off before it
-// reconnects.
-func (p *pool) forget(l *link, cause error) {
+// forget removes a link from the pool, and returns the peers that had it. If cause is not nil, the pool
+// backs off before it reconnects.
+func (p *pool) forget(l *link, cause error) (owners []*peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -370,6 +331,7 @@ func (p *pool) forget(l *link, cause error) {
 		if q.link != l {
 			continue
 		}
+		owners = append(owners, q)
 		q.link = nil
 		if cause != nil {
 			q.recordFailure(cause)
@@ -380,12 +342,41 @@ func (p *pool) forget(l *link, cause error) {
 	if p.mu.current == l {
 		p.mu.current = nil
 	}
+	if owners == nil {
+		return nil
+	}
 	if p.mu.leader.node == l.id.node {
 		p.mu.leader = hint{} // if the node is still the leader, other nodes will report that again
 	}
 
 	p.rebuild()
 	p.signal()
+	return owners
+}
+
+// restore undoes forget. It returns false if the pool has no use for the link anymore.
+func (p *pool) restore(l *link, owners []*peer) (restored bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if l.id.cluster != p.mu.cluster {
+		return false
+	}
+	for _, q := range owners {
+		if q.link != nil || !slices.Contains(p.mu.peers, q) {
+			continue
+		}
+		q.link = l
+		q.failures = 0
+		q.err = nil
+		restored = true
+	}
+
+	if restored && l.direct != nil {
+		p.direct.Store(l)
+	}
+	p.signal()
+	return restored
 }
 
 // observeStatus updates the known members and the known leader from the status of a node. The

@@ -295,9 +295,11 @@ func list[M any, P message[M]](
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	listing := c.newCall(method, kindRepeatable, linkChoice{readOnly: true})
-	err = listing.run(ctx, func(ctx context.Context, l *link) (err error) {
-		pages, meta, err = listOnce[M, P](ctx, c, l, method, req)
-		return err
+	err = listing.run(ctx, func(ctx context.Context, l *link) error {
+		return listing.runRPC(ctx, l, req, func(ctx context.Context) (err error) {
+			pages, meta, err = listOnce[M, P](ctx, listing, l, req)
+			return err
+		})
 	})
 	return pages, meta, err
 }
@@ -308,12 +310,9 @@ var errMixedList = &catalog.Error{
 }
 
 func listOnce[M any, P message[M]](
-	ctx context.Context, c *Client, l *link, method string, req any,
+	ctx context.Context, listing *call, l *link, req any,
 ) (pages []P, meta Meta, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-
-	s, err := l.request(ctx, method, req)
+	s, err := l.request(ctx, listing.trace.Method, req)
 	if err != nil {
 		return nil, Meta{}, err
 	}
@@ -328,7 +327,8 @@ func listOnce[M any, P message[M]](
 			return nil, Meta{}, errorOf(err)
 		}
 
-		c.pool.learnLeader(m.GetHeader().GetLeader())
+		l.traffic.recordProgress(listing)
+		listing.client.pool.learnLeader(m.GetHeader().GetLeader())
 		got := metaOf(m.GetHeader())
 		if len(pages) == 0 {
 			meta = got

@@ -34,6 +34,8 @@ type lookup struct {
 	layout *routing.Layout
 	err    error
 	next   *lookup // the lookup to start when this one finishes; protected by finder.mu
+	// waiting counts the callers. Without any, the lookup creates no partition.
+	waiting atomic.Int32
 }
 
 // finder looks up and creates partitions for a router. There is at most one lookup in flight per
@@ -88,6 +90,7 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh freshness) (*rout
 		select {
 		case <-q.done:
 		case <-ctx.Done():
+			q.waiting.Add(-1)
 			t := newTrace(f.describe(key))
 			if failed := f.failed.Load(); failed != nil {
 				t.Attempts = failed.Attempts
@@ -126,6 +129,7 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 	case f.ctx.Err() != nil:
 		return nil, f.closedError(key)
 	case q != nil:
+		q.waiting.Add(1)
 		return q, nil
 	case f.count >= f.router.options.Pending:
 		return nil, &catalog.Error{
@@ -135,6 +139,7 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 	}
 
 	q = &lookup{key: key, done: make(chan struct{})}
+	q.waiting.Add(1)
 	if current != nil {
 		current.next = q
 	} else {
@@ -170,7 +175,7 @@ func (f *finder) describe(key lookupKey) string {
 // run executes a lookup, and then any lookups that were queued behind it.
 func (f *finder) run(q *lookup) {
 	for q != nil {
-		q.layout, q.err = f.find(q.key)
+		q.layout, q.err = f.find(q)
 		f.mu.Lock()
 		close(q.done)
 		f.count--
@@ -192,7 +197,8 @@ var (
 
 // find reads the partition or table for a key. If the partition is missing and key.create is set,
 // find creates it and reads back its ID and bucket count.
-func (f *finder) find(key lookupKey) (*routing.Layout, error) {
+func (f *finder) find(q *lookup) (*routing.Layout, error) {
+	key := q.key
 	for range f.router.options.Attempts {
 		a, err := f.reads.do(key.name)
 		if err != nil {
@@ -217,7 +223,10 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 			}
 		}
 
-		if _, err := f.creates.do(missingPartition{a.layout.Table(), key.name}); err != nil {
+		if q.waiting.Load() == 0 {
+			return nil, context.DeadlineExceeded // a caller that joins now starts another lookup
+		}
+		if _, err := f.creates.do(missingPartition{a.layout.Table(), key.name, q}); err != nil {
 			return nil, err
 		}
 	}
@@ -290,8 +299,9 @@ func (f *finder) read(names []string) (readResult, error) {
 
 // missingPartition identifies a partition that must be created.
 type missingPartition struct {
-	table *catalog.Table
-	name  string
+	table  *catalog.Table
+	name   string
+	lookup *lookup
 }
 
 // create creates partitions. It ignores errors that report a dropped table or an unknown outcome.
@@ -304,9 +314,13 @@ func (f *finder) create(list []missingPartition) (struct{}, error) {
 	t := slices.MaxFunc(list, func(a, b missingPartition) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
 	var specs []catalog.PartitionSpec
 	for _, m := range list {
-		if m.table.ID == t.ID {
+		if m.table.ID == t.ID && m.lookup.waiting.Load() > 0 {
 			specs = append(specs, t.Spec(&catalog.Partition{Name: m.name}))
 		}
+	}
+
+	if len(specs) == 0 {
+		return struct{}{}, nil
 	}
 
 	_, err := f.router.client.Do(ctx, catalog.CreatePartitions{

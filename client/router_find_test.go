@@ -266,3 +266,24 @@ func TestRouter_Closed(t *testing.T) {
 		}
 	})
 }
+
+func TestRouter_AbandonedLookupCreatesNothing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(2)
+		r := openRouter(t, f.client(), RouterOptions{})
+		n := f.traffic()
+		f.net.Delay("n1", "client", 200*time.Millisecond)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		if _, err := r.Route(ctx, rowOf(3, "new"), CreatePartition()); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("Route() error = %v, want DeadlineExceeded", err)
+		}
+
+		time.Sleep(time.Second)
+		if got := n.creations.Load(); got != 0 {
+			t.Errorf("got %d creations, want none", got)
+		}
+		mustRoute(t, r, rowOf(3, "new"), CreatePartition())
+	})
+}

@@ -56,7 +56,7 @@ func (c *Client) State() State {
 		if q.link != nil {
 			n.Node = q.link.id.node
 			n.Connected = q.link.isReady()
-			n.Calls = q.link.calls.Load()
+			n.Calls = int64(q.link.traffic.count())
 		} else if q.err != nil {
 			n.Problem = q.err.Error()
 		}

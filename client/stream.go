@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -53,6 +54,9 @@ type stream struct {
 	req    any // the request of a server-streaming call
 
 	inner grpc.ClientStream // nil until the stream is opened
+	// call first opens the stream, and then stands for the open stream in the traffic of link.
+	call *call
+	link *link
 	// wrote is set once the stream has sent a message that may change the cluster's state.
 	wrote atomic.Bool
 }
@@ -69,13 +73,12 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
 
-	opener := s.client.newCall(s.method, kind, linkChoice{
+	s.call = s.client.newCall(s.method, kind, linkChoice{
 		preferLeader: s.desc.ClientStreams,
 		readOnly:     kind.isIdempotent() && !s.desc.ClientStreams,
 	})
-	var used *link
-	err := opener.run(s.ctx, func(ctx context.Context, l *link) error {
-		used = l
+	err := s.call.run(s.ctx, func(ctx context.Context, l *link) error {
+		s.link = l
 		return attempt(ctx, l)
 	})
 	if err != nil {
@@ -83,10 +86,36 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 		return err
 	}
 
-	used.calls.Add(1)
-	context.AfterFunc(s.ctx, func() { used.calls.Add(-1) })
+	s.call.class = classWatch
+	s.call.resetFailures()
+	s.link.traffic.start(s.call)
+	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, true) })
 	return nil
 }
+
+// updateMovable lets the monitor close a feed or watch, whose caller then resumes it on a better link.
+// Other streams, and snapshots in progress, would have to start over and might never finish.
+func (s *stream) updateMovable(received any) {
+	var resumable bool
+	switch m := received.(type) {
+	case *pb.FeedResponse:
+		resumable = !m.GetMore()
+	case *pb.WatchResponse:
+		resumable = !m.GetSnapshot().GetMore()
+	default:
+		return
+	}
+
+	if resumable {
+		s.link.traffic.allowMove(s.call, s)
+	}
+	if !resumable || s.ctx.Err() != nil { // a canceled stream may have left the traffic already
+		s.link.traffic.pin(s.call)
+	}
+}
+
+// interrupt implements interrupter.
+func (s *stream) interrupt() { s.cancel(errMoved) }
 
 func (s *stream) finish() { s.cancel(nil) }
 
@@ -94,11 +123,23 @@ func (s *stream) finish() { s.cancel(nil) }
 func (s *stream) receiveFirst(m any) error {
 	ended := false
 	err := s.start(s.client.kindOf(s.req), func(_ context.Context, l *link) (err error) {
-		s.inner, err = l.request(s.ctx, s.method, s.req, s.opts...)
+		ctx, cancel := context.WithCancel(s.ctx) // after a success, it ends with the stream
+		defer func() {
+			if err != nil {
+				cancel()
+			}
+		}()
+		l.traffic.allowMove(s.call, cancelAttempt(cancel))
+
+		s.inner, err = l.request(ctx, s.method, s.req, s.opts...)
 		if err != nil {
 			return err
 		}
 		err = s.inner.RecvMsg(m)
+		if interrupted := l.traffic.pin(s.call); interrupted {
+			return errMoved
+		}
+
 		ended = errors.Is(err, io.EOF)
 		if ended {
 			return nil
@@ -116,6 +157,10 @@ func (s *stream) receiveNext(m any) error {
 	err := s.inner.RecvMsg(m)
 	if errors.Is(err, io.EOF) {
 		return err
+	}
+
+	if err != nil && errors.Is(context.Cause(s.ctx), errMoved) {
+		return errMoved
 	}
 
 	err = errorOf(err)
@@ -139,10 +184,15 @@ func (s *stream) RecvMsg(m any) error {
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
 	}
-	if h, ok := m.(hasHeader); ok && err == nil {
+	if err != nil {
+		return err
+	}
+
+	s.updateMovable(m)
+	if h, ok := m.(hasHeader); ok {
 		s.client.pool.learnLeader(h.GetHeader().GetLeader())
 	}
-	return err
+	return nil
 }
 
 // SendMsg sends a message. It returns io.EOF if the stream was closed, in which case RecvMsg

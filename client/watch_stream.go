@@ -19,6 +19,7 @@ var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the n
 func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	l.traffic.allowMove(f.call, cancelAttempt(cancel))
 
 	canResume := f.hasPosition && !f.needSnapshot
 	wantSnapshot := f.options.Snapshot && !canResume

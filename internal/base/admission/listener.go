@@ -50,7 +50,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 
-	limitUnsent(raw)
+	LimitUnsent(raw)
 	l.makeRoom()
 
 	c := &Conn{Conn: raw, listener: l, host: hostOf(raw), replaceableAt: time.Now().Add(minPending)}

@@ -9,10 +9,10 @@ import (
 // maxUnsentBytes is how much data a socket queues beyond what the peer has room for.
 const maxUnsentBytes = 64 << 10
 
-// limitUnsent keeps a peer that does not read from filling a send buffer of several megabytes,
+// LimitUnsent keeps a peer that does not read from filling a send buffer of several megabytes,
 // which counts toward a container's memory limit. Unlike a small buffer, the option does not limit
 // the data in flight on a long link.
-func limitUnsent(c net.Conn) {
+func LimitUnsent(c net.Conn) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return

@@ -4,6 +4,7 @@ package admission
 
 import "net"
 
-func limitUnsent(net.Conn) {}
+// LimitUnsent has no effect on this platform.
+func LimitUnsent(net.Conn) {}
 
 func hasUnsent(net.Conn) bool { return false }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/raftnode"
@@ -35,6 +36,8 @@ type Options struct {
 	LookupHost func(context.Context, string) ([]string, error)
 	// Faults, if set, intercepts the disk writes of all nodes.
 	Faults raftnode.Faults
+	// Observer, if set, observes the state machines of all nodes.
+	Observer fsm.Observer
 }
 
 // Cluster is a cluster in this process. Its methods fail the test if an error occurs. Call them from
@@ -158,7 +161,7 @@ func (c *Cluster) StartNodes(ids ...string) {
 
 func (c *Cluster) start(id string) {
 	c.t.Helper()
-	environment := seams.Set{LookupHost: c.options.LookupHost, Faults: c.options.Faults}
+	environment := seams.Set{LookupHost: c.options.LookupHost, Faults: c.options.Faults, Observer: c.options.Observer}
 	if !c.options.Loopback {
 		environment.Network = c.Network.Host(id)
 	}

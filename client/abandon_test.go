@@ -1,0 +1,270 @@
+package client_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testcluster"
+	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// machine slows down the disk and the state machine of nodes.
+type machine struct {
+	testdisk.Disk
+	applyTime atomic.Int64 // nanoseconds per command
+}
+
+func (m *machine) BeforeCommand(catalog.Command) { time.Sleep(time.Duration(m.applyTime.Load())) }
+func (*machine) AfterEntry(*state.State)         {}
+
+// newClusterOnMachine starts a cluster whose nodes are all as slow as the returned machine.
+func newClusterOnMachine(t *testing.T) (*cluster, *machine) {
+	m := &machine{}
+	options := testcluster.Options{Size: 3, Faults: m, Observer: m}
+	c := testcluster.Start(t, options, func(cfg *stave.Config) { cfg.Insecure = true })
+	return &cluster{Cluster: c, t: t, net: c.Network}, m
+}
+
+// giveUpFunc returns a context that is done after the given time.
+type giveUpFunc func(context.Context, time.Duration) (context.Context, context.CancelFunc)
+
+// cancelAfter is a giveUpFunc without a deadline.
+func cancelAfter(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	time.AfterFunc(d, cancel)
+	return ctx, cancel
+}
+
+type putFunc func(ctx context.Context, key string) error
+
+func putWith(cl *client.Client) putFunc {
+	return func(ctx context.Context, key string) error {
+		_, err := cl.Put(ctx, key, nil)
+		return err
+	}
+}
+
+func putOverHTTP(s *stave.Server) putFunc {
+	return func(ctx context.Context, key string) error {
+		req := httptest.NewRequestWithContext(ctx, http.MethodPut, "http://127.0.0.1/v1/kv/"+key, strings.NewReader("{}"))
+		req.Header.Set("Content-Type", "application/json")
+		res := httptest.NewRecorder()
+		s.Handler().ServeHTTP(res, req)
+		if res.Code != http.StatusOK {
+			return errors.New(res.Body.String())
+		}
+		return nil
+	}
+}
+
+// writePaths returns a writer for each way in which a command reaches the leader.
+func (c *cluster) writePaths() map[string]putFunc {
+	leader := c.Leader()
+	c.net.CutBoth("far", leader)
+	viaFollower := client.WithDialer(c.dialer("far"))
+	return map[string]putFunc{
+		"batched":                putWith(c.client()),
+		"unary":                  putWith(c.client(client.WithBatching(false))),
+		"embedded":               putWith(c.embedded(leader)),
+		"http":                   putOverHTTP(c.Server(leader)),
+		"forwarded-batched":      putWith(c.client(viaFollower)),
+		"forwarded-unary":        putWith(c.client(viaFollower, client.WithBatching(false))),
+		"forwarded-unregistered": putWith(c.client(viaFollower, client.WithoutRegistration())),
+		"forwarded-http":         putOverHTTP(c.Server(c.Followers()[0])),
+	}
+}
+
+// A write that is abandoned in the leader's queue is dropped, and the writes next to it are not.
+func TestAbandonedWrite_IsNotExecuted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, m := newClusterOnMachine(t)
+		other := c.client()
+		putOther := putWith(other)
+		testkit.NoError(t, putOther(t.Context(), "other"))
+
+		for path, put := range c.writePaths() {
+			for reason, giveUp := range map[string]giveUpFunc{"deadline": context.WithTimeout, "cancel": cancelAfter} {
+				testkit.NoError(t, put(t.Context(), "first"))
+				var writers sync.WaitGroup
+				startWrite := func(put putFunc) {
+					writers.Go(func() {
+						if err := put(t.Context(), "patient"); err != nil {
+							t.Errorf("%s: %v", path, err)
+						}
+					})
+				}
+
+				repair := m.Hang()
+				for range 3 { // more entries than the leader has in flight
+					startWrite(putOther)
+					time.Sleep(50 * time.Millisecond)
+				}
+
+				key := path + "-" + reason
+				startWrite(put)
+				ctx, cancel := giveUp(t.Context(), 150*time.Millisecond)
+				if err := put(ctx, key); err == nil {
+					t.Errorf("%s: the write succeeded without a disk", key)
+				}
+				cancel()
+
+				time.Sleep(150 * time.Millisecond)
+				repair()
+				writers.Wait()
+				time.Sleep(time.Second)
+				if _, _, err := other.KeyValue(t.Context(), key); !errors.Is(err, catalog.ErrKeyNotExist) {
+					t.Errorf("%s: reading the abandoned key returned %v, want KEY_NOT_EXIST", key, err)
+				}
+			}
+		}
+	})
+}
+
+// The commands of one batch are dropped individually, and the others keep their order and their results.
+func TestAbandonedWrite_InBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, m := newClusterOnMachine(t)
+		leader := c.node(c.Leader())
+		for _, n := range []*raftnode.Node{leader, c.node(c.Followers()[0])} {
+			registered := testkit.Must(n.Propose(t.Context(), catalog.RegisterClient{}))(t).Client
+			for _, id := range []catalog.ClientID{0, registered} {
+				time.AfterFunc(400*time.Millisecond, m.Hang())
+				var others sync.WaitGroup
+				for range 3 {
+					others.Go(func() { _, _ = leader.Submit(t.Context(), state.Envelope{}, catalog.PutKV{Key: "other"}) })
+					time.Sleep(50 * time.Millisecond)
+				}
+
+				checkEveryOtherIsDropped(t, n, id)
+				others.Wait()
+			}
+		}
+	})
+}
+
+func checkEveryOtherIsDropped(t *testing.T, n *raftnode.Node, id catalog.ClientID) {
+	key := fmt.Sprint(time.Now().UnixNano())
+	batch := make([]raftnode.Submission, 7)
+	for i := range batch {
+		batch[i].Command = catalog.PutKV{Key: key}
+		if id != 0 {
+			batch[i].Envelope = state.Envelope{Client: id, Sequence: uint64(i + 1)}
+		}
+		if i%2 == 0 {
+			batch[i].Deadline = time.Now().Add(100 * time.Millisecond)
+		}
+	}
+
+	for i, o := range n.SubmitAll(t.Context(), batch) {
+		if i%2 == 0 && !errors.Is(o.Err, catalog.ErrRequestTimeOut) {
+			t.Errorf("command %d returned %v, want REQUEST_TIME_OUT", i, o.Err)
+		}
+		if want := uint64(i+1) / 2; i%2 == 1 && o.Result.Version != want {
+			t.Errorf("command %d returned version %d and %v, want version %d", i, o.Result.Version, o.Err, want)
+		}
+	}
+}
+
+// overload is a bottleneck, and a load that exceeds it.
+type overload struct {
+	syncTime, applyTime time.Duration
+	interval            time.Duration // between calls; the default is 20 ms
+	uplink, downlink    int64         // bits per second between the client and each node
+	valueBytes          int
+	reads               bool
+	options             []client.Option
+	// recovery is how long a new call may take, because of the entries and packets that are in flight.
+	recovery time.Duration
+}
+
+func TestOverload_ClientRecoversAtOnce(t *testing.T) {
+	t.Parallel()
+	for name, o := range map[string]overload{
+		"slow applies":  {applyTime: 20 * time.Millisecond, interval: 4 * time.Millisecond, recovery: time.Second},
+		"slow log":      {syncTime: 300 * time.Millisecond, valueBytes: 200 << 10, recovery: time.Second},
+		"narrow uplink": {uplink: 1e6, valueBytes: 10 << 10, recovery: time.Second},
+		"unregistered": {
+			uplink: 1e6, valueBytes: 10 << 10, options: []client.Option{client.WithoutRegistration()}, recovery: time.Second,
+		},
+		"narrow downlink": {downlink: 4e6, valueBytes: 50 << 10, reads: true, recovery: time.Second},
+	} {
+		for reason, giveUp := range map[string]giveUpFunc{"deadline": context.WithTimeout, "cancel": cancelAfter} {
+			for _, batching := range []bool{true, false} {
+				t.Run(fmt.Sprintf("%s/%s/batching=%t", name, reason, batching), func(t *testing.T) {
+					if name != "narrow uplink" || reason == "cancel" {
+						testkit.FullOnly(t)
+					}
+					synctest.Test(t, func(t *testing.T) { o.run(t, giveUp, batching) })
+				})
+			}
+		}
+	}
+}
+
+func (o overload) run(t *testing.T, giveUp giveUpFunc, batching bool) {
+	c, m := newClusterOnMachine(t)
+	cl := c.client(append(o.options, client.WithBatching(batching), client.WithTimeout(time.Minute))...)
+	value := make([]byte, o.valueBytes)
+	testkit.Must(cl.Put(t.Context(), "k", value))(t)
+	session := testkit.Must(cl.OpenSession(t.Context(), 5*time.Second))(t)
+	claim := testkit.Must(session.Lock(t.Context(), "lock"))(t)
+	call := func(ctx context.Context) error {
+		if o.reads {
+			_, _, err := cl.KeyValue(ctx, "k")
+			return err
+		}
+		_, err := cl.Put(ctx, "k", value)
+		return err
+	}
+
+	m.SetSyncTime(o.syncTime)
+	m.applyTime.Store(int64(o.applyTime))
+	defer m.applyTime.Store(0)
+	for _, id := range c.IDs() {
+		c.net.Throttle("client", id, o.uplink)
+		c.net.Throttle(id, "client", o.downlink)
+	}
+
+	var callers sync.WaitGroup
+	for start := time.Now(); time.Since(start) < 20*time.Second; {
+		callers.Go(func() {
+			ctx, cancel := giveUp(t.Context(), 500*time.Millisecond)
+			defer cancel()
+			_ = call(ctx) // most calls time out
+		})
+		time.Sleep(cmp.Or(o.interval, 20*time.Millisecond))
+	}
+	callers.Wait()
+
+	start := time.Now()
+	testkit.NoError(t, call(t.Context()))
+	if took := time.Since(start); took > o.recovery {
+		t.Errorf("the first call after the overload took %s, want at most %s", took, o.recovery)
+	}
+	if err := context.Cause(claim.Context()); err != nil {
+		t.Errorf("the lock was lost: %v", err)
+	}
+
+	time.Sleep(time.Second)
+	if s := cl.State(); s.Pending != 0 || s.Open != 0 {
+		t.Errorf("the client is still cleaning up: %s", s)
+	}
+}

@@ -1,0 +1,246 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+// progressLimit is the time within which a call completes while a majority of the nodes is healthy.
+const progressLimit = 5 * time.Second
+
+// stallRepeatedly cuts the client off from a node for most of the time, until the test ends.
+func (f *fake) stallRepeatedly(node string, offset, stall time.Duration) {
+	ctx := f.t.Context()
+	var running sync.WaitGroup
+	f.t.Cleanup(running.Wait)
+	running.Go(func() {
+		for pause := offset; platform.Sleep(ctx, pause) == nil; pause = 200 * time.Millisecond {
+			f.net.CutBoth("client", node)
+			_ = platform.Sleep(ctx, stall)
+			f.net.Heal("client", node)
+		}
+	})
+}
+
+func (f *fake) putValue(size int) {
+	f.locked(func() { f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: make([]byte, size)}) })
+}
+
+func TestMonitor_RepeatedStallsCauseFewReconnects(t *testing.T) {
+	for name, tc := range map[string]struct {
+		nodes         int
+		offset, stall time.Duration
+	}{
+		"together":    {nodes: 3, stall: 1600 * time.Millisecond},
+		"in turns":    {nodes: 3, stall: 1600 * time.Millisecond, offset: 600 * time.Millisecond},
+		"long stalls": {nodes: 3, stall: 3 * time.Second},
+		"one node":    {nodes: 1, stall: 1600 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := withKey(newFake(t, tc.nodes))
+				var dials atomic.Int64
+				c := f.client(WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+					conn, err := f.net.Host("client").Dial(ctx, addr)
+					if err == nil {
+						dials.Add(1)
+					}
+					return conn, err
+				}))
+				mustRead(t, c)
+				dials.Store(0)
+
+				for i, n := range f.nodes {
+					f.stallRepeatedly(n.id, time.Duration(i)*tc.offset, tc.stall)
+				}
+				for start := time.Now(); time.Since(start) < 40*time.Second; {
+					mustRead(t, c)
+					time.Sleep(20 * time.Millisecond)
+				}
+
+				if got := dials.Load(); got > int64(2*tc.nodes) {
+					t.Errorf("the client connected %d times, want at most twice per node", got)
+				}
+			})
+		})
+	}
+}
+
+// The leader is half alive, and the other nodes keep referring the client to it.
+func TestMonitor_CallsLeaveHalfAliveNode(t *testing.T) {
+	const valueBytes = 100 << 10
+	faults := map[string]func(*fake){
+		"narrow link": func(f *fake) {
+			f.net.Throttle("n1", "client", 100_000)
+			f.net.Throttle("client", "n1", 100_000)
+		},
+		"stalls":     func(f *fake) { f.stallRepeatedly("n1", 0, 4*time.Second) },
+		"calls hang": func(f *fake) { f.nodes[0].hung.Store(true) },
+	}
+	calls := map[string]func(context.Context, *Client) error{
+		"read": func(ctx context.Context, c *Client) error {
+			_, _, err := c.KeyValue(ctx, "k")
+			return err
+		},
+		"write": func(ctx context.Context, c *Client) error {
+			_, err := c.Put(ctx, "k", make([]byte, valueBytes))
+			return err
+		},
+	}
+
+	for faultName, inject := range faults {
+		for callName, call := range calls {
+			for _, batching := range []bool{true, false} {
+				t.Run(fmt.Sprintf("%s/%s/batching=%t", faultName, callName, batching), func(t *testing.T) {
+					inBubble(t, func(t *testing.T) {
+						f := newFake(t, 3)
+						f.putValue(valueBytes)
+						c := f.client(WithBatching(batching), WithTimeout(progressLimit))
+						testkit.NoError(t, call(t.Context(), c))
+						inject(f)
+
+						delayed := 0
+						for range 20 {
+							time.Sleep(4 * time.Second)
+							start := time.Now()
+							testkit.NoError(t, call(t.Context(), c))
+							if time.Since(start) > probeEvery+probeTimeout {
+								delayed++
+							}
+						}
+						if delayed > 2 {
+							t.Errorf("%d calls were delayed by the node, want at most 2", delayed)
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestMonitor_ShortCallsLeaveHungNode(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithTimeout(100 * time.Millisecond))
+		mustRead(t, c)
+
+		f.nodes[0].hung.Store(true)
+		for start := time.Now(); time.Since(start) < progressLimit; {
+			_, _, _ = c.KeyValue(t.Context(), "k")
+			time.Sleep(200 * time.Millisecond)
+		}
+		mustRead(t, c)
+	})
+}
+
+// narrowCurrentLink throttles the link that calls use if they do not need the leader.
+func (f *fake) narrowCurrentLink(c *Client) {
+	l := testkit.Must(c.pool.acquire(f.t.Context(), linkChoice{readOnly: true}))(f.t)
+	f.net.Throttle(l.id.node, "client", 100_000)
+}
+
+func TestMonitor_WatchLeavesNarrowLink(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 3)
+		c := f.client()
+		w := testkit.Must(c.Watch(t.Context(), WatchOptions{}))(t)
+		defer w.Close()
+		synctest.Wait()
+
+		f.narrowCurrentLink(c)
+		f.putValue(200 << 10)
+
+		ctx, cancel := context.WithTimeout(t.Context(), progressLimit)
+		defer cancel()
+		if b, err := w.Next(ctx); err != nil || b.Event == nil {
+			t.Errorf("Next() = %+v, %v, want an event", b, err)
+		}
+	})
+}
+
+func TestMonitor_StreamOpensOnBetterLink(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 3)
+		f.putValue(200 << 10)
+		c := f.client(WithTimeout(progressLimit))
+		f.narrowCurrentLink(c)
+
+		stream := testkit.Must(pb.NewKVClient(c).List(t.Context(), &pb.ListRequest{}))(t)
+		testkit.Must(stream.Recv())(t)
+	})
+}
+
+func TestMonitor_FailoverFromSilentNodeIgnoresEarlierStalls(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		mustRead(t, c)
+		for _, n := range f.nodes {
+			f.net.CutBoth("client", n.id)
+		}
+		time.AfterFunc(4*time.Second, f.net.HealAll)
+		mustRead(t, c)
+		time.Sleep(time.Second)
+		mustRead(t, c)
+
+		f.net.CutBoth("client", "n1")
+		start := time.Now()
+		mustRead(t, c)
+		if took := time.Since(start); took > 2*probeEvery+probeTimeout {
+			t.Errorf("failover took %s, want at most %s", took, 2*probeEvery+probeTimeout)
+		}
+	})
+}
+
+// An idle link always responds sooner than a busy one, which must not keep a transfer from finishing.
+func TestMonitor_TransferFinishesIfAllLinksAreNarrow(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 3)
+		f.putValue(200 << 10) // takes 16 s
+		for _, n := range f.nodes {
+			f.net.Throttle(n.id, "client", 100_000)
+		}
+		mustRead(t, f.client(WithTimeout(25*time.Second)))
+	})
+}
+
+// A write that cannot be repeated survives a stall if there is no better node.
+func TestMonitor_KeepsLinkWithoutAlternative(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithoutRegistration())
+		mustRead(t, c)
+
+		for _, n := range f.nodes {
+			f.net.CutBoth("client", n.id)
+		}
+		time.AfterFunc(6*time.Second, f.net.HealAll)
+		testkit.Must(allocate(t.Context(), c))(t)
+	})
+}
+
+func TestMonitor_ReplacesBlackHoledConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		var dials atomic.Int64
+		c := f.client(WithTimeout(2*time.Second), WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			return f.net.Host(fmt.Sprint("port", dials.Add(1))).Dial(ctx, addr)
+		}))
+		mustRead(t, c)
+
+		f.net.CutBoth("port1", "n1")
+		mustRead(t, c)
+	})
+}

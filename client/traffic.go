@@ -1,0 +1,190 @@
+package client
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/stavedb/stave/api"
+)
+
+// maxMoves is how often a call that makes no progress is moved to a better link. An idle link always
+// responds sooner than a busy one, so without a limit, a long transfer would restart forever.
+const maxMoves = 2
+
+// errMoved is the error of an attempt that the monitor has interrupted.
+var errMoved = &api.RPCError{Status: codes.Unavailable, Message: "the node is slow, and another one has responded"}
+
+// interrupter ends an attempt, so that its call can continue on another link. It must not block.
+type interrupter interface{ interrupt() }
+
+// cancelAttempt is an interrupter that cancels the attempt's context.
+type cancelAttempt context.CancelFunc
+
+func (cancel cancelAttempt) interrupt() { cancel() }
+
+// callClass groups the calls that take the same path through a node. One class can hang while the
+// others complete.
+type callClass uint8
+
+const (
+	classRead callClass = iota
+	classWrite
+	classOther
+	classWatch // may wait for any length of time
+	callClasses
+)
+
+// linkTraffic tracks the attempts on one link, without reading a clock. It is safe for concurrent use.
+type linkTraffic struct {
+	mu      sync.Mutex
+	classes [callClasses]classTraffic
+	// movable holds the attempts that may be repeated elsewhere. The value is nil once an attempt has
+	// been interrupted.
+	movable map[*call]interrupter
+}
+
+type classTraffic struct {
+	waiting int
+	// Since the last sample, an attempt has received a response, or has ended without one.
+	responded, abandoned bool
+	// stuckFor is how long attempts have waited since the last response.
+	stuckFor time.Duration
+}
+
+// start records the start of an attempt.
+func (t *linkTraffic) start(c *call) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.classes[c.class].waiting++
+}
+
+// finish records the end of an attempt, and reports whether it was interrupted.
+func (t *linkTraffic) finish(c *call, responded bool) (interrupted bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	class := &t.classes[c.class]
+	class.waiting--
+	if responded {
+		class.responded = true
+	} else {
+		class.abandoned = true
+	}
+	return t.pinLocked(c)
+}
+
+// recordProgress records that an attempt has received a part of its response.
+func (t *linkTraffic) recordProgress(c *call) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.classes[c.class].responded = true
+}
+
+// allowMove lets the monitor interrupt a call's current attempt, unless the call cannot be repeated.
+func (t *linkTraffic) allowMove(c *call, attempt interrupter) {
+	if c.kind == kindOnce {
+		return
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.movable == nil {
+		t.movable = map[*call]interrupter{}
+	}
+	t.movable[c] = attempt
+}
+
+// pin undoes allowMove, and reports whether the attempt has already been interrupted.
+func (t *linkTraffic) pin(c *call) (interrupted bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.pinLocked(c)
+}
+
+func (t *linkTraffic) pinLocked(c *call) (interrupted bool) {
+	attempt, ok := t.movable[c]
+	delete(t.movable, c)
+	return ok && attempt == nil
+}
+
+// move interrupts the attempts that may move, and reports whether any others remain.
+func (t *linkTraffic) move() (othersRemain bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	remaining := t.countLocked()
+	for c, attempt := range t.movable {
+		if attempt != nil && c.takeMove() {
+			attempt.interrupt()
+			t.movable[c] = nil
+		}
+		if t.movable[c] == nil {
+			remaining--
+		}
+	}
+	return remaining > 0
+}
+
+// count returns the number of attempts in flight.
+func (t *linkTraffic) count() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.countLocked()
+}
+
+func (t *linkTraffic) countLocked() (n int) {
+	for _, class := range t.classes {
+		n += class.waiting
+	}
+	return n
+}
+
+// trafficSample describes a link's attempts since the previous sample.
+type trafficSample struct {
+	inUse     bool // an attempt is waiting, or has ended without a response
+	responded bool
+	// stuckFor is the longest time for which a class that is in use has received no response.
+	stuckFor time.Duration
+}
+
+// sample ends an interval of the given length.
+func (t *linkTraffic) sample(interval time.Duration) (s trafficSample) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for i := range callClasses {
+		class := &t.classes[i]
+		inUse := class.waiting > 0 || class.abandoned
+		if inUse {
+			s.inUse = true
+		}
+
+		switch {
+		case class.responded:
+			s.responded = true
+			class.stuckFor = 0
+		case inUse && i != classWatch:
+			class.stuckFor += interval
+			s.stuckFor = max(s.stuckFor, class.stuckFor)
+		}
+		class.responded = false
+		class.abandoned = false
+	}
+	return s
+}
+
+// isStuck reports whether a class had waited for at least limit at the last sample, and has received no
+// response since.
+func (t *linkTraffic) isStuck(limit time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, class := range t.classes {
+		if class.stuckFor >= limit && !class.responded {
+			return true
+		}
+	}
+	return false
+}
