@@ -32,12 +32,14 @@ type instance struct {
 	replica *Replica
 	raft    *raft.Raft
 	trans   *raftnet.Transport
+	machine *machine
 
 	notify    chan bool     // receives leadership changes from hashicorp/raft
 	recheck   chan struct{} // signals watchTerms to recheck leadership (capacity 1)
 	proposals chan proposal // queues proposals in submission order, with capacity for all in-flight proposals
 
 	followed leaderTracker
+	ping     atomic.Pointer[leaderPing]  // nil unless a ping is pending
 	stalled  atomic.Pointer[[]Condition] // the health conditions from replication.update
 	pending  atomic.Int64                // number of proposals whose outcome is not known yet
 
@@ -114,6 +116,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 
 	r.terms.control(i.trans) // must be called before Raft starts
 	m := &machine{StateMachine: r.cfg.Machine, replica: r, persisting: make(chan struct{}, 1)}
+	i.machine = m
 	logs := snapshotLog{LogStore: r.stores, replica: r}
 	begin := time.Now()
 	i.raft, err = raft.NewRaft(i.raftConfig(), m, logs, r.stores.Stable(), r.snaps, i.trans)
@@ -126,6 +129,10 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	i.trans.SetRaft(i.raft)
 	r.Go(func() { r.saveAddressBook(i) })
 	r.Go(i.watchTerms)
+	r.Go(func() { i.watchOwnSpeed(stageSync) })
+	r.Go(func() { i.watchOwnSpeed(stageApply) })
+	r.Go(i.pingLeader)
+	r.Go(i.watchLeaderLink)
 	timeouts := &timers{instance: i, overdue: time.Since(begin) > r.cfg.Timeout}
 	r.Go(timeouts.run)
 	r.Go(func() { i.takeSnapshots(m) })

@@ -30,7 +30,7 @@ type proposal struct {
 // Propose.
 func (r *Replica) Propose(entry raft.Log, outcome func(response any, err error)) error {
 	i := r.current.Load()
-	if i == nil || r.terms.has(blockerDisk|blockerStopped) {
+	if i == nil || r.terms.has(blockerDisk|blockerStopped|blockerSlow) {
 		return ErrNotLeader
 	}
 

@@ -17,8 +17,9 @@ const (
 	blockerDisk    blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
 	blockerFenced                      // set by Replica.ForbidLeading (the replica still votes and replicates)
 	blockerStopped                     // the replica has stopped
+	blockerSlow                        // the replica was a slow leader; see watchOwnSpeed
 
-	anyBlocker = blockerDisk | blockerFenced | blockerStopped
+	anyBlocker = blockerDisk | blockerFenced | blockerStopped | blockerSlow
 )
 
 // terms runs Config.Lead for each term in which this replica is the leader.
@@ -42,8 +43,8 @@ type leadership struct {
 }
 
 // forbid adds a blocker. It ends the current term and prevents new terms until the blocker is
-// removed. When forbid returns, this replica no longer serves as leader. If the blocker is
-// blockerDisk or blockerStopped, the replica also stops sending Raft messages.
+// removed. When forbid returns, this replica no longer serves as leader. Unless the blocker is
+// blockerFenced, the replica also stops sending Raft messages.
 //
 // Blocking outbound messages lets the cluster replace a leader whose disk is hung or failing, which
 // hashicorp/raft does not do on its own. See https://github.com/hashicorp/raft/issues/503 and
@@ -81,7 +82,7 @@ func (t *terms) control(trans *raftnet.Transport) {
 func (t *terms) applyLocked() {
 	if t.trans != nil {
 		t.trans.SetCandidacy(t.blockers == 0)
-		t.trans.BlockOutbound(t.blockers&(blockerDisk|blockerStopped) != 0)
+		t.trans.BlockOutbound(t.blockers&^blockerFenced != 0)
 	}
 }
 
@@ -195,7 +196,7 @@ func (i *instance) watchTerms() {
 		i.stalled.Store(&conditions)
 		threshold := 3 * i.replica.ElectionTimeout()
 		stalled := stuck >= threshold
-		canResign := term != 0 && !i.replica.terms.has(blockerDisk)
+		canResign := term != 0 && !i.replica.terms.has(blockerDisk|blockerSlow)
 		shouldResign := stalled || i.replica.terms.has(blockerFenced)
 		if !canResign || !shouldResign || time.Since(tried) < threshold {
 			continue
@@ -240,6 +241,12 @@ func (i *instance) leaderTerm() uint64 {
 	}
 	return term
 }
+
+// Leads reports whether this replica is the leader and is allowed to be.
+func (r *Replica) Leads() bool { return r.terms.leads() }
+
+// DiskBlocked returns Status.DiskBlocked.
+func (r *Replica) DiskBlocked() bool { return r.terms.has(blockerDisk) }
 
 // ForbidLeading prevents this replica from being leader until it is reopened. The replica still
 // votes and acknowledges entries, because its log is intact.

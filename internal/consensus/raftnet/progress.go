@@ -99,6 +99,14 @@ func (m *Mux) Slack(directory string) time.Duration {
 // from it last made progress. It returns the zero time if neither has happened.
 func (m *Mux) LastContact(directory string) time.Time { return m.link(directory).contact.get() }
 
+// Traffic returns the bytes that the open connections with a directory have sent and received.
+func (m *Mux) Traffic(directory string) (bytes int64) {
+	for _, c := range m.connsOf(func(c *conn) bool { return c.peer.Directory == directory }) {
+		bytes += c.wire.traffic.Load()
+	}
+	return bytes
+}
+
 // watch closes the connection if it stalls. It returns once the connection is closed.
 func (c *conn) watch() {
 	for {
@@ -137,12 +145,13 @@ func (c *conn) recordTransfer() {
 
 // wire is a network connection that reports the progress of incomplete frames. It sits below TLS,
 // because a single TLS record can take longer than a heartbeat timeout to arrive. Only the reader
-// goroutine may use its fields.
+// goroutine may use its fields, except for traffic.
 type wire struct {
 	net.Conn
 	onProgress func() // nil during the handshake
 	partial    bool   // whether bytes were read since the last complete frame
 	reported   time.Time
+	traffic    atomic.Int64 // bytes in both directions
 }
 
 // Read implements net.Conn.
@@ -152,5 +161,14 @@ func (w *wire) Read(p []byte) (int, error) {
 		w.onProgress()
 	}
 	w.partial = true
-	return w.Conn.Read(p)
+	n, err := w.Conn.Read(p)
+	w.traffic.Add(int64(n))
+	return n, err
+}
+
+// Write implements net.Conn.
+func (w *wire) Write(p []byte) (int, error) {
+	n, err := w.Conn.Write(p)
+	w.traffic.Add(int64(n))
+	return n, err
 }
