@@ -23,6 +23,7 @@ type Client struct {
 	metrics   *metrics
 	results   outcomes
 	window    sendWindow
+	lagLimit  lagLimit
 	closeOnce sync.Once
 }
 

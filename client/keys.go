@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -59,7 +60,7 @@ func (b *Batch) Keys() KeyEvent {
 // revision, use Watch and Batch.Keys.
 func (c *Client) WatchKeys(ctx context.Context, prefix string) iter.Seq2[KeyEvent, error] {
 	return func(yield func(KeyEvent, error) bool) {
-		err := c.followKeys(ctx, prefix, func(e KeyEvent, changed bool) bool {
+		err := c.followKeys(ctx, prefix, nil, func(e KeyEvent, changed bool) bool {
 			if !changed {
 				return true
 			}
@@ -72,9 +73,12 @@ func (c *Client) WatchKeys(ctx context.Context, prefix string) iter.Seq2[KeyEven
 }
 
 // followKeys calls deliver for each event of WatchKeys until deliver returns false. It also delivers
-// events that only advance the revision, for which changed is false.
-func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e KeyEvent, changed bool) bool) error {
-	w, err := c.Watch(ctx, WatchOptions{Snapshot: true, Filter: keyFilter(prefix)})
+// events that only advance the revision, for which changed is false. If progress is not nil, it receives
+// the times before which all acknowledged writes have been delivered.
+func (c *Client) followKeys(
+	ctx context.Context, prefix string, progress func(time.Time), deliver func(e KeyEvent, changed bool) bool,
+) error {
+	w, err := c.watch(ctx, WatchOptions{Snapshot: true, Filter: keyFilter(prefix)}, progress != nil)
 	if err != nil {
 		return err
 	}
@@ -86,6 +90,11 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 		b, err := w.Next(ctx)
 		if err != nil {
 			return err
+		}
+
+		if progress != nil && !b.currentAt.IsZero() {
+			progress(b.currentAt)
+			continue
 		}
 
 		e := b.Keys()
@@ -118,9 +127,13 @@ func keyFilter(prefix string) WatchFilter {
 	return WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: prefix}
 }
 
+// maxCacheAge leaves time for a node to stop serving, and for the watch to resume on another one.
+const maxCacheAge = 5 * time.Second
+
 // Cache is a local copy of the keys that have a prefix, which WatchKeys keeps up to date. It applies
-// each command atomically. It lags behind the cluster, without limit while the cluster is
-// unreachable; use Wait to read your own writes.
+// each command atomically. It lags behind the cluster, normally by milliseconds; use Wait to read your
+// own writes. While it may lack a write that was acknowledged more than five seconds ago, Get and List
+// return catalog.ErrUnavailable. To keep using old values during an outage, use WatchKeys.
 //
 // Once the cache has stopped, its methods return the reason, such as ErrClosed or
 // catalog.ErrAuthorization, instead of outdated values. A Cache is safe for concurrent use. The values
@@ -130,12 +143,13 @@ type Cache struct {
 	stop   context.CancelCauseFunc
 	done   chan struct{} // closed when the watch has exited
 
-	mu       sync.RWMutex // protects the fields below
-	rows     map[string]*catalog.KeyValue
-	revision catalog.Revision
-	changes  uint64 // number of events applied
-	err      error
-	updated  chan struct{} // closed and replaced whenever another field changes
+	mu        sync.RWMutex // protects the fields below
+	rows      map[string]*catalog.KeyValue
+	revision  catalog.Revision
+	changes   uint64    // number of events applied
+	currentAt time.Time // the rows contain every write that was acknowledged before then
+	err       error
+	updated   chan struct{} // closed and replaced whenever another field changes
 }
 
 // OpenCache returns a cache of the keys that have the given prefix. The cache contains every write
@@ -145,11 +159,11 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 	life, stop := context.WithCancelCause(c.pool.ctx)
 	k := &Cache{
 		prefix: prefix, stop: stop, done: make(chan struct{}), rows: map[string]*catalog.KeyValue{},
-		updated: make(chan struct{}),
+		updated: make(chan struct{}), currentAt: time.Now(), // the initial load is linearizable
 	}
 	started := c.spawn(func(context.Context) {
 		defer close(k.done)
-		err := c.followKeys(life, prefix, k.apply)
+		err := c.followKeys(life, prefix, k.markCurrent, k.apply)
 		stop(err)
 		k.update(func() {
 			k.rows = nil
@@ -163,7 +177,7 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	if err := k.await(ctx, func() bool { return k.changes > 0 }); err != nil {
+	if err := k.await(ctx, func() bool { return k.changes > 0 && k.checkUsableLocked() == nil }); err != nil {
 		k.Close() //nolint:errcheck // Close never fails
 		if why := c.pool.checkReachable(); why != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, why)
@@ -197,6 +211,25 @@ func (k *Cache) apply(e KeyEvent, changed bool) bool {
 	return true
 }
 
+func (k *Cache) markCurrent(at time.Time) {
+	k.update(func() {
+		if at.After(k.currentAt) {
+			k.currentAt = at
+		}
+	})
+}
+
+// checkUsableLocked returns an error if the cache has stopped or is too old.
+func (k *Cache) checkUsableLocked() error {
+	age := time.Since(k.currentAt)
+	if k.err != nil || age <= maxCacheAge {
+		return k.err
+	}
+	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(
+		"the cache of prefix %q was last known to be up to date %s ago, and the limit is %s; "+
+			"it recovers when it reaches a healthy node", k.prefix, age.Round(time.Millisecond), maxCacheAge)}
+}
+
 // await waits until reached returns true. It calls reached with mu held.
 func (k *Cache) await(ctx context.Context, reached func() bool) error {
 	for {
@@ -223,9 +256,11 @@ func (k *Cache) Get(key string) ([]byte, error) {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 
+	if err := k.checkUsableLocked(); err != nil {
+		return nil, err
+	}
+
 	switch kv := k.rows[key]; {
-	case k.err != nil:
-		return nil, k.err
 	case kv != nil:
 		return kv.Value, nil
 	case !strings.HasPrefix(key, k.prefix):
@@ -240,17 +275,20 @@ func (k *Cache) Get(key string) ([]byte, error) {
 func (k *Cache) List() ([]*catalog.KeyValue, error) {
 	k.mu.RLock()
 	rows := slices.Collect(maps.Values(k.rows))
-	err := k.err
+	err := k.checkUsableLocked()
 	k.mu.RUnlock()
+	if err != nil {
+		return nil, err
+	}
 	slices.SortFunc(rows, func(a, b *catalog.KeyValue) int { return strings.Compare(a.Key, b.Key) })
-	return rows, err
+	return rows, nil
 }
 
 // Wait waits until the cache contains the write that returned the given revision. The write must
 // have changed a key with the cache's prefix. Otherwise, Wait may block until such a key changes.
 // A restore can discard the write, and Wait does not detect that.
 func (k *Cache) Wait(ctx context.Context, rev catalog.Revision) error {
-	return k.await(ctx, func() bool { return k.revision >= rev })
+	return k.await(ctx, func() bool { return k.revision >= rev && k.checkUsableLocked() == nil })
 }
 
 // Changes yields the cache's revision immediately, and again after each change. Changes that are
@@ -263,6 +301,9 @@ func (k *Cache) Changes(ctx context.Context) iter.Seq2[catalog.Revision, error] 
 		var rev catalog.Revision
 		for {
 			err := k.await(ctx, func() bool {
+				if k.checkUsableLocked() != nil { // the caller could not read the change yet
+					return false
+				}
 				changed := k.changes > seen
 				seen = k.changes
 				rev = k.revision

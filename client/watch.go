@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -59,6 +60,9 @@ type Batch struct {
 	// as effective bucket counts.
 	Wire    *pb.EventBatch
 	Objects []*pb.Object
+
+	// currentAt, if not zero, is a time before which all acknowledged writes have been delivered.
+	currentAt time.Time
 }
 
 // Bookmark reports whether the batch is a bookmark. A bookmark guarantees that all changes up to
@@ -85,6 +89,11 @@ type Watcher struct {
 // at first, and up to 4 MiB if it has needed that much to keep up. It continues without a gap when
 // it is read again, provided that a node still has the events.
 func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
+	return c.watch(ctx, o, false)
+}
+
+// watch implements Watch. If progress is true, it also delivers bookmarks that have Batch.currentAt.
+func (c *Client) watch(ctx context.Context, o WatchOptions, progress bool) (*Watcher, error) {
 	if !o.Incarnation.IsZero() && !o.From.Set {
 		return nil, &catalog.Error{
 			Code: catalog.ErrInvalidArgument, Message: "WatchOptions.Incarnation requires WatchOptions.From",
@@ -92,11 +101,12 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	}
 
 	cursor := &watchCursor{
-		client:  c,
-		options: o,
-		call:    c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
-		inc:     o.Incarnation,
-		begun:   make(chan struct{}),
+		client:   c,
+		options:  o,
+		progress: progress,
+		call:     c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
+		inc:      o.Incarnation,
+		begun:    make(chan struct{}),
 	}
 	cursor.call.classify = cursor.classify
 	cursor.last = o.From.V
@@ -160,9 +170,10 @@ func (w *Watcher) Close() error {
 
 // watchCursor is the position of a watch.
 type watchCursor struct {
-	client  *Client
-	options WatchOptions
-	call    *call // retries the stream on other nodes
+	client   *Client
+	options  WatchOptions
+	progress bool  // see Client.watch
+	call     *call // retries the stream on other nodes
 	// inc and last are the watch's position: the incarnation, and the last revision that was
 	// delivered in that incarnation. If hasPosition is true, a new stream continues after this position.
 	inc         catalog.Incarnation
@@ -181,6 +192,7 @@ func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
 		Snapshot:     snapshot,
 		BeforeValues: f.options.Before,
 		Grouped:      true,
+		Progress:     f.progress,
 		Filter: &pb.WatchFilter{
 			Database:  f.options.Filter.Database,
 			Table:     f.options.Filter.Table,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -23,12 +24,13 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 
 	canResume := f.hasPosition && !f.needSnapshot
 	wantSnapshot := f.options.Snapshot && !canResume
+	opened := time.Now()
 	w, err := f.client.openWatch(ctx, l, f.request(wantSnapshot))
 	if err != nil {
 		return err
 	}
 
-	err = w.serve(ctx, &assembly{cursor: f, ctx: ctx, out: out})
+	err = w.serve(ctx, &assembly{cursor: f, ctx: ctx, out: out, opened: opened})
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -57,6 +59,7 @@ type assembly struct {
 	ctx      context.Context // an assembly lives as long as its stream
 	out      chan<- Batch
 	inc      catalog.Incarnation
+	opened   time.Time // before the request was sent
 	sawHello bool
 	batch    *pb.EventBatch
 	snap     *pb.WatchSnapshot
@@ -206,10 +209,29 @@ func (a *assembly) addEvent(p *pb.EventBatch) (*Batch, error) {
 	return &Batch{Incarnation: a.inc, Revision: e.Revision, Event: e, Wire: whole}, nil
 }
 
+var errWatchLags = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the watch lags behind the cluster"}
+
+// addProgress handles a report that the watch was current at the given time after it was opened.
+func (a *assembly) addProgress(elapsed time.Duration) (*Batch, error) {
+	lag := time.Since(a.opened) - elapsed
+	if lag < 0 { // the node's clock is faster
+		a.opened = a.opened.Add(lag)
+	}
+	// A delayed request or a slower clock inflates every report of this stream, so start a new one.
+	if lag > maxCacheAge*3/5 && time.Since(a.opened) > maxCacheAge {
+		return nil, errWatchLags
+	}
+	return &Batch{Incarnation: a.inc, Revision: a.cursor.last, currentAt: a.opened.Add(elapsed)}, nil
+}
+
 func (a *assembly) addBookmark(p *pb.WatchBookmark) (*Batch, error) {
 	if a.batch != nil || a.snap != nil {
 		return nil, errWatchOrder
 	}
+	if p.CurrentAtMs != nil && a.cursor.hasPosition {
+		return a.addProgress(time.Duration(p.GetCurrentAtMs()) * time.Millisecond)
+	}
+
 	rev := catalog.Revision(p.GetRevision())
 	if !a.cursor.hasPosition || rev <= a.cursor.last { // a node that is behind may send an old bookmark
 		return nil, nil

@@ -42,6 +42,7 @@ type adminResponse struct {
 type admin struct {
 	*core
 	reader     *reader
+	serving    *serving
 	membership *membership
 	restorer   *restorer
 
@@ -90,6 +91,8 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	if r.Op != adminRestore && !removesSelf {
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
+		ctx, release := a.serving.bindContext(ctx)
+		defer release()
 		_, _ = a.reader.read(ctx, Linearizable) // best effort, so that this node's status shows the change
 	}
 	return incarnation, nil

@@ -33,22 +33,12 @@ func (r *reader) refreshAge(ctx context.Context, limit time.Duration) (time.Dura
 	return r.age()
 }
 
-// Behind reports whether the node's Age is unknown, or higher than that of a healthy node.
-func (n *Node) Behind() bool {
-	age, ok := n.reader.age()
-	return !ok || age > 2*n.cfg.HeartbeatTimeout
-}
-
-// TryRead is a linearizable read for callers that can use another node. It returns nil if the read fails
-// or takes longer than Config.HeartbeatTimeout, and does so at once if the node has fallen behind.
-func (n *Node) TryRead(ctx context.Context) *state.State {
-	if n.Behind() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.HeartbeatTimeout)
-	defer cancel()
-	st, _ := n.Read(ctx, Linearizable) // the state is nil
-	return st
+// HasAge reports whether st, a state of this node, is at least as recent as one that was up to date at
+// some time since the node started. A node restarts from its snapshot, so an earlier state may lack
+// changes that the node had already applied, such as a revocation.
+func (n *Node) HasAge(st *state.State) bool {
+	first := n.reader.firstUpToDate.Load()
+	return first != nil && st.Revision() >= *first
 }
 
 func (r *reader) age() (time.Duration, bool) {
@@ -62,8 +52,15 @@ func (r *reader) age() (time.Duration, bool) {
 	return time.Since(*at), true
 }
 
-// markUpToDate records that the node has applied every write that was acknowledged before at.
-func (r *reader) markUpToDate(at time.Time) {
+// markUpToDate records that st contains every write that was acknowledged before at.
+func (r *reader) markUpToDate(st *state.State, at time.Time) {
+	for {
+		first := r.firstUpToDate.Load()
+		if first != nil && *first <= st.Revision() {
+			break
+		}
+		r.firstUpToDate.CompareAndSwap(first, new(st.Revision()))
+	}
 	for {
 		last := r.upToDate.Load()
 		if last != nil && last.After(at) {
@@ -79,8 +76,8 @@ func (r *reader) markUpToDate(at time.Time) {
 func (r *reader) keepAgeLow() {
 	interval := r.cfg.HeartbeatTimeout
 	for wait := time.Duration(0); r.replica.Sleep(wait); {
-		age, known := r.age()
-		due := !known || age >= interval
+		age, _ := r.age()
+		due := r.upToDate.Load() == nil || age >= interval
 		if due && r.replica.Leader() != "" {
 			_, _ = r.readLinearizable(r.replica.Context()) // the age grows until a read succeeds
 		}

@@ -36,7 +36,7 @@
 //
 //	role              whether this node leads, and whether it is fenced
 //	reader            read consistency, ReadIndex rounds and the age of the state
-//	isolation         interrupts reads and watches on an isolated node
+//	serving           decides whether the node may serve, and interrupts waits and watches
 //	proposer          admits and encodes commands on the leader, and waits for their results
 //	dispatcher        passes commands to the proposer, or forwards them to the leader
 //	clientSession     exactly-once retries for Propose

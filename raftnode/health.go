@@ -17,6 +17,7 @@ import (
 type healthMonitor struct {
 	*core
 	role       *role
+	serving    *serving
 	comparer   *comparer
 	taskErrors *taskErrors
 
@@ -33,6 +34,7 @@ func (h *healthMonitor) issues() []HealthIssue {
 	}
 
 	out = append(out, h.replica.Conditions()...)
+	out = append(out, h.serving.issues()...)
 	if d := h.role.diverged.Load(); d != nil {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
 	}

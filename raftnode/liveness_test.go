@@ -251,7 +251,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				time.Sleep(cutAfter)
 				c.isolate(l.cfg.ID)
 				calls.Go(func() { // calls on the old leader must return, so that their callers can try another node
-					ctx, cancel := l.UntilIsolated(ctx)
+					ctx, cancel := l.WhileServing(ctx)
 					defer cancel()
 					<-ctx.Done()
 				})

@@ -16,6 +16,7 @@ import (
 type collector struct {
 	*core
 	role       *role
+	serving    *serving
 	membership *membership
 	inFlight   *admission.Budget
 	status     func() Status
@@ -97,8 +98,8 @@ func (c *collector) values() []metricValue {
 			flag(c.role.diverged.Load() != nil),
 		},
 		{
-			"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, " +
-				"or has had no leader for several election timeouts, 0 otherwise.", flag(c.role.checkIsolated() != nil),
+			"stave_raft_isolated", "1 if this node serves only stale reads or none, because its state is too old " +
+				"or cannot advance, 0 otherwise.", flag(c.serving.check() != nil),
 		},
 		{"stave_raft_members", "Number of members, including non-voters.", float64(len(s.Members))},
 		{

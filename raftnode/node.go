@@ -27,10 +27,10 @@ type Node struct {
 	keepalives *keepalives
 
 	// Reads and watches.
-	reader    *reader
-	history   *watch.History
-	znodes    ZnodeFeed
-	isolation *isolation
+	reader  *reader
+	history *watch.History
+	znodes  ZnodeFeed
+	serving *serving
 
 	// Cluster management.
 	reporter   *reporter
@@ -85,7 +85,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}
 
 	n.replica.Go(n.announcer.keepAnnounced)
-	n.replica.Go(n.isolation.watchIsolation)
+	n.serving.start()
 	n.replica.Go(n.reader.keepAgeLow)
 	n.replica.Go(n.comparer.compareStates)
 	n.replica.Go(n.activity.countActivity)
@@ -127,7 +127,7 @@ func (n *Node) createComponents() {
 
 	n.reader = newReader(c, n.role)
 	n.history = watch.New(watch.Config{TablePath: n.tablePath})
-	n.isolation = newIsolation(c, n.role, n.history)
+	n.serving = newServing(c, n.role, n.reader, n.history)
 
 	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlight)}
 	merger := &merger{core: c, open: map[mergeKey]*mergedMessage{}}
@@ -140,18 +140,20 @@ func (n *Node) createComponents() {
 	n.comparer = &comparer{core: c, role: n.role, dispatcher: n.dispatcher, reporter: n.reporter}
 	n.membership = &membership{core: c, role: n.role, proposer: n.proposer, reporter: n.reporter}
 	restorer := &restorer{core: c, role: n.role, proposer: n.proposer, restoring: make(chan struct{}, 1)}
-	n.admin = &admin{core: c, reader: n.reader, membership: n.membership, restorer: restorer}
+	n.admin = &admin{core: c, serving: n.serving, reader: n.reader, membership: n.membership, restorer: restorer}
 	n.duties = &leaderDuties{
 		core: c, role: n.role, proposer: n.proposer, reporter: n.reporter, announcer: n.announcer,
 		comparer: n.comparer, membership: n.membership, restorer: restorer,
 	}
 
-	n.health = &healthMonitor{core: c, role: n.role, comparer: n.comparer, taskErrors: &n.duties.taskErrors}
+	n.health = &healthMonitor{
+		core: c, role: n.role, serving: n.serving, comparer: n.comparer, taskErrors: &n.duties.taskErrors,
+	}
 	n.activity = &activity{core: c, health: n.health}
 	n.connections = &connectionFinder{core: c}
 	n.metrics = &collector{
 		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
-		appends: newAppendHistograms(c.cfg.ID),
+		serving: n.serving, appends: newAppendHistograms(c.cfg.ID),
 	}
 }
 
@@ -185,6 +187,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
 		Handlers: map[uint8]consensus.Handler{
 			methodReadIndex:   n.reader.serveReadIndex,
+			methodAge:         n.serving.serveAge,
 			methodForward:     n.dispatcher.serveForward,
 			methodReport:      n.reporter.serveReport,
 			methodActivity:    n.activity.serveActivity,
@@ -238,14 +241,14 @@ func (n *Node) Close() error {
 
 // Watch subscribes to changes starting at a revision; see package watch.
 //
-// While Isolated returns an error, existing subscriptions are closed and new ones are rejected with
+// While CheckServing returns an error, existing subscriptions are closed and new ones are rejected with
 // that error. The caller should resume from its last revision on another node, or on this node once
-// it is no longer isolated.
+// it serves again.
 func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	if err := n.Err(); err != nil {
 		return nil, err
 	}
-	if err := n.role.checkServing(); err != nil {
+	if err := n.role.checkReadable(); err != nil {
 		return nil, err
 	}
 	return n.history.Subscribe(o)

@@ -57,7 +57,7 @@ func (n *Node) State() *state.State { return n.fsm.State() }
 //
 // Read can fail with the following errors:
 //   - ErrUnavailable, if the leader, a quorum or the requested revision is not available before ctx
-//     is done (see UntilIsolated), or if the node was removed from the cluster.
+//     is done (see WhileServing), or if the node was removed from the cluster.
 //   - *catalog.RestoredError, if the cluster is not in the requested incarnation.
 //   - catalog.ErrDiverged, while the node is fenced.
 //   - ErrClosed, after Close.
@@ -70,8 +70,9 @@ type reader struct {
 	*core
 	role *role
 
-	rounds   readRounds
-	upToDate atomic.Pointer[time.Time] // see Node.Age
+	rounds        readRounds
+	upToDate      atomic.Pointer[time.Time]        // see Node.Age
+	firstUpToDate atomic.Pointer[catalog.Revision] // see Node.HasAge
 }
 
 func newReader(c *core, role *role) *reader {
@@ -86,7 +87,7 @@ func (r *reader) read(ctx context.Context, consistency Consistency) (*state.Stat
 	if err := r.replica.Err(); err != nil {
 		return nil, err
 	}
-	if err := r.role.checkServing(); err != nil {
+	if err := r.role.checkReadable(); err != nil {
 		return nil, err
 	}
 
@@ -132,7 +133,7 @@ func (r *reader) readLinearizable(ctx context.Context) (*state.State, error) {
 		if err != nil {
 			return nil, err
 		}
-		r.markUpToDate(start)
+		r.markUpToDate(st, start)
 		return st, nil
 	}
 }

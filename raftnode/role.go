@@ -70,28 +70,14 @@ func (r *role) fence(d *divergence) {
 	}
 }
 
-// checkServing returns an error if this node must not serve its state, because it is fenced
+// checkReadable returns an error if this node must not serve its state, because it is fenced
 // or no longer a member of the cluster.
-func (r *role) checkServing() error {
+func (r *role) checkReadable() error {
 	if d := r.diverged.Load(); d != nil {
 		return d.err()
 	}
 	if why := r.replica.Removed(); why != "" {
 		return unavailable("%s", why)
-	}
-	return nil
-}
-
-// checkIsolated implements Node.Isolated.
-func (r *role) checkIsolated() error {
-	if err := r.replica.Err(); err != nil {
-		return unavailable("node %s has stopped: %s", r.cfg.ID, err)
-	}
-	if err := r.checkServing(); err != nil {
-		return err
-	}
-	if why := r.replica.Isolated(); why.Code != "" {
-		return unavailable("%s", why.Message)
 	}
 	return nil
 }

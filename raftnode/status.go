@@ -43,7 +43,7 @@ type MemberStatus struct {
 // HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
 // name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
 // TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
-// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED and TOO_MANY_CLIENTS.
+// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE and TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
@@ -76,13 +76,6 @@ func (n *Node) Status() Status {
 // see them too. It must not block, and must not call Status.
 func (n *Node) SetConditions(f func() []HealthIssue) { n.health.conditions.Store(&f) }
 
-// Isolated returns an error if this node might not be receiving new writes. It returns
-// catalog.ErrDiverged while the node is fenced. It returns catalog.ErrUnavailable if the node has
-// stopped, was removed, or has had no contact with a leader for several election timeouts.
-func (n *Node) Isolated() error {
-	return n.role.checkIsolated()
-}
-
 // ElectionTimeout returns Config.HeartbeatTimeout plus an allowance for the measured disk and
 // network latencies. A call that requires a quorum should use a multiple of this value as its
 // timeout.
@@ -90,24 +83,27 @@ func (n *Node) ElectionTimeout() time.Duration { return n.replica.ElectionTimeou
 
 // LacksMajority reports whether the only reason this node has no leader is that it cannot reach a
 // quorum. In that case, the node can only wait for the other nodes.
-func (n *Node) LacksMajority() bool { return n.role.checkServing() == nil && n.replica.LacksMajority() }
+func (n *Node) LacksMajority() bool {
+	return n.role.checkReadable() == nil && n.replica.LacksMajority()
+}
 
 // Ready returns nil once this node has applied every entry that was committed at the time of the
-// call. It returns an error in any of these cases:
-//
-//   - The node was removed, is fenced or has stopped.
-//   - The node's disk is not accepting writes.
-//   - No leader is known.
-//   - ctx is done before the entries are applied.
+// call, provided that it may serve; see CheckServing. It does not wait if no leader is known or the
+// node's state cannot advance.
 func (n *Node) Ready(ctx context.Context) error {
-	switch s := n.replica.Status(); {
-	case n.Err() != nil:
-		return n.Err()
-	case s.DiskBlocked:
-		return unavailable("the disk is not accepting writes")
-	case s.Leader == "":
+	if err := n.Err(); err != nil {
+		return err
+	}
+	if err := n.serving.checkCanAdvance(); err != nil {
+		return err
+	}
+	if n.Leader() == "" {
 		return unavailable("no leader is known")
 	}
-	_, err := n.Read(ctx, Linearizable)
-	return err
+
+	if _, err := n.Read(ctx, Linearizable); err != nil {
+		return err
+	}
+	n.serving.update() // the read has lowered the age
+	return n.CheckServing()
 }

@@ -50,7 +50,6 @@ func BenchmarkAuthorize(b *testing.B) {
 	})
 
 	closed := st.Publish()
-	s.RecordFloor(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}
 	b.ReportAllocs()
 	for b.Loop() {

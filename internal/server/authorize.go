@@ -32,9 +32,24 @@ var (
 	denyAll = &catalog.Principal{}
 	// The undetermined principal represents a client whose permissions are unknown, because the
 	// local state may lack grants and revocations from before this node started. This principal has
-	// no permissions. See accessFloor.
+	// no permissions. See raftnode.Node.HasAge.
 	undetermined = &catalog.Principal{}
 )
+
+var errUndetermined = Reject(catalog.ErrUnavailable,
+	"this node cannot check permissions because it has not caught up with a leader since it started: "+
+		"use another node, or this node's certificate")
+
+// isAllowedUndetermined reports whether req may be served to a caller whose permissions are unknown.
+func isAllowedUndetermined(req any) bool {
+	switch req.(type) {
+	case nil, *pb.StatusRequest, *pb.ActivityRequest:
+		return true
+	case *pb.CommandsRequest: // each command is checked against the latest state
+		return true
+	}
+	return false
+}
 
 // permissions returns the caller's permissions in st. It returns an error if the caller cannot be
 // authenticated.
@@ -54,7 +69,7 @@ func (s *Server) permissions(st *state.State, c *Caller) (*catalog.Principal, er
 			"authentication required: present a token or a client certificate with a common name")
 	case s.isMember(c):
 		return allowAll, nil
-	case !s.floor.isReached(st):
+	case !s.node.HasAge(st):
 		return undetermined, nil
 	case !st.AuthorizationEnabled():
 		return allowAll, nil
@@ -117,7 +132,7 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	switch {
 	case err != nil:
 		return nil, err
-	case p == undetermined && !isAllowedBelowFloor(req):
+	case p == undetermined && !isAllowedUndetermined(req):
 		return nil, errUndetermined
 	case p.Allows(catalog.Operator, catalog.AllDatabases):
 		return p, s.checkSecurityEnabled(req)
@@ -318,21 +333,16 @@ func (s *Server) RequireOperator(ctx context.Context) error {
 
 // latestAccessState returns a state that reflects every grant and revocation so far. If TLS is off,
 // it returns the local state.
-func (s *Server) latestAccessState(ctx context.Context) (st *state.State, err error) {
+func (s *Server) latestAccessState(ctx context.Context) (*state.State, error) {
+	st := s.node.State()
 	switch {
-	case s.node.TLS() == nil, s.node.Leads():
-		st = s.node.State()
+	case s.node.TLS() == nil, s.node.Leads() && s.node.HasAge(st):
+		return st, nil
 	case s.node.Leader() == "":
 		return nil, &catalog.NotLeaderError{}
 	default:
-		st, err = s.readLatest(ctx)
-		if err != nil {
-			return nil, err
-		}
+		return s.readLatest(ctx)
 	}
-
-	s.floor.record(st)
-	return st, nil
 }
 
 // reauthorize authorizes the request again, this time against the state that is used to build the

@@ -233,6 +233,12 @@ func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientReques
 
 // RenewClient implements pb.ClusterServer. It is idempotent, so it needs no sequence number.
 func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
+	ctx, release, err := s.startWrite(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
 	if err := s.node.RenewClient(ctx, catalog.ClientID(r.GetClientId())); err != nil {
 		return nil, err
 	}
@@ -246,7 +252,7 @@ func (s *service) UnregisterClient(
 	id := catalog.ClientID(r.GetClientId())
 	st := s.node.State()
 	if r.GetZookeeper() || id >= st.Cluster().NextClient { // this node may not know the client yet
-		v, err := s.node.Read(ctx, raftnode.Linearizable)
+		v, err := s.readLatest(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -289,7 +295,7 @@ func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest)
 // not a member.
 func (s *service) suffrage(ctx context.Context, id string) string {
 	if leader := s.node.Leader(); leader != s.id && leader != "" {
-		_, _ = s.node.Read(ctx, raftnode.Linearizable) // the change itself reports a failure
+		_, _ = s.readLatest(ctx) // the change itself reports a failure
 	}
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {
@@ -324,7 +330,7 @@ func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadersh
 
 // FinalizeUpgrade implements pb.ClusterServer.
 func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
-	before, err := s.node.Read(ctx, raftnode.Linearizable)
+	before, err := s.readLatest(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -270,8 +271,16 @@ func (b *commandStream) newSubmission(
 // responses can keep commands queued for minutes.
 func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
 	dropExpired(list)
+
+	var st *state.State
+	serving, release, stateErr := b.server.startWrite(ctx)
+	if stateErr == nil {
+		defer release()
+		ctx = serving
+		st, stateErr = b.server.latestAccessState(ctx)
+	}
+
 	subs := make([]raftnode.Submission, 0, len(list))
-	st, stateErr := b.server.latestAccessState(ctx)
 	for i := range list {
 		c := &list[i]
 		if c.err != nil {

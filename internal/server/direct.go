@@ -89,6 +89,12 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 		return nil
 	}
 
+	ctx, release, err := s.startWrite(ctx)
+	if err != nil {
+		return nil
+	}
+	defer release()
+
 	s.metrics.commands.Inc()
 	var o raftnode.Outcome
 	o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd)
@@ -100,7 +106,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 }
 
 // Query serves a member of pb.Read. It returns a nil outcome if it declines the read, which it does after
-// about two heartbeat timeouts at the latest. The caller owns the outcome, but must not modify the header.
+// about two election timeouts at the latest. The caller owns the outcome, but must not modify the header.
 func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader, out *pb.ReadOutcome) {
 	s := d.server
 	defer func() {
@@ -150,7 +156,7 @@ func (d *Direct) readLocal(ctx context.Context, want wire.Consistency) (*state.S
 		return nil, nil
 	}
 
-	lagging := st.Revision() < want.Revision || d.server.node.Behind()
+	lagging := st.Revision() < want.Revision || !d.server.node.HasAge(st) || d.server.node.CheckServing() != nil
 	if lagging || d.server.checkAge(age, want.MaxAge) != nil {
 		return nil, nil
 	}
@@ -179,6 +185,21 @@ func (d *Direct) readLatest(ctx context.Context) (*state.State, *pb.ResponseHead
 	}
 }
 
+// tryRead returns the latest state, or nil if another node may be faster.
+func (d *Direct) tryRead(ctx context.Context) *state.State {
+	node := d.server.node
+	ctx, release, err := d.server.startServing(ctx)
+	if err != nil {
+		return nil
+	}
+	defer release()
+
+	ctx, cancel := context.WithTimeout(ctx, node.ElectionTimeout())
+	defer cancel()
+	st, _ := node.Read(ctx, raftnode.Linearizable) // the state is nil
+	return st
+}
+
 // runRounds executes the rounds. Sharing them saves each reader a timer and a header, which would cost more
 // than the rest of the read.
 func (d *Direct) runRounds(ctx context.Context) {
@@ -196,7 +217,7 @@ func (d *Direct) runRounds(ctx context.Context) {
 		latency.Gather(func() int { return int(r.readers.Load()) })
 		d.next.Store(&directRound{done: make(chan struct{})})
 		s.metrics.rounds.Inc()
-		r.state = s.node.TryRead(ctx)
+		r.state = d.tryRead(ctx)
 		if r.state != nil {
 			r.header = s.header(r.state)
 		}

@@ -34,8 +34,6 @@ func (s *Server) AuthorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	return s.authorizeAt(st, c, req)
 }
 
-func (s *Server) RecordFloor(st *state.State) { s.floor.record(st) }
-
 func (s *Server) SetMaxRequests(n int) {
 	s.cfg.MaxRequests = n
 	s.requests = newRateLimiter(n)

@@ -20,7 +20,7 @@ import (
 const readyWait = time.Second
 
 // notReady lists the codes of the conditions that can make a node not ready.
-var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", catalog.ErrDiverged.String()}
+var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", "STALE", catalog.ErrDiverged.String()}
 
 // Ready runs the same check as /readyz. The error is nil if the node can serve requests. Otherwise,
 // it gives the reason. The peers result is true if the node is only waiting for unreachable peers.
@@ -43,6 +43,9 @@ func (s *Server) checkReady(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))
 	defer cancel()
+
+	ctx, release := s.node.WhileServing(ctx)
+	defer release()
 
 	err := s.node.Ready(ctx)
 	if err == nil {

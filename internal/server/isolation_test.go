@@ -158,7 +158,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 
 				net.HealAll()
 				if c.condition == "NO_LEADER" {
-					node.Await(30*time.Second, "the node to serve requests again", node.Node.Isolated)
+					node.Await(30*time.Second, "the node to serve requests again", node.Node.CheckServing)
 					time.Sleep(time.Second)
 					openStreams(node, lease)
 				}

@@ -22,6 +22,12 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 		return nil, Reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
 	}
 
+	ctx, release, err := s.startWrite(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
 	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
 	if err != nil {
 		return nil, err

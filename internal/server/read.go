@@ -33,8 +33,14 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 
-	ctx, release := s.node.UntilIsolated(ctx)
-	defer release()
+	if c.Level != wire.Stale {
+		var release context.CancelFunc
+		ctx, release, err = s.startServing(ctx)
+		if err != nil {
+			return view{}, err
+		}
+		defer release()
+	}
 
 	var age *uint64
 	if c.Level == wire.Stale {
@@ -54,6 +60,16 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	}
 	err = s.reauthorize(ctx, st)
 	return v, err
+}
+
+// startServing applies the serving rule to an operation; see raftnode.Node.CheckServing. It returns an
+// error if the operation must not start, and otherwise a context that interrupts it.
+func (s *Server) startServing(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	if err := s.node.CheckServing(); err != nil {
+		return nil, nil, err
+	}
+	ctx, release := s.node.WhileServing(ctx)
+	return ctx, release, nil
 }
 
 // readState is like Node.Read, but fails if the node has not received any state yet.
@@ -227,8 +243,11 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
 	defer cancel()
-	ctx, cancel = s.node.UntilIsolated(ctx)
-	defer cancel()
+	ctx, release, err := s.startServing(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	return s.node.Read(ctx, raftnode.Linearizable)
 }
 

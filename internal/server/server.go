@@ -21,7 +21,6 @@ type Server struct {
 	node    *raftnode.Node
 	id      string // node ID
 	metrics *metrics
-	floor   accessFloor
 	spools  chan struct{} // semaphore for snapshot transfers
 
 	closing context.Context // canceled by Stop, which terminates streams
@@ -77,7 +76,6 @@ func New(cfg Config) (*Server, error) {
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
 	s.node.SetConditions(s.conditions)
-	s.group.Go(s.findAccessFloor)
 	return s, nil
 }
 

@@ -99,7 +99,7 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*state.State, error) {
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
-	ctx, release := s.node.UntilIsolated(ctx)
+	ctx, release := s.node.WhileServing(ctx)
 	defer release()
 	st, err := s.node.Snapshot(ctx, nodeConsistency(want), f)
 	return st, wrapFileError(err)

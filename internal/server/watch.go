@@ -28,6 +28,9 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 		server: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
 		pacer: watchPacer{Meter: c.Meter, ctx: out.Context()}, heartbeats: c.HTTP,
 	}
+	if r.GetProgress() {
+		w.progress = &watchProgress{started: time.Now()}
+	}
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
 }
 
@@ -55,6 +58,8 @@ type watcher struct {
 
 	heartbeats    bool      // the watch sends periodic heartbeats, as HTTP clients require
 	heartbeatTime time.Time // when the next heartbeat is due
+
+	progress *watchProgress // nil unless the client has requested it
 }
 
 // heartbeatInterval is the longest time that an HTTP watch stays silent. Reverse proxies close a
@@ -160,30 +165,58 @@ func (w *watcher) run(ctx context.Context) error {
 
 // next returns the next batch. It flushes the current group before it blocks or returns an error.
 func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
-	b, ok, err := w.sub.TryNext()
-	if ok {
-		return b, nil
-	}
-	if err := w.flush(); err != nil {
-		return watch.Batch{}, err
-	}
-	if err != nil {
-		return watch.Batch{}, err
-	}
-
-	for w.heartbeats {
-		quiet, cancel := context.WithDeadline(ctx, w.heartbeatTime)
-		b, err := w.sub.Next(quiet)
-		cancel()
-		heartbeatDue := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
-		if !heartbeatDue {
-			return b, err
-		}
-		if err := w.sendBookmark(w.reported); err != nil {
+	for {
+		w.prepareProgress(ctx)
+		if err := w.sendProgress(); err != nil {
 			return watch.Batch{}, err
 		}
+
+		b, ok, err := w.sub.TryNext()
+		if ok {
+			return b, nil
+		}
+		if err := w.flush(); err != nil {
+			return watch.Batch{}, err
+		}
+		if err != nil {
+			return watch.Batch{}, err
+		}
+		if err := w.sendProgress(); err != nil { // TryNext has skipped the revisions without events
+			return watch.Batch{}, err
+		}
+
+		b, ok, err = w.await(ctx)
+		if ok || err != nil {
+			return b, err
+		}
 	}
-	return w.sub.Next(ctx)
+}
+
+// await waits for a batch. It returns false if a progress report is due first, or it has sent a heartbeat.
+func (w *watcher) await(ctx context.Context) (watch.Batch, bool, error) {
+	var due time.Time
+	switch {
+	case w.progress != nil:
+		due = w.progress.due
+	case w.heartbeats:
+		due = w.heartbeatTime
+	default:
+		b, err := w.sub.Next(ctx)
+		return b, true, err
+	}
+
+	quiet, cancel := context.WithDeadline(ctx, due)
+	defer cancel()
+	b, err := w.sub.Next(quiet)
+	isDue := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
+	switch {
+	case !isDue:
+		return b, true, err
+	case w.progress != nil:
+		return watch.Batch{}, false, nil
+	default:
+		return watch.Batch{}, false, w.sendBookmark(w.reported)
+	}
 }
 
 func (w *watcher) sendHello() error {

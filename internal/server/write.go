@@ -59,9 +59,28 @@ func (s *Server) submit(ctx context.Context, env state.Envelope, cmd catalog.Com
 	return writeResult{view: v, result: wire.ResultToProto(&res)}, nil
 }
 
+// startWrite is like startServing, but for a command. It costs nothing on the leader, whose commands
+// fail when it is replaced.
+func (s *Server) startWrite(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	switch {
+	case s.node.Leads():
+		return ctx, func() {}, nil
+	case s.node.Leader() == "":
+		return nil, nil, &catalog.NotLeaderError{}
+	default:
+		return s.startServing(ctx)
+	}
+}
+
 // propose submits a command once. If tracing is enabled, the command gets its own span. The span
 // lasts until the outcome is known, regardless of which node is the leader.
 func (s *Server) propose(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
+	ctx, release, err := s.startWrite(ctx)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	defer release()
+
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
 	}
@@ -78,6 +97,12 @@ func (s *Server) propose(ctx context.Context, env state.Envelope, cmd catalog.Co
 
 // readAtLeast returns a state at revision rev or later.
 func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, error) {
+	if s.node.State().Revision() < rev {
+		var release context.CancelFunc
+		ctx, release = s.node.WhileServing(ctx)
+		defer release()
+	}
+
 	st, err := s.node.Read(ctx, raftnode.AtLeast(rev))
 	if err != nil {
 		return view{}, err

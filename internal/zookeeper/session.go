@@ -52,6 +52,9 @@ func (c *conn) attach(r connectRequest) error {
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
 
+	ctx, release := s.node.WhileServing(ctx) // closeSessions does not know this connection yet
+	defer release()
+
 	res, err := s.node.Propose(ctx, state.AttachSession{
 		ID: r.session, PasswordHash: hash[:], Replacement: freshHash[:], TTL: SessionTTL(r.timeout),
 		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,

@@ -31,7 +31,7 @@ var (
 const resubscribeInterval = 50 * time.Millisecond
 
 // followChanges keeps the view up to date until the server is closed. The change stream fails if
-// the node is isolated, the cluster was restored, or the server has fallen too far behind. In each
+// the node stops serving, the cluster was restored, or the server has fallen too far behind. In each
 // case, all clients are disconnected and must reconnect.
 func (s *Server) followChanges() {
 	for {
@@ -47,11 +47,11 @@ func (s *Server) followChanges() {
 }
 
 func (s *Server) follow() error {
-	if err := s.node.Isolated(); err != nil {
+	if err := s.node.CheckServing(); err != nil {
 		return err
 	}
 
-	ctx, cancel := s.node.UntilIsolated(s.ctx)
+	ctx, cancel := s.node.WhileServing(s.ctx)
 	defer cancel()
 
 	feed := s.node.ZnodeFeed()

@@ -131,6 +131,8 @@ func (s *Server) fourLetterWord(word string) string {
 		return word + " is not executed because it is not in the whitelist.\n"
 	case !slices.Contains(restrictedWords, word) && !slices.Contains(openWords, word):
 		return word + " is not supported; use ruok, isro, envi, conf, srvr, stat, mntr or wchs.\n"
+	case word == "ruok" && s.isUnhealthy(status):
+		return notServing
 	case word == "ruok" || !s.isServing(st, status):
 		return statelessOutput(word)
 	}
@@ -146,6 +148,12 @@ func (s *Server) fourLetterWord(word string) string {
 		return s.listWatches(word)
 	}
 	return s.report(word, st, status)
+}
+
+// isUnhealthy reports whether the node has stopped serving although it knows a leader. Liveness probes
+// use ruok, and must not restart a node that is waiting for a quorum or is still starting.
+func (s *Server) isUnhealthy(status raftnode.Status) bool {
+	return s.node.CheckServing() != nil && status.Leader != "" && s.node.HasAge(s.node.State())
 }
 
 // isServing reports whether a client could open a session now.

@@ -168,7 +168,9 @@ type WatchRequest struct {
 	// If before_values is true, each update includes the previous version of the row.
 	BeforeValues bool `protobuf:"varint,6,opt,name=before_values,json=beforeValues,proto3" json:"before_values,omitempty"`
 	// If grouped is true, the server may combine several messages into one. See WatchResponse.more.
-	Grouped       bool `protobuf:"varint,7,opt,name=grouped,proto3" json:"grouped,omitempty"`
+	Grouped bool `protobuf:"varint,7,opt,name=grouped,proto3" json:"grouped,omitempty"`
+	// If progress is true, the server sends a bookmark with current_at_ms about twice per second.
+	Progress      bool `protobuf:"varint,8,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -248,6 +250,13 @@ func (x *WatchRequest) GetBeforeValues() bool {
 func (x *WatchRequest) GetGrouped() bool {
 	if x != nil {
 		return x.Grouped
+	}
+	return false
+}
+
+func (x *WatchRequest) GetProgress() bool {
+	if x != nil {
+		return x.Progress
 	}
 	return false
 }
@@ -478,8 +487,12 @@ func (x *EventBatch) GetMore() bool {
 
 // WatchBookmark indicates that all events up to the given revision have been sent.
 type WatchBookmark struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// current_at_ms is a time, relative to when the node received the request. The watch has reported
+	// every write that was acknowledged before then. A client adds it to the time at which it sent the
+	// request, and so learns how old its view is, however long the bookmark was in transit.
+	CurrentAtMs   *int64 `protobuf:"varint,2,opt,name=current_at_ms,json=currentAtMs,proto3,oneof" json:"current_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -517,6 +530,13 @@ func (*WatchBookmark) Descriptor() ([]byte, []int) {
 func (x *WatchBookmark) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *WatchBookmark) GetCurrentAtMs() int64 {
+	if x != nil && x.CurrentAtMs != nil {
+		return *x.CurrentAtMs
 	}
 	return 0
 }
@@ -970,7 +990,7 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12*\n" +
 	"\x05kinds\x18\x03 \x03(\x0e2\x14.stave.v1.ObjectKindR\x05kinds\x12\x1d\n" +
 	"\n" +
-	"key_prefix\x18\x04 \x01(\tR\tkeyPrefix\"\xcc\x02\n" +
+	"key_prefix\x18\x04 \x01(\tR\tkeyPrefix\"\xe8\x02\n" +
 	"\fWatchRequest\x12(\n" +
 	"\rfrom_revision\x18\x01 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x127\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12*\n" +
@@ -978,7 +998,8 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\v2\x15.stave.v1.WatchFilterR\x06filter\x12\x1a\n" +
 	"\bsnapshot\x18\x05 \x01(\bR\bsnapshot\x12#\n" +
 	"\rbefore_values\x18\x06 \x01(\bR\fbeforeValues\x12\x18\n" +
-	"\agrouped\x18\a \x01(\bR\agroupedB\x10\n" +
+	"\agrouped\x18\a \x01(\bR\agrouped\x12\x1a\n" +
+	"\bprogress\x18\b \x01(\bR\bprogressB\x10\n" +
 	"\x0e_from_revisionB\x11\n" +
 	"\x0f_until_revision\"\x99\x01\n" +
 	"\n" +
@@ -998,9 +1019,11 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\x0ecommit_time_ms\x18\x04 \x01(\x03R\fcommitTimeMs\x12\x14\n" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\x12*\n" +
 	"\achanges\x18\x06 \x03(\v2\x10.stave.v1.ChangeR\achanges\x12\x12\n" +
-	"\x04more\x18\a \x01(\bR\x04more\"+\n" +
+	"\x04more\x18\a \x01(\bR\x04more\"f\n" +
 	"\rWatchBookmark\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"e\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
+	"\rcurrent_at_ms\x18\x02 \x01(\x03H\x00R\vcurrentAtMs\x88\x01\x01B\x10\n" +
+	"\x0e_current_at_ms\"e\n" +
 	"\rWatchSnapshot\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12$\n" +
 	"\x04rows\x18\x02 \x03(\v2\x10.stave.v1.ObjectR\x04rows\x12\x12\n" +
@@ -1109,6 +1132,7 @@ func file_stave_v1_watch_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_watch_proto_msgTypes[1].OneofWrappers = []any{}
+	file_stave_v1_watch_proto_msgTypes[5].OneofWrappers = []any{}
 	file_stave_v1_watch_proto_msgTypes[7].OneofWrappers = []any{
 		(*WatchResponse_Hello)(nil),
 		(*WatchResponse_Batch)(nil),

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 )
 
-// On an isolated node, subscriptions are closed, reads that use UntilIsolated are canceled, and new
+// On an isolated node, subscriptions are closed, reads that use WhileServing are canceled, and new
 // subscriptions are rejected. Once the node has a leader again, a subscription can resume from the
 // last delivered revision.
 func TestNode_Watch_Isolated(t *testing.T) {
@@ -31,7 +31,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		read := make(chan error, 1)
 		go func() {
-			ctx, release := f.UntilIsolated(c.timeout(time.Minute))
+			ctx, release := f.WhileServing(c.timeout(time.Minute))
 			defer release()
 			_, err := f.Read(ctx, AtLeast(from+1000))
 			read <- err
@@ -61,7 +61,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		}
 
 		reason := func() string {
-			ctx, release := f.UntilIsolated(c.timeout(time.Minute))
+			ctx, release := f.WhileServing(c.timeout(time.Minute))
 			defer release()
 			<-ctx.Done()
 			return context.Cause(ctx).Error()
@@ -74,7 +74,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		}
 
 		c.net.HealAll()
-		c.until("the node is no longer isolated", func() bool { return f.Isolated() == nil })
+		c.until("the node is no longer isolated", func() bool { return f.CheckServing() == nil })
 		time.Sleep(time.Second)
 		again, err := f.Watch(watch.Options{From: sub.Last()})
 		if err != nil {
