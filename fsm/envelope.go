@@ -20,7 +20,7 @@ const (
 	posClient = iota
 	posSequence
 	posAck
-	posFenced
+	posFlags
 	posIncarnation
 	posCoordinator
 	posLease
@@ -30,19 +30,28 @@ const (
 	envelopeNumbers
 )
 
+// Bits of the varint at posFlags.
+const (
+	flagFence  = 1 << iota
+	flagAccess // a varint with Envelope.Access follows the account
+)
+
 func appendEnvelope(buf []byte, env *state.Envelope) []byte {
-	var fenced uint64
+	var flags uint64
 	var fence state.Fence
 	if env.Fence.Set {
-		fenced = 1
+		flags |= flagFence
 		fence = env.Fence.V
+	}
+	if env.Access.Set {
+		flags |= flagAccess
 	}
 
 	numbers := [envelopeNumbers]uint64{
 		posClient:      uint64(env.Client),
 		posSequence:    env.Sequence,
 		posAck:         env.Ack,
-		posFenced:      fenced,
+		posFlags:       flags,
 		posIncarnation: fence.Incarnation,
 		posCoordinator: uint64(fence.Coordinator),
 		posLease:       uint64(env.Lease),
@@ -53,7 +62,12 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	for _, n := range numbers[:] {
 		buf = binary.AppendUvarint(buf, n)
 	}
-	return append(append(buf, env.Actor...), env.Account...)
+	buf = append(buf, env.Actor...)
+	buf = append(buf, env.Account...)
+	if env.Access.Set {
+		buf = binary.AppendUvarint(buf, uint64(env.Access.V))
+	}
+	return buf
 }
 
 var errActorEncoding = errors.New("actor or account is not valid UTF-8")
@@ -89,7 +103,15 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 		Lease: catalog.Millis(n[posLease]), Wall: catalog.Millis(n[posWall]),
 		Actor: reuse(env.Actor, actor), Account: reuse(env.Account, account),
 	}
-	if n[posFenced] != 0 {
+	if n[posFlags]&flagAccess != 0 {
+		version, size := binary.Uvarint(rest)
+		if size <= 0 {
+			return nil, errors.New("access version is truncated or too long")
+		}
+		env.Access = catalog.Some(catalog.Revision(version))
+		rest = rest[size:]
+	}
+	if n[posFlags]&flagFence != 0 {
 		env.Fence = catalog.Some(state.Fence{
 			Incarnation: n[posIncarnation],
 			Coordinator: catalog.CoordinatorEpoch(n[posCoordinator]),

@@ -21,6 +21,7 @@ const (
 	adminTransfer
 	adminRestore
 	adminFinalize
+	adminConfirm
 )
 
 // adminRequest is the request for methodAdmin. Any node accepts these operations, because an operator can often
@@ -31,6 +32,7 @@ type adminRequest struct {
 	// Upload identifies the snapshot of a restore, which the leader reads with methodReadUpload.
 	Upload uint64
 	Grace  catalog.Opt[catalog.Millis]
+	Caller Caller
 }
 
 type adminResponse struct {
@@ -63,6 +65,7 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 		defer u.close()
 	}
 
+	r.Caller = callerOf(ctx)
 	req, err := codec.Marshal(&r)
 	if err != nil {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
@@ -88,7 +91,7 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 		return incarnation, err
 	}
 
-	if r.Op != adminRestore && !removesSelf {
+	if r.Op != adminRestore && r.Op != adminConfirm && !removesSelf {
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
 		ctx, release := a.serving.bindContext(ctx)
@@ -132,7 +135,13 @@ func (a *admin) executeAdmin(
 	r adminRequest,
 	snapshot io.Reader,
 ) (none catalog.Incarnation, _ error) {
+	if err := a.reader.checkCaller(ctx); err != nil {
+		return none, err
+	}
+
 	switch r.Op {
+	case adminConfirm:
+		return none, nil
 	case adminAdd:
 		return none, a.membership.addMember(ctx, r.ID, r.Addr)
 	case adminPromote:
@@ -157,7 +166,7 @@ func (a *admin) serveAdmin(ctx context.Context, from consensus.Member, req []byt
 	}
 
 	snapshot := &download{fetch: func() ([]byte, error) { return a.fetchPart(ctx, from, r.Upload) }}
-	incarnation, err := a.executeAdmin(ctx, r, snapshot)
+	incarnation, err := a.executeAdmin(WithCaller(ctx, r.Caller), r, snapshot)
 	out := adminResponse{Incarnation: incarnation}
 	if err == nil {
 		return codec.Marshal(&out)

@@ -20,6 +20,7 @@ type membership struct {
 	role     *role
 	proposer *proposer
 	reporter *reporter
+	reader   *reader
 
 	outlook atomic.Pointer[outlook] // result of the leader's last member poll
 }
@@ -91,6 +92,9 @@ func (ms *membership) promoteMember(ctx context.Context, id string) error {
 		return err
 	}
 	if err := ms.awaitCatchUp(ctx, id); err != nil {
+		return err
+	}
+	if err := ms.reader.checkCaller(ctx); err != nil { // the wait may have been long
 		return err
 	}
 	return ms.callError(ms.replica.PromoteMember(id))

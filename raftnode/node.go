@@ -138,8 +138,8 @@ func (n *Node) createComponents() {
 	n.reporter = &reporter{core: c, role: n.role}
 	n.announcer = &announcer{core: c, dispatcher: n.dispatcher}
 	n.comparer = &comparer{core: c, role: n.role, dispatcher: n.dispatcher, reporter: n.reporter}
-	n.membership = &membership{core: c, role: n.role, proposer: n.proposer, reporter: n.reporter}
-	restorer := &restorer{core: c, role: n.role, proposer: n.proposer, restoring: make(chan struct{}, 1)}
+	n.membership = &membership{core: c, reader: n.reader, role: n.role, proposer: n.proposer, reporter: n.reporter}
+	restorer := &restorer{core: c, reader: n.reader, role: n.role, proposer: n.proposer, restoring: make(chan struct{}, 1)}
 	n.admin = &admin{core: c, serving: n.serving, reader: n.reader, membership: n.membership, restorer: restorer}
 	n.duties = &leaderDuties{
 		core: c, role: n.role, proposer: n.proposer, reporter: n.reporter, announcer: n.announcer,

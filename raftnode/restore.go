@@ -41,6 +41,7 @@ type restorer struct {
 	*core
 	role     *role
 	proposer *proposer
+	reader   *reader
 
 	restoring chan struct{} // semaphore held during a restore
 }
@@ -113,8 +114,13 @@ func (rs *restorer) restore(
 		return catalog.Incarnation{}, notRestored(err)
 	}
 
+	if err := rs.reader.checkCaller(ctx); err != nil {
+		rs.abortRestore(l, res.Revision)
+		return catalog.Incarnation{}, err
+	}
+
 	commit.Grace = grace
-	return rs.commitRestore(l, commit)
+	return rs.commitRestore(l, commit, callerOf(ctx))
 }
 
 // sendRestore replicates the rows of the restore with the given ID, and returns the command that
@@ -204,17 +210,21 @@ func (rs *restorer) abortAbandoned(st *state.State, _ catalog.Clocks) (catalog.C
 
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
 // waits for the outcome even if the caller's context is canceled.
-func (rs *restorer) commitRestore(l *leadership, commit state.CommitRestore) (catalog.Incarnation, error) {
+func (rs *restorer) commitRestore(l *leadership, commit state.CommitRestore, by Caller) (catalog.Incarnation, error) {
 	id := commit.Restore
 	inc := commit.Incarnation
-	res, err := rs.proposer.proposeFenced(rs.replica.Context(), l, commit)
-	if err != nil {
+	submission := l.fenced(commit)
+	submission.Envelope.Actor = by.Name
+	submission.Envelope.Access = by.Access
+
+	outcome := rs.proposer.submitLocal(rs.replica.Context(), l, []Submission{submission})[0]
+	if err := outcome.Err; err != nil {
 		if !errors.Is(err, ErrOutcomeUnknown) {
 			rs.abortRestore(l, id)
 		}
 		return catalog.Incarnation{}, err
 	}
-	rs.role.continueAfterRestore(l, state.Fence{Incarnation: inc.Number, Coordinator: res.Coordinator})
+	rs.role.continueAfterRestore(l, state.Fence{Incarnation: inc.Number, Coordinator: outcome.Result.Coordinator})
 	rs.log.Info("state restored from a snapshot", "incarnation", inc)
 	return inc, nil
 }

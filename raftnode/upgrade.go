@@ -42,6 +42,10 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 				"cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)}
 		}
 
+		if err := ms.reader.checkCaller(ctx); err != nil { // the wait may have been long
+			return err
+		}
+
 		switch {
 		case low.Level != high.Level:
 			return &catalog.Error{

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -24,6 +25,30 @@ func (s *State) AuthorizationEnabled() bool { return tree.Len(&s.principals) > 0
 // Principal returns a principal by name.
 func (s *State) Principal(name string) (*catalog.Principal, bool) {
 	return tree.Get(&s.principals, name)
+}
+
+// AccessVersion returns a value that changes whenever the permissions or tokens of a principal do. It is
+// 0 while authorization is disabled.
+func (s *State) AccessVersion(name string) catalog.Revision {
+	const noPermissions = math.MaxInt64
+	if !s.AuthorizationEnabled() {
+		return 0
+	}
+	p, ok := s.Principal(name)
+	if !ok {
+		return noPermissions
+	}
+	return p.Revision
+}
+
+// CheckAccess returns ErrBusy if Envelope.Access is outdated. The result of a command is not stored in that
+// case, so a retry is authorized again.
+func (s *State) CheckAccess(env Envelope) *catalog.Error {
+	if !env.Access.Set || env.Access.V == s.AccessVersion(env.Actor) {
+		return nil
+	}
+	return reject(catalog.ErrBusy,
+		"the permissions of %s changed after the request was authorized; nothing was changed, so retry it", env.Actor)
 }
 
 // Principals returns an iterator over the principals in name order.

@@ -149,6 +149,9 @@ func (tx *Txn) executeUnlessFenced(env Envelope, cmd catalog.Command) (catalog.R
 	if err := tx.checkFence(env); err != nil {
 		return catalog.Result{}, err
 	}
+	if err := tx.state.CheckAccess(env); err != nil {
+		return catalog.Result{}, err
+	}
 	return tx.execute(cmd)
 }
 

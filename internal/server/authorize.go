@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // authorization holds a call's most recently authorized request and the caller's permissions. For a
@@ -22,6 +23,7 @@ import (
 type authorization struct {
 	req       any
 	principal *catalog.Principal
+	basis     raftnode.Caller
 }
 
 // These sentinel principals represent a caller that has all permissions and a caller that has none.
@@ -251,42 +253,80 @@ func (s *Server) wrapUnconfirmed(denial error) error {
 		"%s; this node cannot reach the leader to check whether that has changed", s.clientError(denial))
 }
 
-// Authorize checks a request against this node's state and stores the authorization in the call.
+// Authorize checks a request and stores the authorization in the call.
 //
-// Only the leader is known to have the latest state. A follower therefore reads the latest state in
-// two cases. Before it denies a request, it checks whether the permission was just granted. Before
-// it forwards a write, it checks whether the permission was just revoked. A node that has just
-// started does not even know whether access control is enabled. If the node cannot read the latest
-// state, it returns an error that sends the client to another node.
+// The node's own state may lack a grant or a revocation, even if the node considers itself the leader.
+// A denial is therefore checked again in the latest state, and a permission is confirmed as
+// confirmationOf requires. If that is impossible, the error sends the client to another node.
 func (s *Server) Authorize(ctx context.Context, c *Call, req any) error {
-	p, err := s.authorizeAt(s.node.State(), &c.Caller, req)
-
-	_, isWrite := req.(wire.Request)
-	needsConfirmation := err != nil || isWrite
-	if c.Name != "" && needsConfirmation {
-		p, err = s.authorizeAtLatest(ctx, &c.Caller, req, err)
+	localDenial := s.authorizeCall(s.node.State(), c, req)
+	if c.Name == "" {
+		return localDenial
 	}
+
+	if localDenial == nil {
+		confirmed, err := s.confirmWithoutRead(ctx, c, confirmationOf(req))
+		if confirmed || err != nil {
+			return err
+		}
+	}
+
+	latest, err := s.latestAccessState(ctx)
+	switch {
+	case err == nil:
+		return s.authorizeCall(latest, c, req)
+	case localDenial != nil:
+		return s.wrapUnconfirmed(localDenial)
+	default:
+		return err
+	}
+}
+
+// authorizeCall checks a request in st, and stores the authorization in the call.
+func (s *Server) authorizeCall(st *state.State, c *Call, req any) error {
+	p, err := s.authorizeAt(st, &c.Caller, req)
 	if err != nil {
 		return err
 	}
-
-	c.authorized.Store(&authorization{req: req, principal: p})
+	c.authorized.Store(&authorization{req: req, principal: p, basis: s.basisOf(st, &c.Caller)})
 	return nil
 }
 
-// authorizeAtLatest repeats a check against the cluster's latest state. localDenial is the result of
-// the check against this node's state, and may be nil.
-func (s *Server) authorizeAtLatest(
-	ctx context.Context, c *Caller, req any, localDenial error,
-) (*catalog.Principal, error) {
-	latest, err := s.latestAccessState(ctx)
-	if err != nil {
-		if localDenial != nil {
-			return nil, s.wrapUnconfirmed(localDenial)
-		}
-		return nil, err
+// basisOf returns what the permissions of a caller in st depend on.
+func (s *Server) basisOf(st *state.State, c *Caller) raftnode.Caller {
+	switch {
+	case s.node.TLS() == nil:
+		return raftnode.Caller{}
+	case c.Token == nil && s.isMember(c):
+		return raftnode.Caller{Name: c.Name, Members: c.Nodes}
+	default:
+		return raftnode.Caller{Name: c.Name, Access: catalog.Some(st.AccessVersion(c.Name))}
 	}
-	return s.authorizeAt(latest, c, req)
+}
+
+// confirmWithoutRead reports whether the stored authorization of a call stands. It returns false if
+// only the latest state can tell.
+func (s *Server) confirmWithoutRead(ctx context.Context, c *Call, needed confirmation) (bool, error) {
+	// The leader accepts nothing from a removed node, so this node's own certificate cannot be outdated.
+	isSelf := slices.Contains(c.Nodes, s.id)
+	switch {
+	case needed == confirmNothing, isSelf:
+		return true, nil
+	case needed == confirmInLog:
+		return s.node.Leads(), nil // see commandAccessState
+	case needed == confirmByRead:
+		return false, nil
+	}
+
+	ctx, cancel := s.withFailoverTimeout(ctx)
+	defer cancel()
+	err := s.node.ConfirmCaller(ctx, c.basis())
+	if err != nil && !errors.Is(err, catalog.ErrBusy) {
+		return false, Reject(catalog.ErrUnavailable,
+			"node %s cannot confirm with a leader that %s is still an operator (%s): retry, or use this node's certificate",
+			s.id, c.Name, err)
+	}
+	return err == nil, nil
 }
 
 // AuthorizeMessage checks the rate limit and the permissions for a message that arrived on a
@@ -302,7 +342,7 @@ func (s *Server) AuthorizeMessage(ctx context.Context, c *Call, m any, many bool
 		return err
 	}
 	if many { // the stream outlives this message, so later checks only authenticate the caller
-		c.authorized.Store(&authorization{principal: c.authorized.Load().principal})
+		c.authorized.Store(&authorization{principal: c.authorized.Load().principal, basis: c.basis()})
 	}
 	return nil
 }
@@ -319,13 +359,7 @@ func (s *Server) authorizeItem(st *state.State, c *Caller, req any) error {
 // RequireOperator checks that an authenticated call has the Operator role, and audits the call.
 func (s *Server) RequireOperator(ctx context.Context) error {
 	c := CallOf(ctx)
-	var err error
-	switch perms := CallerPermissions(ctx); {
-	case perms == undetermined:
-		return errUndetermined
-	case !perms.Allows(catalog.Operator, catalog.AllDatabases):
-		err = requirement{role: catalog.Operator}.deny(&c.Caller, catalog.AllDatabases)
-	}
+	err := s.Authorize(ctx, &Call{Caller: c.Caller}, &pb.DiagnosticsRequest{}) // any read for operators only
 	c.operatorOnly = true
 	s.Audit(c, nil, err)
 	return err
@@ -334,15 +368,24 @@ func (s *Server) RequireOperator(ctx context.Context) error {
 // latestAccessState returns a state that reflects every grant and revocation so far. If TLS is off,
 // it returns the local state.
 func (s *Server) latestAccessState(ctx context.Context) (*state.State, error) {
-	st := s.node.State()
 	switch {
-	case s.node.TLS() == nil, s.node.Leads() && s.node.HasAge(st):
-		return st, nil
+	case s.node.TLS() == nil:
+		return s.node.State(), nil
 	case s.node.Leader() == "":
 		return nil, &catalog.NotLeaderError{}
 	default:
 		return s.readLatest(ctx)
 	}
+}
+
+// commandAccessState returns the state in which to authorize commands. The leader saves a round trip:
+// the state machine catches a revocation that it has missed, and if it has missed the removal of a member,
+// it has been replaced and cannot commit.
+func (s *Server) commandAccessState(ctx context.Context) (*state.State, error) {
+	if st := s.node.State(); s.node.Leads() && s.node.HasAge(st) {
+		return st, nil
+	}
+	return s.latestAccessState(ctx)
 }
 
 // reauthorize authorizes the request again, this time against the state that is used to build the
@@ -353,13 +396,7 @@ func (s *Server) reauthorize(ctx context.Context, st *state.State) error {
 		return nil
 	}
 
-	req := c.authorized.Load().req
-	p, err := s.authorizeAt(st, &c.Caller, req)
-	if err != nil {
-		return err
-	}
-	c.authorized.Store(&authorization{req: req, principal: p})
-	return nil
+	return s.authorizeCall(st, c, c.authorized.Load().req)
 }
 
 // CallerPermissions returns the caller's permissions, for use in filtering the response.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // Caller identifies the sender of a call by its certificate or token. The token has not been
@@ -62,6 +63,14 @@ type Call struct {
 	sub          atomic.Pointer[watch.Subscription]
 	// responseBytes is the memory that ChargeResponse has charged.
 	responseBytes int64
+}
+
+// basis returns what the call's authorization depends on.
+func (c *Call) basis() raftnode.Caller {
+	if a := c.authorized.Load(); a != nil {
+		return a.basis
+	}
+	return raftnode.Caller{}
 }
 
 // Writing reports whether a write on the stream has been submitted but has no response yet.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -277,7 +278,12 @@ func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg 
 	if stateErr == nil {
 		defer release()
 		ctx = serving
-		st, stateErr = b.server.latestAccessState(ctx)
+		st, stateErr = b.server.commandAccessState(ctx)
+	}
+
+	var access catalog.Opt[catalog.Revision]
+	if stateErr == nil {
+		access = b.server.basisOf(st, &b.call.Caller).Access
 	}
 
 	subs := make([]raftnode.Submission, 0, len(list))
@@ -293,8 +299,12 @@ func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg 
 
 		c.err = b.server.authorizeItem(st, &b.call.Caller, c.req)
 		if c.err == nil {
+			c.sub.Envelope.Access = access
 			subs = append(subs, c.sub)
 		}
+	}
+	if access.Set && len(subs) < len(list) {
+		b.confirmDenials(ctx, list, access)
 	}
 
 	bounded, cancel := context.WithTimeout(ctx, b.batchTimeout(list))
@@ -346,6 +356,28 @@ func (c *queuedCommand) closesStream(err error) bool {
 	}
 	abandoned := c.unordered && deadline.HasPassed(c.sub.Deadline, time.Now())
 	return !abandoned
+}
+
+// confirmDenials makes the denials of a batch retryable unless the caller's permissions are still those
+// of the given version. A leader that is slow or has been replaced may have missed a grant.
+func (b *commandStream) confirmDenials(
+	ctx context.Context, list []queuedCommand, access catalog.Opt[catalog.Revision],
+) {
+	readLatest := sync.OnceValues(func() (*state.State, error) { return b.server.latestAccessState(ctx) })
+	for i := range list {
+		c := &list[i]
+		_, isHidden := errors.AsType[*hiddenError](c.err)
+		if !isHidden && !errors.Is(c.err, catalog.ErrAuthorization) {
+			continue
+		}
+
+		latest, err := readLatest()
+		if err != nil {
+			c.err = b.server.wrapUnconfirmed(c.err)
+		} else if changed := latest.CheckAccess(state.Envelope{Actor: b.call.Name, Access: access}); changed != nil {
+			c.err = changed
+		}
+	}
 }
 
 // buildResponse returns the response to a batch, with outcomes in command order. It also returns

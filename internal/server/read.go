@@ -238,10 +238,15 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 	return t, nil
 }
 
-// readLatest performs a linearizable read. Its timeout is long enough for a leader failover, but
-// short enough that the client can still try another node.
+// withFailoverTimeout applies a timeout that is long enough for a leader failover, but short enough
+// that the client can still try another node.
+func (s *Server) withFailoverTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
+}
+
+// readLatest performs a linearizable read.
 func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
+	ctx, cancel := s.withFailoverTimeout(ctx)
 	defer cancel()
 	ctx, release, err := s.startServing(ctx)
 	if err != nil {

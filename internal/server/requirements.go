@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // requirement is the permission that a request needs. It consists of a role and the scope in which
@@ -20,6 +21,47 @@ import (
 type requirement struct {
 	role  catalog.Role
 	scope func(*state.State, *Caller, any) scope
+	// local exempts a request from confirmation. It is for requests that change nothing themselves,
+	// although wire.Mutates cannot rule that out.
+	local bool
+}
+
+// confirmation is how a node makes sure that a permission in its own state has not been revoked.
+type confirmation uint8
+
+const (
+	// confirmByRead authorizes the request in the result of a linearizable read. It is the default.
+	confirmByRead confirmation = iota
+	// confirmInLog is for commands, which the state machine checks again; see state.Envelope.Access.
+	confirmInLog
+	// confirmByLeader is for reads that only operators may make. They must work on a node whose state
+	// cannot advance, because they serve to examine it.
+	confirmByLeader
+	// confirmNothing is for other reads, which are authorized again in the state that they return.
+	confirmNothing
+)
+
+// confirmationOf returns the confirmation that a request needs. A request counts as a change unless
+// wire.Mutates or its requirement says otherwise.
+func confirmationOf(req any) confirmation {
+	required := requirements[reflect.TypeOf(req)]
+	_, isCommand := req.(wire.Request)
+	_, isUpload := req.(*pb.SnapshotRestoreRequest) // only the last chunk has an effect
+	read, isRead := req.(wire.Read)
+	isStale := isRead && read.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
+
+	switch {
+	case req == nil, required.local:
+		return confirmNothing
+	case isCommand:
+		return confirmInLog
+	case wire.Mutates(req):
+		return confirmByRead
+	case required.role == catalog.Operator && !isStale && !isUpload:
+		return confirmByLeader
+	default:
+		return confirmNothing
+	}
 }
 
 // unauthenticated is the pseudo-role for requests that need neither a certificate nor a token.
@@ -46,8 +88,8 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetLayoutRequest]():        {role: catalog.Reader, scope: tableScope},
 	// If create_partitions is set, the handler also checks the permission for
 	// CreatePartitionsRequest.
-	typeOf[pb.RoutePartitionRequest](): {role: catalog.Reader, scope: tableScope},
-	typeOf[pb.RouteRequest]():          {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.RoutePartitionRequest](): {role: catalog.Reader, scope: tableScope, local: true},
+	typeOf[pb.RouteRequest]():          {role: catalog.Reader, scope: tableScope, local: true},
 	typeOf[pb.ExportRequest]():         {role: catalog.Reader, scope: allDatabases},
 	typeOf[pb.ImportRequest]():         {role: catalog.Admin, scope: importScope},
 
@@ -103,7 +145,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.RenewClientRequest]():        {role: catalog.Reader, scope: clientScope},
 	typeOf[pb.UnregisterClientRequest]():   {role: catalog.Reader, scope: unregisterScope},
 	typeOf[pb.CancelWriteRequest]():        {role: catalog.Reader, scope: anyDatabase}, // the caller must own the client
-	typeOf[pb.CommandsRequest]():           {},                                         // each command is authorized individually
+	typeOf[pb.CommandsRequest]():           {local: true},                              // each command is authorized individually
 	typeOf[pb.ReadsRequest]():              {},                                         // each read is authorized individually
 	typeOf[pb.AddMemberRequest]():          {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.PromoteMemberRequest]():      {role: catalog.Operator, scope: allDatabases},
@@ -120,9 +162,9 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.AddTokenRequest]():       {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.ListPrincipalsRequest](): {},
 
-	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated},
-	typeOf[reflectionpb.ServerReflectionRequest]():      {},
-	typeOf[reflectionalphapb.ServerReflectionRequest](): {}, //nolint:staticcheck // older tools still use it
+	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated, local: true},
+	typeOf[reflectionpb.ServerReflectionRequest]():      {local: true},
+	typeOf[reflectionalphapb.ServerReflectionRequest](): {local: true}, //nolint:staticcheck // older tools still use it
 }
 
 func typeOf[M any]() reflect.Type { return reflect.TypeFor[*M]() }

@@ -105,6 +105,9 @@ func (s *Server) Unary(ctx context.Context, req any, handler grpc.UnaryHandler) 
 	if w, ok := req.(wire.Request); ok {
 		return s.write(ctx, w)
 	}
+	if wire.Mutates(req) {
+		ctx = raftnode.WithCaller(ctx, CallOf(ctx).basis())
+	}
 	return handler(ctx, req)
 }
 

@@ -134,6 +134,9 @@ func (s *service) SnapshotRestore(
 	if s.node.Leader() == "" {
 		return &catalog.NotLeaderError{}
 	}
+	if err := s.node.CheckServing(); err != nil {
+		return err
+	}
 
 	f, free, err := s.spool()
 	if err != nil {
@@ -155,7 +158,8 @@ func (s *service) SnapshotRestore(
 	}
 
 	CallOf(in.Context()).writing.Store(true)
-	inc, err := s.node.Restore(in.Context(), f, opts...)
+	caller := CallOf(in.Context()).basis()
+	inc, err := s.node.Restore(raftnode.WithCaller(in.Context(), caller), f, opts...)
 	if err != nil {
 		CallOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)

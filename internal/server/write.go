@@ -81,6 +81,7 @@ func (s *Server) propose(ctx context.Context, env state.Envelope, cmd catalog.Co
 	}
 	defer release()
 
+	env.Access = CallOf(ctx).basis().Access
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
 	}
