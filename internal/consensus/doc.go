@@ -29,13 +29,17 @@
 //
 // Config.Lead is called for each term in which this replica is the leader and is allowed to serve,
 // with a context that is canceled when the term ends. The calls never overlap. A replica cannot
-// serve as leader while its disk is not accepting writes, or after ForbidLeading.
+// serve as leader while its disk is not accepting writes, after ForbidLeading, or for a while after it
+// was much slower than its followers.
 //
 // # Goroutines and locks
 //
 //	goroutine            started by     exits                     waited for by
 //	runRaft              Open           with the replica          Close
 //	watchTerms           openRaft       with the replica          Close
+//	watchOwnSpeed        openRaft       with the replica          Close
+//	pingLeader           openRaft       with the replica          Close
+//	watchLeaderLink      openRaft       with the replica          Close
 //	timers.run           openRaft       with the replica          Close
 //	saveAddressBook      openRaft       with the replica          Close
 //	takeSnapshots        openRaft       with the replica          Close

@@ -20,7 +20,7 @@ type machine struct {
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
 	bytes      atomic.Uint64 // total size of the entries since the last Restore
 
-	applying atomic.Uint64 // first index of the batch that is being applied, or 0
+	meter applyMeter
 	// persisting is a semaphore with capacity 1. An ownSnapshot holds it from Persist
 	// until Release.
 	persisting chan struct{}
@@ -97,8 +97,8 @@ func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0
 // an entry, which may be before the entry is synced. On a leader, it then notifies the followers, so
 // that all nodes apply the entries at the same time.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	m.applying.Store(logs[0].Index)
-	defer m.applying.Store(0)
+	m.meter.start(logs[0].Index)
+	defer m.meter.stop()
 
 	m.replica.stores.WaitSynced(logs[len(logs)-1].Index)
 	if i := m.replica.current.Load(); i != nil {

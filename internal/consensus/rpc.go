@@ -16,7 +16,7 @@ const (
 	methodPosition  = 0xF1 // returns a position
 	methodCampaign  = 0xF2 // takes a position and returns true if the sender should campaign
 	methodGreet     = 0xF3 // returns an introduction, even to non-members
-	methodFinished  = 0xF4 // returns an index for each stage
+	methodFinished  = 0xF4 // returns a workDone
 	methodPing      = 0xF5 // ignores its request and returns nothing
 	methodCongested = 0xF6 // takes a position and returns true if the sender should replace a congested leader
 )

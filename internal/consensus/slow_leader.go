@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -32,14 +33,48 @@ const (
 
 var stageNames = [stages]string{stageSync: "sync", stageApply: "apply"}
 
-// finished returns the last index for which this replica has finished each stage.
-func (i *instance) finished() [stages]uint64 {
-	out := [stages]uint64{stageSync: i.Synced(i.raft.LastIndex()), stageApply: i.raft.AppliedIndex()}
-	// hashicorp/raft counts an entry as applied once it has queued it for the state machine.
-	if first := i.machine.applying.Load(); first != 0 {
-		out[stageApply] = first - 1
+// applyMeter tracks what the state machine is doing.
+type applyMeter struct {
+	mu    sync.Mutex
+	first uint64        // first index of the batch that is being applied, or 0
+	since time.Time     // when that batch started
+	total time.Duration // of the earlier batches
+}
+
+func (m *applyMeter) start(first uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.first = first
+	m.since = time.Now()
+}
+
+func (m *applyMeter) stop() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.first = 0
+	m.total += time.Since(m.since)
+}
+
+// workDone is a replica's progress. The field names are JSON keys in the peer protocol.
+type workDone struct {
+	Last [stages]uint64 // the last index that has finished each stage
+	Busy time.Duration  // the total time spent applying
+}
+
+func (i *instance) finished() workDone {
+	var done workDone
+	done.Last[stageSync] = i.Synced(i.raft.LastIndex())
+	done.Last[stageApply] = i.raft.AppliedIndex() // includes the entries that are only queued
+
+	m := &i.machine.meter
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	done.Busy = m.total
+	if m.first != 0 {
+		done.Last[stageApply] = m.first - 1
+		done.Busy += time.Since(m.since)
 	}
-	return out
+	return done
 }
 
 func (r *Replica) serveFinished(context.Context, Member, []byte) ([]byte, error) {
@@ -65,49 +100,61 @@ func (i *instance) watchOwnSpeed(s stage) {
 }
 
 // isOutpaced follows the leader's latest entry through a stage. It reports whether the leader needed
-// both maxLeaderLag more than a quorum of other voters, and twice as long.
+// both maxLeaderLag more than a quorum of other voters, and twice as long, while that quorum was mostly
+// idle. Under overload, the whole backlog collects at the slowest node, however small the difference is.
 func (i *instance) isOutpaced(s stage) bool {
 	r := i.replica
 	term := r.terms.term()
 	index := i.raft.LastIndex()
-	isPending := func() bool { return term != 0 && r.terms.term() == term && i.finished()[s] < index }
-	start := time.Now()
+	isPending := func() bool { return term != 0 && r.terms.term() == term && i.finished().Last[s] < index }
+	staysPending := func() bool { return isPending() && r.Sleep(r.cfg.Timeout/4) && isPending() }
 
-	var deadline time.Time // zero until a quorum has finished
-	for isPending() && r.Sleep(r.cfg.Timeout/4) {
-		switch {
-		case !isPending():
+	var before map[string]workDone
+	for before == nil {
+		if !staysPending() {
 			return false
-		case deadline.IsZero():
-			if i.hasQuorumFinished(s, index) {
-				deadline = time.Now().Add(max(maxLeaderLag*r.cfg.Timeout, time.Since(start)))
-			}
-		case !time.Now().Before(deadline):
-			return true
+		}
+		before = i.findQuorum(func(_ Member, done workDone) bool { return done.Last[s] >= index })
+	}
+
+	entry, err := r.stores.Get(index)
+	if err != nil {
+		return false
+	}
+	overtaken := time.Now()
+	patience := max(maxLeaderLag*r.cfg.Timeout, overtaken.Sub(entry.AppendedAt))
+	for time.Since(overtaken) < patience {
+		if !staysPending() {
+			return false
 		}
 	}
-	return false
+
+	idle := i.findQuorum(func(m Member, done workDone) bool {
+		earlier, ok := before[m.ID]
+		return ok && done.Busy-earlier.Busy < time.Since(overtaken)/2
+	})
+	return idle != nil
 }
 
-// hasQuorumFinished reports whether a quorum without this replica has finished a stage for an entry.
-func (i *instance) hasQuorumFinished(s stage, index uint64) bool {
+// findQuorum returns the progress of a quorum of other voters that match, by ID, or nil.
+func (i *instance) findQuorum(match func(Member, workDone) bool) map[string]workDone {
 	r := i.replica
 	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/2+r.Slack())
 	defer cancel()
 
 	voters := Voters(i.members())
-	count := 0
+	found := map[string]workDone{}
 	for response := range r.Broadcast(ctx, voters, methodFinished, nil) {
-		var finished [stages]uint64
-		if err := json.Unmarshal(response.Data, &finished); err != nil || finished[s] < index {
+		var done workDone
+		if err := json.Unmarshal(response.Data, &done); err != nil || !match(response.Member, done) {
 			continue
 		}
-		count++
-		if count > len(voters)/2 {
-			return true
+		found[response.Member.ID] = done
+		if len(found) > len(voters)/2 {
+			return found
 		}
 	}
-	return false
+	return nil
 }
 
 // awaitProbation returns once this replica has kept up with another leader for a while. It also returns
@@ -121,7 +168,7 @@ func (i *instance) awaitProbation() {
 		if !r.Sleep(r.cfg.Timeout) {
 			return
 		}
-		if finished := i.finished(); slices.Min(finished[:]) < index {
+		if done := i.finished(); slices.Min(done.Last[:]) < index {
 			healthySince = time.Now()
 		}
 

@@ -1,0 +1,78 @@
+package raftnode
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestNode_SlowApplies(t *testing.T) {
+	for name, tt := range map[string]struct {
+		leader, first, second time.Duration // the time to apply a batch
+	}{
+		"slow leader":   {leader: 2 * time.Second},
+		"hung leader":   {leader: time.Hour},
+		"slow follower": {first: 3 * time.Second},
+		"hung follower": {first: time.Hour},
+		"overload":      {leader: 3 * time.Second, first: 2500 * time.Millisecond, second: 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				var delays sync.Map
+				c := newCluster(t, 3, func(cfg *Config) {
+					id := cfg.ID
+					cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+						if delay, ok := delays.Load(id); ok {
+							select {
+							case <-time.After(delay.(time.Duration)):
+							case <-t.Context().Done():
+							}
+						}
+						return machine(logs)
+					}
+				})
+				leader := c.leader()
+				writer := c.followers()[1]
+				c.propose(writer, catalog.PutKV{Key: "k"})
+				c.converge()
+
+				nodes := map[*Node]time.Duration{leader: tt.leader, c.followers()[0]: tt.first, writer: tt.second}
+				for n, delay := range nodes {
+					delays.Store(n.cfg.ID, delay)
+				}
+				overloaded := tt.second > 0
+				limit := 5 * time.Second
+				wantTerm := leader.Status().Term
+				if overloaded {
+					limit = time.Minute
+				}
+
+				serving, release := writer.WhileServing(t.Context())
+				defer release()
+				for start := time.Now(); time.Since(start) < 20*time.Second; time.Sleep(500 * time.Millisecond) {
+					if _, err := writer.Propose(c.timeout(limit), catalog.PutKV{Key: "k"}); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				if serving.Err() != nil {
+					t.Error("the fastest node stopped serving")
+				}
+				wantElection := tt.leader > 0 && !overloaded
+				if elected := writer.Status().Term != wantTerm; elected != wantElection {
+					t.Errorf("election = %t, want %t", elected, wantElection)
+				}
+				for n, delay := range nodes {
+					healthy := delay == 0 || overloaded
+					if err := n.CheckServing(); (err == nil) != healthy {
+						t.Errorf("CheckServing() with a delay of %s = %v", delay, err)
+					}
+				}
+			})
+		})
+	}
+}
