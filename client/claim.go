@@ -114,7 +114,7 @@ func (c *Claim) monitor(held Meta) {
 }
 
 // watchKey cancels the claim if its key is deleted or overwritten. It also reads the key once per
-// TTL, because the node that serves the watch may be far behind.
+// TTL, because the TTL may be shorter than the time that a watch needs to leave an unhealthy node.
 func (c *Claim) watchKey(held Meta) {
 	for c.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(c.ctx, c.session.ttl)

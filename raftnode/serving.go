@@ -20,8 +20,10 @@ const (
 	resumeAgeTimeouts = 2
 	// maxSharedAgeTimeouts is the age at which a node stops serving even if no majority does better.
 	maxSharedAgeTimeouts = 60
-	// comparisonTimeouts is how long a comparison with the other voters may take, and how long it is valid.
-	comparisonTimeouts = 3
+	// The finding that a majority is old too is valid for as long as that majority was old, within these
+	// limits. In a slow cluster, ages rise and fall at different times.
+	minSharedTimeouts = 3
+	maxSharedTimeouts = 6
 )
 
 // servingInterval is how often the node applies the serving rule.
@@ -32,9 +34,9 @@ const servingInterval = 100 * time.Millisecond
 //
 // A node serves while its Age is at most four heartbeat timeouts, whatever the state of its disk, CPU
 // and network. The limit is 60 timeouts if clients have nowhere better to go: on the leader, which is
-// replaced if it is slower than the others, and while a majority of the voters is at least half as old,
-// as in an election or an overloaded cluster. A node does not wait for the limit if it knows that its
-// state cannot advance.
+// replaced if it is slower than the others, and while a majority of the voters is over the limit too or
+// at least half as old, as in an election or an overloaded cluster. A node does not wait for the limit if
+// it knows that its state cannot advance.
 //
 // The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable.
 func (n *Node) CheckServing() error { return n.serving.check() }
@@ -200,20 +202,27 @@ func (s *serving) compareAges() {
 	for s.replica.Sleep(timeout / 2) {
 		// A healthy voter's age reaches one timeout, which must be less than half of this one.
 		age := s.age()
-		if age < 5*timeout/2 || !s.isMajorityOlderThan(age/2) {
+		if age < 5*timeout/2 {
 			continue
 		}
+		shared, ok := s.findSharedAge(min(age/2, maxAgeTimeouts*timeout))
+		if !ok {
+			continue
+		}
+		validity := min(max(shared, minSharedTimeouts*timeout), maxSharedTimeouts*timeout)
 
 		s.mu.Lock()
-		s.sharedUntil = time.Now().Add(comparisonTimeouts * timeout)
+		s.sharedUntil = time.Now().Add(validity)
 		s.mu.Unlock()
 	}
 }
 
-// isMajorityOlderThan reports whether so many voters are at least the given age that the others are not
-// a majority. This node is one of them. A voter that does not respond may be healthy.
-func (s *serving) isMajorityOlderThan(age time.Duration) bool {
-	ctx, cancel := context.WithTimeout(s.replica.Context(), comparisonTimeouts*s.cfg.HeartbeatTimeout)
+// findSharedAge reports whether so many voters are at least the given age that the others are not a
+// majority, and returns the lowest of their ages. A voter that does not respond may be healthy.
+func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
+	// The next comparison must be able to succeed before the last one expires.
+	timeout := s.cfg.HeartbeatTimeout + min(s.replica.Slack(), s.cfg.HeartbeatTimeout/2)
+	ctx, cancel := context.WithTimeout(s.replica.Context(), timeout)
 	defer cancel()
 
 	voters := consensus.Voters(s.replica.Members())
@@ -221,19 +230,23 @@ func (s *serving) isMajorityOlderThan(age time.Duration) bool {
 	if self, _ := s.replica.Member(s.cfg.ID); self.Voter {
 		younger--
 	}
+	shared := s.age()
 	for response := range s.replica.Broadcast(ctx, voters, methodAge, nil) {
 		if response.Err != nil || len(response.Data) != 8 {
 			continue
 		}
-		if time.Duration(binary.BigEndian.Uint64(response.Data)) < age {
+		age := time.Duration(binary.BigEndian.Uint64(response.Data))
+		if age < least {
 			continue
 		}
+
+		shared = min(shared, age)
 		younger--
 		if younger <= len(voters)/2 {
-			return true
+			return shared, true
 		}
 	}
-	return false
+	return 0, false
 }
 
 func (s *serving) serveAge(context.Context, consensus.Member, []byte) ([]byte, error) {
