@@ -173,7 +173,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			}
 		}
 
-		const many = server.PastChunk + 10
+		many := server.PastChunk + 10
 		drop(0, many)
 		stream, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err != nil {

@@ -141,12 +141,14 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.DiagnosticsRequest](): {role: catalog.Operator, scope: allDatabases}, // diagnostics expose process memory
 	// Registration requires a role, because a client record uses space and may evict another
 	// record.
-	typeOf[pb.RegisterClientRequest]():     {role: catalog.Reader, scope: anyDatabase},
-	typeOf[pb.RenewClientRequest]():        {role: catalog.Reader, scope: clientScope},
-	typeOf[pb.UnregisterClientRequest]():   {role: catalog.Reader, scope: unregisterScope},
-	typeOf[pb.CancelWriteRequest]():        {role: catalog.Reader, scope: anyDatabase}, // the caller must own the client
-	typeOf[pb.CommandsRequest]():           {local: true},                              // each command is authorized individually
-	typeOf[pb.ReadsRequest]():              {},                                         // each read is authorized individually
+	typeOf[pb.RegisterClientRequest]():   {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.RenewClientRequest]():      {role: catalog.Reader, scope: clientScope},
+	typeOf[pb.UnregisterClientRequest](): {role: catalog.Reader, scope: unregisterScope},
+	typeOf[pb.CancelWriteRequest]():      {role: catalog.Reader, scope: anyDatabase}, // the caller must own the client
+	typeOf[pb.CommandsRequest](): {
+		local: true,
+	}, // each command is authorized individually
+	typeOf[pb.ReadsRequest]():              {}, // each read is authorized individually
 	typeOf[pb.AddMemberRequest]():          {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.PromoteMemberRequest]():      {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.RemoveMemberRequest]():       {role: catalog.Operator, scope: allDatabases},

@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -38,6 +39,8 @@ type Options struct {
 	Faults raftnode.Faults
 	// Observer, if set, observes the state machines of all nodes.
 	Observer fsm.Observer
+	// Disks, if set, replaces Faults for some nodes by ID.
+	Disks map[string]*testdisk.Disk
 }
 
 // Cluster is a cluster in this process. Its methods fail the test if an error occurs. Call them from
@@ -162,6 +165,9 @@ func (c *Cluster) StartNodes(ids ...string) {
 func (c *Cluster) start(id string) {
 	c.t.Helper()
 	environment := seams.Set{LookupHost: c.options.LookupHost, Faults: c.options.Faults, Observer: c.options.Observer}
+	if disk := c.options.Disks[id]; disk != nil {
+		environment.Faults = disk
+	}
 	if !c.options.Loopback {
 		environment.Network = c.Network.Host(id)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -25,6 +26,8 @@ type Options struct {
 	Loopback bool
 	// Network carries the Raft traffic. The default is a new network.
 	Network *memnet.Network
+	// Disks, if set, contains the disks of some nodes by ID.
+	Disks map[string]*testdisk.Disk
 	// Tune, if set, adjusts the configuration of each node's servers.
 	Tune func(*Config)
 }
@@ -92,6 +95,9 @@ func (s *Cluster) configureNodes(opts Options) []raftnode.Config {
 		configs[i] = raftnode.Config{
 			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.Net.Host(id),
 			APIAddr: id + ":7401", Logger: testLog(),
+		}
+		if disk := opts.Disks[id]; disk != nil {
+			configs[i].Faults = disk
 		}
 		if opts.TLS {
 			certDir := testkit.Must(s.CA.Node(id, []string{id}))(s.T)
