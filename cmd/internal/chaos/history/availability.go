@@ -148,21 +148,29 @@ func (h *History) faults() (out []Fault) {
 	return out
 }
 
-// longestOutage returns the longest part of any client's outage that is within one of the served periods.
-func longestOutage(clients []clientCalls, served []Interval) Interval {
-	var longest Interval
-	for _, calls := range clients {
-		for outage := range calls.outages {
-			if outage.Length() <= longest.Length() {
-				continue
-			}
-			for _, s := range served {
-				overlap := Interval{From: max(outage.From, s.From), To: min(outage.To, s.To)}
-				if overlap.Length() > longest.Length() {
-					longest = overlap
-				}
+// longestOutage returns the longest part of any client's outage, or of any wait, that is within one of
+// the served periods.
+func longestOutage(clients []clientCalls, waits []Wait, served []Interval) Wait {
+	var longest Wait
+	consider := func(w Wait) {
+		if w.Length() <= longest.Length() {
+			return
+		}
+		for _, s := range served {
+			overlap := Interval{From: max(w.From, s.From), To: min(w.To, s.To)}
+			if overlap.Length() > longest.Length() {
+				longest = Wait{Interval: overlap, For: w.For}
 			}
 		}
+	}
+
+	for _, calls := range clients {
+		for outage := range calls.outages {
+			consider(Wait{Interval: outage, For: "a successful call"})
+		}
+	}
+	for _, w := range waits {
+		consider(w)
 	}
 	return longest
 }
@@ -170,7 +178,8 @@ func longestOutage(clients []clientCalls, served []Interval) Interval {
 // checkAvailability measures the longest outage and the recovery times.
 func (c *checker) checkAvailability() {
 	clients := c.history.clients()
-	c.Outage = longestOutage(clients, c.history.withMajority())
+	longest := longestOutage(clients, c.history.Waits, c.history.withMajority())
+	c.Outage = longest.Interval
 	c.Faults = c.history.faults()
 	for i := range c.Faults {
 		f := &c.Faults[i]
@@ -184,18 +193,20 @@ func (c *checker) checkAvailability() {
 
 	limit := c.history.MaxOutage
 	measured := fmt.Sprintf("the longest outage was %s, at %s", seconds(c.Outage.Length()), seconds(c.Outage.From))
+	idle := len(clients) == 0 && len(c.history.Waits) == 0
 	switch {
-	case len(clients) == 0 && limit > 0:
-		c.Add("availability", "not measured", fmt.Sprintf("the outage is limited, but no workload of %v ran", steadyKinds))
-	case len(clients) == 0:
-		c.Skip("availability", fmt.Sprintf("not measured, because no workload of %v ran", steadyKinds))
+	case idle && limit > 0:
+		c.Add("availability", "not measured", "the outage is limited, but no workload ran")
+	case idle:
+		c.Skip("availability", "not measured, because no workload ran")
 	case limit == 0:
 		c.Skip("availability", measured+"; there is no limit")
 	case !c.history.Virtual:
 		c.Skip("availability", fmt.Sprintf("%s; the limit of %s is enforced only in virtual time", measured, limit))
 	default:
 		if c.Outage.Length() > limit {
-			c.failf("a client that could reach a majority had no successful call from %s to %s, longer than the limit of %s",
+			c.failf("a client that could reach a majority waited for %s from %s to %s, longer than the limit of %s",
+				longest.For,
 				seconds(c.Outage.From), seconds(c.Outage.To), limit)
 		}
 		c.conclude("availability", "%s; the limit is %s", measured, limit)

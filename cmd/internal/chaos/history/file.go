@@ -28,6 +28,7 @@ type line struct {
 	Op        *fileOp        `json:",omitzero"`
 	Watch     *Watch         `json:",omitzero"`
 	Sample    *Sample        `json:",omitzero"`
+	Wait      *Wait          `json:",omitzero"`
 	Violation string         `json:",omitzero"`
 	Entry     *fileEntry     `json:",omitzero"`
 	Lines     int            `json:",omitzero"`
@@ -97,6 +98,12 @@ func (h *History) encodeLines(enc *json.Encoder) error {
 
 	for i := range h.Watches {
 		if err := put(line{Watch: &h.Watches[i]}); err != nil {
+			return err
+		}
+	}
+
+	for i := range h.Waits {
+		if err := put(line{Wait: &h.Waits[i]}); err != nil {
 			return err
 		}
 	}
@@ -208,6 +215,8 @@ func (h *History) addLine(l *line) error {
 		h.Ops = append(h.Ops, *l.Op.Op)
 	case l.Watch != nil:
 		h.Watches = append(h.Watches, *l.Watch)
+	case l.Wait != nil:
+		h.Waits = append(h.Waits, *l.Wait)
 	case l.Sample != nil:
 		h.Samples = append(h.Samples, *l.Sample)
 	case l.Violation != "":

@@ -120,6 +120,7 @@ type History struct {
 	Ops     []Op
 	Watches []Watch
 	Samples []Sample
+	Waits   []Wait
 	// Workloads lists the kinds of workloads that have run.
 	Workloads []string `json:",omitempty"`
 	// Restores lists the cluster restores.

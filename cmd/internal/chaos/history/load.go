@@ -75,7 +75,8 @@ func newLoad(c Target, h *History, seed uint64) *Load {
 type caller struct {
 	load   *Load
 	id     int
-	group  int // see Op.Group
+	group  int        // see Op.Group
+	wait   *waitTimer // nil if the caller has a group
 	client *client.Client
 	rand   *rand.Rand
 	seq    int
@@ -99,8 +100,8 @@ var kinds = map[string]func(*caller, context.Context){
 	Appends:      (*caller).runAppends,
 }
 
-// steadyKinds lists the workloads that the availability checker measures. Their callers do not wait
-// for each other, and they let the client choose the node.
+// steadyKinds lists the workloads whose availability follows from their calls alone. Their callers neither
+// pause nor wait for each other, and they let the client choose the node. The others record a Wait.
 var steadyKinds = []string{"kv", "layout", "ids", "partitions", "bank"}
 
 // KindNames lists the workload names.
@@ -157,12 +158,22 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 			group.Go(func() { c.readEverywhere(ctx) })
 		}
 
+		if kind == "watch" {
+			c := &caller{load: l, id: first, client: cl}
+			group.Go(func() { c.timeEvents(ctx) })
+		}
+
 		for k := range callers {
 			c := &caller{load: l, id: first + k, client: cl, key: key, rand: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
 			if slices.Contains(steadyKinds, kind) {
 				c.group = first + 1
+			} else {
+				c.wait = l.History.newWaitTimer("a response in the workload " + kind)
 			}
-			group.Go(func() { do(c, ctx) })
+			group.Go(func() {
+				defer c.wait.stop()
+				do(c, ctx)
+			})
 		}
 
 		wg.Go(func() {
@@ -254,6 +265,7 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 	defer cancel()
 
 	op := Op{Caller: c.id, Group: c.group, Object: object, Command: cmd, Call: c.load.History.now()}
+	c.wait.start()
 	res, err := c.client.Do(ctx, cmd)
 	op.Return = c.load.History.now()
 	var rejection *catalog.Error
@@ -263,6 +275,7 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 
 	switch {
 	case err == nil, rejected:
+		c.wait.stop()
 		op.Result = res
 	case errors.Is(err, catalog.ErrOutcomeUnknown):
 		op.Outcome = Unknown
@@ -292,10 +305,12 @@ func (c *caller) read(object string, see func(context.Context) (Seen, client.Met
 	defer cancel()
 
 	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.load.History.now(), Outcome: Failed}
+	c.wait.start()
 	seen, meta, err := see(ctx)
 	op.Return = c.load.History.now()
 	op.Err = err
 	if err == nil {
+		c.wait.stop()
 		op.Outcome = Acked
 		op.Read = &seen
 		op.Revision = meta.Revision

@@ -18,6 +18,7 @@ const lockTTL = 4 * time.Second
 // the previous holder's context is canceled. The fencing tokens of accepted writes must never decrease.
 func (c *caller) runLocks(ctx context.Context) {
 	for c.next(ctx) {
+		c.wait.start()
 		s, err := c.client.OpenSession(ctx, lockTTL)
 		if err != nil {
 			continue
@@ -25,8 +26,11 @@ func (c *caller) runLocks(ctx context.Context) {
 
 		for s.Err() == nil && c.next(ctx) {
 			name := fmt.Sprint("l", c.rand.IntN(2))
+			c.wait.stop() // waiting for another holder is not an outage
+			c.load.locks.addContender(name, 1)
 			l, err := s.Lock(ctx, c.load.scope+name)
 			if err != nil {
+				c.load.locks.addContender(name, -1)
 				break
 			}
 
@@ -43,6 +47,7 @@ func (c *caller) runLocks(ctx context.Context) {
 				cluster.Sleep(ctx, time.Duration(c.rand.IntN(100))*time.Millisecond)
 			}
 
+			c.load.locks.addContender(name, -1)
 			c.load.locks.recordRelease(name, c.id)
 			_ = l.Unlock(ctx) // after an error the lock is released when the session expires
 		}
@@ -57,6 +62,9 @@ type lockLedger struct {
 	holders map[string]map[int]client.Lock // the callers that believe they hold a lock
 	tokens  map[string]catalog.Revision    // the last token granted
 	writes  map[string][]lockedWrite
+
+	contenders map[string]int        // the number of callers that hold a lock or wait for it
+	vacancies  map[string]*waitTimer // running while a lock has contenders but no holder
 }
 
 type lockedWrite struct{ revision, token catalog.Revision }
@@ -64,7 +72,25 @@ type lockedWrite struct{ revision, token catalog.Revision }
 func newLockLedger(h *History) *lockLedger {
 	return &lockLedger{
 		history: h, holders: map[string]map[int]client.Lock{}, tokens: map[string]catalog.Revision{},
-		writes: map[string][]lockedWrite{},
+		writes: map[string][]lockedWrite{}, contenders: map[string]int{}, vacancies: map[string]*waitTimer{},
+	}
+}
+
+func (l *lockLedger) addContender(name string, delta int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.contenders[name] += delta
+	l.timeVacancyLocked(name)
+}
+
+func (l *lockLedger) timeVacancyLocked(name string) {
+	if l.vacancies[name] == nil {
+		l.vacancies[name] = l.history.newWaitTimer("the free lock " + name)
+	}
+	if l.contenders[name] > 0 && len(l.holders[name]) == 0 {
+		l.vacancies[name].start()
+	} else {
+		l.vacancies[name].stop()
 	}
 }
 
@@ -95,12 +121,14 @@ func (l *lockLedger) recordAcquire(name string, caller int, lock client.Lock) {
 
 	l.tokens[name] = token
 	l.holders[name][caller] = lock
+	l.timeVacancyLocked(name)
 }
 
 func (l *lockLedger) recordRelease(name string, caller int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.holders[name], caller)
+	l.timeVacancyLocked(name)
 }
 
 // recordWrite records a write that took effect at a revision. Responses can arrive in any order.

@@ -231,14 +231,17 @@ func (c *caller) runAppends(ctx context.Context) {
 
 	var end catalog.LogOffset
 	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
+		c.wait.start()
 		if c.rand.IntN(4) > 0 {
 			row := &replica.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
 			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Append: row}); err == nil {
+				c.wait.stop()
 				end = row.Offset
 			}
 		} else {
 			scan := &replica.Scan{From: max(0, end-10)}
 			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Scan: scan}); err == nil {
+				c.wait.stop()
 				end = scan.Next
 			}
 		}

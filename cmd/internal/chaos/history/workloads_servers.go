@@ -60,6 +60,7 @@ func (c *caller) runServers(ctx context.Context) {
 			cluster.Sleep(ctx, serverTTL/8)
 			started := time.Now()
 			callCtx, cancel := context.WithTimeout(context.Background(), serverTTL/2)
+			c.wait.start()
 			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{
 				Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}},
 			})
@@ -68,6 +69,7 @@ func (c *caller) runServers(ctx context.Context) {
 			if err != nil {
 				continue
 			}
+			c.wait.stop()
 			if len(r.GetLost()) == 0 {
 				renewed = started
 				continue
@@ -79,6 +81,7 @@ func (c *caller) runServers(ctx context.Context) {
 			}
 			break
 		}
+		c.wait.stop()
 		cluster.Sleep(ctx, 3*serverTTL)
 	}
 }
@@ -102,6 +105,7 @@ func (c *caller) runISR(ctx context.Context) {
 	}
 
 	for c.next(ctx) {
+		c.wait.start()
 		row, _, err := c.client.Partition(ctx, path, "d000")
 		if err != nil || row.Partition.Placement == nil {
 			cluster.Sleep(ctx, 50*time.Millisecond)
@@ -169,7 +173,11 @@ func (c *caller) echoWrite(ctx context.Context, stubs []pb.KVClient, me, seq uin
 		if op.Outcome == Acked && sent >= 3 {
 			break
 		}
+		c.wait.start()
 		results := c.sendTwice(stubs, req)
+		if len(results) > 0 {
+			c.wait.stop()
+		}
 		sent += 2
 		for _, r := range results {
 			if op.Outcome != Acked {

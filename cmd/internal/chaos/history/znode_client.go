@@ -55,9 +55,12 @@ type ZnodeLoad struct {
 // between calls. The caller opens a new session whenever its session expires.
 func (l *ZnodeLoad) Run(ctx context.Context, kind string, caller int, pause time.Duration) {
 	r := rand.New(rand.NewPCG(l.Seed, uint64(1000+caller)))
+	wait := l.History.newWaitTimer("a response in the workload " + kind)
+	defer wait.stop()
+
 	for ctx.Err() == nil {
 		z := &znodeClient{
-			load: l, id: caller, rand: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout},
+			load: l, wait: wait, id: caller, rand: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout},
 		}
 		z.onEvent = func(e zk.Event) { z.failf("received event %+v, but no matching watch is set", e) }
 		znodeKinds[kind].run(z, ctx)
@@ -73,6 +76,7 @@ type znodeClient struct {
 	id    int
 	rand  *rand.Rand
 	pause time.Duration
+	wait  *waitTimer
 	// onEvent is called for each watch event. Events and responses are processed in the order in
 	// which they arrive.
 	onEvent func(zk.Event)
@@ -105,6 +109,7 @@ func (z *znodeClient) unique() string {
 func (z *znodeClient) next(ctx context.Context) bool {
 	cluster.Sleep(ctx, time.Duration(z.rand.Int64N(int64(2*z.pause)+1)))
 	for z.load.Quiet != nil && z.load.Quiet() && ctx.Err() == nil {
+		z.wait.stop()
 		z.disconnect()
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
@@ -117,6 +122,7 @@ func (z *znodeClient) next(ctx context.Context) bool {
 // connect waits until the client is connected. It returns false if the session has expired or ctx is done.
 func (z *znodeClient) connect(ctx context.Context) bool {
 	for z.conn == nil && ctx.Err() == nil {
+		z.wait.start()
 		switch err := z.attach(ctx); {
 		case errors.Is(err, zk.ErrExpired):
 			z.load.History.countEffect("znode-expired")
@@ -183,6 +189,7 @@ func (z *znodeClient) send(requests ...zk.Request) bool {
 // nodes.
 func (z *znodeClient) receive() (zk.Frame, bool) {
 	for z.conn != nil {
+		z.wait.start()
 		f, err := z.conn.Next()
 		if err != nil {
 			z.load.History.countEffect("znode-lost")
@@ -195,6 +202,7 @@ func (z *znodeClient) receive() (zk.Frame, bool) {
 			continue
 		}
 
+		z.wait.stop()
 		z.xid++
 		if f.Xid != z.xid {
 			z.failf("received the response with xid %d, want %d", f.Xid, z.xid)
