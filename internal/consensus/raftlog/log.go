@@ -19,6 +19,9 @@ const (
 	// maxEntryBytes limits the size of one entry. It is half of the maximum size that raft-wal can
 	// read back.
 	maxEntryBytes = 32 << 20
+	// maxPendingEntryBytes is the size of the largest entry that may be pending. It is not a knob, because
+	// a leader finds out that its disk is slow from followers that sync a pending entry first.
+	maxPendingEntryBytes = 4 << 20
 	// maxCacheBytes limits the total size of the cached entries, regardless of their number.
 	maxCacheBytes = 32 << 20
 )
@@ -263,7 +266,7 @@ func (s *Stores) mayBePending(logs []*raft.Log) bool {
 		return false
 	}
 	return !slices.ContainsFunc(logs, func(l *raft.Log) bool {
-		return l.Type != raft.LogCommand || entryBytes(l) > maxAppendBytes.Get()
+		return l.Type != raft.LogCommand || entryBytes(l) > maxPendingEntryBytes
 	})
 }
 

@@ -98,7 +98,7 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 // not fit in a group.
 func TestPending_IneligibleAppends(t *testing.T) {
 	many := entries(11, 11+groupEntries, 1)
-	large := []*raft.Log{{Index: 11, Term: 1, Data: make([]byte, maxAppendBytes.Get()+1)}}
+	large := []*raft.Log{{Index: 11, Term: 1, Data: make([]byte, maxPendingEntryBytes+1)}}
 	noop := []*raft.Log{{Index: 11, Term: 1, Type: raft.LogNoop}}
 	for _, tt := range []struct {
 		name  string
