@@ -13,7 +13,7 @@ import (
 
 // The envelope is part of the entry's framing. It is not encoded with package codec, because every
 // replica decodes it for every command, and reflection would double the time to decode a small
-// command. Changing its fields requires a new entry format.
+// command. A new field needs a flag, and any other change a new entry format.
 
 // Positions of the varints that precede the bytes of the actor and the account.
 const (

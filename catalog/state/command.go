@@ -26,13 +26,13 @@ type Envelope struct {
 	Lease, Wall catalog.Millis
 	// Actor is the principal that sent the command. It may be empty.
 	Actor string
+	// Account identifies whose share of the cluster's resources the command uses, such as the host
+	// of an anonymous client. If it is empty, the actor is the account.
+	Account string
 	// Access, if set, is the State.AccessVersion of the actor in the state that authorized the command.
 	// If it has changed by the time the command is applied, the command is rejected with ErrBusy, so that
 	// no command follows the revocation of its permission in the log.
 	Access catalog.Opt[catalog.Revision]
-	// Account identifies whose share of the cluster's resources the command uses, such as the host
-	// of an anonymous client. If it is empty, the actor is the account.
-	Account string
 }
 
 // Fence identifies one leader's term within one incarnation.
