@@ -111,6 +111,18 @@ func TestRevocation_SlowFollower(t *testing.T) {
 	})
 }
 
+func TestRevocation_DeposedLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := newRevocation(t)
+		r.Net.CutBoth(r.leader.ID, r.follower.ID)
+		r.Net.CutBoth(r.leader.ID, r.other.ID)
+		defer r.Net.HealAll()
+
+		wantCode(t, r.save(r.At(r.leader, "eve")), catalog.ErrUnavailable)
+		r.OK(r.save(r.At(r.leader, r.leader.ID)))
+	})
+}
+
 func TestRevocation_RemovedMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		r := newRevocation(t)
@@ -159,7 +171,14 @@ func TestRevocation_AheadInLog(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 
 		eve := r.At(r.leader, "eve")
+		stream := testkit.Must(eve.Cluster.Commands(r.Ctx()))(t)
+		put := &pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Key: "k"}}}
+		r.OK(stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: put}}}))
 		wantCode(t, eve.Grant("eve operator"), catalog.ErrBusy)
+		outcome := testkit.Must(stream.Recv())(t).GetOutcomes()[0]
+		if !errors.Is(api.ErrorFromProto(outcome.GetError()), catalog.ErrBusy) {
+			t.Errorf("the command on the stream has the outcome %v, want BUSY", outcome)
+		}
 		r.OK(<-revoked)
 		wantCode(t, eve.Grant("eve operator"), catalog.ErrAuthorization)
 	})

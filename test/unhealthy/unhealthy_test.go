@@ -4,6 +4,7 @@ package unhealthy_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"strconv"
 	"strings"
@@ -90,6 +91,13 @@ func (c *cluster) throttle(id string, bitsPerSecond int64) {
 		c.Network.Throttle(id, other, bitsPerSecond)
 		c.Network.Throttle(other, id, bitsPerSecond)
 	}
+}
+
+func (c *cluster) ruok(id string) string {
+	conn := testkit.Must(c.Dial(c.t.Context(), id+":2181"))(c.t)
+	defer conn.Close()
+	testkit.Must(io.WriteString(conn, "ruok"))(c.t)
+	return string(testkit.Must(io.ReadAll(conn))(c.t))
 }
 
 func (c *cluster) term(id string) uint64 { return c.Server(id).Node().Status().Term }
@@ -186,6 +194,9 @@ func TestClientsLeaveTheNode(t *testing.T) {
 		term := c.term(healthy)
 		if err := c.Server(victim).Ready(c.timeout(15 * time.Second)); err == nil {
 			t.Error("the node reports that it is ready")
+		}
+		if c.Server(victim).Node().Leader() != "" && c.ruok(victim) == "imok" {
+			t.Error("ruok succeeds")
 		}
 		if len(c.Server(victim).Node().Status().Health) == 0 {
 			t.Error("the node reports no health issue")
