@@ -8,8 +8,9 @@
 //	| 01     | u16 BE | kind u8, version u8, envelope, body | u32 BE  |
 //	+--------+--------+-------------------------------------+---------+
 //
-// The CRC covers all preceding bytes. The envelope is a sequence of varints followed by the actor and
-// the account, and the body is canonical MessagePack. Each command has exactly one valid encoding.
+// The CRC covers all preceding bytes. The envelope is a sequence of varints followed by the actor, the
+// account and an optional varint, and the body is canonical MessagePack.
+// Each command has exactly one valid encoding.
 // The version is the [state.RequiredLevel] of the command, and different versions of a command can
 // share a log.
 //

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// progressInterval is the time between the reports that WatchRequest.progress requests.
+// progressInterval is the time between the reports that a watch can request.
 const progressInterval = 500 * time.Millisecond
 
 // watchProgress passes the age of the node's state on to a watch's client.
