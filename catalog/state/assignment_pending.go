@@ -18,15 +18,29 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
 	}
 
-	a := assigner{tx: tx, placer: tx.placer(limits)}
+	a := assigner{tx: tx, step: tx.startStep(stepBytes.Get()), placer: tx.placer(limits)}
 	from := c.From.V
 	if !c.From.Set || !tree.Has(&tx.state.unplacedSets, from) {
-		visitPending(&a, &tx.state.unplacedTables, from, a.assignTable)
+		a.visitTables(&tx.state.unplacedTables, from, a.assignTable)
 		from = 0
 	}
 
-	visitPending(&a, &tx.state.unplacedSets, from, a.assignPartitions)
+	a.visitTables(&tx.state.unplacedSets, from, a.assignPartitions)
 	return catalog.Result{Changed: a.placer.replicas > 0, More: a.full}, nil
+}
+
+// visitTables is like visitPending, but also ends a search that finds nothing to place. It does so only
+// between tables, because AssignPending.From cannot resume within a table.
+func (a *assigner) visitTables(
+	index *tree.Map[catalog.TableID, struct{}], from catalog.TableID, visit func(catalog.TableID),
+) {
+	visitPending(a, index, from, func(id catalog.TableID) {
+		if a.visited > maxSkippedRows {
+			a.full = true
+			return
+		}
+		visit(id)
+	})
 }
 
 // visitPending visits the IDs of an index in order, until the command is full. Unlike with an
@@ -42,12 +56,13 @@ func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from I
 		if !found {
 			return
 		}
-		if a.tx.stepDone() {
+		if a.step.done() {
 			a.full = true
 			return
 		}
 
 		a.tx.addWork(2 * readRowWork)
+		a.visited++
 		visit(from)
 		from++
 	}
@@ -90,9 +105,11 @@ func (a *assigner) assignPartitions(table catalog.TableID) {
 
 // assigner tracks the replica limit of one AssignPending.
 type assigner struct {
-	tx     *Txn
-	placer placer
-	full   bool
+	tx      *Txn
+	step    step
+	visited int // tables and partitions
+	placer  placer
+	full    bool
 }
 
 // tryPlace returns the placement of a table or partition, or nil if this command skips the object. A
@@ -100,11 +117,11 @@ type assigner struct {
 // database's limit. Such an object is placed only if it is the command's first object, and the
 // command then places nothing else. Without this exception, the object would never be placed.
 func (a *assigner) tryPlace(id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
-	need := uint64(buckets) * uint64(t.Replication)
-	if need > uint64(a.tx.state.Limits(t.Database()).Replicas) || !a.tx.state.placementFits(t, buckets) {
+	if !a.tx.state.withinLimits(t, buckets) {
 		return nil
 	}
 
+	need := uint64(buckets) * uint64(t.Replication)
 	switch bound := uint64(a.placer.limits.Replicas); {
 	case need > bound && a.placer.replicas == 0:
 		alone := a.tx.placer(catalog.Limits{Replicas: uint32(need)})
@@ -143,6 +160,27 @@ func (s *State) canPlace(t *catalog.Table, pool *serverPool) bool {
 	return !t.Importing() && !t.Dropped && pool.covers(t) && s.placementFits(t, buckets)
 }
 
+// withinLimits reports whether the replica limit and the quotas allow a new placement in a table.
+func (s *State) withinLimits(t *catalog.Table, buckets int32) bool {
+	need := uint64(buckets) * uint64(t.Replication)
+	return need <= uint64(s.Limits(t.Database()).Replicas) && s.placementFits(t, buckets)
+}
+
+// anyWithinLimits reports whether withinLimits holds for a table or one of its unassigned partitions.
+func (s *State) anyWithinLimits(t *catalog.Table) bool {
+	set, ok := tree.Get(&s.parts, t.ID)
+	if !ok {
+		return s.withinLimits(t, t.Buckets)
+	}
+	for id := range tree.All(&set.unplaced) {
+		p, _ := tree.Get(&s.partIDs, id)
+		if count, err := catalog.EffectiveCount(t, p); err == nil && s.withinLimits(t, count) {
+			return true
+		}
+	}
+	return false
+}
+
 func (s *State) placementFits(t *catalog.Table, buckets int32) bool {
 	return s.checkQuota(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
 }
@@ -156,7 +194,7 @@ func (s *State) Assignable() catalog.Opt[catalog.TableID] {
 	pool := s.serverPool()
 	for _, list := range []*tree.Map[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
 		for id := range tree.All(list) {
-			if t, _ := tree.Get(&s.tableIDs, id); s.canPlace(t, &pool) {
+			if t, _ := tree.Get(&s.tableIDs, id); s.canPlace(t, &pool) && s.anyWithinLimits(t) {
 				return catalog.Some(id)
 			}
 		}

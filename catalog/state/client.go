@@ -184,8 +184,7 @@ func (tx *Txn) forgetResults(c *Client, upTo uint64) {
 		}
 		tx.state.hash -= r.hash
 		n++
-		size := tx.state.usage.addResult(tx.state.gen, c, &r.Result, -1)
-		tx.addWork(size)
+		tx.overhead += tx.state.usage.addResult(tx.state.gen, c, &r.Result, -1)
 	}
 
 	if n == tree.Len(&c.results) { // the usual case, which needs no copy of the tree
@@ -204,7 +203,7 @@ func (tx *Txn) storeResult(c *Client, seq uint64, r catalog.Result) {
 	stored := &storedResult{Result: r}
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
 	tx.state.hash += stored.hash
-	tx.state.usage.addResult(tx.state.gen, c, &stored.Result, 1)
+	tx.overhead += tx.state.usage.addResult(tx.state.gen, c, &stored.Result, 1)
 	tree.Set(&c.results, tx.state.gen, seq, stored)
 }
 
@@ -303,6 +302,7 @@ type ExpireClients struct{ Clients []ClientActivity }
 
 func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
+	step := tx.startStep(stepBytes.Get())
 	for _, a := range c.Clients {
 		row, ok := tree.Get(&tx.state.clients, a.ID)
 		if !ok || row.ActiveRevision != a.ActiveRevision || tx.state.Remaining(row, tx.state.cluster.Lease) > 0 {
@@ -310,7 +310,7 @@ func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 		}
 		r.Changed = true
 		tx.deleteClient(row)
-		if tx.stepDone() {
+		if step.done() {
 			break
 		}
 	}

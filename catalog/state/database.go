@@ -71,6 +71,20 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 	return catalog.Result{Changed: true}, nil
 }
 
+// maxDroppedTables is more tables than fit in maxAtomicWork, however small they are.
+const maxDroppedTables = 16_384
+
+// firstTables returns the first n tables of a database, or all of them if it has fewer.
+func (s *State) firstTables(database string, n int) (tables []*catalog.Table) {
+	for t := range s.Tables(database) {
+		if len(tables) == n {
+			break
+		}
+		tables = append(tables, t)
+	}
+	return tables
+}
+
 func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Error) {
 	d, ok := tree.Get(&tx.state.databases, c.Name)
 	if !ok {
@@ -80,27 +94,26 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Name)
 	}
 
-	var tables []*catalog.Table
-	count := ""
-	for t := range tx.state.Tables(c.Name) {
-		tx.addWork(readRowWork)
-		if tx.stepDone() {
-			count = "more than " // these tables already exceed maxAtomicWork
-			break
-		}
-		tables = append(tables, t)
+	tables := tx.state.firstTables(c.Name, maxDroppedTables+1)
+	tx.addWork(readRowWork * int64(len(tables)))
+	count := itoa(int64(len(tables)))
+	if len(tables) > maxDroppedTables {
+		count = "more than " + itoa(maxDroppedTables)
 	}
 
 	if len(tables) > 0 && !c.Cascade {
-		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s%d tables", c.Name, count,
-			len(tables))
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s tables", c.Name, count)
+	}
+	if len(tables) > maxDroppedTables {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxDroppedTables, uint64(len(tables)),
+			"database %s has %s tables, which one command cannot drop; drop the tables first", c.Name, count)
 	}
 
 	err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) })
 	if err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
-			"database %s has %s%d tables, but one command can only drop %d of them; drop the tables first",
-			c.Name, count, err.Size, err.Limit)
+			"database %s has %s tables, but one command can only drop %d of them; drop the tables first",
+			c.Name, count, err.Limit)
 	}
 
 	tx.deleteDatabase(d)

@@ -182,12 +182,12 @@ func (tx *Txn) absorbMovedRecords(
 }
 
 // cancelServerDeletions removes an unregistered server from the records of moved replicas, because that
-// server will never delete its replicas. It stops after one step. The remaining records wait for
-// PurgeDropped, like those of tables and partitions.
+// server will never delete its replicas. If there are too many records to examine, the remaining
+// ones wait for PurgeDropped, like those of tables and partitions.
 func (tx *Txn) cancelServerDeletions(id catalog.ServerID) {
 	var records []*catalog.DroppedObject
 	for d := range tx.state.DroppedBuckets() {
-		if tx.stepDone() {
+		if tx.surveyTooLong() {
 			break
 		}
 		tx.addWork(sizeOf(d))

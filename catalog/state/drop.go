@@ -34,7 +34,8 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 		Pending: pendingOf(holders),
 	})
 
-	if tx.state.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes.Get() {
+	step := tx.startStep(stepBytes.Get())
+	if tx.state.PartitionCount(t.ID) > 0 && !step.fits(size) {
 		n := *t
 		n.Dropped = true
 		n.Import = catalog.ImportID{}
@@ -43,8 +44,13 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 		tx.putTable(t, &n)
 		return
 	}
-	tx.purgeTable(t, math.MaxInt, math.MaxInt64)
+	tx.purgeTable(t, math.MaxInt, tx.startStep(math.MaxInt64))
 }
+
+// surveyTooLong reports whether a command must stop finding out which servers have no replicas to
+// delete. Stopping is safe, because a needless deletion has no effect. The limit is not a knob, because
+// drop records show the outcome.
+func (tx *Txn) surveyTooLong() bool { return tx.work >= maxAtomicWork/2 }
 
 // surveyTable returns the servers that must delete replicas of a table, and the size of the rows that
 // depend on the table. It does not count far beyond one step.
@@ -64,7 +70,7 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 		if size > stepBytes.Get() && !moreServers {
 			return false
 		}
-		if moreServers && t.Partitioned() && tx.stepDone() {
+		if moreServers && t.Partitioned() && tx.surveyTooLong() {
 			complete = false
 		}
 		return complete
@@ -110,11 +116,11 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 }
 
 // purgeTable removes partitions of a dropped table in name order, until it has removed the given
-// number or the command has done the given work. It removes the table with its last partition, and
+// number or the step is done. It removes the table with its last partition, and
 // returns the number of partitions that it removed.
-func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
+func (tx *Txn) purgeTable(t *catalog.Table, count int, step step) (n int) {
 	for ; tx.state.PartitionCount(t.ID) > 0; n++ {
-		if n == count || tx.work >= work {
+		if n == count || step.done() {
 			return n
 		}
 		set, _ := tree.Get(&tx.state.parts, t.ID)
@@ -288,10 +294,11 @@ type DropRef struct {
 func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	left := int(min(c.Max, math.MaxInt32))
-	for left > 0 && tx.state.Purging() && !tx.stepDone() {
+	step := tx.startStep(stepBytes.Get())
+	for left > 0 && tx.state.Purging() && !step.done() {
 		id, _, _ := tree.First(&tx.state.purging)
 		t, _ := tree.Get(&tx.state.tableIDs, id)
-		left -= tx.purgeTable(t, left, stepBytes.Get())
+		left -= tx.purgeTable(t, left, step)
 		r.Changed = true
 	}
 
@@ -299,22 +306,26 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 		return r, nil
 	}
 
-	var expired []*catalog.DroppedObject
-	forgettable := tx.state.forgettableFilter(c.Before)
-	for d := range tx.state.dropRecords(c.From) {
-		if len(expired) == left || tx.stepDone() {
+	// Iterate over a copy, because the loop deletes records.
+	before := tx.state
+	tx.state.gen++
+	forgettable := before.forgettableFilter(c.Before)
+	skipped := 0
+	for d := range before.dropRecords(c.From) {
+		if left == 0 || skipped == maxSkippedRows || step.done() {
 			break
 		}
-		tx.addWork(sizeOf(d))
-		if forgettable(d) {
-			expired = append(expired, d)
-		}
-	}
 
-	for _, d := range expired {
+		tx.addWork(sizeOf(d))
+		if !forgettable(d) {
+			skipped++
+			continue
+		}
 		tx.deleteDropped(d)
+		left--
+		r.Changed = true
 	}
-	return catalog.Result{Changed: r.Changed || len(expired) > 0}, nil
+	return r, nil
 }
 
 // dropRecords returns an iterator over the drop records of partitions, then tables, and then moved

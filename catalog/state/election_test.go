@@ -138,7 +138,7 @@ func TestElection_NewBucket(t *testing.T) {
 		func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket {
 			return catalog.Bucket{BucketState: catalog.BucketState{Leader: catalog.NoServer, MinISR: 2}, Replicas: ids(0, 1)}
 		},
-		stepBytes.Get(),
+		h.tx.startStep(moveStepBytes.Get()),
 	)
 	h.last = h.tx.Publish()
 	h.must(catalog.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})

@@ -232,9 +232,10 @@ func (im *importer) finish() *catalog.Error {
 	n := len(im.batch.Databases) + len(im.batch.Tables) + len(im.batch.Partitions) +
 		len(im.batch.KeyValues) + len(im.batch.IDCounters)
 	if im.batch.Last {
+		step := im.tx.startStep(stepBytes.Get())
 		for _, id := range im.row.Tables {
 			im.finishTable(id)
-			if im.tx.stepDone() { // checked last, so that every batch makes progress
+			if step.done() {
 				break
 			}
 		}

@@ -32,6 +32,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 
 	for _, id := range c.Clients {
 		if row, ok := tree.Get(&tx.state.clients, id); ok {
+			tx.addWork(4 * readRowWork) // the record is copied and hashed
 			tx.touch(row, Envelope{})
 			r.Changed = true
 		}
@@ -88,8 +89,9 @@ type ExpireServers struct{ Servers []Expiry }
 func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	var gone []catalog.ServerID
+	step := tx.startStep(stepBytes.Get())
 	for _, e := range c.Servers {
-		if tx.stepDone() {
+		if step.done() {
 			break
 		}
 

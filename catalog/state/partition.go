@@ -78,6 +78,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	names := catalog.Namer{Table: t, Create: true}
 	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
 	for _, spec := range c.Specs {
+		tx.addWork(2 * readRowWork)
 		name, invalid := names.Name(spec)
 		err := asError(invalid)
 		if err != nil {

@@ -64,6 +64,7 @@ func (s *State) Bucket(ref catalog.BucketRef) (catalog.BucketState, []catalog.Se
 // copy in memory.
 type bucketEdits struct {
 	tx      *Txn
+	step    step
 	buckets map[catalog.BucketRef]catalog.Bucket
 	// rows holds the rows that were read, and is true for those that have edits.
 	rows     map[objectID]bool
@@ -74,7 +75,10 @@ type bucketEdits struct {
 // editBuckets starts collecting edits. The command must not be rejected afterward, because reading
 // a bucket can write its row.
 func (tx *Txn) editBuckets() *bucketEdits {
-	return &bucketEdits{tx: tx, buckets: map[catalog.BucketRef]catalog.Bucket{}, rows: map[objectID]bool{}}
+	return &bucketEdits{
+		tx: tx, step: tx.startStep(stepBytes.Get()),
+		buckets: map[catalog.BucketRef]catalog.Bucket{}, rows: map[objectID]bool{},
+	}
 }
 
 // bucket returns a settled bucket, with the edits applied. The code is ErrBusy if the bucket is in
@@ -90,8 +94,8 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 	}
 
 	edited, read := e.rows[objectOf(ref)]
-	tooMuchWriting := !edited && e.tx.work+e.writing >= stepBytes.Get()
-	tooMuchSettling := !read && e.settling > failoverStepWork.Get()
+	tooMuchWriting := !edited && e.writing > 0 && !e.step.fits(e.writing)
+	tooMuchSettling := !read && (e.settling > failoverStepWork.Get() || e.step.done())
 	if tooMuchWriting || tooMuchSettling {
 		return catalog.Bucket{}, catalog.ErrBusy
 	}

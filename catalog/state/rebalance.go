@@ -57,8 +57,9 @@ func (tx *Txn) startRebalance(c catalog.StartRebalance) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
+	step := tx.startStep(moveStepBytes.Get())
 	tx.putRebalance(r)
-	tx.stepPlan(r)
+	tx.stepPlan(r, step)
 	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
 }
 
@@ -117,6 +118,9 @@ func (tx *Txn) checkMoves(in []catalog.Move, lax bool) ([]catalog.Move, *catalog
 	return out, nil
 }
 
+// maxMovesWork limits the work of examining all moves of a rebalance.
+const maxMovesWork = maxAtomicWork / 2
+
 // checkPlanSize checks that one command can examine all moves of a rebalance, and that the moves do
 // not grow a table or partition beyond what a command could have created. A failover step always
 // completes a whole row. The moves must be sorted.
@@ -125,7 +129,7 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 	var growth int
 	for i, m := range r.Moves {
 		work += movesWork(r.Moves[i : i+1])
-		if i == catalog.MaxMoves || work > maxAtomicWork/2 {
+		if i == catalog.MaxMoves || work > maxMovesWork {
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(len(r.Moves)),
 				"rebalance %s would have %d moves, limit %d for buckets of this size", r.ID, len(r.Moves), i)
 		}
@@ -224,8 +228,9 @@ func (tx *Txn) stepRebalance(c StepRebalance) (catalog.Result, *catalog.Error) {
 	if r == nil || r.ID != c.ID {
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress, "rebalance %q is not running", c.ID)
 	}
-	changed := tx.stepPlan(r)
-	return catalog.Result{Changed: changed, More: tx.work > maxAtomicWork && tx.state.runningRebalance() != nil}, nil
+	step := tx.startStep(moveStepBytes.Get())
+	changed := tx.stepPlan(r, step)
+	return catalog.Result{Changed: changed, More: step.done() && tx.state.runningRebalance() != nil}, nil
 }
 
 func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *catalog.Error) {
@@ -237,7 +242,7 @@ func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *cata
 		return catalog.Result{}, reject(catalog.ErrNoRebalanceInProgress,
 			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
-	n := tx.endPlan(r, catalog.RebalanceCanceled)
+	n := tx.endPlan(r, catalog.RebalanceCanceled, tx.startStep(moveStepBytes.Get()))
 	return catalog.Result{Changed: true, Moves: int32(n), More: tx.state.runningRebalance() != nil}, nil
 }
 
@@ -271,9 +276,10 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 		}
 	}
 
+	step := tx.startStep(moveStepBytes.Get())
 	tx.putRebalance(r)
-	tx.moveBuckets(moves, (*elector).afterStart, maxAtomicWork)
-	tx.stepPlan(r)
+	tx.moveBuckets(moves, (*elector).afterStart, step)
+	tx.stepPlan(r, step)
 	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
 }
 
@@ -332,17 +338,18 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 	}
 
 	if len(done) > 0 {
+		step := tx.startStep(moveStepBytes.Get())
 		// The command has just written these rows, so it can afford to write them all again.
-		tx.moveBuckets(done, (*elector).afterStart, math.MaxInt64)
-		tx.stepPlan(r)
+		tx.moveBuckets(done, (*elector).afterStart, tx.startStep(math.MaxInt64))
+		tx.stepPlan(r, step)
 	}
 }
 
 // moveBuckets changes the replicas of the buckets in a sorted list of moves. It writes each table
 // or partition row only once, even if several of its buckets change. It stops after the row with
-// which the command exceeds the given work, and returns the remaining moves.
+// which the step is done, and returns the remaining moves.
 func (tx *Txn) moveBuckets(
-	moves []catalog.Move, f func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket, work int64,
+	moves []catalog.Move, f func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket, step step,
 ) []catalog.Move {
 	for len(moves) > 0 {
 		n := 1
@@ -351,7 +358,7 @@ func (tx *Txn) moveBuckets(
 		}
 		tx.moveObject(moves[:n], f)
 		moves = moves[n:]
-		if tx.work > work {
+		if step.done() {
 			break
 		}
 	}
@@ -394,20 +401,19 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 
 // stepPlan starts and completes the moves that are ready. It finishes the rebalance if no remaining
 // move can complete. It reports whether anything changed.
-func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
-	if tx.work > maxAtomicWork { // the leader will propose StepRebalance
+func (tx *Txn) stepPlan(r *catalog.Rebalance, step step) bool {
+	if step.done() { // the leader will propose StepRebalance
 		return false
 	}
 	if r.Rollback.Set {
-		tx.endPlan(r, r.Rollback.V.Status)
+		tx.endPlan(r, r.Rollback.V.Status, step)
 		return true
 	}
 
 	tx.addWork(movesWork(r.Moves))
 	next := tx.state.planStep(r, tx.state.cluster.Lease)
-	tx.moveBuckets(next.due, (*elector).afterStart, maxAtomicWork)
-	if next.remaining == 0 && len(next.due) > 0 &&
-		tx.work <= maxAtomicWork { // moves that copy no data have already completed
+	tx.moveBuckets(next.due, (*elector).afterStart, step)
+	if next.remaining == 0 && len(next.due) > 0 && !step.done() { // moves that copy no data have already completed
 		next = tx.state.planStep(r, tx.state.cluster.Lease)
 	}
 	if next.remaining+len(next.due) > 0 {
@@ -419,14 +425,14 @@ func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
 		status = catalog.RebalanceFailed
 	}
 
-	tx.endPlan(r, status)
+	tx.endPlan(r, status, step)
 	return true
 }
 
 // endPlan finishes a rebalance. It rolls back the moves in flight, marks the completed moves as
 // done, and returns the number of moves that were in flight. If they are too much work for one
 // command, it only records how far it got.
-func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int {
+func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus, step step) int {
 	tx.addWork(movesWork(r.Moves))
 	var back []catalog.Move
 	for _, m := range r.Moves {
@@ -437,7 +443,7 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 
 	n := *r
 	n.Revision = tx.rev
-	rest := tx.moveBuckets(back, (*elector).afterRollback, maxAtomicWork)
+	rest := tx.moveBuckets(back, (*elector).afterRollback, step)
 	if len(rest) > 0 {
 		n.Rollback = catalog.Some(catalog.Rollback{Status: status, Next: rest[0].Bucket})
 		tx.putRebalance(&n)

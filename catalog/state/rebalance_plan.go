@@ -180,7 +180,7 @@ func (p *planner) tryEdit(b *planBucket) bool {
 		return true
 	}
 	work := moveWork(2 * len(b.from))
-	if p.changed == p.limit || p.work+work > maxAtomicWork/2 { // see checkPlanSize
+	if p.changed == p.limit || p.work+work > maxMovesWork { // see checkPlanSize
 		p.more = true
 		return false
 	}

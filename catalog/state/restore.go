@@ -177,6 +177,7 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 	next.Received = c.Number
 	next.Pieces = append(slices.Clip(r.Pieces), c.Data)
 	l := loaderOn(r.State)
+	defer func() { tx.addWork(l.tx.work) }()
 	if !c.More {
 		for data := slices.Concat(next.Pieces...); len(data) > 0; next.Rows++ {
 			row := NewObject(catalog.ObjectKind(data[0]))
@@ -205,7 +206,6 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 	}
 
 	next.State = l.tx.Publish()
-	tx.addWork(l.tx.work)
 	tx.state.restore = &next
 	return catalog.Result{Changed: true}, nil
 }

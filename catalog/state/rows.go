@@ -263,6 +263,9 @@ func (tx *Txn) deleteServer(v *catalog.Server) {
 
 func (tx *Txn) putKeyValue(old, v *catalog.KeyValue) {
 	replace(tx, old, v)
+	if old != nil {
+		tx.work -= int64(len(old.Value)) // it is neither read nor copied
+	}
 	tree.Set(&tx.state.kv, tx.state.gen, v.Key, v)
 	tx.moveKey(old, v)
 }

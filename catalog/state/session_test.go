@@ -182,8 +182,8 @@ func TestSession_MaxSessions(t *testing.T) {
 	expire := ExpireClients{Clients: s.ExpiredClients(2*catalog.ClientTTL, MaxClients)}
 	tx.Apply(rev+1, Envelope{Lease: 2 * catalog.ClientTTL}, expire)
 	left := tx.View().Counts().Clients
-	if tx.Work() > stepBytes.Get()+2000 || left == 0 || left == len(expire.Clients) {
-		t.Errorf("%d of %d clients remain after %d units of work", left, len(expire.Clients), tx.Work())
+	if tx.work > stepBytes.Get()+2000 || left == 0 || left == len(expire.Clients) {
+		t.Errorf("%d of %d clients remain after %d units of work", left, len(expire.Clients), tx.work)
 	}
 }
 

@@ -356,8 +356,8 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 	}
 
 	for b.do("", ExpireZnodes{}).Changed {
-		if b.Work() > stepBytes.Get()+1000 {
-			t.Fatalf("a step did %d units of work", b.Work())
+		if b.work > stepBytes.Get()+1000 {
+			t.Fatalf("a step did %d units of work", b.work)
 		}
 	}
 

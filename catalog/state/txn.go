@@ -6,7 +6,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // Txn applies commands to a private copy of a state. A Txn is not safe for concurrent use, and two
@@ -37,7 +36,8 @@ type Txn struct {
 	// outside of applyMeasured.
 	grownDatabases map[string]bool
 	replaced       int64 // see Replaced
-	work           int64 // see Work
+	work           int64 // done by the command itself; see Work
+	overhead       int64 // work for the command's envelope, result and event, which no limit on a command counts
 	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
 	// is written.
 	pool      serverPool
@@ -66,20 +66,6 @@ func (tx *Txn) Publish() *State {
 // Publish. They no longer count toward the quota, but events keep them in memory.
 func (tx *Txn) Replaced() int64 { return tx.replaced }
 
-// Work returns a measure of the time that the last command took, which is the same on every node.
-// It is the size in bytes of the rows that the command wrote or deleted, even if it was rolled back,
-// plus an allowance for long reads.
-func (tx *Txn) Work() int64 { return tx.work }
-
-// addWork records work that writes no row. One unit stands for about 5 ns.
-func (tx *Txn) addWork(n int64) { tx.work += n }
-
-// stepBytes is the work of one step of a long job. A step takes about 20 ms at most.
-var stepBytes = knob.New[int64]("state.stepBytes", 4<<20, 256)
-
-// stepDone reports whether the command must leave the rest of its job to later commands.
-func (tx *Txn) stepDone() bool { return tx.work >= stepBytes.Get() }
-
 // View returns the transaction's working state. It is valid until the next call to Apply, and must
 // not be shared with other goroutines.
 func (tx *Txn) View() *State { return &tx.state }
@@ -94,6 +80,7 @@ func (tx *Txn) Apply(
 	tx.actor = env.Actor
 	tx.account = cmp.Or(env.Account, env.Actor)
 	tx.work = 0
+	tx.overhead = 0
 	tx.changes = nil
 	tx.znodeEvents = nil
 	tx.parent = nil
@@ -124,6 +111,7 @@ func (tx *Txn) Apply(
 		tx.storeResult(client, env.Sequence, res)
 	}
 
+	tx.overhead += changeWork * int64(len(tx.changes)+len(tx.znodeEvents))
 	switch {
 	case len(tx.changes) > 0:
 		event = &tx.event.Event

@@ -18,7 +18,8 @@ import (
 type ExpireZnodes struct{ ContainerRetention catalog.Millis }
 
 func (tx *Txn) expireZnodes(c ExpireZnodes) (res catalog.Result, _ *catalog.Error) {
-	for !tx.stepDone() {
+	step := tx.startStep(stepBytes.Get())
+	for !step.done() {
 		path, ok := tx.state.ExpiredZnode(tx.state.cluster.Clocks, c.ContainerRetention)
 		if !ok {
 			break

@@ -182,7 +182,8 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
-	for start := tx.work; tx.work-start < stepBytes.Get() && !tx.state.cluster.Import.Active(); {
+	step := tx.startStep(tx.work + stepBytes.Get())
+	for !step.done() && !tx.state.cluster.Import.Active() {
 		path, ok := tx.state.firstEphemeral(c.ID)
 		if !ok {
 			break
