@@ -66,7 +66,11 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	}
 
 	c := Content{Index: h.Index, State: s, History: ld.history}
-	if got := headerOf(&c, n); got != h {
+	got := headerOf(&c, n)
+	if s.HasHash(h.Hash) {
+		got.Hash = h.Hash
+	}
+	if got != h {
 		return nil, in.corrupt(fmt.Sprintf("the rows imply header %+v, but the file has %+v", got, h), nil)
 	}
 	return &Snapshot{Header: h, Content: c}, nil

@@ -249,45 +249,51 @@ func (c *checker) clients() {
 
 // remoteStorage checks the RemoteStorage rows of tables and partitions.
 func (c *checker) remoteStorage() {
-	s := c.state
-	for k, r := range tree.All(&s.remoteStorage) {
+	for k, r := range tree.All(&c.state.remoteStorage) {
 		c.hash += c.hasher.remoteStorage(r)
-		c.key(catalog.ObjectRemoteStorage, k, remoteStorageKey(r))
-		t, ok := tree.Get(&s.tableIDs, r.Table)
-		if !ok {
-			c.failf("I14: table %d has snapshots, but does not exist", r.Table)
-			continue
-		}
+		c.key(catalog.ObjectRemoteStorage, k, r.key())
+		c.storedRow(r)
+	}
+}
 
-		count := int32(0) // a partitioned table has no buckets itself
-		if t.Partitioned() == r.Partition.Set {
-			var err *catalog.Error
-			count, err = s.countOf(t, r.Partition)
-			if err != nil {
-				c.failf("I14: snapshots of a partition: %w", err)
-				continue
-			}
-		} else if r.Partition.Set {
-			c.failf("I14: partition %d has snapshots, but table %s is not partitioned", r.Partition.V, t.Path)
-		}
-		if r.Partition.Set && r.Lake != (catalog.LakeSnapshot{}) {
-			c.failf("I14: partition %d has lake snapshot %d, which only a table may have", r.Partition.V, r.Lake.ID)
-		}
+func (c *checker) storedRow(row *storedRow) {
+	s := c.state
+	r := &row.head
+	t, ok := tree.Get(&s.tableIDs, r.Table)
+	if !ok {
+		c.failf("I14: table %d has snapshots, but does not exist", r.Table)
+		return
+	}
 
-		for _, n := range []int{len(r.Offsets), len(r.Snapshots)} {
-			if n != 0 && n != int(count) {
-				c.failf("I14: offsets or snapshots cover %d buckets, but %s has %d", n, t.Path, count)
-			}
+	count := int32(0) // a partitioned table has no buckets itself
+	if t.Partitioned() == r.Partition.Set {
+		var err *catalog.Error
+		count, err = s.countOf(t, r.Partition)
+		if err != nil {
+			c.failf("I14: snapshots of a partition: %w", err)
+			return
 		}
+	} else if r.Partition.Set {
+		c.failf("I14: partition %d has snapshots, but table %s is not partitioned", r.Partition.V, t.Path)
+	}
+	if r.Partition.Set && r.Lake != (catalog.LakeSnapshot{}) {
+		c.failf("I14: partition %d has lake snapshot %d, which only a table may have", r.Partition.V, r.Lake.ID)
+	}
 
-		for i, list := range r.Snapshots {
-			for j := range list {
-				outOfOrder := j > 0 && list[j].ID <= list[j-1].ID
-				if outOfOrder || j == maxSnapshots {
-					c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
-						list[j].ID, i, t.Path, j,
-						list[max(0, j-1)].ID)
-				}
+	snapshots := row.snapshots()
+	for _, n := range []int{row.offsets().len(), snapshots.len()} {
+		if n != 0 && n != int(count) {
+			c.failf("I14: offsets or snapshots cover %d buckets, but %s has %d", n, t.Path, count)
+		}
+	}
+
+	for b := range catalog.BucketID(snapshots.len()) {
+		list := snapshots.at(b)
+		for j := range list {
+			outOfOrder := j > 0 && list[j].ID <= list[j-1].ID
+			if outOfOrder || j == maxSnapshots {
+				c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
+					list[j].ID, b, t.Path, j, list[max(0, j-1)].ID)
 			}
 		}
 	}

@@ -31,9 +31,9 @@ func checkStep(before, after *State) error {
 
 	c.checkIDReuse()
 	c.newBuckets()
-	tree.Scan(&before.remoteStorage, func(k string, r *catalog.RemoteStorage) bool {
+	tree.Scan(&before.remoteStorage, func(k string, r *storedRow) bool {
 		if n, ok := tree.Get(&after.remoteStorage, k); ok && n != r {
-			c.checkRemoteStorage(r, n)
+			c.checkRemoteStorage(r.whole(), n.whole())
 		}
 		return true
 	})

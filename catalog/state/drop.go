@@ -64,8 +64,8 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 
 	// visit counts a row, and reports whether to continue. Once the table is known to be
 	// large, the only reason to continue is that later rows may add servers.
-	visit := func(row catalog.Object, moreServers bool) bool {
-		size += sizeOf(row)
+	visit := func(rowSize int64, moreServers bool) bool {
+		size += rowSize
 		tx.addWork(readRowWork)
 		if size > stepBytes.Get() && !moreServers {
 			return false
@@ -85,7 +85,7 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 			}
 
 			anyPlaced := tree.Len(&set.unplaced) < tree.Len(&set.byName)
-			if !visit(p, anyPlaced && serversMissing) {
+			if !visit(sizeOf(p), anyPlaced && serversMissing) {
 				break
 			}
 		}
@@ -93,14 +93,14 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 
 	for d := range tx.state.movedRecords(tablePrefix(t.ID)) {
 		tx.addPending(holders, d)
-		if !visit(d, len(holders) < tree.Len(&tx.state.servers)) {
+		if !visit(sizeOf(d), len(holders) < tree.Len(&tx.state.servers)) {
 			break
 		}
 	}
 
-	for r := range tx.state.RemoteStorageOf(t.ID) {
-		tx.addWork(int64(len(r.Snapshots)))
-		if !visit(r, false) {
+	for r := range tx.state.storedRowsOf(t.ID, catalog.Opt[catalog.PartitionID]{}) {
+		tx.addWork(int64(r.snapshots().len()))
+		if !visit(r.size(), false) {
 			break
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/base/codec"
 )
 
@@ -18,6 +19,25 @@ import (
 // hash does not cover the revision.
 func (s *State) Hash() uint64 {
 	return s.hash + codec.Hash(&s.cluster, uint64(catalog.ObjectCluster))
+}
+
+// HasHash reports whether a snapshot or a restore that was recorded with the given hash contains this
+// state. Unlike a comparison with Hash, it also accepts the hash of builds that hashed each list of
+// lake offsets as a whole.
+func (s *State) HasHash(recorded uint64) bool {
+	hash := s.Hash()
+	if hash == recorded {
+		return true
+	}
+
+	var h hasher
+	for r := range tree.Values(&s.remoteStorage) {
+		hash += h.row(r.whole()) - h.row(&r.head)
+		for b := range catalog.BucketID(r.offsets().len()) {
+			hash -= h.offset(r, b)
+		}
+	}
+	return hash == recorded
 }
 
 // hashed is embedded in a row to cache its hash.
@@ -97,22 +117,38 @@ func placementHash(p *catalog.Placement) uint64 {
 	return xxhash.Sum64String(p.Packed())
 }
 
-// remoteStorage returns the hash of a RemoteStorage row, including its snapshots.
-func (h *hasher) remoteStorage(r *catalog.RemoteStorage) uint64 {
-	sum := h.row(r)
-	for i := range r.Snapshots {
-		sum += h.snapshots(r, catalog.BucketID(i))
+// remoteStorage returns the hash of a RemoteStorage row. It is a sum, so that a commit only hashes the
+// row's head and the buckets that it changes.
+func (h *hasher) remoteStorage(r *storedRow) uint64 {
+	sum := h.row(&r.head)
+	for b := range catalog.BucketID(r.offsets().len()) {
+		sum += h.offset(r, b)
+	}
+	for b := range catalog.BucketID(r.snapshots().len()) {
+		sum += h.snapshots(r, b)
 	}
 	return sum
 }
 
-// snapshots returns the hash of one bucket's snapshots, or 0 if there are none.
-func (h *hasher) snapshots(r *catalog.RemoteStorage, bucket catalog.BucketID) uint64 {
-	if int(bucket) >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
+// offset returns the hash of one bucket's lake offset, or 0 if the offset is 0 or is in the row's head.
+func (h *hasher) offset(r *storedRow, bucket catalog.BucketID) uint64 {
+	offset := r.offsets().at(bucket)
+	if offset == 0 || bucket < pageBuckets {
 		return 0
 	}
-	return codec.Hash(&r.Snapshots[bucket], uint64(catalog.ObjectRemoteStorage),
-		codec.Hash(catalog.BucketRef{Table: r.Table, Partition: r.Partition, Bucket: bucket}))
+	return hashNumbers([]uint64{
+		uint64(catalog.ObjectRemoteStorage), uint64(r.head.Table), uint64(r.head.Partition.V), uint64(bucket), uint64(offset),
+	})
+}
+
+// snapshots returns the hash of one bucket's snapshots, or 0 if there are none.
+func (h *hasher) snapshots(r *storedRow, bucket catalog.BucketID) uint64 {
+	list := r.snapshots().at(bucket)
+	if len(list) == 0 {
+		return 0
+	}
+	ref := catalog.BucketRef{Table: r.head.Table, Partition: r.head.Partition, Bucket: bucket}
+	return codec.Hash(list, uint64(catalog.ObjectRemoteStorage), codec.Hash(ref))
 }
 
 // result returns the hash of a client's stored result. It excludes the message, because two builds

@@ -76,7 +76,7 @@ func TestHash_EveryField(t *testing.T) {
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &catalog.BucketSnapshot{}
 	check("BucketSnapshot", s, func() uint64 {
-		return h.snapshots(&catalog.RemoteStorage{Snapshots: [][]catalog.BucketSnapshot{{*s}}}, 0)
+		return h.snapshots(newStoredRow(&catalog.RemoteStorage{Snapshots: [][]catalog.BucketSnapshot{{*s}}}), 0)
 	})
 }
 

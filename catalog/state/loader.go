@@ -31,7 +31,7 @@ func (s *State) Rows() iter.Seq[catalog.Object] {
 			rowsOf(&s.droppedBuckets),
 			s.yieldRebalance,
 			rowsOf(&s.imports),
-			rowsOf(&s.remoteStorage),
+			s.storedRows,
 			rowsOf(&s.principals),
 			rowsOf(&s.znodes.byDepth),
 		}
@@ -56,6 +56,15 @@ func (s *State) yieldRebalance(yield func(catalog.Object) bool) bool {
 		return true
 	}
 	return yield(s.rebalance)
+}
+
+func (s *State) storedRows(yield func(catalog.Object) bool) bool {
+	for r := range tree.Values(&s.remoteStorage) {
+		if !yield(r.whole()) {
+			return false
+		}
+	}
+	return true
 }
 
 // tableRows yields each table, followed by its partitions. It returns false if yield returned

@@ -20,17 +20,37 @@ const (
 // snapshotsKept returns the number of snapshots to retain for each bucket.
 func snapshotsKept(t *catalog.Table) int { return t.IntProperty(propSnapshots, defaultSnapshots) }
 
-// RemoteStorage returns the remote storage row of a table or of one of its partitions.
+// RemoteStorage returns the remote storage row of a table or of one of its partitions. It takes time
+// proportional to the bucket count.
 func (s *State) RemoteStorage(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) (*catalog.RemoteStorage, bool) {
-	return tree.Get(&s.remoteStorage, string(objectKey(t, p)))
+	r, ok := s.stored(t, p)
+	if !ok {
+		return nil, false
+	}
+	return r.whole(), true
 }
 
-// RemoteStorageOf returns an iterator over the remote storage rows of a table. It yields the
-// table's own row first, and then the rows of the table's partitions in ID order.
-func (s *State) RemoteStorageOf(t catalog.TableID) iter.Seq[*catalog.RemoteStorage] {
+// LakeOffsets returns an iterator over the remote storage rows of a table that have offsets, in the order
+// of their partition IDs, starting at the given ID. The rows lack their snapshots.
+func (s *State) LakeOffsets(t catalog.TableID, from catalog.PartitionID) iter.Seq[*catalog.RemoteStorage] {
 	return func(yield func(*catalog.RemoteStorage) bool) {
-		tree.Ascend(&s.remoteStorage, tablePrefix(t), func(_ string, r *catalog.RemoteStorage) bool {
-			return r.Table == t && yield(r)
+		for r := range s.storedRowsOf(t, catalog.Opt[catalog.PartitionID]{V: from, Set: from > 0}) {
+			if len(r.head.Offsets) == 0 {
+				continue
+			}
+			if !yield(&catalog.RemoteStorage{Table: t, Partition: r.head.Partition, Offsets: r.offsets().join()}) {
+				return
+			}
+		}
+	}
+}
+
+// storedRowsOf returns an iterator over the rows of a table, starting at a partition. The table's own row
+// comes first, and then the rows of its partitions in ID order.
+func (s *State) storedRowsOf(t catalog.TableID, from catalog.Opt[catalog.PartitionID]) iter.Seq[*storedRow] {
+	return func(yield func(*storedRow) bool) {
+		tree.Ascend(&s.remoteStorage, string(objectKey(t, from)), func(_ string, r *storedRow) bool {
+			return r.head.Table == t && yield(r)
 		})
 	}
 }
@@ -38,60 +58,42 @@ func (s *State) RemoteStorageOf(t catalog.TableID) iter.Seq[*catalog.RemoteStora
 // LakeSnapshot returns the newest lake snapshot of a table; its ID is 0 if there
 // is none.
 func (s *State) LakeSnapshot(t catalog.TableID) catalog.LakeSnapshot {
-	if r, ok := s.RemoteStorage(t, catalog.Opt[catalog.PartitionID]{}); ok {
-		return r.Lake
-	}
-	return catalog.LakeSnapshot{}
+	r, _ := s.stored(t, catalog.Opt[catalog.PartitionID]{})
+	return r.head.Lake
 }
 
-func remoteStorageKey(r *catalog.RemoteStorage) string {
-	return string(objectKey(r.Table, r.Partition))
+// stored returns the row of a table or partition. If there is none, it returns an empty row and false.
+func (s *State) stored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) (storedRow, bool) {
+	if r, ok := tree.Get(&s.remoteStorage, string(objectKey(t, p))); ok {
+		return *r, true
+	}
+	return storedRow{head: catalog.RemoteStorage{Table: t, Partition: p}}, false
 }
 
-// editStored returns the current row and a copy to modify. If there is no row, it returns nil and
-// an empty row.
-func (s *State) editStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) (old, edited *catalog.RemoteStorage) {
-	old, ok := s.RemoteStorage(t, p)
-	if !ok {
-		return nil, &catalog.RemoteStorage{Table: t, Partition: p}
-	}
-	n := *old
-	return old, &n
-}
-
-// putStored writes a RemoteStorage row. It emits no event, because these rows change frequently and
-// readers query the rows that they need. The buckets argument lists the buckets whose snapshots
-// differ between the old row and r.
-func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.BucketID) {
-	tx.state.hash += tx.hash.row(r)
-	bytes := storedListsSize(r)
-	tx.addWork(bytes)
-	if old != nil {
-		tx.state.hash -= tx.hash.row(old)
-		bytes -= storedListsSize(old)
+// putStored writes a RemoteStorage row, and accounts for its head and the lengths of its lists. It emits
+// no event, because these rows change frequently and readers query the rows that they need.
+func (tx *Txn) putStored(r *storedRow) {
+	key := r.key()
+	bytes := r.listsSize()
+	tx.state.hash += tx.hash.row(&r.head)
+	if old, ok := tree.Get(&tx.state.remoteStorage, key); ok {
+		tx.state.hash -= tx.hash.row(&old.head)
+		bytes -= old.listsSize()
 	}
 
-	for _, i := range buckets {
-		tx.state.hash += tx.hash.snapshots(r, i)
-		bytes += snapshotsSize(r, i)
-		if old != nil {
-			tx.state.hash -= tx.hash.snapshots(old, i)
-			bytes -= snapshotsSize(old, i)
-		}
-	}
-
-	tx.charge(r, bytes)
-	tree.Set(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r), r)
+	tx.addWork(storedListsSize(len(r.head.Offsets), 0))
+	tx.charge(&r.head, bytes)
+	tree.Set(&tx.state.remoteStorage, tx.state.gen, key, r)
 }
 
 // deleteStored deletes the RemoteStorage row of a dropped table or partition.
 func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
-	if r, ok := tx.state.RemoteStorage(t, p); ok {
+	if r, ok := tree.Get(&tx.state.remoteStorage, string(objectKey(t, p))); ok {
 		tx.state.hash -= tx.hash.remoteStorage(r)
-		size := sizeOf(r)
-		tx.charge(r, -size)
+		size := r.size()
+		tx.charge(&r.head, -size)
 		tx.addWork(size)
-		tree.Delete(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r))
+		tree.Delete(&tx.state.remoteStorage, tx.state.gen, r.key())
 	}
 }
 
@@ -132,7 +134,7 @@ func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *cata
 }
 
 // snapshotEdits collects the snapshot lists that one command changes, so that each row is written
-// only once. Every write of a row copies a slice with one element per bucket.
+// only once.
 type snapshotEdits map[catalog.BucketRef][]catalog.BucketSnapshot
 
 // putSnapshots writes the edits. If the quota is exceeded, it stops early and relies on
@@ -141,23 +143,43 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *catalog.Error {
 	refs := slices.SortedFunc(maps.Keys(edits), catalog.BucketRef.Compare)
 	for i := 0; i < len(refs); {
 		first := refs[i]
-		old, n := tx.state.editStored(first.Table, first.Partition)
-		n.Snapshots = slices.Clone(n.Snapshots)
-		if n.Snapshots == nil {
-			p, _ := tx.state.bucket(first)
-			if err := tx.state.checkQuota(tx.state.databaseOf(n), sliceBytes*int64(p.Len())); err != nil {
-				return err
-			}
-			n.Snapshots = make([][]catalog.BucketSnapshot, p.Len())
-		}
-
 		var buckets []catalog.BucketID
+		var lists [][]catalog.BucketSnapshot
 		for ; i < len(refs) && sameObject(refs[i], first); i++ {
-			n.Snapshots[refs[i].Bucket] = edits[refs[i]]
 			buckets = append(buckets, refs[i].Bucket)
+			lists = append(lists, edits[refs[i]])
 		}
-		tx.putStored(old, n, buckets...)
+		if err := tx.putRowSnapshots(first, buckets, lists); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// putRowSnapshots replaces the snapshots of some buckets of the table or partition that contains ref.
+func (tx *Txn) putRowSnapshots(
+	ref catalog.BucketRef, buckets []catalog.BucketID, lists [][]catalog.BucketSnapshot,
+) *catalog.Error {
+	old, _ := tx.state.stored(ref.Table, ref.Partition)
+	snapshots := old.snapshots()
+	if snapshots.len() == 0 {
+		p, _ := tx.state.bucket(ref)
+		if err := tx.state.checkQuota(tx.state.databaseOf(&old.head), sliceBytes*int64(p.Len())); err != nil {
+			return err
+		}
+		snapshots = newBucketList[[]catalog.BucketSnapshot](p.Len())
+	}
+
+	snapshots, copied := snapshots.with(buckets, func(i int) []catalog.BucketSnapshot { return lists[i] })
+	tx.addWork(sliceBytes * copied)
+	row := old.withLists(old.offsets(), snapshots)
+	for i, b := range buckets {
+		size := snapshotsSize(lists[i])
+		tx.state.hash += tx.hash.snapshots(row, b) - tx.hash.snapshots(&old, b)
+		tx.charge(&row.head, size-snapshotsSize(old.snapshots().at(b)))
+		tx.addWork(size)
+	}
+	tx.putStored(row)
 	return nil
 }
 
@@ -177,8 +199,9 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	}
 
 	list, edited := edits[c.Bucket]
-	if row, ok := tx.state.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
-		list = row.Snapshots[c.Bucket.Bucket]
+	if !edited {
+		row, _ := tx.state.stored(c.Bucket.Table, c.Bucket.Partition)
+		list = row.snapshots().at(c.Bucket.Bucket)
 	}
 	if len(list) > 0 {
 		newest := list[len(list)-1]
@@ -226,17 +249,17 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	if err := tx.state.checkOffsetQuota(t, c.Offsets, counts); err != nil {
 		return catalog.Result{}, err
 	}
-
-	err = tx.atomically(len(c.Offsets), "partitions", func(i int) {
-		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
-	})
-	if err != nil {
+	if err := checkLakeCommitSize(c.Offsets, counts); err != nil {
 		return catalog.Result{}, err
 	}
 
-	old, n := tx.state.editStored(t.ID, catalog.Opt[catalog.PartitionID]{})
-	n.Lake = catalog.LakeSnapshot{ID: c.ID, CommitTime: tx.state.cluster.Wall, Revision: tx.rev}
-	tx.putStored(old, n)
+	for i := range c.Offsets {
+		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
+	}
+
+	row, _ := tx.state.stored(t.ID, catalog.Opt[catalog.PartitionID]{})
+	row.head.Lake = catalog.LakeSnapshot{ID: c.ID, CommitTime: tx.state.cluster.Wall, Revision: tx.rev}
+	tx.putStored(&row)
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -272,16 +295,33 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 	return counts, nil
 }
 
-// checkOffsetQuota checks the new offset lists against the quota before they are allocated.
-// Committing the first offset of a partition allocates offsets for all of its buckets, so a small
-// command can need gigabytes.
+// checkLakeCommitSize limits the work that a commit would take if it touched every page of its rows.
+func checkLakeCommitSize(offsets []catalog.LakeOffsets, counts []int32) *catalog.Error {
+	work := readRowWork * int64(len(offsets))
+	for i, o := range offsets {
+		if i > 0 && work > maxAtomicWork {
+			return tooMuchWork(i, len(offsets), "partitions")
+		}
+		if len(o.Buckets) > 0 {
+			work += storedListsSize(int(counts[i]), 0)
+		}
+	}
+	return nil
+}
+
+// checkOffsetQuota checks the new rows and offset lists against the quota before they are allocated.
+// The first offset of a partition is charged for all of its buckets.
 func (s *State) checkOffsetQuota(t *catalog.Table, offsets []catalog.LakeOffsets, counts []int32) *catalog.Error {
 	var bytes int64
 	for i, o := range offsets {
-		old, ok := s.RemoteStorage(t.ID, o.Partition)
-		allocated := ok && len(old.Offsets) > 0
-		if len(o.Buckets) > 0 && !allocated {
-			bytes += offsetBytes * int64(counts[i])
+		if len(o.Buckets) == 0 {
+			continue
+		}
+
+		old, exists := s.stored(t.ID, o.Partition)
+		bytes += storedListsSize(int(counts[i]), old.snapshots().len())
+		if exists {
+			bytes -= old.listsSize()
 		}
 	}
 	return s.checkQuota(t.Database(), bytes)
@@ -318,13 +358,22 @@ func (tx *Txn) putLakeOffsets(t *catalog.Table, o *catalog.LakeOffsets, count in
 	if len(o.Buckets) == 0 {
 		return
 	}
-	old, n := tx.state.editStored(t.ID, o.Partition)
-	n.Offsets = make([]catalog.LogOffset, count)
-	if old != nil {
-		copy(n.Offsets, old.Offsets)
+
+	old, _ := tx.state.stored(t.ID, o.Partition)
+	offsets := old.offsets()
+	if offsets.len() == 0 {
+		offsets = newBucketList[catalog.LogOffset](int(count))
 	}
-	for _, b := range o.Buckets {
-		n.Offsets[b.Bucket] = b.Offset
+	buckets := make([]catalog.BucketID, len(o.Buckets))
+	for i, b := range o.Buckets {
+		buckets[i] = b.Bucket
 	}
-	tx.putStored(old, n)
+
+	offsets, copied := offsets.with(buckets, func(i int) catalog.LogOffset { return o.Buckets[i].Offset })
+	tx.addWork(offsetBytes * copied)
+	row := old.withLists(offsets, old.snapshots())
+	for _, b := range buckets {
+		tx.state.hash += tx.hash.offset(row, b) - tx.hash.offset(&old, b)
+	}
+	tx.putStored(row)
 }

@@ -258,7 +258,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	case from.Level > now.Level:
 		return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 			"the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
-	case r.State.Hash() != c.Hash:
+	case !r.State.HasHash(c.Hash):
 		return catalog.Result{}, reject(catalog.ErrCorruptMessage, "the restored rows have hash %016x, want %016x",
 			r.State.Hash(), c.Hash)
 	}

@@ -60,9 +60,12 @@ func init() {
 }
 
 func (tx *Txn) loadStored(r *catalog.RemoteStorage) {
-	tx.state.hash += tx.hash.remoteStorage(r)
-	tx.charge(r, sizeOf(r))
-	tree.Set(&tx.state.remoteStorage, tx.state.gen, remoteStorageKey(r), r)
+	row := newStoredRow(r)
+	size := sizeOf(r)
+	tx.state.hash += tx.hash.remoteStorage(row)
+	tx.charge(r, size)
+	tx.addWork(size)
+	tree.Set(&tx.state.remoteStorage, tx.state.gen, row.key(), row)
 }
 
 func (tx *Txn) loadRebalance(r *catalog.Rebalance) {

@@ -176,24 +176,23 @@ func tableSize(t *catalog.Table) int64 {
 }
 
 // snapshotsSize returns the size of the snapshots of one bucket.
-func snapshotsSize(r *catalog.RemoteStorage, bucket catalog.BucketID) (n int64) {
-	if int(bucket) < len(r.Snapshots) {
-		for _, s := range r.Snapshots[bucket] {
-			n += int64(40 + len(s.Location))
-		}
+func snapshotsSize(list []catalog.BucketSnapshot) (n int64) {
+	for _, s := range list {
+		n += int64(40 + len(s.Location))
 	}
 	return n
 }
 
-// storedListsSize returns the size of a RemoteStorage row, excluding its snapshots.
-func storedListsSize(r *catalog.RemoteStorage) int64 {
-	return int64(176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots))
+// storedListsSize returns the size of a RemoteStorage row whose lists have the given lengths, excluding
+// its snapshots.
+func storedListsSize(offsets, snapshots int) int64 {
+	return int64(176 + offsetBytes*offsets + sliceBytes*snapshots)
 }
 
 func storedSize(r *catalog.RemoteStorage) int64 {
-	n := storedListsSize(r)
-	for i := range r.Snapshots {
-		n += snapshotsSize(r, catalog.BucketID(i))
+	n := storedListsSize(len(r.Offsets), len(r.Snapshots))
+	for _, list := range r.Snapshots {
+		n += snapshotsSize(list)
 	}
 	return n
 }

@@ -38,7 +38,7 @@ type State struct {
 	// droppedBuckets holds the drop records of replicas that were moved to other servers.
 	droppedBuckets tree.Map[string, *catalog.DroppedObject]
 
-	remoteStorage tree.Map[string, *catalog.RemoteStorage] // keyed by objectKey
+	remoteStorage tree.Map[string, *storedRow] // keyed by objectKey
 
 	principals tree.Map[string, *catalog.Principal]
 

@@ -99,11 +99,8 @@ func (s *service) GetLakeSnapshot(
 		})
 	}}
 
-	for row := range v.RemoteStorageOf(t.ID) {
+	for row := range v.LakeOffsets(t.ID, catalog.PartitionID(from)) {
 		id := uint64(row.Partition.V)
-		if len(row.Offsets) == 0 || id < uint64(from) {
-			continue
-		}
 		if !list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
 			break
 		}
