@@ -149,7 +149,9 @@ type Decoder struct {
 	// MaxLevel is the highest command version to accept. Zero means state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
 
-	out []Submission
+	out    []Submission
+	work   []int64 // see Work
+	values int     // in the command that was decoded last
 	// These fields save allocations. The fill function decodes a command from the rest of the entry, and the
 	// last envelope lends its strings to the next one.
 	rest []byte
@@ -177,7 +179,7 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	d.out = slices.Grow(d.out[:0], count)[:count]
 	if d.fill == nil {
 		d.fill = func(cmd any) (err error) {
-			d.rest, err = codec.Decode(d.rest, cmd)
+			d.rest, d.values, err = codec.DecodeCounting(d.rest, cmd)
 			return err
 		}
 	}
@@ -185,7 +187,9 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	d.rest = data[headBytes : len(data)-crcBytes]
 	defer func() { d.rest = nil }()
 
+	d.work = d.work[:0]
 	for i := range d.out {
+		before := len(d.rest)
 		err := d.decodeCommand(&d.out[i])
 		if errors.Is(err, ErrUnknownKind) {
 			return nil, err
@@ -193,6 +197,7 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%w: command %d of %d: %w", ErrCorruptEntry, i+1, count, err)
 		}
+		d.work = append(d.work, ByteWork*int64(before-len(d.rest))+valueWork*int64(d.values))
 	}
 
 	if len(d.rest) > 0 {
@@ -200,6 +205,16 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	}
 	return d.out, nil
 }
+
+const (
+	// ByteWork is the work of replicating and decoding one byte of a command.
+	ByteWork = 2
+	// valueWork is the work of decoding and validating one field or list element of a command.
+	valueWork = 32
+)
+
+// Work returns the work of reading command i of the last entry, in the units of [state.Txn.Work].
+func (d *Decoder) Work(i int) int64 { return d.work[i] }
 
 // decodeCommand decodes the next command into s.
 func (d *Decoder) decodeCommand(s *Submission) (err error) {

@@ -115,9 +115,8 @@ func (f *FSM) State() *state.State { return f.state.Load() }
 // Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
 func (f *FSM) Replaced() int64 { return f.replaced.Load() }
 
-// Work estimates the cost of replaying all commands applied since New was called. Each command adds
-// the number of rows that it changed, with a minimum of one. A restore adds the number of revisions
-// that it skips.
+// Work estimates the cost of replaying all entries applied since New was called. It is the sum of their
+// Response.Work, plus one unit per revision, so that the revisions that a restore skips make a snapshot due.
 func (f *FSM) Work() uint64 { return f.work.Load() }
 
 // Index returns the Raft index of the last applied entry or restored snapshot. The published state
@@ -158,17 +157,20 @@ func (f *FSM) Close() {
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // MaxEntryWork limits the time that one entry takes to apply. Once its commands have done this much
-// work (see state.Txn.Work), the remaining commands are skipped and get no revision, and the
+// work (see Response.Work), the remaining commands are skipped and get no revision, and the
 // leader proposes them again. The leader cannot enforce this limit, because it learns the cost of a
 // command only after the command is in the log.
-var MaxEntryWork = knob.New[int64]("fsm.MaxEntryWork", 8<<20, 1)
+var MaxEntryWork = knob.New[int64]("fsm.MaxEntryWork", 8<<20, 8<<10)
 
 // Response is the outcome of a command entry. It has one element for each command that was
 // executed, and there is at least one; see MaxEntryWork.
 type Response struct {
 	Results []catalog.Result
-	// Durations holds the time that each command took on this node.
-	Durations []time.Duration
+	// Work holds the sum of [Decoder.Work] and [state.Txn.Work] for each command. It is the same on every
+	// node. The entry limit, the leader's scheduler and the snapshot trigger all use it.
+	Work []int64
+	// Duration is the time that the entry took on this node.
+	Duration time.Duration
 }
 
 // ApplyBatch applies a batch of entries and publishes the resulting state. The response to a
@@ -220,7 +222,8 @@ type batchRun struct {
 	responses []any
 	events    []*catalog.Event
 	markers   []marker
-	partial   bool // an intermediate state of the batch was published
+	work      int64 // since the last publication
+	partial   bool  // an intermediate state of the batch was published
 	done      int
 	cause     error        // error from the first entry that was not applied, or nil
 	kind      catalog.Kind // kind of the command being applied
@@ -259,9 +262,8 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 //
 //nolint:forbidigo // the clock only measures durations, which never reach the state
 func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
-	out := &Response{Results: make([]catalog.Result, len(list)), Durations: make([]time.Duration, len(list))}
+	out := &Response{Results: make([]catalog.Result, len(list)), Work: make([]int64, len(list))}
 	start := time.Now()
-	elapsed := time.Duration(0)
 	work := int64(0)
 	k := 0
 	for ; k < len(list) && work < MaxEntryWork.Get(); k++ {
@@ -275,18 +277,18 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 			return nil
 		}
 
-		work += r.tx.Work()
+		out.Work[k] = f.decoder.Work(k) + r.tx.Work()
+		work += out.Work[k]
 		if r.tx.Replaced() > maxReplaced.Get() {
 			f.publishState(r, f.Index())
 			r.partial = true
 		}
-
-		out.Durations[k] = time.Since(start) - elapsed
-		elapsed += out.Durations[k]
 	}
 
+	r.work += work
 	out.Results = out.Results[:k]
-	out.Durations = out.Durations[:k]
+	out.Work = out.Work[:k]
+	out.Duration = time.Since(start)
 	return out
 }
 
@@ -337,11 +339,8 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 func (f *FSM) publishState(r *batchRun, index uint64) {
 	f.replaced.Add(r.tx.Replaced())
 	state := r.tx.Publish()
-	work := uint64(state.Revision() - f.State().Revision())
-	for _, e := range r.events {
-		work += uint64(max(1, len(e.Changes), len(e.Znodes)) - 1)
-	}
-	f.work.Add(work)
+	f.work.Add(uint64(r.work) + uint64(state.Revision()-f.State().Revision()))
+	r.work = 0
 	f.adopt(state, index)
 	if f.cfg.Publisher != nil {
 		f.cfg.Publisher.Publish(state.Revision(), r.events)

@@ -90,9 +90,9 @@ type Config struct {
 	// timeout automatically for slow disks and links.
 	HeartbeatTimeout time.Duration
 	// SnapshotThreshold is the number of commands that triggers a snapshot. It counts commands
-	// rather than log entries, because one entry can contain many commands. By default, the
-	// threshold is 65,536 or the state size divided by 2 KiB, whichever is larger, and a command
-	// counts once for each row that it changes. The node retains all log entries after its second
+	// rather than log entries, because one entry can contain many commands. By default, commands are
+	// weighted by their work, even if they are rejected, and the threshold is that of about 65,000 small
+	// writes, or more for a state above 128 MiB. The node retains all log entries after its second
 	// most recent snapshot, so a follower that lags by less than the threshold does not need a
 	// snapshot.
 	SnapshotThreshold uint64

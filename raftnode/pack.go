@@ -71,7 +71,7 @@ type encodedCommand struct {
 type segment struct {
 	*call
 	count   int
-	charged time.Duration // the estimate that was charged to the queue
+	charged int64 // the estimate that was charged to the queue
 }
 
 // add queues the commands of a call that fit in its share of Config.MaxInFlight, and removes the
@@ -220,7 +220,7 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 		}
 	}
 
-	p.sched.settle(b, r.Durations, time.Now())
+	p.sched.settle(b, r, time.Now())
 	results := r.Results
 	for _, s := range b.segments {
 		n := min(s.count, len(results))
@@ -302,5 +302,5 @@ func (p *packer) health() []HealthIssue {
 		return nil
 	}
 	return []HealthIssue{{Code: "OVERLOADED", Message: fmt.Sprintf(
-		"writes arrive faster than they can be applied; the commands of %s took the most time", p.sched.busiestAccount())}}
+		"writes arrive faster than they can be applied; the commands of %s caused the most work", p.sched.busiestAccount())}}
 }

@@ -10,21 +10,23 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
+// entryWork is the work that an entry with several commands should take, which is about 20 ms. Nothing
+// overtakes an entry, so this limits how long other commands wait.
+var entryWork = knob.New[int64]("raftnode.entryWork", 4<<20, 64<<10)
+
 const (
-	// entryTime is how long an entry with several commands should take to apply. Nothing overtakes
-	// an entry, so this limits how long other commands wait.
-	entryTime = 20 * time.Millisecond
-	// byteTime is charged for replicating and decoding one byte.
-	byteTime = 10 * time.Nanosecond
-	// A queue is slow if its commands take longer than slowCommand each.
-	slowCommand = entryTime / 4
+	// timePerWork is the time that a unit of work stands for.
+	timePerWork = 5 * time.Nanosecond
+	// A queue is slow if its commands take more work than slowCommand each.
+	slowCommand = 1 << 20
 	// While accounts compete, slow queues pause for pauseFactor times as long as their last entry took.
 	pauseFactor = 3
-	// controlCredit is how much time a queue of control commands can use before it loses its
+	// controlCredit is how much work a queue of control commands can use before it loses its
 	// priority.
-	controlCredit = time.Second
+	controlCredit = int64(time.Second / timePerWork)
 	// An account competes with others for activeTime after it has submitted a command.
 	activeTime = time.Second
 	// An unused queue is forgotten after idleTime.
@@ -33,22 +35,22 @@ const (
 	overloadDelay = time.Second
 )
 
-// scheduler shares the state machine's time among accounts. It charges each queue for the time that
-// its commands took on the leader, and serves the queue that has used the least (Goyal, Vin and
+// scheduler shares the state machine's time among accounts. It charges each queue for the work of
+// its commands (see fsm.Response), and serves the queue that has used the least (Goyal, Vin and
 // Cheng, "Start-time fair queueing", 1996). It is not part of the replicated state.
 type scheduler struct {
 	queues map[queueKey]*queue
 	ready  []*queue // the queues that have calls, and some that no longer do
 	// virtualTime is the highest queue.used at which a queue was chosen. A queue that was idle
 	// continues from there, so that it cannot save up time.
-	virtualTime time.Duration
+	virtualTime int64
 	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
 	// after it, so that followers and readers keep up.
 	slowInFlight bool
 	pausedUntil  time.Time
 	// displaced is a queue whose command did not fit in the last entry, although that entry
-	// was mostly empty. It goes first in the next one. Otherwise, it would wait until a trickle of
-	// cheap commands has used as much time as it has.
+	// was mostly empty, or was skipped by the state machine. It goes first in the next one. Otherwise, it
+	// would wait until a trickle of cheap commands has done as much work as it has.
 	displaced      *queue
 	lastClient     *queue    // the queue of the client that was last active
 	lastContention time.Time // when a different client was last active
@@ -75,11 +77,11 @@ type queue struct {
 	// canceled records when the leader received the cancellation of a write that may be in calls.
 	canceled map[writeID]time.Time
 	// used is the queue's virtual time.
-	used time.Duration
-	// total is the time that was recently charged to the queue.
-	total time.Duration
-	// estimate is the apply time of a recent command.
-	estimate time.Duration
+	used int64
+	// total is the work that was recently charged to the queue.
+	total int64
+	// estimate is the work of a recent command, without the part that its size predicts.
+	estimate int64
 }
 
 func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           // see queue.calls
@@ -172,7 +174,7 @@ func (s *scheduler) markReady(q *queue) {
 // batch is the content of one entry.
 type batch struct {
 	segments []segment
-	estimate time.Duration
+	estimate int64
 	slow     bool // contains a command of a slow queue
 }
 
@@ -197,9 +199,8 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 		before := len(b.segments)
 		s.take(q, &b, entry, now)
 		if len(b.segments) == before { // nothing fit
-			hasSlowCommand := q.estimate > slowCommand && q.calls.Len() > 0
-			mostlyEmpty := b.estimate < entryTime/2
-			if s.displaced == nil && hasSlowCommand && mostlyEmpty {
+			mostlyEmpty := b.estimate < entryWork.Get()/2
+			if s.displaced == nil && q.calls.Len() > 0 && mostlyEmpty {
 				s.displaced = q
 			}
 			continue
@@ -221,9 +222,10 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 	return b, pause
 }
 
-// take adds a queue's next commands to an entry, up to an equal share of entryTime.
+// take adds a queue's next commands to an entry, up to an equal share of entryWork.
 func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
-	limit := b.estimate + entryTime/time.Duration(len(s.ready))
+	full := entryWork.Get()
+	limit := b.estimate + max(1, full/int64(len(s.ready)))
 	for q.calls.Len() > 0 {
 		c := q.front()
 		if hasMore := c.dropAbandoned(now); !hasMore {
@@ -233,10 +235,10 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 
 		seg := segment{call: c}
 		for _, cmd := range c.commands[len(c.results):] {
-			cost := q.estimate + byteTime*time.Duration(len(cmd.data))
+			cost := q.estimate + cmd.sizeWork()
 			// A slow command gets its own entry, because no result is reported until the whole entry
 			// has been applied.
-			delaysOthers := entry.Len() > 0 && b.estimate+cost > entryTime
+			delaysOthers := entry.Len() > 0 && b.estimate+cost > full
 			if b.estimate >= limit || delaysOthers {
 				break
 			}
@@ -262,29 +264,35 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 	}
 }
 
-// settle replaces the estimates that were charged for an entry with the durations of the commands
-// that were executed.
-func (s *scheduler) settle(b batch, durations []time.Duration, now time.Time) {
-	var total, sum time.Duration
-	count := 0
+// sizeWork returns the part of a command's work that is known before it is applied.
+func (c encodedCommand) sizeWork() int64 { return fsm.ByteWork * int64(len(c.data)) }
+
+// settle replaces the estimates that were charged for an entry with the work of the commands that were
+// executed.
+func (s *scheduler) settle(b batch, r *fsm.Response, now time.Time) {
+	var sum, count int64
+	work := r.Work
 	slow := b.slow
 	for i, seg := range b.segments {
 		q := seg.queue
-		cost := time.Duration(0)
-		for k, d := range durations[:min(seg.count, len(durations))] {
-			cost += d + byteTime*time.Duration(len(seg.commands[len(seg.results)+k].data))
-			total += d
-			sum += d
+		executed := min(seg.count, len(work))
+		var cost int64
+		for k, w := range work[:executed] {
+			cost += w
+			sum += w - seg.commands[len(seg.results)+k].sizeWork()
 			count++
 		}
 
-		durations = durations[min(seg.count, len(durations)):]
+		work = work[executed:]
 		q.used += cost - seg.charged
 		q.total += cost
 		lastOfQueue := i+1 == len(b.segments) || b.segments[i+1].queue != q
+		if count == 0 && s.displaced == nil {
+			s.displaced = q
+		}
 		if count > 0 && lastOfQueue {
 			// The estimate falls slowly, so that one cheap command does not admit many slow ones.
-			q.estimate = max(sum/time.Duration(count), q.estimate/4)
+			q.estimate = max(sum/count, q.estimate/4)
 			sum = 0
 			count = 0
 			if q.isSlow() {
@@ -297,15 +305,16 @@ func (s *scheduler) settle(b batch, durations []time.Duration, now time.Time) {
 		s.slowInFlight = false
 	}
 
-	tookLong := slow && total > slowCommand
+	// The pause lets this machine's readers catch up, so it follows the time that the entry really took.
+	tookLong := slow && r.Duration > slowCommand*timePerWork
 	contended := now.Sub(s.lastContention) < activeTime
-	until := now.Add(min(pauseFactor*total, activeTime))
+	until := now.Add(min(pauseFactor*r.Duration, activeTime))
 	if tookLong && contended && until.After(s.pausedUntil) {
 		s.pausedUntil = until
 	}
 }
 
-// busiestAccount returns the name of the account that was charged the most time.
+// busiestAccount returns the name of the account that was charged the most work.
 func (s *scheduler) busiestAccount() string {
 	var most queue
 	for _, q := range s.queues {

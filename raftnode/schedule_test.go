@@ -34,10 +34,12 @@ func slowKeys(cfg *Config) {
 			for k := range r.Results {
 				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
 					time.Sleep(slowTime)
-					r.Durations[k] += slowTime
+					r.Duration += slowTime
+					r.Work[k] += int64(slowTime / timePerWork)
 				} else if ok && put.Key == "medium" {
 					time.Sleep(mediumTime)
-					r.Durations[k] += mediumTime
+					r.Duration += mediumTime
+					r.Work[k] += int64(mediumTime / timePerWork)
 				}
 			}
 		}

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"fmt"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -13,37 +12,37 @@ import (
 
 func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
 	least := uint64(minSnapshotWork.Get())
-	for data, want := range map[int64]uint64{0: least, 1 << 20: least, 1 << 30: 1 << 19} {
+	for data, want := range map[int64]uint64{0: least, 1 << 20: least, 1 << 30: 1 << 30} {
 		if got := snapshotThreshold(state.Usage{Data: data}); got != want {
 			t.Errorf("threshold for %d bytes = %d, want %d", data, got, want)
 		}
 	}
 }
 
-// A few small commands can take seconds to replay, so they are weighted by the number of rows that
-// they change.
+// A few small commands can take seconds to replay, so they are weighted by their work.
 func TestSnapshot_CountsChangedRows(t *testing.T) {
 	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
 		l := c.leader()
+		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Partitions: 1_000_000}})
 		c.propose(l, catalog.CreateDatabase{Name: "d"})
 		c.propose(l, catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "p", Type: "STRING"}},
 			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](1),
 		})
 
-		const commands = 8
-		for i := range commands {
+		const maxCommands = 12
+		for i := 0; len(snapshotsOf(l)) == 0; i++ {
 			cmd := catalog.CreatePartitions{Table: "d.t"}
-			for k := range minSnapshotWork.Get() / commands {
+			for k := range 16_384 {
 				cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "p", Value: fmt.Sprintf("p%d-%d", i, k)}})
 			}
 			c.propose(l, cmd)
 			time.Sleep(time.Second)
-			found, _ := filepath.Glob(filepath.Join(l.cfg.Dir, "snapshots", "snapshots", "*"))
-			if want := (i + 1) / commands; len(found) != want {
-				t.Fatalf("%d snapshots after %d commands, want %d", len(found), i+1, want)
+			due := l.fsm.Work() >= uint64(minSnapshotWork.Get())
+			if found := snapshotsOf(l); (len(found) > 0) != due || i == maxCommands {
+				t.Fatalf("%d snapshots after %d commands with %d units of work", len(found), i+1, l.fsm.Work())
 			}
 		}
 	})

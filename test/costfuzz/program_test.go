@@ -96,14 +96,14 @@ func (c cost) String() string {
 // slowness is the CPU time relative to the budget of 100 ms plus 100 ms per MiB of the request.
 func (c cost) slowness() float64 { return c.cpu.Seconds() / (0.1 + 0.1*float64(c.request)/(1<<20)) }
 
-// unmetered is the CPU time relative to what the request size and the metered work account for: 1 ms
-// per KiB, 20 ns per unit, and 100 µs. Only those two limit how many commands share a log entry. The
-// leader proposes its own commands one at a time.
+// unmetered is the CPU time relative to what the metered work accounts for: 20 ns per unit, and 100 µs.
+// The entry limit, the scheduler and the snapshot trigger see nothing else. The leader proposes its own
+// commands one at a time.
 func (c cost) unmetered() float64 {
 	if !c.public {
 		return 0
 	}
-	return c.cpu.Seconds() / (100e-6 + 1e-3*float64(c.request)/(1<<10) + 20e-9*float64(c.work))
+	return c.cpu.Seconds() / (100e-6 + 20e-9*float64(c.work))
 }
 
 // threadCPU measures commands. Unlike wall time, it excludes other processes and the garbage
@@ -221,7 +221,7 @@ func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	c.rejected = res.Rejection.Code != catalog.Done ||
 		res.FailedOp > 0
 	c.public = state.IsPublic(list[0].Command)
-	c.work = tx.Work()
+	c.work = r.decoder.Work(0) + tx.Work()
 	return c
 }
 

@@ -119,27 +119,34 @@ func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 // Decode decodes the first value of data into v, which must point to a zero value, and returns the
 // remaining bytes. The decoded value shares no memory with data.
 func Decode(data []byte, v any) (rest []byte, err error) {
+	rest, _, err = DecodeCounting(data, v)
+	return rest, err
+}
+
+// DecodeCounting is like [Decode], but also returns the number of values, including all fields and list
+// elements. It predicts the time of decoding better than the number of bytes does.
+func DecodeCounting(data []byte, v any) (rest []byte, values int, err error) {
 	s, err := schemaOf(v)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 
 	c := acquire()
 	defer c.release()
 
 	if err := c.normalize(s, data); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 
 	value := data[:len(data)-len(c.in)]
 	if !bytes.Equal(value, c.out) {
-		return nil, errors.New("encoding is not canonical")
+		return nil, 0, errors.New("encoding is not canonical")
 	}
 
 	c.dec.ResetBytes(value)
 	err = c.dec.Decode(v)
 	c.dec.ResetBytes([]byte{}) // do not let the pooled decoder retain the input
-	return c.in, err
+	return c.in, c.values, err
 }
 
 // Unmarshal is like [Decode], but data must contain exactly one value.

@@ -50,6 +50,7 @@ type normalizer struct {
 	in, out []byte
 	// version is the highest "since" tag among the fields that have been written to the output.
 	version uint32
+	values  int // the number of values that have been read, including nested ones
 }
 
 // normalize appends the first value of data to n.out, and leaves the remaining bytes in n.in.
@@ -65,6 +66,7 @@ func (n *normalizer) copyValue(s *schema) (zero bool, err error) {
 		return false, io.ErrUnexpectedEOF
 	}
 
+	n.values++
 	start := n.in
 	tag := n.in[0]
 	n.in = n.in[1:]

@@ -73,7 +73,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 		}
 
 		var work int64
-		for _, s := range list {
+		for k, s := range list {
 			if work >= fsm.MaxEntryWork.Get() {
 				break // the nodes do not execute the rest of the entry either
 			}
@@ -101,7 +101,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 			executed[key] = true
 			r.execute(&e, tx, env, cmd)
 			e.Hash = tx.View().Hash()
-			work += tx.Work()
+			work += decoder.Work(k) + tx.Work()
 			r.Entries = append(r.Entries, e)
 		}
 
