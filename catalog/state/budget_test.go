@@ -13,14 +13,17 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A command has the same result and effect, however many results its envelope acknowledges.
 func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 	for name, prepare := range map[string]func(h *history) catalog.Command{
 		"drop a database with tables": func(*history) catalog.Command { return catalog.DropDatabase{Name: "d"} },
-		"cascade":                     func(*history) catalog.Command { return catalog.DropDatabase{Name: "d", Cascade: true} },
-		"drop a table":                func(*history) catalog.Command { return catalog.DropTable{Table: "d.t"} },
+		"cascade": func(*history) catalog.Command {
+			return catalog.DropDatabase{Name: "d", Cascade: true}
+		},
+		"drop a table": func(*history) catalog.Command { return catalog.DropTable{Table: "d.t"} },
 		"drop partitions": func(*history) catalog.Command {
 			return catalog.DropPartitions{Table: "d.t", Specs: dt("a", "b")}
 		},
@@ -140,7 +143,7 @@ func (h *history) finishJobs() {
 // The same commands have the same results under any knobs and, once the jobs that they started have
 // finished, leave the same rows. Only revisions differ, because the number of steps does.
 func TestBudget_KnobsDoNotChangeOutcomes(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range testkit.QuickOrFull[uint64](8, 40) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			want := recordOutcomes(t, seed)
 
@@ -211,10 +214,17 @@ func (h *history) resendRemainder(cmd catalog.Command, res *catalog.Result) {
 func randomJobCommand(h *history, r *modelRun) catalog.Command {
 	var buckets []catalog.BucketRef
 	var moves []catalog.Move
-	h.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, _ []catalog.ServerID) {
-		if r.between(0, 4) == 0 {
-			buckets = append(buckets, ref)
-			moves = append(moves, catalog.Move{Bucket: ref, To: ids(0, 1)})
+	h.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, replicas []catalog.ServerID) {
+		if r.between(0, 4) > 0 {
+			return
+		}
+		buckets = append(buckets, ref)
+
+		// The job of a blocked move does not finish, so the runs could not be compared.
+		move := catalog.Move{Bucket: ref, From: replicas, To: ids(0, 1)}
+		canAdvance := len(addedReplicas(&move)) > 0 || h.last.canFinish(move)
+		if canAdvance && h.last.obstacle(move, h.env.Lease).why == "" {
+			moves = append(moves, move)
 		}
 	})
 
@@ -293,7 +303,7 @@ func TestCommitLakeSnapshot_CostFollowsRequest(t *testing.T) {
 	for ; commit.ID <= 2; commit.ID++ {
 		res, allocated = h.allocatedBy(commit)
 		if res.Err() != nil || allocated > partitions*buckets*offsetBytes/4 {
-			t.Errorf("commit %d: got %v after allocating %d bytes, want a fraction of the lists", commit.ID, res.Err(), allocated)
+			t.Errorf("got %v after allocating %d bytes, want a fraction of the lists", res.Err(), allocated)
 		}
 	}
 }

@@ -14,46 +14,96 @@ import (
 
 // Check scans the whole state and verifies the invariants listed in the package documentation. It
 // returns up to 100 violations as a joined error.
-func (s *State) Check() error {
-	if err := s.checkLoaded(); err != nil {
-		return err
+func (s *State) Check() error { return s.CheckPaced(nil) }
+
+// CheckPaced is like Check, but calls pause every few hundred rows, unless pause is nil.
+func (s *State) CheckPaced(pause func()) error {
+	if err := s.CheckRows(pause); err != nil {
+		return err // the remaining checks assume that the other invariants hold
 	}
-	c := checker{state: s}
+
+	c := checker{state: s, pause: pause}
+	c.usage()
+	c.health()
 	c.hosts()
 	return errors.Join(c.errs...)
 }
 
-// checkLoaded is like Check for a state that was just built from its rows. It skips the index of
-// replicas, which it would only build a second time.
-func (s *State) checkLoaded() error {
-	c := checker{state: s, checked: map[*catalog.Placement]bool{}}
+// CheckRows is the part of CheckPaced that decides whether a Loader accepts the rows of s. It skips the
+// totals and the index of replicas, which a Loader derives from the rows.
+func (s *State) CheckRows(pause func()) error {
+	c := checker{state: s, pause: pause, checked: map[catalog.Placement]bool{}}
 	for _, kind := range rowKinds[catalog.ObjectCluster:] {
 		kind.check(&c)
 	}
 	if want := c.hash; want != s.hash {
 		c.failf("I11: rolling hash is %016x, but a scan computed %016x", s.hash, want)
 	}
-	if len(c.errs) == 0 { // these checks assume that the other invariants hold
-		c.usage()
-		c.health()
+	return errors.Join(c.errs...)
+}
+
+// CheckChanges verifies the databases, tables and partitions that the given events changed, except for
+// their hashes and buckets. The state must include the events. It takes a few lookups per change.
+func (s *State) CheckChanges(events []*catalog.Event) error {
+	c := checker{state: s, shallow: true}
+	for _, e := range events {
+		for _, change := range e.Changes {
+			c.changedRow(cmp.Or(change.After, change.Before))
+		}
 	}
 	return errors.Join(c.errs...)
 }
 
+// changedRow checks the current version of a row or, if it was deleted, that nothing depends on it.
+func (c *checker) changedRow(o catalog.Object) {
+	s := c.state
+	switch row := o.(type) {
+	case *catalog.Database:
+		for _, t := range s.firstTables(row.Name, 1) {
+			c.table(t.ID, t)
+		}
+	case *catalog.Table:
+		if t, ok := tree.Get(&s.tableIDs, row.ID); ok {
+			c.table(row.ID, t)
+		} else if tree.Has(&s.parts, row.ID) {
+			c.failf("I7: table %d has partitions, but does not exist", row.ID)
+		}
+	case *catalog.Partition:
+		if p, ok := tree.Get(&s.partIDs, row.ID); ok {
+			c.partition(row.ID, p)
+		}
+	}
+}
+
 type checker struct {
+	pause      func() // may be nil
+	sincePause int    // rows and buckets
+	shallow    bool   // whether to skip the checks of a row that take more than a few lookups
 	state      *State
 	hasher     hasher
 	hash       uint64
 	errs       []error
 	liveTables int
-	// checked contains placements that have been checked. Many partitions may share one.
-	checked map[*catalog.Placement]bool
+	// checked contains placements that have been checked. Many partitions have equal ones.
+	checked map[catalog.Placement]bool
 	servers [stackServers]catalog.ServerID // scratch space
 }
 
 const maxViolations = 100
 
 var maxValid = knob.New("state.maxValid", 16_384, 1) // limits the size of checker.checked
+
+// pauseEvery is the number of rows and buckets between two calls to checker.pause.
+var pauseEvery = knob.New("state.pauseEvery", 256, 1)
+
+// advance records that n rows or buckets were examined.
+func (c *checker) advance(n int) {
+	c.sincePause += n
+	if c.pause != nil && c.sincePause >= pauseEvery.Get() {
+		c.sincePause = 0
+		c.pause()
+	}
+}
 
 func (c *checker) failf(format string, args ...any) {
 	if len(c.errs) < maxViolations {
@@ -76,6 +126,7 @@ func (c *checker) cluster() {
 
 // scan adds the hash of a row to the total. The key argument identifies the row in error messages.
 func scan[K, T any, P row[T]](c *checker, key K, v P) {
+	c.advance(1)
 	scanned := c.hasher.row(v)
 	c.hash += scanned
 	if cached := *rowhash.Of(v); cached != scanned {
@@ -86,6 +137,7 @@ func scan[K, T any, P row[T]](c *checker, key K, v P) {
 func (c *checker) tables() {
 	s := c.state
 	for id, t := range tree.All(&s.tableIDs) {
+		scan(c, id, t)
 		c.table(id, t)
 	}
 
@@ -108,7 +160,6 @@ func (c *checker) tables() {
 
 func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	s := c.state
-	scan(c, id, t)
 	if t.ID != id {
 		c.failf("I10: table %s with ID %d is indexed under %d", t.Path, t.ID, id)
 	}
@@ -146,7 +197,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 		c.failf("I6: the drop record for ID %d is inconsistent with table %s (table dropped: %v, record exists: %v)", id,
 			t.Path, t.Dropped, recorded)
 	}
-	if t.Importing() {
+	if t.Importing() && !c.shallow {
 		if i, ok := tree.Get(&s.imports, t.Import.String()); !ok || !slices.Contains(i.Tables, id) {
 			c.failf("I10: import %s is creating table %s, but does not list that table", t.Import, t.Path)
 		}
@@ -180,6 +231,7 @@ func (c *checker) partitionSets() {
 		unplaced := 0
 		epochs := map[catalog.Epoch]int{}
 		for name, p := range tree.All(&set.byName) {
+			c.advance(1)
 			named++
 			if q, ok := tree.Get(&s.partIDs, p.ID); !ok || q != p || p.Name != name || p.Table != id {
 				c.failf("I10: partition '%s' of table %d is not found by its ID %d", name, id, p.ID)
@@ -259,13 +311,13 @@ func (c *checker) partitions() {
 	s := c.state
 	c.partitionSets()
 	for id, p := range tree.All(&s.partIDs) {
+		scan(c, id, p)
 		c.partition(id, p)
 	}
 }
 
 func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 	s := c.state
-	scan(c, id, p)
 	if id != p.ID || id >= s.cluster.NextPartition {
 		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,
 			s.cluster.NextPartition)

@@ -17,13 +17,14 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 		c.failf("I2: %s %d has %d buckets, but its placement has %d", kind, id, count, p.Len())
 		return
 	}
-	if c.checked[p] {
+	if c.shallow || c.checked[*p] {
 		return
 	}
-	if len(c.checked) < maxValid.Get() {
-		c.checked[p] = true // if p is invalid, the loop below fails the whole check
+	if c.checked != nil && len(c.checked) < maxValid.Get() {
+		c.checked[*p] = true // if p is invalid, the loop below fails the whole check
 	}
 
+	c.advance(count)
 	for i := range count {
 		b := p.Unpack(i, c.servers[:0])
 		replicas := b.Replicas
@@ -71,14 +72,14 @@ func bucketProblem(b *catalog.Bucket) string {
 func (c *checker) databases() {
 	for n, d := range tree.All(&c.state.databases) {
 		scan(c, n, d)
-		c.key(catalog.ObjectDatabase, n, d.Name)
+		checkIndexKey(c, catalog.ObjectDatabase, n, d.Name)
 	}
 }
 
 func (c *checker) tabletServers() {
 	for id, v := range tree.All(&c.state.servers) {
 		scan(c, id, v)
-		c.key(catalog.ObjectServer, id, v.ID)
+		checkIndexKey(c, catalog.ObjectServer, id, v.ID)
 		if n, _ := tree.Get(&c.state.failing, id); n != v.Failover.Passes || n > leaderPass {
 			c.failf("I10: server %d has %d failover passes left, but is indexed with %d", id, v.Failover.Passes, n)
 		}
@@ -88,7 +89,7 @@ func (c *checker) tabletServers() {
 func (c *checker) members() {
 	for id, m := range tree.All(&c.state.members) {
 		scan(c, id, m)
-		c.key(catalog.ObjectMember, id, m.NodeID)
+		checkIndexKey(c, catalog.ObjectMember, id, m.NodeID)
 	}
 }
 
@@ -96,7 +97,7 @@ func (c *checker) keyValues() {
 	held := map[catalog.ClientID][]string{}
 	for k, v := range tree.All(&c.state.kv) {
 		scan(c, k, v)
-		c.key(catalog.ObjectKeyValue, k, v.Key)
+		checkIndexKey(c, catalog.ObjectKeyValue, k, v.Key)
 		if v.Session != 0 {
 			held[v.Session] = append(held[v.Session], k)
 		}
@@ -107,7 +108,7 @@ func (c *checker) keyValues() {
 func (c *checker) counters() {
 	for n, v := range tree.All(&c.state.counters) {
 		scan(c, n, v)
-		c.key(catalog.ObjectCounter, n, v.Name)
+		checkIndexKey(c, catalog.ObjectCounter, n, v.Name)
 	}
 }
 
@@ -118,22 +119,25 @@ func (c *checker) rebalance() {
 	}
 }
 
-// key checks that a row is indexed under its own key.
-func (c *checker) key(kind catalog.ObjectKind, indexed, own any) {
+// checkIndexKey checks that a row is indexed under its own key.
+func checkIndexKey[K comparable](c *checker, kind catalog.ObjectKind, indexed, own K) {
 	if indexed != own {
 		c.failf("I10: %s %v is indexed under %v", kind, own, indexed)
 	}
 }
 
 func (c *checker) imports() {
-	s := c.state
-	for n, i := range tree.All(&s.imports) {
+	for n, i := range tree.All(&c.state.imports) {
 		scan(c, n, i)
-		c.key(catalog.ObjectImport, n, i.ID.String())
-		for _, id := range i.Tables {
-			if t, ok := tree.Get(&s.tableIDs, id); !ok || t.Import != i.ID {
-				c.failf("I10: import %s lists table %d, but the table does not belong to that import", n, id)
-			}
+		checkIndexKey(c, catalog.ObjectImport, n, i.ID.String())
+		c.importRecord(i)
+	}
+}
+
+func (c *checker) importRecord(i *catalog.Import) {
+	for _, id := range i.Tables {
+		if t, ok := tree.Get(&c.state.tableIDs, id); !ok || t.Import != i.ID {
+			c.failf("I10: import %s lists table %d, but the table does not belong to that import", i.ID, id)
 		}
 	}
 }
@@ -190,16 +194,21 @@ func (c *checker) movedRecords() {
 	for k, d := range tree.All(&s.droppedBuckets) {
 		ref := droppedBucket(d)
 		scan(c, ref, d)
-		c.key(catalog.ObjectDropped, k, bucketKey(ref))
-		_, replicas, ok := s.Bucket(ref)
-		orphaned := !ok && !tree.Has(&s.purging, d.Table)
-		if !d.Bucket.Set || orphaned || len(d.Pending) == 0 {
-			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
-		}
-		for _, p := range d.Pending {
-			if slices.Contains(replicas, p.Server) {
-				c.failf("I13: server %d has a pending deletion for %s but is among its replicas %v", p.Server, ref, replicas)
-			}
+		checkIndexKey(c, catalog.ObjectDropped, k, bucketKey(ref))
+		c.movedRecord(d)
+	}
+}
+
+func (c *checker) movedRecord(d *catalog.DroppedObject) {
+	ref := droppedBucket(d)
+	_, replicas, ok := c.state.Bucket(ref)
+	orphaned := !ok && !tree.Has(&c.state.purging, d.Table)
+	if !d.Bucket.Set || orphaned || len(d.Pending) == 0 {
+		c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
+	}
+	for _, p := range d.Pending {
+		if slices.Contains(replicas, p.Server) {
+			c.failf("I13: server %d has a pending deletion for %s but is among its replicas %v", p.Server, ref, replicas)
 		}
 	}
 }
@@ -251,8 +260,9 @@ func (c *checker) clients() {
 func (c *checker) remoteStorage() {
 	for k, r := range tree.All(&c.state.remoteStorage) {
 		c.hash += c.hasher.remoteStorage(r)
-		c.key(catalog.ObjectRemoteStorage, k, r.key())
+		checkIndexKey(c, catalog.ObjectRemoteStorage, k, r.key())
 		c.storedRow(r)
+		c.advance(1 + r.offsets().len() + r.snapshots().len())
 	}
 }
 
@@ -304,29 +314,33 @@ func (c *checker) principals() {
 	s := c.state
 	for name, p := range tree.All(&s.principals) {
 		scan(c, name, p)
-		c.key(catalog.ObjectPrincipal, name, p.Name)
-		if len(p.Permissions) == 0 {
-			c.failf("I16: principal %s has no permissions", name)
-		}
-
-		for i, r := range p.Permissions {
-			if err := checkPermission(name, r); err != nil {
-				c.failf("I16: permission %s of principal %s: %s", r, name, err.Message)
-			}
-			if i > 0 && comparePermissions(p.Permissions[i-1], r) >= 0 {
-				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Permissions[i-1])
-			}
-		}
-
-		for i, t := range p.Tokens {
-			outOfOrder := i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0
-			if len(t.Hash) != catalog.TokenHashBytes || outOfOrder {
-				c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), name, len(t.Hash))
-			}
-		}
+		checkIndexKey(c, catalog.ObjectPrincipal, name, p.Name)
+		c.principal(p)
 	}
 
 	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), isOperator) {
 		c.failf("I16: none of the %d principals is an operator", tree.Len(&s.principals))
+	}
+}
+
+func (c *checker) principal(p *catalog.Principal) {
+	if len(p.Permissions) == 0 {
+		c.failf("I16: principal %s has no permissions", p.Name)
+	}
+
+	for i, r := range p.Permissions {
+		if err := checkPermission(p.Name, r); err != nil {
+			c.failf("I16: permission %s of principal %s: %s", r, p.Name, err.Message)
+		}
+		if i > 0 && comparePermissions(p.Permissions[i-1], r) >= 0 {
+			c.failf("I16: permission %s of principal %s is out of order after %s", r, p.Name, p.Permissions[i-1])
+		}
+	}
+
+	for i, t := range p.Tokens {
+		outOfOrder := i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0
+		if len(t.Hash) != catalog.TokenHashBytes || outOfOrder {
+			c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), p.Name, len(t.Hash))
+		}
 	}
 }

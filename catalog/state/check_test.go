@@ -190,6 +190,7 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			}
 			c.spoil(b)
 			expectOnly(t, c.want, b.Publish().Check())
+			expectRecoverable(t, b.Publish())
 		})
 	}
 }

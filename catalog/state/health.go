@@ -123,6 +123,7 @@ func (c *checker) health() {
 	for id, t := range tree.All(&s.tableIDs) {
 		var scanned UnhealthyBuckets
 		for p := range s.Partitions(id, "") {
+			c.advance(1 + p.Placement.Len())
 			scanned.add(countUnhealthy(p.Placement, t.Replication), 1)
 		}
 		if set, ok := tree.Get(&s.parts, id); ok && set.unhealthy != scanned {

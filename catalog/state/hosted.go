@@ -203,10 +203,12 @@ func (c *checker) hosts() {
 	s := c.state
 	scanned := New().Begin()
 	for id, t := range tree.All(&s.tableIDs) {
+		c.advance(1 + t.Placement.Len())
 		scanned.rehost(objectID(id), nil, t.Placement)
 	}
 
 	for id, p := range tree.All(&s.partIDs) {
+		c.advance(1 + p.Placement.Len())
 		scanned.rehost(partitionBit|objectID(id), nil, p.Placement)
 	}
 
@@ -222,6 +224,7 @@ func (c *checker) hosts() {
 
 		more := true
 		for at := objectID(0); more; at++ {
+			c.advance(1)
 			indexed, ok := got.objects.next(at)
 			at, more = want.objects.next(at)
 			if at != indexed || more != ok {

@@ -130,13 +130,18 @@ func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) er
 	return nil
 }
 
-// Finish sets the revision and returns the state, or an error if Check finds a violation.
+// Finish sets the revision and returns the state, or an error if [State.CheckRows] finds a violation.
 func (l *Loader) Finish(rev catalog.Revision) (*State, error) {
-	l.tx.state.revision = rev
-	l.tx.changes = nil
-	s := l.tx.Publish()
-	if err := s.checkLoaded(); err != nil {
+	s := l.FinishUnverified(rev)
+	if err := s.CheckRows(nil); err != nil {
 		return nil, fmt.Errorf("check of revision %d: %w", rev, err)
 	}
 	return s, nil
+}
+
+// FinishUnverified is like Finish, but the state may violate invariants; see [State.Repair].
+func (l *Loader) FinishUnverified(rev catalog.Revision) *State {
+	l.tx.state.revision = rev
+	l.tx.changes = nil
+	return l.tx.Publish()
 }

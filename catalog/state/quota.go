@@ -329,6 +329,7 @@ func (s *State) checkGrowth(after *usage, databases map[string]bool) *catalog.Er
 func (c *checker) usage() {
 	var want usage
 	for o := range c.state.Rows() {
+		c.advance(1)
 		size := sizeOf(o)
 		want.add(c.state, o, size)
 		want.classify(c.state, o, size, 1)

@@ -299,7 +299,7 @@ func (c *checker) znodes() {
 	owned := map[catalog.ClientID]int64{}
 	for key, z := range tree.All(&t.byDepth) {
 		scan(c, z.Path, z)
-		c.key(catalog.ObjectZnode, key, znodeKey(z.Path))
+		checkIndexKey(c, catalog.ObjectZnode, key, znodeKey(z.Path))
 		if index, key := t.index(z); index != nil {
 			indexed++
 			if !tree.Has(index, key) {
@@ -322,6 +322,7 @@ func (c *checker) znodes() {
 	}
 
 	for z := range tree.Values(&t.byDepth) {
+		c.advance(1)
 		if z.Children != children[z.Path] {
 			c.failf("I10: znode %s has a count of %d children, but a scan found %d", z.Path, z.Children, children[z.Path])
 		}
