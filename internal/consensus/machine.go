@@ -61,7 +61,14 @@ func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
 	if s.machine.restores.Load() != s.restores {
 		return errSnapshotOutdated
 	}
-	return s.FSMSnapshot.Persist(sink)
+
+	if stored, ok := sink.(*snapshotSink); ok {
+		stored.own = true
+	}
+	if err := s.FSMSnapshot.Persist(sink); err != nil {
+		return s.machine.replica.snaps.recordWriteError(err)
+	}
+	return nil
 }
 
 // Release implements raft.FSMSnapshot.
@@ -80,6 +87,10 @@ func (m *machine) Restore(source io.ReadCloser) error {
 	<-m.persisting
 	failpoint.Hit(failpoint.RestoreBegin)
 	m.restoreErr = m.StateMachine.Restore(source)
+	if err := m.replica.snaps.finishInstall(m.restoreErr == nil); err != nil {
+		m.replica.log.Warn("failed to remove a snapshot", "error", err)
+	}
+
 	m.applied.Store(0)
 	m.bytes.Store(0)
 	if m.restoreErr == nil && m.replica.current.Load() != nil { // the snapshot came from a leader

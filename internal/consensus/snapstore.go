@@ -11,6 +11,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -50,6 +51,8 @@ type snapshotStore struct {
 	// writeErr is the error from writing the last snapshot, or nil if the write
 	// succeeded.
 	writeErr atomic.Pointer[error]
+	// received is the ID of a snapshot from a leader that the state machine has yet to load, or nil.
+	received atomic.Pointer[string]
 }
 
 // glob returns the paths of the entries of dir whose names match the pattern. Unlike filepath.Glob,
@@ -184,7 +187,7 @@ func (s *snapshotStore) Create(
 		return nil, s.recordWriteError(err)
 	}
 
-	out := &snapshotSink{SnapshotSink: sink, store: s}
+	out := &snapshotSink{SnapshotSink: sink, store: s, name: foundSnapshot{id: sink.ID(), term: term, index: index}}
 	if err := writeMetaSum(s.pathOf(sink.ID()) + unfinished); err != nil {
 		err = s.recordWriteError(fmt.Errorf("snapshot meta: %w", err))
 		return nil, errors.Join(err, out.Cancel())
@@ -219,7 +222,10 @@ func (s *snapshotStore) recordWriteError(err error) error {
 type snapshotSink struct {
 	raft.SnapshotSink
 	store    *snapshotStore
-	unsynced int // bytes written since the last sync
+	name     foundSnapshot
+	unsynced int  // bytes written since the last sync
+	own      bool // written by this replica's state machine, which has verified the state
+	closed   bool
 }
 
 // Write implements raft.SnapshotSink.
@@ -260,24 +266,81 @@ func (s *snapshotSink) Cancel() error {
 	return os.RemoveAll(dir)
 }
 
-// Close completes the snapshot, which supersedes any corrupt one, and removes old snapshots.
+// Close completes the snapshot and reads it back. If it is intact, the replica's own snapshot replaces
+// older ones at once, and a leader's snapshot once it has been loaded; see finishInstall.
 func (s *snapshotSink) Close() error {
+	if s.closed { // both the state machine and hashicorp/raft close the sink
+		return nil
+	}
+
 	failpoint.Hit(failpoint.SnapshotWritten)
 	if err := s.SnapshotSink.Close(); err != nil {
 		err = s.store.recordWriteError(err)
 		return errors.Join(err, s.Cancel())
 	}
+	if err := s.store.check(s.name); err != nil {
+		err = s.store.recordWriteError(fmt.Errorf("read snapshot back: %w", err))
+		return errors.Join(err, s.store.discard(s.name.id))
+	}
+
+	s.closed = true
 	failpoint.Hit(failpoint.SnapshotDone)
-	s.store.broken.Store(nil)
-	s.store.writeErr.Store(nil)
-	_, err := s.store.reap()
+	if s.own {
+		return s.store.supersede()
+	}
+	s.store.received.Store(&s.name.id)
+	_, err := s.store.keepNewest(math.MaxInt)
 	return err
 }
 
-// reap removes all but the newest retainSnapshots snapshots and returns the remaining ones. It
-// renames each snapshot before deleting its files, so that an interrupted removal does not leave a
-// partial snapshot.
-func (s *snapshotStore) reap() ([]foundSnapshot, error) {
+// finishInstall keeps a received snapshot if the state machine has loaded it, and removes it otherwise.
+// The replica could not restart from it, and a leader that resends it would displace all others.
+func (s *snapshotStore) finishInstall(loaded bool) error {
+	id := s.received.Swap(nil)
+	switch {
+	case id == nil: // the replica is starting
+		return nil
+	case loaded:
+		return s.supersede()
+	default:
+		return s.discard(*id)
+	}
+}
+
+// supersede lets a verified snapshot replace old snapshots, including any corrupt one.
+func (s *snapshotStore) supersede() error {
+	s.broken.Store(nil)
+	s.writeErr.Store(nil)
+	_, err := s.reap()
+	return err
+}
+
+// discard removes a snapshot that has failed its verification.
+func (s *snapshotStore) discard(id string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	found, err := s.find()
+	if err != nil {
+		return err
+	}
+	s.setLatest(slices.DeleteFunc(found, func(f foundSnapshot) bool { return f.id == id }))
+	return s.remove(id)
+}
+
+func (s *snapshotStore) setLatest(found []foundSnapshot) {
+	if len(found) == 0 {
+		s.latest.Store(nil)
+	} else {
+		s.latest.Store(&found[0])
+	}
+}
+
+// reap removes all but the newest retainSnapshots snapshots and returns the remaining ones.
+func (s *snapshotStore) reap() ([]foundSnapshot, error) { return s.keepNewest(retainSnapshots) }
+
+// keepNewest updates s.latest, removes all but the newest n snapshots, and returns the remaining ones.
+func (s *snapshotStore) keepNewest(n int) ([]foundSnapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -285,22 +348,29 @@ func (s *snapshotStore) reap() ([]foundSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(found) > 0 {
-		s.latest.Store(&found[0])
-	}
+	s.setLatest(found)
 
-	for len(found) > retainSnapshots {
-		dir := s.pathOf(found[len(found)-1].id)
-		if err := os.Rename(dir, dir+unfinished); err != nil {
-			return nil, fmt.Errorf("remove old snapshot: %w", err)
-		}
-		failpoint.Hit(failpoint.SnapshotReap)
-		if err := os.RemoveAll(dir + unfinished); err != nil {
-			return nil, fmt.Errorf("remove old snapshot: %w", err)
+	for len(found) > n {
+		if err := s.remove(found[len(found)-1].id); err != nil {
+			return nil, err
 		}
 		found = found[:len(found)-1]
 	}
 	return found, nil
+}
+
+// remove renames a snapshot before deleting its files, so that an interrupted removal does not leave a
+// partial snapshot.
+func (s *snapshotStore) remove(id string) error {
+	dir := s.pathOf(id)
+	if err := os.Rename(dir, dir+unfinished); err != nil {
+		return fmt.Errorf("remove snapshot: %w", err)
+	}
+	failpoint.Hit(failpoint.SnapshotReap)
+	if err := os.RemoveAll(dir + unfinished); err != nil {
+		return fmt.Errorf("remove snapshot: %w", err)
+	}
+	return nil
 }
 
 // snapshotMeta is the content of a hashicorp/raft snapshot meta file.
