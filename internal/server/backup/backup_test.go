@@ -260,6 +260,29 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 }
 
 // undeletable is a store that denies deletions.
+func TestScheduler_FailedBackupDeletesNothing(t *testing.T) {
+	const expired = 3
+	dir := t.TempDir()
+	for i := range expired {
+		at := time.Now().AddDate(0, 0, -1-i)
+		if err := os.WriteFile(filepath.Join(dir, fileName("c", at, 1)), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	s := &Scheduler{
+		Repository: New(writeOnly{Directory(dir)}), Interval: time.Hour, Retention: time.Hour, Cluster: "c", TempDir: dir,
+		Logger: slog.New(slog.DiscardHandler),
+		Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
+	}
+	if _, err := s.step(t.Context()); err == nil {
+		t.Fatal("an unreadable backup succeeded")
+	}
+	if all, err := s.Repository.List(t.Context()); err != nil || len(all) != expired {
+		t.Errorf("remaining files = %v, %v; want all %d", all, err, expired)
+	}
+}
+
 type undeletable struct{ Store }
 
 func (undeletable) Remove(context.Context, string) error { return errors.New("access denied") }

@@ -102,7 +102,6 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 		return wait, nil
 	}
 
-	s.prune(ctx, all) // prune first, to make room for the new backup
 	f, err := s.Repository.Save(ctx, s.Cluster, s.TempDir, func(w io.Writer) (uint64, error) { return s.Write(ctx, w) })
 	if errors.Is(err, ErrEmptyState) {
 		s.firstDue = time.Now().Add(slot) // the first backup is due at the next check
@@ -115,6 +114,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 
 	s.setNewest(f.At)
 	s.Logger.Info("backup created", slog.String("file", f.Name), slog.Int64("bytes", f.Size))
+	s.prune(ctx, all) // only a verified backup replaces older ones
 	return s.Interval, nil
 }
 
