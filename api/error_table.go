@@ -175,4 +175,5 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrZnodeNotExist, codes.NotFound, RetryNone},
 	{catalog.ErrZnodeConflict, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrClientExpired, codes.FailedPrecondition, RetrySession},
+	{catalog.ErrInvariantViolated, codes.DataLoss, RetryNone},
 }

@@ -124,6 +124,8 @@ const (
 	// ErrClientExpired means that the caller's own client record is unknown or has expired. The
 	// command was not evaluated, and the client must register again.
 	ErrClientExpired Code = 1026
+	// ErrInvariantViolated means that the state is inconsistent, and an operator must repair it.
+	ErrInvariantViolated Code = 1027
 )
 
 var codeNames = map[Code]string{
@@ -230,6 +232,7 @@ var codeNames = map[Code]string{
 	ErrZnodeNotExist:                "ZNODE_NOT_EXIST",
 	ErrZnodeConflict:                "ZNODE_CONFLICT",
 	ErrClientExpired:                "CLIENT_EXPIRED",
+	ErrInvariantViolated:            "INVARIANT_VIOLATED",
 }
 
 // Codes returns all known codes in ascending order. The caller owns the slice.

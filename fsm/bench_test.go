@@ -176,6 +176,17 @@ func BenchmarkMillion(b *testing.B) {
 			}
 		})
 
+		for name, check := range map[string]func(func()) error{"/verify": s.CheckRows, "/audit": s.CheckPaced} {
+			b.Run(tt.name+name, func(b *testing.B) {
+				b.ReportAllocs()
+				for range b.N {
+					if err := check(nil); err != nil {
+						b.Fatal(err)
+					}
+				}
+			})
+		}
+
 		b.Run(tt.name+"/get", func(b *testing.B) {
 			names := make([]string, 1024)
 			for i := range names {

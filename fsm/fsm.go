@@ -54,6 +54,9 @@ type Config struct {
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
 	// state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
+	// Unverified makes Restore accept a snapshot whose state violates an invariant. It is only for
+	// getting the data out of such a snapshot.
+	Unverified bool
 	// Observer is for tests.
 	Observer Observer
 }
@@ -82,6 +85,7 @@ type FSM struct {
 	closed    chan struct{}
 	closeOnce sync.Once
 	stopped   atomic.Pointer[StopError]
+	violation atomic.Pointer[InvariantError] // see Violation
 
 	markers struct {
 		sync.Mutex
@@ -342,6 +346,7 @@ func (f *FSM) publishState(r *batchRun, index uint64) {
 	f.work.Add(uint64(r.work) + uint64(state.Revision()-f.State().Revision()))
 	r.work = 0
 	f.adopt(state, index)
+	_ = f.recordViolation(state, state.CheckChanges(r.events)) // reported by Violation
 	if f.cfg.Publisher != nil {
 		f.cfg.Publisher.Publish(state.Revision(), r.events)
 	}

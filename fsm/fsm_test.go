@@ -155,7 +155,7 @@ func TestFSM_Deterministic(t *testing.T) {
 		}
 
 		applyIn(c, logs[cut:], func() int { return 64 })
-		if diff := cmp.Diff(wantOut, gotOut, cmpopts.IgnoreFields(Response{}, "Durations")); diff != "" {
+		if diff := cmp.Diff(wantOut, gotOut, cmpopts.IgnoreFields(Response{}, "Duration")); diff != "" {
 			rt.Fatalf("results differ:\n%s", diff)
 		}
 

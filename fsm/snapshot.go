@@ -10,7 +10,10 @@ import (
 )
 
 // capture implements raft.FSMSnapshot. It holds the immutable content of a snapshot.
-type capture struct{ snapshots.Content }
+type capture struct {
+	snapshots.Content
+	fsm *FSM
+}
 
 // Snapshot captures the state. It returns a *StopError if the FSM has stopped.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
@@ -18,7 +21,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		return nil, err
 	}
 
-	c := &capture{snapshots.Content{Index: f.Index(), State: f.State()}}
+	c := &capture{fsm: f, Content: snapshots.Content{Index: f.Index(), State: f.State()}}
 	if f.cfg.Publisher != nil {
 		c.History = f.cfg.Publisher.Tail(historyEvents.Get(), historyBytes.Get())
 		// The tail includes the newest event regardless of its size. After a failover, that event
@@ -30,11 +33,11 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	return c, nil
 }
 
-// Persist writes the snapshot and closes the sink. If writing fails, it cancels the sink, which
+// Persist verifies and writes the snapshot, and closes the sink. On an error, it cancels the sink, which
 // deletes the snapshot, and returns the error. Returning nil in that case would make hashicorp/raft
 // compact its log.
 func (c *capture) Persist(sink raft.SnapshotSink) error {
-	if err := snapshots.Write(sink, c.Content); err != nil {
+	if err := c.write(sink); err != nil {
 		if cancel := sink.Cancel(); cancel != nil {
 			return fmt.Errorf("persist snapshot: %w, cancel: %w", err, cancel)
 		}
@@ -44,6 +47,17 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 		return fmt.Errorf("close snapshot: %w", err)
 	}
 	return nil
+}
+
+// write writes the snapshot, unless no node could start from it.
+func (c *capture) write(w io.Writer) error {
+	if err := c.fsm.Verify(c.State); err != nil {
+		return err
+	}
+	if err := c.CheckHistory(); err != nil {
+		return err
+	}
+	return snapshots.Write(w, c.Content)
 }
 
 // Release implements raft.FSMSnapshot.
@@ -58,7 +72,11 @@ func (f *FSM) Restore(source io.ReadCloser) error {
 		f.hold()
 	}
 
-	s, err := snapshots.Read(source, f.cfg.MaxLevel)
+	read := snapshots.Read
+	if f.cfg.Unverified {
+		read = snapshots.ReadUnverified
+	}
+	s, err := read(source, f.cfg.MaxLevel)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}

@@ -203,7 +203,8 @@ func TestRescale_EntrySize(t *testing.T) {
 // An event that changes a large part of the state must not multiply the size of the snapshot.
 func TestSnapshot_OmitsHugeEvent(t *testing.T) {
 	fd := newShop(t, Config{Publisher: watch.New(watch.Config{})}, 3)
-	commands, perCommand := 5, historyChanges.Get()/4
+	const commands = 5
+	perCommand := historyChanges.Get() / 4
 	for i := range commands {
 		cmd := catalog.CreatePartitions{Table: "shop.orders"}
 		for k := range perCommand {

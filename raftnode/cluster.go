@@ -217,9 +217,21 @@ func (ms *membership) transferLeadership(ctx context.Context, id string) error {
 // remains.
 //
 // A node that has had no quorum since it restarted has not applied the tail of its log, so Snapshot
-// returns ErrUnavailable. In that case, use ReplayDir, which includes the tail. All other errors
+// returns ErrUnavailable. In that case, use ReplayDir, which includes the tail. If the state violates
+// an invariant, Snapshot writes nothing and returns catalog.ErrInvariantViolated. All other errors
 // come from Read or from writing to w.
 func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*state.State, error) {
+	return n.snapshot(ctx, consistency, w, n.fsm.Verify)
+}
+
+// SnapshotUnverified is like Snapshot, but also writes a state that violates an invariant.
+func (n *Node) SnapshotUnverified(ctx context.Context, consistency Consistency, w io.Writer) (*state.State, error) {
+	return n.snapshot(ctx, consistency, w, func(*state.State) error { return nil })
+}
+
+func (n *Node) snapshot(
+	ctx context.Context, consistency Consistency, w io.Writer, verify func(*state.State) error,
+) (*state.State, error) {
 	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
 		return nil, unavailable(
 			"node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+
@@ -234,6 +246,9 @@ func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Write
 	st, err := n.Read(ctx, consistency)
 	if err != nil {
 		return nil, err
+	}
+	if err := verify(st); err != nil {
+		return nil, &catalog.Error{Code: catalog.ErrInvariantViolated, Message: err.Error() + "; " + repairAdvice}
 	}
 	if err := snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()}); err != nil {
 		return nil, fmt.Errorf("write snapshot: %w", err)

@@ -28,6 +28,8 @@ func (m *fsmAdapter) Restore(source io.ReadCloser) error {
 		return nil
 	case errors.Is(err, snapshots.ErrLevel):
 		return fmt.Errorf("%w: %w", ErrOldBuild, err)
+	case errors.Is(err, snapshots.ErrInconsistent):
+		return fmt.Errorf("%w: %w; if no node starts, %s", ErrCorrupt, err, repairAdvice)
 	default:
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}

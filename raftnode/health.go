@@ -38,6 +38,9 @@ func (h *healthMonitor) issues() []HealthIssue {
 	if d := h.role.diverged.Load(); d != nil {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
 	}
+	if v := h.fsm.Violation(); v != nil {
+		out = append(out, HealthIssue{Code: catalog.ErrInvariantViolated.String(), Message: v.Error() + "; " + repairAdvice})
+	}
 	if split := h.comparer.split.Load(); split != nil {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
 	}

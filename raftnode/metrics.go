@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -113,6 +114,10 @@ func (c *collector) values() []metricValue {
 		{
 			"stave_raft_commit_stalled", "1 if this node is the leader but cannot commit entries, 0 otherwise.",
 			conditions[consensus.CommitStalled],
+		},
+		{
+			"stave_catalog_invariant_violated", "1 if this node's state violates an invariant, 0 otherwise.",
+			conditions[catalog.ErrInvariantViolated.String()],
 		},
 		{
 			"stave_raft_clock_offset_seconds",

@@ -89,6 +89,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	n.replica.Go(n.reader.keepAgeLow)
 	n.replica.Go(n.comparer.compareStates)
 	n.replica.Go(n.activity.countActivity)
+	n.replica.Go(n.health.auditState)
 	if err := n.metrics.register(); err != nil {
 		_ = n.Close() // as above
 		return nil, err

@@ -2,10 +2,12 @@ package raftnode
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // Replayed describes the part of a stopped node's log that ReplayDir applied.
@@ -17,10 +19,20 @@ type Replayed = consensus.Replayed
 //
 // ReplayDir does not modify dir. It works on a temporary copy in the scratch directory, and removes
 // the copy even if ctx is canceled. It returns ErrDirInUse if the node is running. It also returns
-// an error if a snapshot or entry cannot be read or applied.
+// an error if a snapshot or entry cannot be read or applied. The error wraps snapshots.ErrInconsistent
+// if the state violates an invariant.
 func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed, error) {
+	return replayDir(ctx, dir, scratch, false)
+}
+
+// ReplayDirUnverified is like ReplayDir, but also loads a snapshot whose state violates an invariant.
+func ReplayDirUnverified(ctx context.Context, dir, scratch string) (*state.State, Replayed, error) {
+	return replayDir(ctx, dir, scratch, true)
+}
+
+func replayDir(ctx context.Context, dir, scratch string, unverified bool) (*state.State, Replayed, error) {
 	var machine *fsm.FSM
-	machine = fsm.New(fsm.Config{OnStop: func(*fsm.StopError) { machine.Close() }})
+	machine = fsm.New(fsm.Config{Unverified: unverified, OnStop: func(*fsm.StopError) { machine.Close() }})
 	defer machine.Close()
 
 	var out Replayed
@@ -37,6 +49,11 @@ func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed
 	}
 	if err := machine.Err(); err != nil {
 		return nil, out, err
+	}
+	if !unverified {
+		if err := machine.State().CheckRows(nil); err != nil {
+			return nil, out, fmt.Errorf("%w: %w", snapshots.ErrInconsistent, err)
+		}
 	}
 	return machine.State(), out, nil
 }

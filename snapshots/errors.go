@@ -11,6 +11,8 @@ import (
 var (
 	// ErrCorrupt means that a checksum is wrong, or that the rows violate a catalog invariant.
 	ErrCorrupt = errors.New("snapshot is corrupt")
+	// ErrInconsistent accompanies ErrCorrupt if the file is intact, so that ReadUnverified can read it.
+	ErrInconsistent = errors.New("inconsistent state")
 	// ErrTruncated means that the input ends before the trailer is complete.
 	ErrTruncated = errors.New("snapshot is truncated")
 	// ErrLevel is wrapped by every *LevelError.

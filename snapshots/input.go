@@ -144,7 +144,11 @@ func (in *input) end(body []byte, rows uint64, h *Header) error {
 		return in.corrupt(fmt.Sprintf("trailer lists %d rows in %d blocks with hash %016x, want %d, %d, %016x",
 			t.Rows, t.Blocks, t.Hash, want.Rows, want.Blocks, want.Hash), nil)
 	}
+	return in.endOfFile()
+}
 
+// endOfFile verifies what follows the trailer.
+func (in *input) endOfFile() error {
 	want := in.sum.Sum64()
 	in.start()
 	if err := in.read(sumBytes); err != nil {

@@ -33,47 +33,100 @@ func Verify(r io.Reader, maxLevel catalog.FeatureLevel) (Header, error) {
 	return s.Header, nil
 }
 
+// VerifyChecksums checks that the input is a complete snapshot with the bytes that were written. It does
+// not decode the rows, and needs memory for only one block. It returns the same errors as Inspect.
+func VerifyChecksums(r io.Reader) error {
+	in := newInput(r)
+	if _, err := in.head(); err != nil {
+		return err
+	}
+	for {
+		kind, _, err := in.block()
+		if err != nil {
+			return err
+		}
+		if kind == kindTrailer {
+			return in.endOfFile()
+		}
+	}
+}
+
 // Read reads a snapshot to the end of the input. It verifies the version, the feature level, all
 // checksums and counts, the state hash and all catalog invariants. It returns a *CorruptError, a
 // *LevelError, or an error that wraps the reader's error. Memory use is proportional to the input.
 // The time is proportional to the number of rows and buckets, which can be much larger.
 func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	in := newInput(r)
-	h, err := in.head()
+	s, counts, err := load(in, maxLevel)
 	if err != nil {
 		return nil, err
 	}
+	if err := s.check(counts); err != nil {
+		return nil, in.corrupt(fmt.Sprintf("revision %d", s.Header.Revision), fmt.Errorf("%w: %w", ErrInconsistent, err))
+	}
+	return s, nil
+}
+
+// ReadUnverified is like Read, but does not verify the state's invariants or compare the state with the
+// header. See [state.State.Repair].
+func ReadUnverified(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
+	s, _, err := load(newInput(r), maxLevel)
+	return s, err
+}
+
+// load decodes a snapshot and counts its rows.
+func load(in *input, maxLevel catalog.FeatureLevel) (_ *Snapshot, counts RowCounts, _ error) {
+	h, err := in.head()
+	if err != nil {
+		return nil, counts, err
+	}
 	if h.Version != Version || h.Level > maxLevel {
-		return nil, &LevelError{Have: maxLevel, Need: h.Level, Version: h.Version}
+		return nil, counts, &LevelError{Have: maxLevel, Need: h.Level, Version: h.Version}
 	}
 
-	var n RowCounts
-	ld := loading{counts: n.byTag(), loader: state.NewLoader()}
+	ld := loading{counts: counts.byTag(), loader: state.NewLoader()}
 	if err := ld.readBlocks(in, &h); err != nil {
-		return nil, err
+		return nil, counts, err
 	}
 	if ld.restore != nil {
 		ld.restore.State = ld.restoreLoader.Built()
 		ld.loader.Restore(ld.restore)
 	}
 
-	s, err := ld.loader.Finish(h.Revision)
-	if err != nil {
-		return nil, in.corrupt("inconsistent state", err)
+	c := Content{Index: h.Index, State: ld.loader.FinishUnverified(h.Revision), History: ld.history}
+	return &Snapshot{Header: h, Content: c}, counts, nil
+}
+
+// check verifies the invariants of a loaded snapshot, and compares its content with its header.
+func (s *Snapshot) check(counts RowCounts) error {
+	if err := s.State.CheckRows(nil); err != nil {
+		return err
 	}
-	if n := len(ld.history); n > 0 && ld.history[n-1].Revision > h.Revision {
-		return nil, in.corrupt("the watch history is newer than the state", nil)
+	if err := s.CheckHistory(); err != nil {
+		return err
 	}
 
-	c := Content{Index: h.Index, State: s, History: ld.history}
-	got := headerOf(&c, n)
-	if s.HasHash(h.Hash) {
-		got.Hash = h.Hash
+	implied := headerOf(&s.Content, counts)
+	if s.State.HasHash(s.Header.Hash) {
+		implied.Hash = s.Header.Hash
 	}
-	if got != h {
-		return nil, in.corrupt(fmt.Sprintf("the rows imply header %+v, but the file has %+v", got, h), nil)
+	if implied != s.Header {
+		return fmt.Errorf("the rows imply header %+v, but the file has %+v", implied, s.Header)
 	}
-	return &Snapshot{Header: h, Content: c}, nil
+	return nil
+}
+
+// CheckHistory returns an error if Read would reject the order of the history.
+func (c *Content) CheckHistory() error {
+	for i, e := range c.History {
+		if i > 0 && e.Revision <= c.History[i-1].Revision {
+			return fmt.Errorf("event at revision %d follows revision %d", e.Revision, c.History[i-1].Revision)
+		}
+		if e.Revision > c.State.Revision() {
+			return errors.New("the watch history is newer than the state")
+		}
+	}
+	return nil
 }
 
 // loading holds the intermediate results while Read adds rows to a state.Loader.
@@ -173,9 +226,6 @@ func (l *loading) add(record any) error {
 	case *resultRecord:
 		return l.loader.AddResult(r.Client, r.Sequence, r.Result)
 	case *eventRecord:
-		if n := len(l.history); n > 0 && r.Event.Revision <= l.history[n-1].Revision {
-			return fmt.Errorf("event at revision %d follows revision %d", r.Event.Revision, l.history[n-1].Revision)
-		}
 		e, err := r.decode()
 		l.history = append(l.history, e)
 		return err

@@ -128,6 +128,9 @@ func TestRead_DetectsCorruption(t *testing.T) {
 		if _, err := Read(bytes.NewReader(data[:i]), state.CurrentLevel); !errors.Is(err, ErrTruncated) {
 			t.Fatalf("with only %d of %d bytes, Read() = %v, want ErrTruncated", i, len(data), err)
 		}
+		if VerifyChecksums(bytes.NewReader(bad)) == nil || VerifyChecksums(bytes.NewReader(data[:i])) == nil {
+			t.Fatalf("VerifyChecksums accepts a file that is corrupted or truncated at byte %d of %d", i, len(data))
+		}
 	}
 
 	if _, err := Read(bytes.NewReader(append(data, 0)), state.CurrentLevel); !errors.Is(err, ErrCorrupt) {

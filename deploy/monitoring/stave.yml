@@ -45,6 +45,10 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations: {summary: "the leader of cluster {{ $labels.cluster_id }} cannot commit writes; check the disks and network of its followers"}
+      - alert: StaveInvariantViolated
+        expr: max by (cluster_id) (stave_catalog_invariant_violated) > 0
+        labels: {severity: critical}
+        annotations: {summary: "the state of cluster {{ $labels.cluster_id }} is inconsistent, which can stop snapshots and backups; run 'stave health'"}
       - alert: StaveSlowDisk
         # Every write waits for one fsync, and an election waits for eight.
         expr: histogram_quantile(0.99, sum by (cluster_id, node, le) (rate(stave_raft_append_duration_seconds_bucket[5m]))) > 0.25

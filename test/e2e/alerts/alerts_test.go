@@ -89,7 +89,7 @@ func allSeries() (out []series) {
 		"stave_tls_certificate_end_timestamp_seconds": {""},
 		"stave_backup_newest_timestamp_seconds":       {""}, "stave_backup_interval_seconds": {""},
 		"stave_raft_failure_tolerance": {""}, "stave_raft_members": {""},
-		"stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
+		"stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""}, "stave_catalog_invariant_violated": {""},
 		"stave_catalog_leaderless_buckets": {""}, "stave_catalog_under_replicated_buckets": {""},
 		"stave_catalog_below_min_isr_buckets": {""}, "stave_catalog_expired_servers": {""},
 		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
@@ -305,6 +305,11 @@ func TestAlerts(t *testing.T) {
 			"the leader cannot commit",
 			only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }),
 			"StaveCommitStalled c1",
+		},
+		{
+			"an invariant is violated",
+			only("stave_catalog_invariant_violated", func(series, time.Duration, float64) float64 { return 1 }),
+			"StaveInvariantViolated c1",
 		},
 		{
 			"the quota is nearly used up",

@@ -1,0 +1,41 @@
+package raftnode
+
+import (
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// repairAdvice tells an operator how to get the data out of a state that violates an invariant.
+const repairAdvice = "save an unverified snapshot, run 'stave snapshot repair' on it, and restore the result"
+
+// The time between two audits is auditInterval, and as much again for every auditBytes of state. Audits
+// then take about 1% of a CPU.
+const (
+	auditInterval = time.Second
+	auditBytes    = 4 << 20
+)
+
+// auditState checks the invariants of the whole state in the background until the node stops.
+func (h *healthMonitor) auditState() {
+	var audited catalog.Revision
+	var waited int64 // intervals since the last audit
+	logged := false
+	for h.replica.Sleep(auditInterval) {
+		waited++
+		st := h.fsm.State()
+		size := st.Usage().Data + st.Usage().Clients
+		inDoubt := st.Revision() != audited || h.fsm.Violation() != nil
+		if inDoubt && waited > size/auditBytes {
+			h.fsm.Audit()
+			audited = st.Revision()
+			waited = 0
+		}
+
+		violation := h.fsm.Violation()
+		if violation != nil && !logged {
+			h.log.Error("state violates an invariant", "revision", violation.Revision, "error", violation.Cause)
+		}
+		logged = violation != nil
+	}
+}
