@@ -88,7 +88,7 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 	}
 	defer free()
 
-	st, err := s.save(out.Context(), want, f)
+	st, err := s.save(out.Context(), want, r.GetUnverified(), f)
 	if err != nil {
 		return err
 	}
@@ -96,12 +96,17 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 }
 
 // save writes a snapshot to a file. The snapshot is read at the requested consistency level.
-func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*state.State, error) {
+func (s *service) save(ctx context.Context, want wire.Consistency, unverified bool, f *os.File) (*state.State, error) {
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	ctx, release := s.node.WhileServing(ctx)
 	defer release()
-	st, err := s.node.Snapshot(ctx, nodeConsistency(want), f)
+
+	write := s.node.Snapshot
+	if unverified {
+		write = s.node.SnapshotUnverified
+	}
+	st, err := write(ctx, nodeConsistency(want), f)
 	return st, wrapFileError(err)
 }
 

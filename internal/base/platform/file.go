@@ -22,6 +22,8 @@ type AtomicFile struct {
 	// SoleWriter promises that nobody else replaces the file at the same time. The temporary file then
 	// has a fixed name, so that crashes leave at most one behind.
 	SoleWriter bool
+	// Verify, if set, reads the temporary file back. If it returns an error, the file is not replaced.
+	Verify func(io.Reader) error
 	// BeforeRename, if set, is called when the temporary file is durable. Crash tests stop there.
 	BeforeRename func()
 }
@@ -48,6 +50,10 @@ func (f AtomicFile) ReplaceFunc(write func(io.Writer) error) error {
 		return errors.Join(fillErr, closeErr, os.Remove(temp.Name()))
 	}
 
+	if err := f.readBack(temp.Name()); err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
+	}
+
 	if f.BeforeRename != nil {
 		f.BeforeRename()
 	}
@@ -55,6 +61,18 @@ func (f AtomicFile) ReplaceFunc(write func(io.Writer) error) error {
 		return errors.Join(err, os.Remove(temp.Name()))
 	}
 	return SyncDir(filepath.Dir(f.Path))
+}
+
+func (f AtomicFile) readBack(path string) error {
+	if f.Verify == nil {
+		return nil
+	}
+	written, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	verifyErr := f.Verify(written)
+	return errors.Join(verifyErr, written.Close())
 }
 
 // createTemp creates the temporary file next to the destination, because a rename cannot cross file

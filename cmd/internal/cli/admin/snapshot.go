@@ -32,18 +32,20 @@ func SnapshotCommand(inv *command.Invocation) *cobra.Command {
 			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
 				return snapshots.Verify(r, state.CurrentLevel)
 			}),
+		snapshotRepair(inv),
 		snapshotRestore(inv),
 		snapshotList(inv))
 }
 
 func snapshotSave(inv *command.Invocation) *cobra.Command {
 	var dir string
+	var unverified bool
 	c := &cobra.Command{
 		Use: "save FILE", Short: "Save a snapshot of the cluster state to a file",
 		Annotations: command.ReadsCluster(),
 		Long: `Save a snapshot of the cluster state to FILE, or to standard output if FILE is -. The
 snapshot includes every write that was acknowledged before the command started. An existing
-file is replaced atomically once the snapshot is complete.
+file is replaced atomically once the snapshot is complete and verified.
 
 If the cluster has permanently lost its quorum, use --data-dir to save the state from the
 data directory of a stopped node, including its entire log. The directory is not modified;
@@ -54,7 +56,12 @@ If the node cannot be stopped, set --endpoints to that node only and use --consi
 at-least:REV to save the state that it has applied.`,
 		Example: "  stave snapshot save backup.stave\n  stave snapshot save left.stave --data-dir /var/lib/stave",
 		RunE: func(c *cobra.Command, args []string) error {
-			write := func(f func(io.Writer) error) error { return command.WriteFile(args[0], f) }
+			write := func(f func(io.Writer) error) error {
+				return command.WriteVerifiedFile(args[0], f, snapshots.VerifyChecksums)
+			}
+			if info, err := os.Stat(args[0]); unverified && err == nil && info.Mode().IsRegular() {
+				return command.Usagef("an unverified snapshot cannot replace %s: specify a new file", args[0])
+			}
 			if args[0] == "-" {
 				if command.IsTerminal(inv.Stdout) {
 					return command.Usagef("cannot write a binary snapshot to a terminal: specify a file or redirect the output")
@@ -62,13 +69,14 @@ at-least:REV to save the state that it has applied.`,
 				write = inv.WriteOut
 			}
 			if c.Flags().Changed("data-dir") {
-				return saveDirectory(c.Context(), inv, args[0], dir, write)
+				return saveDirectory(c.Context(), inv, args[0], dir, unverified, write)
 			}
 
 			var first *pb.SnapshotChunk
 			err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				err := write(func(w io.Writer) (err error) {
-					first, err = conn.SaveSnapshot(ctx, inv.ReadConsistency(), w)
+					request := &pb.SnapshotSaveRequest{Consistency: inv.ReadConsistency(), Unverified: unverified}
+					first, err = conn.SaveSnapshot(ctx, request, w)
 					return err
 				})
 				if err != nil && command.ExitCode(err) == command.ExitUnavailable {
@@ -88,6 +96,8 @@ at-least:REV to save the state that it has applied.`,
 
 	c.Flags().StringVar(&dir, "data-dir", "",
 		"read from the data directory of a stopped node instead of a running cluster")
+	c.Flags().BoolVar(&unverified, "unverified", false,
+		"save the state even if it violates an invariant, for 'stave snapshot repair'")
 	return c
 }
 
@@ -103,7 +113,8 @@ type savedDirectory struct {
 
 // saveDirectory writes the state of a stopped node to a file.
 func saveDirectory(
-	ctx context.Context, inv *command.Invocation, path, dir string, write func(func(io.Writer) error) error,
+	ctx context.Context, inv *command.Invocation, path, dir string, unverified bool,
+	write func(func(io.Writer) error) error,
 ) error {
 	scratch := filepath.Dir(path)
 	info, err := os.Stat(path)
@@ -112,8 +123,15 @@ func saveDirectory(
 		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
 
-	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
+	replay := raftnode.ReplayDir
+	if unverified {
+		replay = raftnode.ReplayDirUnverified
+	}
+
+	st, log, err := replay(ctx, dir, scratch)
 	switch {
+	case errors.Is(err, snapshots.ErrInconsistent):
+		return command.Localf("read data directory: %w; add --unverified, and then run 'stave snapshot repair'", err)
 	case errors.Is(err, raftnode.ErrDirInUse):
 		return command.Localf("%w: stop the node, or omit --data-dir and specify the node with --endpoints", err)
 	case err != nil:
@@ -236,6 +254,9 @@ func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error))
 		return h, nil
 	case errors.Is(err, snapshots.ErrLevel):
 		return h, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf("%s: %s", path, err)}
+	case errors.Is(err, snapshots.ErrInconsistent):
+		message := fmt.Sprintf("%s: %s; run 'stave snapshot repair'", path, err)
+		return h, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: message}
 	case errors.Is(err, snapshots.ErrCorrupt), errors.Is(err, snapshots.ErrTruncated):
 		return h, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf("%s: %s", path, err)}
 	default:

@@ -13,7 +13,10 @@ import (
 // WriteFile atomically and durably replaces the file at path with the output of f, using a
 // temporary file in the same directory. It follows symbolic links, and writes directly to pipes and
 // devices.
-func WriteFile(path string, f func(io.Writer) error) error {
+func WriteFile(path string, f func(io.Writer) error) error { return WriteVerifiedFile(path, f, nil) }
+
+// WriteVerifiedFile is like WriteFile, but a regular file is replaced only if verify accepts the new content.
+func WriteVerifiedFile(path string, f func(io.Writer) error, verify func(io.Reader) error) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
@@ -23,7 +26,7 @@ func WriteFile(path string, f func(io.Writer) error) error {
 
 	started := false
 	var contentErr error
-	err := platform.AtomicFile{Path: path}.ReplaceFunc(func(w io.Writer) error {
+	err := platform.AtomicFile{Path: path, Verify: verify}.ReplaceFunc(func(w io.Writer) error {
 		started = true
 		contentErr = f(diskWriter{w: w})
 		return contentErr

@@ -52,9 +52,9 @@ func OpenBackupFile(url string) (p *backup.Repository, name string, remote bool,
 // SaveSnapshot streams a snapshot from the cluster to w. It returns the stream's first message,
 // which contains the response header.
 func (conn *Connection) SaveSnapshot(
-	ctx context.Context, read *pb.Consistency, w io.Writer,
+	ctx context.Context, request *pb.SnapshotSaveRequest, w io.Writer,
 ) (*pb.SnapshotChunk, error) {
-	stream, err := conn.Cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{Consistency: read})
+	stream, err := conn.Cluster.SnapshotSave(ctx, request)
 	if err != nil {
 		return nil, err
 	}

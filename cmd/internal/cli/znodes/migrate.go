@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -194,7 +195,8 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 
 			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				var saved bytes.Buffer
-				if _, err := conn.SaveSnapshot(ctx, inv.ReadConsistency(), &saved); err != nil {
+				request := &pb.SnapshotSaveRequest{Consistency: inv.ReadConsistency()}
+				if _, err := conn.SaveSnapshot(ctx, request, &saved); err != nil {
 					return err
 				}
 				snapshot, err := snapshots.Read(&saved, state.CurrentLevel)
