@@ -44,6 +44,9 @@ type scheduler struct {
 	// virtualTime is the highest queue.used at which a queue was chosen. A queue that was idle
 	// continues from there, so that it cannot save up time.
 	virtualTime int64
+	// slowdown is how many times longer than timePerWork a unit of work has recently taken here. It only
+	// determines the size of entries, and not what a queue is charged.
+	slowdown int64
 	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
 	// after it, so that followers and readers keep up.
 	slowInFlight bool
@@ -199,7 +202,7 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 		before := len(b.segments)
 		s.take(q, &b, entry, now)
 		if len(b.segments) == before { // nothing fit
-			mostlyEmpty := b.estimate < entryWork.Get()/2
+			mostlyEmpty := b.estimate < s.fullEntryWork()/2
 			if s.displaced == nil && q.calls.Len() > 0 && mostlyEmpty {
 				s.displaced = q
 			}
@@ -222,9 +225,23 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 	return b, pause
 }
 
-// take adds a queue's next commands to an entry, up to an equal share of entryWork.
+// fullEntryWork returns the work that this machine does in the time that entryWork stands for.
+func (s *scheduler) fullEntryWork() int64 { return entryWork.Get() / max(1, s.slowdown) }
+
+// measureSpeed updates the slowdown. It falls slowly, so that one fast entry does not admit a long one.
+func (s *scheduler) measureSpeed(r *fsm.Response) {
+	var work int64
+	for _, w := range r.Work {
+		work += w
+	}
+	if work > 0 {
+		s.slowdown = max(int64(r.Duration/timePerWork)/work, s.slowdown/4)
+	}
+}
+
+// take adds a queue's next commands to an entry, up to an equal share of a full one.
 func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
-	full := entryWork.Get()
+	full := s.fullEntryWork()
 	limit := b.estimate + max(1, full/int64(len(s.ready)))
 	for q.calls.Len() > 0 {
 		c := q.front()
@@ -270,6 +287,8 @@ func (c encodedCommand) sizeWork() int64 { return fsm.ByteWork * int64(len(c.dat
 // settle replaces the estimates that were charged for an entry with the work of the commands that were
 // executed.
 func (s *scheduler) settle(b batch, r *fsm.Response, now time.Time) {
+	s.measureSpeed(r)
+
 	var sum, count int64
 	work := r.Work
 	slow := b.slow

@@ -4,9 +4,12 @@ import (
 	"context"
 	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -89,6 +92,34 @@ func TestScheduler_LargeCommandWaitsForFewEntries(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Nothing overtakes an entry, so a machine that is slower than the work predicts needs smaller ones.
+func TestScheduler_SlowMachineGetsSmallEntries(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const commandTime = 2 * time.Millisecond
+		var longest time.Duration
+		c := newCluster(t, 1, func(cfg *Config) {
+			cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+				responses := machine(logs)
+				for _, response := range responses {
+					if r, ok := response.(*fsm.Response); ok {
+						r.Duration = time.Duration(len(r.Results)) * commandTime
+						longest = max(longest, r.Duration)
+					}
+				}
+				return responses
+			}
+		})
+
+		put := []Submission{{Command: catalog.PutKV{Key: "k"}}}
+		c.leader().SubmitAll(t.Context(), put)
+		c.leader().SubmitAll(t.Context(), slices.Repeat(put, 500))
+		c.stop("n1")
+		if longest > 50*time.Millisecond {
+			t.Errorf("an entry took %v, want about 20 ms", longest)
+		}
+	})
 }
 
 // snapshotsOf returns the directories of a node's Raft snapshots.
