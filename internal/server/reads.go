@@ -272,7 +272,8 @@ func (r *readStream) failBatch(batch []queuedRead, err error) error {
 // outcomeSize returns the approximate size of an outcome in bytes.
 func outcomeSize(o *pb.ReadOutcome) int {
 	if get, ok := o.GetOutcome().(*pb.ReadOutcome_Get); ok {
-		return len(get.Get.GetKeyValue().GetKey()) + len(get.Get.GetKeyValue().GetValue()) + outcomeOverhead
+		row := get.Get.GetKeyValue()
+		return len(row.GetKey()) + len(row.GetValue()) + len(row.GetText()) + outcomeOverhead
 	}
 	return proto.Size(o)
 }
