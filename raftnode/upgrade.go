@@ -14,7 +14,7 @@ import (
 // commands and formats of their version. This cannot be undone: afterward, a build with a lower level can
 // neither open a data directory nor join. The call has no effect if the cluster is already at that level.
 //
-// Every member must be running, because one that is down may be in the middle of a rollback. The error is
+// Otherwise, every member must be running, because one that is down may be in the middle of a rollback. The error is
 // catalog.ErrInvalidArgument if a member does not respond, and catalog.ErrUnsupportedVersion if the members
 // support different levels.
 func (n *Node) FinalizeUpgrade(ctx context.Context) error {
@@ -34,6 +34,9 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 	for {
 		reports := ms.reporter.queryReports(ctx, 0)
 		low, high := levelRange(reports)
+		if high.Reachable && high.Level <= ms.fsm.State().Cluster().Level {
+			return nil // whatever the silent members support, the others allow no higher level
+		}
 		if !low.Reachable {
 			if ms.pause(waiting) == nil {
 				continue // it may have just restarted
@@ -51,8 +54,6 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 			return &catalog.Error{
 				Code: catalog.ErrUnsupportedVersion, Message: "cannot finalize the upgrade: " + mixedLevels(low, high),
 			}
-		case low.Level <= ms.fsm.State().Cluster().Level:
-			return nil
 		case announcedLevel(ms.fsm.State()) >= low.Level:
 			return ms.raiseLevel(ctx, l, low.Level)
 		}
