@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -21,13 +22,34 @@ const (
 	maxBackoff = 7
 )
 
+// maxDistanceSlack is the slack for a round trip of 300 ms, which is about the longest on Earth.
+const maxDistanceSlack = 1200 * time.Millisecond
+
 // Slack returns the time to add to the timeout of a broadcast. It is a few round trips to the most
-// distant reachable member, which is negligible on a local network.
-func (r *Replica) Slack() (slack time.Duration) {
-	for _, m := range r.Members() {
-		slack = max(slack, r.mux.Slack(m.Directory))
+// distant reachable member, which is negligible on a local network. Beyond what distance can explain, only the
+// members that a quorum needs count, so that one congested node cannot slow down the others.
+func (r *Replica) Slack() time.Duration {
+	var slowest time.Duration
+	members := r.Members()
+	for _, m := range members {
+		slowest = max(slowest, r.mux.Slack(m.Directory))
 	}
-	return slack
+	if slowest <= maxDistanceSlack {
+		return slowest
+	}
+
+	voters := Voters(members)
+	var reachable []time.Duration
+	for _, m := range voters {
+		if slack := r.mux.Slack(m.Directory); slack > 0 || m.ID == r.cfg.ID {
+			reachable = append(reachable, slack)
+		}
+	}
+	if len(reachable) <= len(voters)/2 {
+		return slowest
+	}
+	slices.Sort(reachable)
+	return max(reachable[len(voters)/2], maxDistanceSlack)
 }
 
 // SyncLatency returns the recent duration of a log sync, or 0 if Raft is not running.
