@@ -57,9 +57,11 @@ type fake struct {
 
 // fakeNode is one node of the fake, at its own address.
 type fakeNode struct {
-	f    *fake
-	id   string
-	addr string
+	directory string
+	watchErr  error // if set, every watch fails with it
+	f         *fake
+	id        string
+	addr      string
 	// cluster is the cluster ID that the node reports.
 	cluster string
 	srv     *grpc.Server
@@ -407,6 +409,7 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	c := f.state.Cluster()
 	out := &pb.StatusResponse{Header: f.header(), NodeId: n.id, Cluster: wire.ClusterToProto(&c)}
 	out.Cluster.ClusterId = n.cluster
+	out.DirectoryId = n.directory
 	for _, m := range f.nodes {
 		out.Members = append(out.Members, &pb.MemberStatus{Member: &pb.Member{NodeId: m.id, ApiAddress: m.addr}})
 	}

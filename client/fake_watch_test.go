@@ -99,7 +99,11 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 	if n.id == "n1" {
 		oldest = f.oldest
 	}
+	rejection := n.watchErr
 	f.mu.Unlock()
+	if rejection != nil {
+		return wireError(rejection)
+	}
 	if r.Incarnation != nil && api.IncarnationFromProto(r.Incarnation) != inc {
 		return wireError(&catalog.RestoredError{Incarnation: inc})
 	}

@@ -264,7 +264,12 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 	if h == (hint{}) || p.timingOf(h.node).isDemoted() {
 		return nil, 0
 	}
-	if l := p.findLink(func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }); l != nil {
+	// The address distinguishes the leader from a removed node with its ID, but the client may have another one.
+	hasLeaderID := func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }
+	if l := p.findLink(func(l *link) bool { return hasLeaderID(l) && l.addr == h.addr }); l != nil {
+		return l, 0
+	}
+	if l := p.findLink(hasLeaderID); l != nil {
 		return l, 0
 	}
 
@@ -285,20 +290,17 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 // hasUntriedNode reports whether there may be a node left to try. The done argument contains the IDs of
 // the nodes that were already tried.
 func (p *pool) hasUntriedNode(done map[string]bool) bool {
-	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	const maxFailures = 3
 	return slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
+		if q.timing != nil && q.timing.isDemoted() {
+			return false
+		}
 		if q.isConnected() {
 			return !done[q.link.id.node]
 		}
-		if q.failures == 0 {
-			return true
-		}
-		backingOff := !q.connecting && now.Before(q.notBefore)
-		return !backingOff && q.failures < maxFailures
+		return q.failures == 0 || q.connecting
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func mustRead(t *testing.T, c *Client) {
@@ -411,6 +412,31 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 		if len(links) != 1 {
 			t.Errorf("client has %d connections to one node, want 1", len(links))
 		}
+	})
+}
+
+// A removed node that keeps running does not hide its replacement, which has the same ID.
+func TestPool_RemovedNodeHasSameID(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1)
+		c := f.client()
+		testkit.Must(c.Put(t.Context(), "k", nil))(t)
+
+		removed := f.nodes[0]
+		defer removed.stop()
+		replacement := f.start(removed.id, "replacement:7401")
+		f.locked(func() {
+			replacement.directory = "new"
+			f.nodes[0] = replacement
+		})
+		f.hook(func(n *fakeNode, _ any) error {
+			if n == removed {
+				return &catalog.NotLeaderError{Leader: replacement.id, Addr: replacement.addr}
+			}
+			return nil
+		}, nil)
+
+		testkit.Must(c.Put(t.Context(), "k", nil))(t)
 	})
 }
 

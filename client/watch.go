@@ -183,7 +183,9 @@ type watchCursor struct {
 	// compacted is the set of nodes that cannot resume the watch because they have compacted
 	// revision last+1.
 	compacted map[string]bool
-	// needSnapshot is set if every node has compacted revision last+1.
+	// compactedAt is when the first of them said so.
+	compactedAt time.Time
+	// needSnapshot is set if no node was found that has revision last+1.
 	needSnapshot bool
 }
 
@@ -235,19 +237,28 @@ func (f *watchCursor) classify(ctx context.Context, l *link, err error) verdict 
 	return verdictRetryElsewhere // a watch retries indefinitely
 }
 
-// handleCompacted handles a node that has compacted the next revision. It tries every other node
+// historySearch limits the search for a node with a longer history, because an unhealthy node never says
+// what it has.
+const historySearch = time.Second
+
+// handleCompacted handles a node that has compacted the next revision. It tries the other nodes
 // before it gives up on resuming, because nodes keep histories of different lengths.
 func (f *watchCursor) handleCompacted(l *link) verdict {
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}
+		f.compactedAt = time.Now()
 	}
+	askedBefore := f.compacted[l.id.node]
 	f.compacted[l.id.node] = true
-	if !f.client.pool.hasUntriedNode(f.compacted) {
-		if !f.options.Snapshot {
-			return verdictFinal
-		}
-		f.needSnapshot = true
+
+	searchExpired := askedBefore && time.Since(f.compactedAt) >= historySearch
+	if !searchExpired && f.client.pool.hasUntriedNode(f.compacted) {
+		return verdictRetryElsewhere
 	}
+	if !f.options.Snapshot {
+		return verdictFinal
+	}
+	f.needSnapshot = true
 	return verdictRetryElsewhere
 }
 

@@ -345,8 +345,7 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 	}
 }
 
-// If the history is compacted, unresponsive hosts delay the watch's failure by at most three
-// connection attempts.
+// If the history is compacted, unresponsive hosts delay the watch's failure only briefly.
 func TestWatch_Compacted_SilentHosts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 5)
@@ -362,7 +361,29 @@ func TestWatch_Compacted_SilentHosts(t *testing.T) {
 		}
 		defer w.Close()
 
-		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+
+		if _, err := w.Next(ctx); !errors.Is(err, catalog.ErrCompacted) {
+			t.Errorf("error = %v, want COMPACTED", err)
+		}
+	})
+}
+
+// A node that accepts connections but rejects watches does not keep a watch from learning that the history
+// is compacted. A lock's waiter would otherwise never read the queue again.
+func TestWatch_Compacted_UnhealthyNode(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 2)
+		f.fill(10)
+		f.locked(func() {
+			f.oldest = 8
+			f.nodes[1].watchErr = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk is full"}
+		})
+
+		w := testkit.Must(f.client().Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)}))(t)
+		defer w.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 
 		if _, err := w.Next(ctx); !errors.Is(err, catalog.ErrCompacted) {

@@ -10,7 +10,7 @@ import (
 
 // Status is a node's local view of itself and its cluster.
 type Status struct {
-	ID, ClusterID string
+	ID, ClusterID, DirectoryID string
 	// Role is "leader", "follower", "candidate", "waiting" or "stopped". A node is "waiting" while
 	// its directory is new and not yet bound to a cluster.
 	Role string
@@ -50,7 +50,7 @@ type HealthIssue = consensus.Condition
 func (n *Node) Status() Status {
 	r := n.replica.Status()
 	s := Status{
-		ID: n.cfg.ID, ClusterID: n.replica.ClusterID(),
+		ID: n.cfg.ID, ClusterID: n.replica.ClusterID(), DirectoryID: n.replica.DirectoryID(),
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health.issues(),
 	}

@@ -499,8 +499,11 @@ type StatusResponse struct {
 	ZookeeperImporting bool `protobuf:"varint,16,opt,name=zookeeper_importing,json=zookeeperImporting,proto3" json:"zookeeper_importing,omitempty"`
 	// zookeeper_listening is true if the responding node has a ZooKeeper port.
 	ZookeeperListening bool `protobuf:"varint,17,opt,name=zookeeper_listening,json=zookeeperListening,proto3" json:"zookeeper_listening,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// directory_id identifies the data directory of the responding node. Unlike node_id, it differs
+	// between a removed node that is still running and its replacement.
+	DirectoryId   string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -650,6 +653,13 @@ func (x *StatusResponse) GetZookeeperListening() bool {
 		return x.ZookeeperListening
 	}
 	return false
+}
+
+func (x *StatusResponse) GetDirectoryId() string {
+	if x != nil {
+		return x.DirectoryId
+	}
+	return ""
 }
 
 // Usage is the accounted size of the cluster state or of one database. It is identical on all
@@ -1920,7 +1930,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\x93\x06\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xb6\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1942,7 +1952,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"znodeUsage\x121\n" +
 	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentities\x12/\n" +
 	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12/\n" +
-	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListeningB\n" +
+	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListening\x12!\n" +
+	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryIdB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"c\n" +
