@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
@@ -20,7 +21,8 @@ type machine struct {
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
 	bytes      atomic.Uint64 // total size of the entries since the last Restore
 
-	meter applyMeter
+	applying atomic.Uint64 // the first index of the batch that is being applied, or 0
+	meter    latency.Meter // excludes the wait for the disk
 	// persisting is a semaphore with capacity 1. An ownSnapshot holds it from Persist
 	// until Release.
 	persisting chan struct{}
@@ -108,8 +110,8 @@ func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0
 // an entry, which may be before the entry is synced. On a leader, it then notifies the followers, so
 // that all nodes apply the entries at the same time.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	m.meter.start(logs[0].Index)
-	defer m.meter.stop()
+	m.applying.Store(logs[0].Index)
+	defer m.applying.Store(0)
 
 	m.replica.stores.WaitSynced(logs[len(logs)-1].Index)
 	if i := m.replica.current.Load(); i != nil {
@@ -125,6 +127,8 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 			m.applied.Add(weigh(l.Data))
 		}
 	}
+	m.meter.Start()
+	defer m.meter.Stop()
 	return m.StateMachine.ApplyBatch(logs)
 }
 

@@ -19,6 +19,7 @@ const (
 	methodFinished  = 0xF4 // returns a workDone
 	methodPing      = 0xF5 // ignores its request and returns nothing
 	methodCongested = 0xF6 // takes a position and returns true if the sender should replace a congested leader
+	methodTakeOver  = 0xF7 // takes the term that the sender no longer leads
 )
 
 func (r *Replica) registerHandlers() {
@@ -26,6 +27,7 @@ func (r *Replica) registerHandlers() {
 	own := map[uint8]Handler{
 		methodTerm: r.serveTerm, methodPosition: r.servePosition, methodCampaign: r.serveCampaign,
 		methodFinished: r.serveFinished, methodPing: servePing, methodCongested: r.serveCongested,
+		methodTakeOver: r.serveTakeOver,
 	}
 	for _, handlers := range []map[uint8]Handler{own, r.cfg.Handlers} {
 		for method, h := range handlers {

@@ -1,22 +1,26 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
-	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 // A leader responds to a write only after it has synced and applied the entry itself. If it is slow at
-// either, the whole cluster is, although every heartbeat succeeds. A fixed limit would depose one leader
-// after another in a cluster that is slow or overloaded as a whole. The leader therefore steps down only
-// on evidence that a quorum of other voters did the same work much sooner.
+// either, the whole cluster is, although every heartbeat succeeds. A limit on the time of one entry would
+// miss a leader that is merely too slow for the load, and would depose one leader after another in a
+// cluster that is slow as a whole. The leader therefore steps down if it is the bottleneck: it is
+// saturated with slow operations, while a quorum of other voters keeps up and is mostly idle.
 
 // These limits are multiples of Config.Timeout.
 const (
-	// maxLeaderLag is how long a leader may take for an entry after a quorum has finished it.
-	maxLeaderLag = 2
+	// saturationPeriod is how long a leader must be the bottleneck.
+	saturationPeriod = 2
 	// probation is how long a replica must keep up before it may lead again.
 	probation = 20
 )
@@ -33,48 +37,23 @@ const (
 
 var stageNames = [stages]string{stageSync: "sync", stageApply: "apply"}
 
-// applyMeter tracks what the state machine is doing.
-type applyMeter struct {
-	mu    sync.Mutex
-	first uint64        // first index of the batch that is being applied, or 0
-	since time.Time     // when that batch started
-	total time.Duration // of the earlier batches
+// stageWork is a replica's work in one stage. The field names are JSON keys in the peer protocol.
+type stageWork struct {
+	latency.Usage
+	Last uint64 // the last index that has finished the stage
 }
 
-func (m *applyMeter) start(first uint64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.first = first
-	m.since = time.Now()
-}
-
-func (m *applyMeter) stop() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.first = 0
-	m.total += time.Since(m.since)
-}
-
-// workDone is a replica's progress. The field names are JSON keys in the peer protocol.
-type workDone struct {
-	Last [stages]uint64 // the last index that has finished each stage
-	Busy time.Duration  // the total time spent applying
-}
+type workDone [stages]stageWork
 
 func (i *instance) finished() workDone {
-	var done workDone
-	done.Last[stageSync] = i.Synced(i.raft.LastIndex())
-	done.Last[stageApply] = i.raft.AppliedIndex() // includes the entries that are only queued
-
-	m := &i.machine.meter
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	done.Busy = m.total
-	if m.first != 0 {
-		done.Last[stageApply] = m.first - 1
-		done.Busy += time.Since(m.since)
+	applied := i.raft.AppliedIndex() // includes the entries that are only queued
+	if first := i.machine.applying.Load(); first != 0 {
+		applied = first - 1
 	}
-	return done
+	return workDone{
+		stageSync:  {Usage: i.replica.stores.AppendUsage(), Last: i.Synced(i.raft.LastIndex())},
+		stageApply: {Usage: i.machine.meter.Read(), Last: applied},
+	}
 }
 
 func (r *Replica) serveFinished(context.Context, Member, []byte) ([]byte, error) {
@@ -88,73 +67,122 @@ func (r *Replica) serveFinished(context.Context, Member, []byte) ([]byte, error)
 // watchOwnSpeed makes this replica step down if it is a slow leader.
 func (i *instance) watchOwnSpeed(s stage) {
 	r := i.replica
-	for r.Sleep(r.cfg.Timeout / 4) {
-		if !i.isOutpaced(s) {
+	for r.ctx.Err() == nil {
+		term := r.terms.term()
+		if !i.isBottleneck(s, term) {
 			continue
 		}
+
 		r.terms.forbid(blockerSlow)
 		r.log.Warn("leader is much slower than its followers; stepping down", "stage", stageNames[s])
+		i.appointSuccessor(term)
 		i.awaitProbation()
 		r.terms.allow(blockerSlow)
 	}
 }
 
-// isOutpaced follows the leader's latest entry through a stage. It reports whether the leader needed
-// both maxLeaderLag more than a quorum of other voters, and twice as long, while that quorum was mostly
-// idle. Under overload, the whole backlog collects at the slowest node, however small the difference is.
-func (i *instance) isOutpaced(s stage) bool {
+// isBottleneck observes a stage for a while, and reports whether this replica leads the term and holds the
+// cluster up. It sends no message unless the stage is saturated.
+func (i *instance) isBottleneck(s stage, term uint64) bool {
 	r := i.replica
-	term := r.terms.term()
-	index := i.raft.LastIndex()
-	isPending := func() bool { return term != 0 && r.terms.term() == term && i.finished().Last[s] < index }
-	staysPending := func() bool { return isPending() && r.Sleep(r.cfg.Timeout/4) && isPending() }
+	start := time.Now()
+	own := i.finished()[s]
+	staysSaturated := func() bool {
+		if !r.Sleep(r.cfg.Timeout/4) || term == 0 || r.terms.term() != term {
+			return false
+		}
+		return r.isSaturated(i.finished()[s].Sub(own.Usage), time.Since(start))
+	}
 
-	var before map[string]workDone
+	var before map[Member]workDone
 	for before == nil {
-		if !staysPending() {
+		if !staysSaturated() {
 			return false
 		}
-		before = i.findQuorum(func(_ Member, done workDone) bool { return done.Last[s] >= index })
+		before = i.findQuorum(func(_ Member, done workDone) bool { return done[s].Last > own.Last })
 	}
 
-	entry, err := r.stores.Get(index)
-	if err != nil {
-		return false
-	}
+	// A leader may always take twice as long as the others, which matters for a long entry such as a restore.
 	overtaken := time.Now()
-	patience := max(maxLeaderLag*r.cfg.Timeout, overtaken.Sub(entry.AppendedAt))
+	patience := max(saturationPeriod*r.cfg.Timeout, overtaken.Sub(start))
 	for time.Since(overtaken) < patience {
-		if !staysPending() {
+		if !staysSaturated() {
 			return false
 		}
 	}
 
+	reached := i.finished()[s].Last
 	idle := i.findQuorum(func(m Member, done workDone) bool {
-		earlier, ok := before[m.ID]
-		return ok && done.Busy-earlier.Busy < time.Since(overtaken)/2
+		earlier, ok := before[m]
+		keepsUp := ok && done[s].Last >= reached
+		return keepsUp && done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/4
 	})
 	return idle != nil
 }
 
-// findQuorum returns the progress of a quorum of other voters that match, by ID, or nil.
-func (i *instance) findQuorum(match func(Member, workDone) bool) map[string]workDone {
+// isSaturated reports whether a stage spent most of a period on slow operations. Because of batching, a
+// healthy stage is also busy all the time under load, but its operations are short.
+func (r *Replica) isSaturated(usage latency.Usage, period time.Duration) bool {
+	slowOperation := r.cfg.Timeout / 8
+	return usage.Busy >= period*3/4 && usage.Busy >= time.Duration(usage.Operations)*slowOperation
+}
+
+// findQuorum returns the progress of a quorum of other voters that match, or nil.
+func (i *instance) findQuorum(match func(Member, workDone) bool) map[Member]workDone {
 	r := i.replica
 	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/2+r.Slack())
 	defer cancel()
 
 	voters := Voters(i.members())
-	found := map[string]workDone{}
+	found := map[Member]workDone{}
 	for response := range r.Broadcast(ctx, voters, methodFinished, nil) {
 		var done workDone
 		if err := json.Unmarshal(response.Data, &done); err != nil || !match(response.Member, done) {
 			continue
 		}
-		found[response.Member.ID] = done
+		found[response.Member] = done
 		if len(found) > len(voters)/2 {
 			return found
 		}
 	}
 	return nil
+}
+
+// appointSuccessor saves the followers their heartbeat timeout. An ordinary transfer would wait for this
+// replica's pending entries. If the attempt fails, the followers time out as usual.
+func (i *instance) appointSuccessor(term uint64) {
+	r := i.replica
+	if !r.Sleep(r.cfg.Timeout / 10) { // for the last appends
+		return
+	}
+
+	own := i.finished()
+	quorum := i.findQuorum(func(_ Member, done workDone) bool { return done[stageApply].Last >= own[stageApply].Last })
+	if quorum == nil {
+		return
+	}
+	successor := slices.MaxFunc(slices.Collect(maps.Keys(quorum)), func(a, b Member) int {
+		return cmp.Or(
+			cmp.Compare(quorum[a][stageSync].Last, quorum[b][stageSync].Last),
+			cmp.Compare(quorum[a][stageApply].Last, quorum[b][stageApply].Last))
+	})
+
+	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout)
+	defer cancel()
+	req, _ := json.Marshal(term) // a number always encodes
+	_, _ = r.Call(ctx, successor, methodTakeOver, req)
+}
+
+// serveTakeOver starts an election if the sender is the leader of the given term.
+func (r *Replica) serveTakeOver(_ context.Context, from Member, req []byte) ([]byte, error) {
+	var term uint64
+	if err := json.Unmarshal(req, &term); err != nil {
+		return nil, err
+	}
+	if i := r.current.Load(); i != nil && i.position().Follows {
+		i.trans.Campaign(from.Directory, term)
+	}
+	return nil, nil
 }
 
 // awaitProbation returns once this replica has kept up with another leader for a while. It also returns
@@ -164,12 +192,14 @@ func (i *instance) awaitProbation() {
 	healthySince := time.Now()
 	leaderSeen := time.Now()
 	for time.Since(healthySince) < probation*r.cfg.Timeout {
-		index := i.raft.LastIndex()
+		before := i.finished()
 		if !r.Sleep(r.cfg.Timeout) {
 			return
 		}
-		if done := i.finished(); slices.Min(done.Last[:]) < index {
-			healthySince = time.Now()
+		for s, work := range i.finished() {
+			if r.isSaturated(work.Sub(before[s].Usage), r.cfg.Timeout) {
+				healthySince = time.Now()
+			}
 		}
 
 		if r.Leader() != "" {

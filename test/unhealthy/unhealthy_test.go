@@ -207,6 +207,25 @@ func TestClientsLeaveTheNode(t *testing.T) {
 	})
 }
 
+// No single sync of this leader is alarming, but the load queues behind them.
+func TestSaturatedLeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	run(t, "syncs of 200ms", func(t *testing.T, c *cluster) {
+		leader := c.Leader()
+		healthy := c.Followers()[0]
+		c.slowDisk(leader, 200*time.Millisecond)
+		for _, id := range c.IDs() {
+			c.keepWriting(id, 100)
+			time.Sleep(70 * time.Millisecond) // so that the writers do not share entries
+		}
+
+		time.Sleep(guarantee / 2)
+		if next := c.Server(healthy).Node().Leader(); next == leader || next == "" {
+			t.Errorf("the leader is %q, want another one than %s", next, leader)
+		}
+	})
+}
+
 func TestHealthyNodesKeepServing(t *testing.T) {
 	t.Parallel()
 	slowDisks := func(c *cluster) {

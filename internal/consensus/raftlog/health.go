@@ -42,6 +42,7 @@ type health struct {
 	cfg     *Config
 	changed chan struct{}    // capacity 1
 	syncs   latency.Estimate // latency of one fsync
+	appends latency.Meter
 	mu      struct {
 		sync.Mutex
 		fault    *Fault
@@ -91,6 +92,9 @@ func (h *health) update(change func()) {
 func (h *health) watch(op Op) (stop func()) {
 	finished := false
 	start := time.Now()
+	if op == OpAppend {
+		h.appends.Start()
+	}
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
 			if !finished { // the write may have completed just as the timer fired
@@ -103,6 +107,7 @@ func (h *health) watch(op Op) (stop func()) {
 		switch op {
 		case OpAppend:
 			h.syncs.Add(time.Since(start))
+			h.appends.Stop()
 		case OpSet:
 			h.syncs.Add(time.Since(start) / 2) // this operation performs two serial fsyncs; see stableFile
 		default: // other operations perform a varying number of fsyncs

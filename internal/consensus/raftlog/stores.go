@@ -116,6 +116,9 @@ func (s *Stores) Stable() raft.StableStore { return &s.stable }
 // SyncLatency returns the estimated fsync latency, based on recent writes. It does not block.
 func (s *Stores) SyncLatency() *latency.Estimate { return &s.disk.health.syncs }
 
+// AppendUsage returns the time that appends have taken so far. It does not block.
+func (s *Stores) AppendUsage() latency.Usage { return s.disk.health.appends.Read() }
+
 // Size returns the approximate number of bytes that the log occupies on disk. It does not block.
 func (s *Stores) Size() uint64 {
 	return uint64(len(s.disk.stable.load().Segments.Segments) * s.cfg.segmentBytes)
