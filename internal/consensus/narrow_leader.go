@@ -108,21 +108,31 @@ func (i *instance) findSupporters(leader RemoteLeader) (supporters []Member, isQ
 }
 
 // serveCongested responds true if this replica's link to the same leader is congested too, and the
-// sender is the better candidate.
+// sender is the better candidate. It also does if it has lost the leader altogether: it cannot win a pre-vote
+// while the leader's queued messages still trickle in at the sender.
 func (r *Replica) serveCongested(_ context.Context, from Member, req []byte) ([]byte, error) {
 	var other position
 	if err := json.Unmarshal(req, &other); err != nil {
 		return nil, err
 	}
 	i := r.current.Load()
-	if i == nil || i.overduePing() == nil {
-		return json.Marshal(false)
+	if i == nil {
+		return nil, ErrUnavailable
 	}
 
 	own := i.position()
+	switch {
+	case own.Term != other.Term:
+		return json.Marshal(false)
+	case own.Leader == "":
+		return json.Marshal(true)
+	case i.overduePing() == nil:
+		return json.Marshal(false)
+	}
+
 	winsTie := own.Follows && !other.hasNewerLog(own) && r.cfg.ID < from.ID
 	betterCandidate := own.hasNewerLog(other) || winsTie
-	return json.Marshal(own.Term == other.Term && !betterCandidate)
+	return json.Marshal(!betterCandidate)
 }
 
 // hasFasterLinks reports whether the links to the members are minSpeedup times as fast as the link to
