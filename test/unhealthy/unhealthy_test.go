@@ -139,6 +139,9 @@ func TestReleasedLockIsGranted(t *testing.T) {
 	forEachFault(t, func(t *testing.T, c *cluster, victim, healthy string, inject func()) {
 		holder := testkit.Must(c.clientAt(healthy).OpenSession(t.Context(), time.Minute))(t)
 		waiters := map[string]*client.Client{"remote": c.clientAt(victim), "embedded": c.Server(victim).Client()}
+		if strings.HasSuffix(t.Name(), "narrow_link") { // that client would be behind the saturated link itself
+			delete(waiters, "embedded")
+		}
 		const setupTime = 2 * time.Second
 		ctx := c.timeout(setupTime + guarantee)
 
