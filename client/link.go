@@ -58,6 +58,8 @@ type link struct {
 	// token is sent with every call, unless it is empty.
 	token   string
 	traffic linkTraffic
+	// needsProbe is set by a call that has run out of nodes. The node's status may list more of them.
+	needsProbe atomic.Bool
 	// rivalQueries counts the status requests of other links' contests that are in flight.
 	rivalQueries atomic.Int32
 	timing       *nodeTiming // set when the link joins the pool

@@ -107,7 +107,8 @@ func (p *pool) probeIfDue(l *link, s *probeSchedule) error {
 	mayBeSilent := isAwaited && l.raw.silence() >= probeEvery
 	mayBeLate := now.Sub(s.respondedAt) >= streamProbeEvery
 	mayBeStuck := sample.stuckFor >= stuckTimeout
-	if !mayBeSilent && !mayBeLate && !mayBeStuck {
+	isRequested := l.needsProbe.Swap(false)
+	if !mayBeSilent && !mayBeLate && !mayBeStuck && !isRequested {
 		return nil
 	}
 

@@ -248,6 +248,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 
 	// As a last resort, use a node that failed before.
 	if l := p.findLink(func(*link) bool { return true }); l != nil {
+		l.needsProbe.Store(true)
 		return l, 0
 	}
 	if tried != nil {

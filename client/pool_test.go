@@ -415,6 +415,26 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 	})
 }
 
+// A client that connected before the other members were known finds them when its node fails.
+func TestPool_RefreshesMembersAfterFailures(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1)
+		c := f.client()
+		testkit.Must(c.Put(t.Context(), "k", nil))(t)
+
+		added := f.start("n2", "n2:7401")
+		f.locked(func() { f.nodes = append(f.nodes, added) })
+		f.hook(func(n *fakeNode, _ any) error {
+			if n != added {
+				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk is full"}
+			}
+			return nil
+		}, nil)
+
+		testkit.Must(c.Put(t.Context(), "k", nil))(t)
+	})
+}
+
 // A removed node that keeps running does not hide its replacement, which has the same ID.
 func TestPool_RemovedNodeHasSameID(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
