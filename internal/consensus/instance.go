@@ -38,10 +38,11 @@ type instance struct {
 	recheck   chan struct{} // signals watchTerms to recheck leadership (capacity 1)
 	proposals chan proposal // queues proposals in submission order, with capacity for all in-flight proposals
 
-	followed leaderTracker
-	ping     atomic.Pointer[leaderPing]  // nil unless a ping is pending
-	stalled  atomic.Pointer[[]Condition] // the health conditions from replication.update
-	pending  atomic.Int64                // number of proposals whose outcome is not known yet
+	followed     leaderTracker
+	congestion   atomic.Pointer[congestion]  // nil if the last ping to the leader was prompt, and none is pending
+	comparedTerm atomic.Uint64               // the last term in which this replica and another one both saw congestion
+	stalled      atomic.Pointer[[]Condition] // the health conditions from replication.update
+	pending      atomic.Int64                // number of proposals whose outcome is not known yet
 
 	gone chan struct{} // closed once no more proposals will complete
 

@@ -13,98 +13,150 @@ import (
 // safety does not depend on this.
 
 const (
-	// maxLeaderWait is the round-trip time to the leader, as a multiple of Config.Timeout, at which its
-	// link counts as congested.
-	maxLeaderWait = 2
+	// congestionPeriod is how long the link to the leader must be congested, as a multiple of Config.Timeout.
+	congestionPeriod = 2
+	// reliefPeriod is how long it takes to tell whether replacing a leader has helped.
+	reliefPeriod = time.Minute
 	// The links between the followers must be minSpeedup times as fast as the link to the leader.
 	minSpeedup = 4
 	// These constants limit the size of the message that measures a link. A link that would need a
 	// larger one is busy, not narrow.
 	minSampleBytes = 32 << 10
 	maxSampleBytes = 1 << 20
-	// sampleBackoff is the pause after a link has failed a measurement, as a multiple of Config.Timeout.
+	// maxSampleBackoff is the longest pause after the links have failed a measurement, as a multiple of Config.Timeout.
 	// Measurements would otherwise congest a network that is narrow everywhere.
-	sampleBackoff = 20
+	maxSampleBackoff = 20
 )
 
-// leaderPing is a ping to the leader that has no response yet.
-type leaderPing struct {
+// congestion is a period in which no ping to the leader has returned promptly.
+type congestion struct {
 	leader  RemoteLeader
-	sent    time.Time
+	since   time.Time
 	traffic int64 // raftnet.Mux.Traffic at that time
 }
 
-func servePing(context.Context, Member, []byte) ([]byte, error) { return nil, nil }
+func servePing(context.Context, Member, []byte) ([]byte, error) { return []byte("true"), nil }
 
-// pingLeader maintains i.ping.
+// pingLeader maintains i.congestion.
 func (i *instance) pingLeader() {
 	r := i.replica
-	for r.Sleep(r.cfg.Timeout / 2) {
+	var replacedAt time.Time // when a congested leader was last replaced
+	for r.Sleep(r.cfg.Timeout / 4) {
 		leader, ok := r.RemoteLeader()
 		if !ok {
 			continue
 		}
-		i.ping.Store(&leaderPing{leader: leader, sent: time.Now(), traffic: r.mux.Traffic(leader.Directory)})
-		_, _ = leader.Call(r.ctx, methodPing, nil) // hashicorp/raft handles an unreachable leader
-		i.ping.Store(nil)
+
+		// If the next leader is congested too, the cause is probably the load, which would follow any leader.
+		tolerance := func() time.Duration {
+			if time.Since(replacedAt) < reliefPeriod {
+				return congestionPeriod * r.cfg.Timeout
+			}
+			return r.cfg.Timeout / 4
+		}
+		i.pingDuringTerm(leader, tolerance)
+
+		if i.lastingCongestion() != nil && i.comparedTerm.Load() == leader.Term {
+			replacedAt = time.Now()
+		}
+		i.congestion.Store(nil)
 	}
 }
 
-// overduePing returns the pending ping if the link to the leader is congested, and otherwise nil.
-func (i *instance) overduePing() *leaderPing {
-	ping := i.ping.Load()
-	if ping == nil || time.Since(ping.sent) < maxLeaderWait*i.replica.cfg.Timeout {
+// pingDuringTerm returns once this replica no longer follows the leader. A ping is prompt if it has waited
+// in queues for less than the tolerance. The fastest one shows how much time is due to distance.
+func (i *instance) pingDuringTerm(leader RemoteLeader, tolerance func() time.Duration) {
+	r := i.replica
+	fastest := maxDistanceRoundTrip
+	for {
+		sent := time.Now()
+		i.congestion.CompareAndSwap(nil, &congestion{leader: leader, since: sent, traffic: r.mux.Traffic(leader.Directory)})
+		if _, err := leader.Call(r.ctx, methodPing, nil); err == nil {
+			took := time.Since(sent)
+			fastest = min(fastest, took)
+			if took-fastest < tolerance() {
+				i.congestion.Store(nil)
+			}
+		}
+
+		if !r.Sleep(r.cfg.Timeout / 2) {
+			return
+		}
+		current, ok := r.RemoteLeader()
+		if !ok || current.Term != leader.Term {
+			return
+		}
+		leader = current
+	}
+}
+
+// lastingCongestion returns the current congestion if it has lasted for congestionPeriod, and otherwise nil.
+func (i *instance) lastingCongestion() *congestion {
+	c := i.congestion.Load()
+	if c == nil || time.Since(c.since) < congestionPeriod*i.replica.cfg.Timeout {
 		return nil
 	}
-	return ping
+	return c
 }
 
 // watchLeaderLink starts an election if the leader is behind a narrow link.
 func (i *instance) watchLeaderLink() {
 	r := i.replica
+	backoff := r.cfg.Timeout
+	var nextSample time.Time
 	for r.Sleep(r.cfg.Timeout / 4) {
-		ping := i.overduePing()
-		if ping == nil {
+		c := i.lastingCongestion()
+		if c == nil || time.Now().Before(nextSample) {
 			continue
 		}
-		supporters, isQuorum := i.findSupporters(ping.leader)
-		if !isQuorum {
-			continue
-		}
-		if !i.hasFasterLinks(supporters, ping) {
-			r.Sleep(sampleBackoff * r.cfg.Timeout)
+		if !i.hasSupport(c.leader) {
 			continue
 		}
 
-		r.log.Warn("the leader's network is much slower than its followers'; starting an election", "leader", ping.leader.ID)
-		i.trans.Campaign(ping.leader.Directory, ping.leader.Term)
+		maxBackoff := maxSampleBackoff * r.cfg.Timeout
+		if time.Since(nextSample) > maxBackoff {
+			backoff = r.cfg.Timeout
+		}
+		if !i.hasFasterLinks(c) {
+			nextSample = time.Now().Add(backoff)
+			backoff = min(2*backoff, maxBackoff)
+			continue
+		}
+
+		r.log.Warn("the leader's network is much slower than its followers'; starting an election", "leader", c.leader.ID)
+		i.comparedTerm.Store(c.leader.Term)
+		i.trans.Campaign(c.leader.Directory, c.leader.Term)
 	}
 }
 
-// findSupporters returns other followers that would vote for this replica because of congestion, and
-// whether they form a quorum with it.
-func (i *instance) findSupporters(leader RemoteLeader) (supporters []Member, isQuorum bool) {
+// hasSupport reports whether a quorum would vote for this replica because of congestion.
+func (i *instance) hasSupport(leader RemoteLeader) bool {
 	r := i.replica
 	own := i.position()
-	voters := Voters(i.members())
-	if !own.Follows || !hasMember(voters, r.DirectoryID()) {
-		return nil, false
+	if !own.Follows || own.Term != leader.Term || !hasMember(Voters(i.members()), r.DirectoryID()) {
+		return false
 	}
+	req, _ := json.Marshal(own) // numbers and strings always encode
+	return i.askFollowers(leader, methodCongested, req, r.cfg.Timeout)
+}
 
-	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout)
+// askFollowers reports whether the followers that respond true in time form a quorum with this replica.
+func (i *instance) askFollowers(leader RemoteLeader, method uint8, req []byte, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(i.replica.ctx, timeout)
 	defer cancel()
 
+	voters := Voters(i.members())
 	followers := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == leader.ID })
-	req, _ := json.Marshal(own) // numbers and strings always encode
-	for response := range r.Broadcast(ctx, followers, methodCongested, req) {
+	agreeing := 1
+	for response := range i.replica.Broadcast(ctx, followers, method, req) {
 		if string(response.Data) == "true" {
-			supporters = append(supporters, response.Member)
+			agreeing++
 		}
-		if 1+len(supporters) > len(voters)/2 {
-			return supporters, true
+		if agreeing > len(voters)/2 {
+			return true
 		}
 	}
-	return nil, false
+	return false
 }
 
 // serveCongested responds true if this replica's link to the same leader is congested too, and the
@@ -126,46 +178,33 @@ func (r *Replica) serveCongested(_ context.Context, from Member, req []byte) ([]
 		return json.Marshal(false)
 	case own.Leader == "":
 		return json.Marshal(true)
-	case i.overduePing() == nil:
+	case i.lastingCongestion() == nil:
 		return json.Marshal(false)
 	}
 
+	i.comparedTerm.Store(own.Term)
 	winsTie := own.Follows && !other.hasNewerLog(own) && r.cfg.ID < from.ID
 	betterCandidate := own.hasNewerLog(other) || winsTie
 	return json.Marshal(!betterCandidate)
 }
 
-// hasFasterLinks reports whether the links to the members are minSpeedup times as fast as the link to
-// the leader has been since the ping.
-func (i *instance) hasFasterLinks(members []Member, ping *leaderPing) bool {
+// hasFasterLinks reports whether the links to a quorum are minSpeedup times as fast as the link to the
+// leader has been during a congestion.
+func (i *instance) hasFasterLinks(c *congestion) bool {
 	r := i.replica
 	window := r.cfg.Timeout / 4
-	traffic := r.mux.Traffic(ping.leader.Directory) - ping.traffic
-	bytesPerSecond := float64(traffic) / time.Since(ping.sent).Seconds()
+	traffic := r.mux.Traffic(c.leader.Directory) - c.traffic
+	bytesPerSecond := float64(traffic) / time.Since(c.since).Seconds()
 	size := max(int(minSpeedup*bytesPerSecond*window.Seconds()), minSampleBytes)
 	if size > maxSampleBytes {
 		return false
 	}
 
 	// An empty message shows how much of the time is due to distance.
-	roundTrip, ok := r.timePings(members, 0, r.cfg.Timeout)
-	if !ok {
+	start := time.Now()
+	if !i.askFollowers(c.leader, methodPing, nil, r.cfg.Timeout) {
 		return false
 	}
-	_, ok = r.timePings(members, size, roundTrip+window)
-	return ok
-}
-
-// timePings sends a message of the given size to the members. It returns false unless all respond in time.
-func (r *Replica) timePings(members []Member, size int, timeout time.Duration) (time.Duration, bool) {
-	ctx, cancel := context.WithTimeout(r.ctx, timeout)
-	defer cancel()
-
-	start := time.Now()
-	for response := range r.Broadcast(ctx, members, methodPing, make([]byte, size)) {
-		if response.Err != nil {
-			return 0, false
-		}
-	}
-	return time.Since(start), true
+	roundTrip := time.Since(start)
+	return i.askFollowers(c.leader, methodPing, make([]byte, size), roundTrip+window)
 }

@@ -17,7 +17,7 @@ const (
 	methodCampaign  = 0xF2 // takes a position and returns true if the sender should campaign
 	methodGreet     = 0xF3 // returns an introduction, even to non-members
 	methodFinished  = 0xF4 // returns a workDone
-	methodPing      = 0xF5 // ignores its request and returns nothing
+	methodPing      = 0xF5 // ignores its request and returns true
 	methodCongested = 0xF6 // takes a position and returns true if the sender should replace a congested leader
 	methodTakeOver  = 0xF7 // takes the term that the sender no longer leads
 )

@@ -15,7 +15,7 @@ import (
 // either, the whole cluster is, although every heartbeat succeeds. A limit on the time of one entry would
 // miss a leader that is merely too slow for the load, and would depose one leader after another in a
 // cluster that is slow as a whole. The leader therefore steps down if it is the bottleneck: it is
-// saturated with slow operations, while a quorum of other voters keeps up and is mostly idle.
+// saturated, while a quorum of other voters keeps up and is mostly idle.
 
 // These limits are multiples of Config.Timeout.
 const (
@@ -91,7 +91,7 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 		if !r.Sleep(r.cfg.Timeout/4) || term == 0 || r.terms.term() != term {
 			return false
 		}
-		return r.isSaturated(i.finished()[s].Sub(own.Usage), time.Since(start))
+		return r.isSaturated(s, i.finished()[s].Sub(own.Usage), time.Since(start))
 	}
 
 	var before map[Member]workDone
@@ -115,16 +115,19 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 	idle := i.findQuorum(func(m Member, done workDone) bool {
 		earlier, ok := before[m]
 		keepsUp := ok && done[s].Last >= reached
-		return keepsUp && done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/4
+		return keepsUp && done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/6
 	})
 	return idle != nil
 }
 
-// isSaturated reports whether a stage spent most of a period on slow operations. Because of batching, a
-// healthy stage is also busy all the time under load, but its operations are short.
-func (r *Replica) isSaturated(usage latency.Usage, period time.Duration) bool {
-	slowOperation := r.cfg.Timeout / 8
-	return usage.Busy >= period*3/4 && usage.Busy >= time.Duration(usage.Operations)*slowOperation
+// isSaturated reports whether a stage was busy for most of a period. Because of batching, a healthy disk is
+// busy all the time under load too, so only slow syncs count.
+func (r *Replica) isSaturated(s stage, usage latency.Usage, period time.Duration) bool {
+	slowSync := r.cfg.Timeout / 8
+	if s == stageSync && usage.Busy < time.Duration(usage.Operations)*slowSync {
+		return false
+	}
+	return usage.Busy >= period*3/4
 }
 
 // findQuorum returns the progress of a quorum of other voters that match, or nil.
@@ -197,7 +200,7 @@ func (i *instance) awaitProbation() {
 			return
 		}
 		for s, work := range i.finished() {
-			if r.isSaturated(work.Sub(before[s].Usage), r.cfg.Timeout) {
+			if r.isSaturated(stage(s), work.Sub(before[s].Usage), r.cfg.Timeout) {
 				healthySince = time.Now()
 			}
 		}

@@ -22,8 +22,11 @@ const (
 	maxBackoff = 7
 )
 
-// maxDistanceSlack is the slack for a round trip of 300 ms, which is about the longest on Earth.
-const maxDistanceSlack = 1200 * time.Millisecond
+// maxDistanceRoundTrip is about the longest round trip on Earth, and maxDistanceSlack is its slack.
+const (
+	maxDistanceRoundTrip = 300 * time.Millisecond
+	maxDistanceSlack     = 4 * maxDistanceRoundTrip
+)
 
 // Slack returns the time to add to the timeout of a broadcast. It is a few round trips to the most
 // distant reachable member, which is negligible on a local network. Beyond what distance can explain, only the
