@@ -107,9 +107,10 @@ func (ms *membership) awaitCatchUp(ctx context.Context, id string) error {
 	ctx, cancel := withMemberWait(ctx, catchUpTimeout+ms.replica.Slack())
 	defer cancel()
 
+	member, _ := ms.replica.Member(id) // a node that has just been removed does not respond
 	var last MemberProgress
 	for {
-		a := ms.reporter.queryProgress(ctx)[id]
+		a := ms.reporter.queryReportsOf(ctx, []consensus.Member{member}, 0)[0].MemberProgress
 		if a.Reachable {
 			last = a
 		}

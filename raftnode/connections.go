@@ -3,7 +3,9 @@ package raftnode
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
@@ -20,7 +22,7 @@ type Connection struct {
 	Watches    uint64
 }
 
-// MaxQueriedSessions is the maximum number of sessions in one call to QueryConnections.
+// MaxQueriedSessions is the maximum number of sessions in one call to ConnectionQuery.Find.
 const MaxQueriedSessions = 2048
 
 type connectionsQuery struct {
@@ -50,13 +52,25 @@ func (f *connectionFinder) findLocal(sessions []catalog.ClientID) (out []Connect
 	return out
 }
 
-// QueryConnections returns the connections of the given sessions to the members that respond within one second.
-func (n *Node) QueryConnections(ctx context.Context, sessions []catalog.ClientID) []Connection {
-	return n.connections.query(ctx, sessions)
+// ConnectionQuery finds the connections for one list of sessions, a part at a time. It is not safe for
+// concurrent use.
+type ConnectionQuery struct {
+	finder  *connectionFinder
+	members []consensus.Member // without those that have failed or used up their time
+	waited  map[consensus.Member]time.Duration
 }
 
-// query implements Node.QueryConnections.
-func (f *connectionFinder) query(ctx context.Context, sessions []catalog.ClientID) []Connection {
+// QueryConnections starts a query.
+func (n *Node) QueryConnections() *ConnectionQuery {
+	return &ConnectionQuery{
+		finder: n.connections, members: slices.Clone(n.replica.Members()), waited: map[consensus.Member]time.Duration{},
+	}
+}
+
+// Find returns the connections of the given sessions to the members that respond. Each member has about
+// one second for all parts together.
+func (q *ConnectionQuery) Find(ctx context.Context, sessions []catalog.ClientID) []Connection {
+	f := q.finder
 	out := f.findLocal(sessions)
 	req, err := codec.Marshal(&connectionsQuery{Sessions: sessions})
 	if err != nil || len(out) == len(sessions) {
@@ -66,7 +80,12 @@ func (f *connectionFinder) query(ctx context.Context, sessions []catalog.ClientI
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+f.replica.Slack())
 	defer cancel()
 
-	for reply := range f.replica.Broadcast(ctx, f.replica.Members(), methodConnections, req) {
+	start := time.Now()
+	for reply := range f.replica.Broadcast(ctx, q.members, methodConnections, req) {
+		q.waited[reply.Member] += time.Since(start)
+		if reply.Err != nil || q.waited[reply.Member] > membersTimeout+f.replica.Slack() {
+			q.members = slices.DeleteFunc(q.members, func(m consensus.Member) bool { return m == reply.Member })
+		}
 		if reply.Err != nil {
 			continue
 		}

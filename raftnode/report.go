@@ -76,10 +76,16 @@ func (rp *reporter) queryProgress(ctx context.Context) map[string]MemberProgress
 
 // queryReports is like QueryMembers, but also requests the state hash at a checksum marker.
 func (rp *reporter) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
+	return rp.queryReportsOf(ctx, rp.replica.Members(), marker)
+}
+
+// queryReportsOf returns one report for each of the given members.
+func (rp *reporter) queryReportsOf(
+	ctx context.Context, members []consensus.Member, marker catalog.Revision,
+) []memberReport {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rp.replica.Slack())
 	defer cancel()
 
-	members := rp.replica.Members()
 	out := make([]memberReport, len(members))
 	for i, m := range members {
 		out[i].Member = m

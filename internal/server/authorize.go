@@ -318,15 +318,33 @@ func (s *Server) confirmWithoutRead(ctx context.Context, c *Call, needed confirm
 		return false, nil
 	}
 
-	ctx, cancel := s.withFailoverTimeout(ctx)
-	defer cancel()
-	err := s.node.ConfirmCaller(ctx, c.basis())
+	err := s.confirmCaller(ctx, c.basis())
 	if err != nil && !errors.Is(err, catalog.ErrBusy) {
 		return false, Reject(catalog.ErrUnavailable,
 			"node %s cannot confirm with a leader that %s is still an operator (%s): retry, or use this node's certificate",
 			s.id, c.Name, err)
 	}
 	return err == nil, nil
+}
+
+// unservedConfirmTimeout limits a confirmation on a node that does not serve. That node's own estimate of a
+// failover may be inflated by whatever keeps it from serving.
+const unservedConfirmTimeout = time.Second
+
+func (s *Server) confirmCaller(ctx context.Context, caller raftnode.Caller) error {
+	ctx, cancel := s.withFailoverTimeout(ctx)
+	defer cancel()
+
+	serving, release := s.node.WhileServing(ctx)
+	defer release()
+	err := s.node.ConfirmCaller(serving, caller)
+	if err == nil || serving.Err() == nil {
+		return err
+	}
+
+	ctx, cancelRetry := context.WithTimeout(ctx, unservedConfirmTimeout)
+	defer cancelRetry()
+	return s.node.ConfirmCaller(ctx, caller)
 }
 
 // AuthorizeMessage checks the rate limit and the permissions for a message that arrived on a

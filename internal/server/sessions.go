@@ -44,8 +44,9 @@ func (s *service) ListSessions(
 		return err
 	}
 
+	connections := s.node.QueryConnections()
 	list := chunker[*pb.Session]{limit: r.GetLimit(), send: func(rows []*pb.Session, next string) error {
-		s.addConnections(ctx, rows)
+		addConnections(ctx, connections, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})
 	}}
 	holders := queueHolders(v.State)
@@ -101,7 +102,7 @@ func zooKeeperSession(st *state.State, c *state.Client, root string) *pb.ZooKeep
 }
 
 // addConnections adds what the nodes know about the connections of ZooKeeper sessions.
-func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
+func addConnections(ctx context.Context, query *raftnode.ConnectionQuery, rows []*pb.Session) {
 	sessions := map[catalog.ClientID]*pb.ZooKeeperSession{}
 	for _, row := range rows {
 		if z := row.GetZookeeper(); z != nil {
@@ -110,7 +111,7 @@ func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
 	}
 
 	for ids := range slices.Chunk(slices.Collect(maps.Keys(sessions)), raftnode.MaxQueriedSessions) {
-		for _, c := range s.node.QueryConnections(ctx, ids) {
+		for _, c := range query.Find(ctx, ids) {
 			if z := sessions[c.Session]; z != nil {
 				z.Node = c.Node
 				z.Identities = c.Identities
