@@ -111,13 +111,15 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 		}
 	}
 
-	reached := i.finished()[s].Last
-	idle := i.findQuorum(func(m Member, done workDone) bool {
+	reached := i.finished()[s]
+	better := i.findQuorum(func(m Member, done workDone) bool {
 		earlier, ok := before[m]
-		keepsUp := ok && done[s].Last >= reached
-		return keepsUp && done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/6
+		keepsUp := ok && done[s].Last >= reached.Last
+		mostlyIdle := done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/6
+		faster := done[s].Latest < reached.Latest/2 // it may be idle only because it started on a backlog earlier
+		return keepsUp && mostlyIdle && faster
 	})
-	return idle != nil
+	return better != nil
 }
 
 // isSaturated reports whether a stage was busy for most of a period. Because of batching, a healthy disk is

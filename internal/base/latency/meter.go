@@ -18,11 +18,13 @@ type Usage struct {
 	// Busy includes the current operation, but Operations does not.
 	Busy       time.Duration
 	Operations int64
+	// Latest is the duration of the current or the previous operation, whichever is longer.
+	Latest time.Duration
 }
 
 // Sub returns the usage since an earlier reading.
 func (u Usage) Sub(earlier Usage) Usage {
-	return Usage{Busy: u.Busy - earlier.Busy, Operations: u.Operations - earlier.Operations}
+	return Usage{Busy: u.Busy - earlier.Busy, Operations: u.Operations - earlier.Operations, Latest: u.Latest}
 }
 
 // Start records the start of an operation.
@@ -36,7 +38,8 @@ func (m *Meter) Start() {
 func (m *Meter) Stop() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.finished.Busy += time.Since(m.since)
+	m.finished.Latest = time.Since(m.since)
+	m.finished.Busy += m.finished.Latest
 	m.finished.Operations++
 	m.since = time.Time{}
 }
@@ -47,7 +50,9 @@ func (m *Meter) Read() Usage {
 	defer m.mu.Unlock()
 	usage := m.finished
 	if !m.since.IsZero() {
-		usage.Busy += time.Since(m.since)
+		current := time.Since(m.since)
+		usage.Busy += current
+		usage.Latest = max(usage.Latest, current)
 	}
 	return usage
 }
