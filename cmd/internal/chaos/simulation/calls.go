@@ -10,11 +10,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 const (
@@ -25,77 +30,21 @@ const (
 	keyLife = 3 * time.Second
 )
 
-// calls records the operations of callers and the node states that observers see.
+// calls records the operations of the callers that run all the time.
 type calls struct {
 	*history.History
 	world *world
 	quiet atomic.Bool // if true, callers pause, so that new writes do not mask lost writes
-	terms map[*process]uint64
-
-	mu     sync.Mutex
-	hashes map[point]seenHash
 }
 
-// point identifies a revision within an incarnation. All nodes must have the same state at a given
-// point.
-type point struct {
-	incarnation catalog.Incarnation
-	revision    catalog.Revision
-}
-
-type seenHash struct {
-	hash uint64
-	by   string
-}
-
-func newCalls(w *world) *calls {
-	return &calls{History: history.New(w.started), world: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
-}
-
-// checkHash checks a node's state hash against the hash that other nodes had at the same incarnation
-// and revision.
-func (c *calls) checkHash(by string, st *state.State) {
-	if st.Revision() == 0 {
-		return
-	}
-
-	at := point{incarnation: st.Incarnation(), revision: st.Revision()}
-	c.mu.Lock()
-	was, known := c.hashes[at]
-	if !known {
-		c.hashes[at] = seenHash{hash: st.Hash(), by: by}
-	}
-	c.mu.Unlock()
-	if known && was.hash != st.Hash() {
-		c.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x", at.revision,
-			at.incarnation, was.by, was.hash, by, st.Hash())
-	}
-}
-
-// observe checks every node's state and term until ctx is done.
-func (c *calls) observe(ctx context.Context) {
-	for ctx.Err() == nil {
-		for _, p := range c.world.running() {
-			if st, err := p.node.Read(ctx, raftnode.Stale); err == nil {
-				c.checkHash(p.machine.name, st)
-			}
-			switch term := p.node.Status().Term; { // 0 while Raft is reopening or closing
-			case term >= c.terms[p]:
-				c.terms[p] = term
-			case term > 0:
-				c.Violation("%s went from term %d back to %d", p.machine.name, c.terms[p], term)
-			}
-		}
-		cluster.Sleep(ctx, 100*time.Millisecond)
-	}
-}
-
-// caller simulates one client. It runs commands one at a time, each with its own sequence number,
-// on any node that it can reach.
+// caller reads and writes shared keys, one call at a time. If it has no Go client, it acts like a
+// program in another language: it numbers its writes, and sends them to any node over gRPC or HTTP.
 type caller struct {
 	calls  *calls
 	id     int
 	rand   *rand.Rand
+	remote *client.Client
+
 	client catalog.ClientID
 	seq    uint64
 	acked  uint64
@@ -128,104 +77,65 @@ func (k *caller) run(ctx context.Context, rest time.Duration) {
 			k.write(key, catalog.DeleteKV{Key: key, IfExists: true})
 		case x < 14:
 			k.write("", catalog.AllocateIDs{Counter: "c", Count: 1 + uint64(k.rand.IntN(3))})
+		case k.remote != nil:
+			version = k.read(grpcTransport{k.remote}, key)
 		default:
-			version = k.read(key)
+			version = k.read(k.pickTransport(), key)
 		}
 		cluster.Sleep(ctx, time.Duration(k.rand.Int64N(int64(2*rest))))
 	}
 }
 
-// fill writes batches of new keys to grow the logs and trigger snapshots.
+// fill writes batches of keys to grow the logs and trigger snapshots. Half of the writes use an embedded
+// client, and the others have no sequence number.
 func (k *caller) fill(ctx context.Context) {
 	for n := 0; k.next(ctx); n++ {
-		var group sync.WaitGroup
-		p := k.pickNode()
-		for i := range 8 {
-			key := fmt.Sprintf("f%d.%d", n, i)
-			group.Go(func() { k.propose(p, key, i%2 == 0) })
+		if p := k.pickNode(); p != nil {
+			var group sync.WaitGroup
+			for i := range 8 {
+				key := fmt.Sprintf("f%d.%d", n/8, i) // every key makes each check of the invariants slower
+				group.Go(func() { k.putAt(p, key, i%2 == 0) })
+			}
+			group.Wait()
 		}
-		group.Wait()
 		cluster.Sleep(ctx, 150*time.Millisecond)
 	}
 }
 
-// propose writes a key. If the sequenced argument is true, it uses the node's built-in client
-// session. Otherwise, it submits a command without a sequence number.
-func (k *caller) propose(p *process, key string, sequenced bool) {
-	if p == nil {
-		return
-	}
-
+func (k *caller) putAt(p *process, key string, embedded bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
-	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.calls.world.now()}
-	var res catalog.Result
-	var err error
-	if sequenced {
-		res, err = p.node.Propose(ctx, op.Command)
+	w := k.calls.world
+	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: w.now()}
+	if embedded {
+		op.Result, op.Err = p.server.Client().Do(ctx, op.Command)
 	} else {
-		res, err = p.node.Submit(ctx, state.Envelope{}, op.Command)
+		op.Result, op.Err = submit(ctx, w.clients.grpcTo(p.machine), nil, op.Command)
 	}
 
-	op.Result = res
-	op.Outcome = k.calls.outcome(ctx, p, err)
-	op.Return = k.calls.world.now()
+	op.Outcome = outcomeOf(op.Err)
+	if embedded && p.port.dead.Load() { // the caller died with its host
+		op.Outcome = history.Unknown
+	}
+	op.Return = w.now()
 	k.calls.Add(op)
 }
 
-// outcome returns the outcome that a caller can infer from err. If the process is dead or stays
-// paused, the caller never receives the response, so the outcome is unknown.
-func (c *calls) outcome(ctx context.Context, p *process, err error) history.Outcome {
-	if !c.awaitDelivery(ctx, p) {
-		return history.Unknown
-	}
-
+// outcomeOf returns the outcome of a write that a caller can infer from err.
+func outcomeOf(err error) history.Outcome {
 	switch {
-	case errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
+	case isAmbiguous(err):
 		return history.Unknown
-	case wasExecuted(err):
+	case err == nil, errors.Is(err, catalog.ErrVersionConflict), errors.Is(err, catalog.ErrKeyNotExist):
 		return history.Acked
 	default:
 		return history.Failed
 	}
 }
 
-// awaitDelivery reports whether a response from a process reaches the caller. It waits while the process
-// is paused, and returns false if the process is dead or ctx is done first.
-func (c *calls) awaitDelivery(ctx context.Context, p *process) bool {
-	for {
-		c.world.mu.Lock()
-		frozen := c.world.frozen[p.machine.name]
-		c.world.mu.Unlock()
-		if p.port.dead.Load() {
-			return false
-		}
-		if !frozen {
-			return true
-		}
-		if ctx.Err() != nil {
-			return false
-		}
-		cluster.Sleep(ctx, 50*time.Millisecond)
-	}
-}
-
 // wasExecuted reports whether err is the result of executing a command.
-func wasExecuted(err error) bool { return err == nil || isRejection(err) }
-
-// isRejection reports whether err means that the cluster executed the command and rejected it.
-func isRejection(err error) bool {
-	var e *catalog.Error
-	if !errors.As(err, &e) || errors.Is(err, raftnode.ErrOutcomeUnknown) {
-		return false
-	}
-	switch e.Code {
-	case catalog.ErrVersionConflict, catalog.ErrKeyNotExist:
-		return true
-	}
-	return false
-}
+func wasExecuted(err error) bool { return outcomeOf(err) == history.Acked }
 
 // pickNode picks a running node, usually the leader, to send a call to. It returns nil if no node is
 // running.
@@ -241,148 +151,167 @@ func (k *caller) pickNode() *process {
 	}
 
 	for _, l := range all {
-		if l.machine.id == p.node.Leader() {
+		if l.machine.id == p.openNode().Leader() {
 			return l
 		}
 	}
 	return p
 }
 
-// write executes a command at most once. It retries with the same sequence number, sometimes on two
-// nodes concurrently, until it gets a response or times out.
+// pickTransport returns a connection to one node.
+func (k *caller) pickTransport() transport {
+	w := k.calls.world
+	m := w.all()[0]
+	if p := k.pickNode(); p != nil {
+		m = p.machine
+	}
+	if k.rand.IntN(5) == 0 {
+		return w.clients.httpTo(m)
+	}
+	return w.clients.grpcTo(m)
+}
+
+// write executes a command at most once, and adds it to the history.
 func (k *caller) write(key string, cmd catalog.Command) {
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-	defer cancel()
-
-	if !k.register(ctx) {
-		cluster.Sleep(ctx, 100*time.Millisecond)
-		return
-	}
-
-	k.seq++
-	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
-	op := history.Op{
-		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.calls.world.now(), Outcome: history.Failed,
-	}
+	op := history.Op{Caller: k.id, Command: cmd, Call: k.calls.world.now()}
 	if key != "" {
 		op.Object = "kv " + key
 	}
 
-	twice := k.rand.IntN(5) == 0
-	for ctx.Err() == nil {
-		res, err := k.send(ctx, env, cmd, twice)
-		if wasExecuted(err) {
-			op.Outcome = history.Acked
-			op.Result = res
-			if k.acked == k.seq-1 {
-				k.acked = k.seq
-			}
-			break
-		}
-		if errors.Is(err, raftnode.ErrOutcomeUnknown) {
-			op.Outcome = history.Unknown
-		}
-		if errors.Is(err, catalog.ErrClientExpired) {
-			k.client = 0
-			break
-		}
-		cluster.Sleep(ctx, 50*time.Millisecond)
+	if k.remote != nil {
+		op.Result, op.Err = k.remote.Do(context.Background(), cmd)
+		op.Outcome = outcomeOf(op.Err)
+	} else {
+		op.Result, op.Outcome = k.writeSequenced(cmd)
 	}
 
 	op.Return = k.calls.world.now()
 	k.calls.Add(op)
 }
 
+// writeSequenced retries a command with the same sequence number, sometimes on two nodes concurrently,
+// until it gets a response or times out.
+func (k *caller) writeSequenced(cmd catalog.Command) (catalog.Result, history.Outcome) {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+
+	if err := k.register(ctx); err != nil {
+		cluster.Sleep(ctx, 100*time.Millisecond)
+		return catalog.Result{}, history.Failed
+	}
+
+	k.seq++
+	ref := &pb.ClientRef{ClientId: uint64(k.client), Sequence: k.seq, Ack: k.acked}
+	twice := k.rand.IntN(5) == 0
+	outcome := history.Failed
+	for ctx.Err() == nil {
+		res, err := k.send(ctx, ref, cmd, twice)
+		if wasExecuted(err) {
+			k.acked = k.seq
+			return res, history.Acked
+		}
+		if isAmbiguous(err) {
+			outcome = history.Unknown
+		}
+		if errors.Is(err, catalog.ErrClientExpired) {
+			break
+		}
+		cluster.Sleep(ctx, 50*time.Millisecond)
+	}
+
+	k.client = 0 // without this write's result, the caller could never acknowledge later ones
+	return catalog.Result{}, outcome
+}
+
 // register obtains a client ID unless the caller already has one.
-func (k *caller) register(ctx context.Context) bool {
+func (k *caller) register(ctx context.Context) error {
 	if k.client != 0 {
-		return true
+		return nil
 	}
-	cmd := catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)}
-	res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{}, cmd)
+
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	defer cancel()
+	req := &pb.RegisterClientRequest{Name: fmt.Sprintf("caller %d", k.id), TtlMs: sessionTTL.Milliseconds()}
+	response, err := invoke(ctx, k.pickTransport(), req)
 	if err != nil {
-		return false
+		return err
 	}
-	k.client = res.Client
+
+	k.client = catalog.ClientID(response.(*pb.RegisterClientResponse).GetClientId())
 	k.seq = 0
 	k.acked = 0
-	return k.client != 0
+	return nil
 }
 
 // send makes one attempt to execute a command. If twice is true, it sends the command to two nodes
 // concurrently and checks that their responses are equal.
-func (k *caller) send(
-	ctx context.Context, env state.Envelope, cmd catalog.Command, twice bool,
-) (catalog.Result, error) {
-	if !twice {
-		return k.sendTo(ctx, k.pickNode(), env, cmd)
-	}
+func (k *caller) send(ctx context.Context, ref *pb.ClientRef, cmd catalog.Command, twice bool) (catalog.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	defer cancel()
 
-	firstNode := k.pickNode()
-	secondNode := k.pickNode()
+	firstNode := k.pickTransport()
+	if !twice {
+		return submit(ctx, firstNode, ref, cmd)
+	}
+	secondNode := k.pickTransport()
 
 	var first, second catalog.Result
 	var firstErr, secondErr error
 	var both sync.WaitGroup
-	both.Go(func() { first, firstErr = k.sendTo(ctx, firstNode, env, cmd) })
-	both.Go(func() { second, secondErr = k.sendTo(ctx, secondNode, env, cmd) })
+	both.Go(func() { first, firstErr = submit(ctx, firstNode, ref, cmd) })
+	both.Go(func() { second, secondErr = submit(ctx, secondNode, ref, cmd) })
 	both.Wait()
 
 	agree := first.Revision == second.Revision && first.Rejection.Code == second.Rejection.Code
 	if wasExecuted(firstErr) && wasExecuted(secondErr) && !agree {
 		k.calls.Violation("client %d, sequence %d got two different responses: %+v and %+v",
-			env.Client, env.Sequence, first, second)
+			ref.GetClientId(), ref.GetSequence(), first, second)
 	}
 
 	// A result takes precedence over an unknown outcome, and that over a failure.
 	if wasExecuted(firstErr) {
 		return first, firstErr
 	}
-	if wasExecuted(secondErr) || errors.Is(secondErr, raftnode.ErrOutcomeUnknown) {
+	if wasExecuted(secondErr) || isAmbiguous(secondErr) {
 		return second, secondErr
 	}
 	return first, firstErr
 }
 
-// sendTo makes one attempt to execute a command on the given node.
-func (k *caller) sendTo(
-	ctx context.Context, p *process, env state.Envelope, cmd catalog.Command,
-) (catalog.Result, error) {
-	if p == nil {
-		return catalog.Result{}, raftnode.ErrUnavailable
+// submit sends a command of the key-value service once. The client reference may be nil.
+func submit(ctx context.Context, via transport, ref *pb.ClientRef, cmd catalog.Command) (catalog.Result, error) {
+	req, err := wire.RequestFromCommand(cmd)
+	if err != nil {
+		return catalog.Result{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
-	defer cancel()
-	res, err := p.node.Submit(ctx, env, cmd)
-	if k.calls.outcome(ctx, p, err) == history.Unknown {
-		return catalog.Result{}, raftnode.ErrOutcomeUnknown
+	if ref != nil {
+		message := req.ProtoReflect()
+		message.Set(message.Descriptor().Fields().ByName("client"), protoreflect.ValueOfMessage(ref.ProtoReflect()))
 	}
-	return res, err
+
+	response, err := invoke(ctx, via, req)
+	if err != nil {
+		return catalog.Result{Rejection: catalog.Error{Code: api.CodeOf(err)}}, err
+	}
+	return wire.ResultFromProto(response.(*pb.WriteResponse).GetResult()), nil
 }
 
-// read reads a key from a random node and returns its version.
-func (k *caller) read(key string) uint64 {
-	p := k.pickNode()
-	if p == nil {
-		return 0
-	}
-
+// read reads a key, adds the read to the history, and returns the key's version.
+func (k *caller) read(via transport, key string) uint64 {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
 	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.calls.world.now(), Outcome: history.Failed}
-	st, err := p.node.Read(ctx, raftnode.Linearizable)
-	if err == nil && k.calls.awaitDelivery(ctx, p) {
-		seen := lookup(st, key)
+	response, err := invoke(ctx, via, &pb.GetRequest{Key: key})
+	row := response.(*pb.GetResponse).GetKeyValue()
+	if wasExecuted(err) {
 		op.Outcome = history.Acked
-		op.Read = &seen
-		op.Revision = st.Revision()
-		k.calls.checkHash(p.machine.name, st)
+		op.Read = &history.Seen{Version: row.GetVersion(), Value: string(row.GetValue())}
 	}
 
 	op.Return = k.calls.world.now()
 	k.calls.Add(op)
-	return lookup(st, key).Version
+	return row.GetVersion()
 }
 
 // lookupObject returns the value that a key or znode has in st. The object argument is the name
@@ -396,9 +325,6 @@ func lookupObject(st *state.State, object string) history.Seen {
 
 // lookup returns the version and value of a key in st.
 func lookup(st *state.State, key string) history.Seen {
-	if st == nil {
-		return history.Seen{}
-	}
 	v, ok := st.KeyValue(key)
 	if !ok {
 		return history.Seen{}

@@ -59,6 +59,8 @@ func (h *History) Logs() map[string]string {
 	}
 
 	write("events", []byte(events.String()))
+	write("knobs", []byte(h.knobs))
+	write("clients", h.world.clients.log.text)
 	if h.world.stacks != nil {
 		write("goroutines", h.world.stacks)
 	}

@@ -11,12 +11,23 @@ import (
 // host returns the DNS name that the machine advertises.
 func (m *machine) host() string { return strings.TrimSuffix(m.addr, ":7001") }
 
+// apiHost returns the name of the machine's ports for clients. Unlike host, it never changes.
+func (m *machine) apiHost() string { return m.name + "." + clusterHost }
+
+// ipOf resolves a name from apiHost.
+func (w *world) ipOf(apiHost string) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.findMachine(strings.TrimSuffix(apiHost, "."+clusterHost)).ip
+}
+
 // assignIP gives a stopped machine an unused IP address, and points its name to that address. The
 // caller must hold w.mu.
 func (w *world) assignIP(m *machine) {
 	w.lastIP = w.lastIP.Next()
 	m.ip = w.lastIP.String()
 	w.dns.Register(m.host(), m.ip)
+	w.dns.Register(m.apiHost(), m.ip)
 }
 
 var firstIP = netip.MustParseAddr("10.0.0.0")

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -78,6 +78,66 @@ var faults = []fault{
 	{kind: "install", weight: 4, do: lostAckAfterInstall},
 	{kind: "stuck-leader", weight: 3, do: stuckLeader},
 	{kind: "blank", weight: 2, do: blankLog},
+	{kind: "lost-responses", weight: 2, do: lostResponses},
+	{kind: "stranded-leader", weight: 2, do: strandedLeader},
+}
+
+// trials are the faults that stay; see trial. Each run has one of them.
+var trials = []fault{
+	{kind: "sick-silent", weight: 1, do: sickness(planSilence)},
+	{kind: "sick-disk", weight: 3, do: sickness(planFailedDisk)},
+	{kind: "sick-sync", weight: 3, do: sickness(planSlowDisk)},
+	{kind: "sick-apply", weight: 3, do: sickness(planSlowApply)},
+	{kind: "sick-link", weight: 3, do: sickness(planNarrowLinks)},
+	{kind: "sick-stalls", weight: 3, do: sickness(planStalls)},
+	{kind: "client-stalls", weight: 1, do: sickness(planClientStalls)},
+	{kind: "burst", weight: 2, do: sickness(planBurst)},
+}
+
+// lostResponses lets the clients' requests through for a while, but discards the responses.
+func lostResponses(ctx context.Context, s *simulation) error {
+	w := s.world
+	w.record("lost-responses", "responses to clients are lost")
+	w.cutResponses(true)
+	cluster.Sleep(ctx, time.Duration(w.rand.IntN(5000))*time.Millisecond)
+	for _, m := range w.all() {
+		w.net.Reset(m.name, cluster.ClientHost)
+	}
+	w.cutResponses(false)
+	return nil
+}
+
+// strandedLeader leaves the leader alone with a non-voter. Its disk hangs, so it is slow to step down, and
+// a reader keeps asking it for a key that the other side writes.
+func strandedLeader(ctx context.Context, s *simulation) error {
+	return s.whenStable(ctx, func(leader *machine) error {
+		w := s.world
+		joining, cancel := context.WithTimeout(ctx, membershipTimeout)
+		defer cancel()
+		nonVoter := s.startGuest()
+		s.operator.add(joining, nonVoter)
+		pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, nonVoter) })
+
+		if err := leader.process().disk.Set(cluster.DiskStall); err != nil {
+			return err
+		}
+		cluster.Sleep(ctx, time.Duration(w.rand.IntN(300))*time.Millisecond)
+		w.partition([]*machine{leader, nonVoter})
+
+		k := w.calls.caller(14)
+		key := "stranded/" + nonVoter.id
+		for range 5 {
+			k.putAt(pick(w.rand, w.others(leader)).process(), key, false)
+			k.read(w.clients.grpcTo(leader), key)
+			cluster.Sleep(ctx, 100*time.Millisecond)
+		}
+
+		if err := w.heal(); err != nil {
+			return err
+		}
+		s.removeGuest(ctx)
+		return nil
+	})
 }
 
 // pickSome returns a random subset of the given machines. The subset may be empty.
@@ -166,9 +226,7 @@ func faultyDisks(_ context.Context, s *simulation) error {
 func transfer(ctx context.Context, s *simulation) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	err := s.world.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error {
-		return n.TransferLeadership(ctx, "")
-	})
+	_, err := s.operator.cluster.TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
 	s.world.record("transfer", "transfer: %v", err)
 	return nil
 }
@@ -393,7 +451,7 @@ func newAddress(_ context.Context, s *simulation) error {
 func restore(ctx context.Context, s *simulation) error {
 	s.save(ctx)
 	cluster.Sleep(ctx, time.Duration(s.world.rand.IntN(2000))*time.Millisecond)
-	s.restoreSaved(ctx, s.world.leader(), 10*time.Second)
+	s.restoreSaved(ctx, s.world.pickVictim(), 10*time.Second)
 	return nil
 }
 
@@ -415,9 +473,9 @@ func (s *simulation) save(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	for _, p := range s.world.running() {
-		var b bytes.Buffer
-		if st, err := p.node.Snapshot(ctx, raftnode.Linearizable, &b); err == nil {
-			s.saved = &saved{bytes: b.Bytes(), state: st}
+		snapshot, err := s.world.saveSnapshot(ctx, s.world.clients.grpcTo(p.machine))
+		if err == nil {
+			s.saved = snapshot
 			return
 		}
 	}
@@ -432,15 +490,7 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 
-	st := s.saved.state
-	r := history.Restored{Call: s.world.now(), See: func(object string) history.Seen {
-		return lookupObject(st, object)
-	}}
-	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
-	r.Outcome = s.world.calls.outcome(ctx, at.process(), err)
-	r.Return = s.world.now()
-	s.world.calls.AddRestore(r)
-	s.world.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
+	_ = s.world.restoreSnapshot(ctx, s.world.clients.grpcTo(at), s.saved) // the history has the outcome
 }
 
 // lostAckAfterInstall isolates a member until it needs a snapshot. It then drops the member's

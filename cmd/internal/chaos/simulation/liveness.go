@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -148,16 +148,15 @@ func (s *simulation) checkProgress(ctx context.Context, m *machine, cmd catalog.
 	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
 	defer cancel()
 
-	err := errors.New("the node is not open")
+	via := s.world.clients.grpcTo(m)
+	var err error
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, 100*time.Millisecond) {
-		n := m.process().openNode()
-		if n == nil {
+		_, err = submit(ctx, via, nil, cmd)
+		if err != nil {
 			continue
 		}
-		if _, err = n.Submit(ctx, state.Envelope{}, cmd); err != nil {
-			continue
-		}
-		if _, err = n.Read(ctx, raftnode.Linearizable); err == nil {
+		_, err = invoke(ctx, via, &pb.ListRequest{Prefix: "bulk", KeysOnly: true})
+		if err == nil {
 			return nil
 		}
 	}
@@ -168,7 +167,7 @@ func (s *simulation) checkProgress(ctx context.Context, m *machine, cmd catalog.
 
 // form bootstraps the cluster. Either all nodes bootstrap together, or n1 bootstraps alone and the
 // others join it.
-func (s *simulation) form(ctx context.Context) {
+func (s *simulation) form(ctx context.Context) error {
 	initial := s.world.nodes
 	if s.world.rand.IntN(3) == 0 {
 		initial = 1
@@ -193,9 +192,10 @@ func (s *simulation) form(ctx context.Context) {
 		}
 	}
 
-	if ctx.Err() != nil {
-		s.world.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.world.describe())
+	if err := s.world.clients.enableAccessControl(ctx); err != nil {
+		return fmt.Errorf("the cluster did not form within %s: %w; %s", membershipTimeout, err, s.world.describe())
 	}
+	return nil
 }
 
 // wipeFounder restarts the node that bootstrapped the cluster, using an empty directory but the

@@ -6,13 +6,13 @@ import (
 	"sync"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
-// lockTTL is the time to live of the sessions that compete for the lock.
-const lockTTL = 4 * time.Second
+// sessionTTL is the time to live of a caller's registration, which is also its session.
+const sessionTTL = 4 * time.Second
 
 // lockChecker checks that a lock is exclusive and that its tokens increase, even across restores.
 // Holders never release the lock. Each holder relies on the lock until its session may have
@@ -40,23 +40,17 @@ func (c *calls) contendForLock(ctx context.Context) {
 
 // try makes one attempt to acquire the lock.
 func (l *lockChecker) try(ctx context.Context, k *caller) {
-	if k.client == 0 {
-		res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{}, catalog.RegisterClient{
-			TTL: catalog.Millis(lockTTL.Milliseconds()),
-		})
-		if err != nil {
-			return
-		}
-		k.client = res.Client
-		k.seq = 0
+	if err := k.register(ctx); err != nil {
+		return
 	}
 
 	k.seq++
 	sent := k.calls.world.now() // a command with a sequence number also renews its session
-	res, err := k.sendTo(ctx, k.pickNode(), state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
-		catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client})
+	ref := &pb.ClientRef{ClientId: uint64(k.client), Sequence: k.seq, Ack: k.seq - 1}
+	acquire := catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client}
+	res, err := k.send(ctx, ref, acquire, false)
 	if err == nil {
-		l.recordGrant(k.calls, res.Revision, sent+lockTTL)
+		l.recordGrant(k.calls, res.Revision, sent+sessionTTL)
 	}
 	if !errors.Is(err, catalog.ErrVersionConflict) {
 		k.client = 0 // the session may hold the lock, so let it expire

@@ -19,9 +19,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/zookeeper"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -37,6 +39,7 @@ type machine struct {
 	dir     string
 	initial map[string]string
 	clock   *cluster.Clock
+	cert    *certs.Credentials
 	log     *recorder
 	fsync   atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
 	retired bool                    // true if the machine was replaced; its node has been or will be removed
@@ -46,48 +49,44 @@ type machine struct {
 
 // process is one run of a node.
 type process struct {
-	machine *machine
-	disk    *disk
-	port    *port
-	cancel  context.CancelFunc
-	opened  chan struct{} // closed once the node or err field is set
-	node    *raftnode.Node
-	zk      *zookeeper.Server
-	err     error
+	machine    *machine
+	dir        string
+	disk       *disk
+	port       *port
+	applyDelay atomic.Int64 // additional nanoseconds per command
+	cancel     context.CancelFunc
+	started    chan struct{} // closed once server and err have the results of stave.Start
+	server     *stave.Server
+	err        error
+}
+
+func (p *process) hasStarted() bool {
+	select {
+	case <-p.started:
+		return true
+	default:
+		return false
+	}
 }
 
 // openNode returns the node if it is open, and nil otherwise.
 func (p *process) openNode() *raftnode.Node {
-	if p == nil {
+	if p == nil || !p.hasStarted() || p.server == nil {
 		return nil
 	}
-	select {
-	case <-p.opened:
-		return p.node
-	default:
-		return nil
-	}
+	return p.server.Node()
 }
 
 // exitErr returns the error that made the process fail to open or exit on its own. It returns nil
 // if neither has happened.
 func (p *process) exitErr() error {
-	select {
-	case <-p.opened:
-	default:
+	if !p.hasStarted() {
 		return nil
 	}
-
 	if p.err != nil {
 		return p.err
 	}
-
-	select {
-	case <-p.node.Done():
-		return p.node.Err()
-	default:
-		return nil
-	}
+	return p.server.Err()
 }
 
 // port is the network interface of one process. Once the process is marked dead, the port opens no
@@ -181,6 +180,12 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 		id: id, name: name, addr: name + ":7001", dir: filepath.Join(w.cfg.Dir, name), initial: maps.Clone(initial),
 		clock: cluster.NewClock(), log: &recorder{},
 	}
+	cert, err := w.clients.issueNodeCert(m)
+	if err != nil {
+		w.calls.Violation("issue a certificate for %s: %v", name, err)
+	}
+	m.cert = cert
+
 	for _, o := range w.machines {
 		w.net.Delay(m.name, o.name, w.latency)
 		w.net.Delay(o.name, m.name, w.latency)
@@ -223,24 +228,35 @@ func (w *world) start(m *machine) {
 
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
-		machine: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
+		machine: m, dir: m.dir, cancel: cancel, started: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
 		disk: &disk{Disk: cluster.NewDisk(), latency: w.writeLatency, fsync: &m.fsync},
 	}
-	cfg := raftnode.Config{
-		ID: m.id, Dir: m.dir, RaftAddr: m.ip + ":7001", AdvertiseRaft: m.addr, APIAddr: m.addr, InitialCluster: initial,
-		SnapshotThreshold: w.threshold, SnapshotInterval: w.snapshotInterval,
+	ctx = seams.With(ctx, seams.Set{
 		Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock,
-		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
+		Observer: applyObserver{world: w, process: p},
+	})
+	cfg := stave.Config{
+		ID:                m.id,
+		Dir:               m.dir,
+		Peers:             initial,
+		RaftAddr:          m.ip + ":7001",
+		AdvertiseRaft:     m.addr,
+		APIAddr:           m.ip + apiPort,
+		AdvertiseAPI:      m.apiHost() + apiPort,
+		HTTPAddr:          m.ip + httpPort,
+		AdvertiseHTTP:     m.apiHost() + httpPort,
+		ZooKeeper:         stave.ZooKeeperConfig{Addr: m.ip + zooKeeperPort},
+		TLS:               m.cert,
+		SnapshotThreshold: w.threshold,
+		SnapshotInterval:  w.snapshotInterval,
+		Logger:            slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
 	}
 
 	m.current.Store(p)
 	w.record("start", "start %s", m.name)
 	w.background.Go(func() {
-		defer close(p.opened)
-		p.node, p.err = raftnode.Open(ctx, cfg)
-		if p.err == nil && w.usesZnodes() {
-			p.err = p.serveZooKeeper(cfg.Logger)
-		}
+		defer close(p.started)
+		p.server, p.err = stave.Start(ctx, cfg)
 		if p.err != nil && !p.port.dead.Load() {
 			w.record("refused", "%s failed to open: %v", m.name, p.err)
 		}
@@ -283,12 +299,9 @@ func (w *world) kill(m *machine) error {
 // close stops the process and waits for it to finish.
 func (p *process) close() {
 	p.cancel()
-	<-p.opened
-	if p.zk != nil {
-		p.zk.Close()
-	}
-	if p.node != nil {
-		_ = p.node.Close() // a disk fault may cause an error
+	<-p.started
+	if p.server != nil {
+		_ = p.server.Close() // a disk fault may cause an error
 	}
 }
 

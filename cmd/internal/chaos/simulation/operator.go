@@ -4,22 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/raftnode"
 )
 
 // operator changes the membership by the documented procedure while faults are injected. It retries
 // each step until the cluster confirms it.
 type operator struct {
-	world *world
-	jobs  chan job
-	busy  chan struct{} // holds a token while a job is in progress
-	next  int           // number for the next new node ID
+	world   *world
+	cluster pb.ClusterClient
+	jobs    chan job
+	busy    chan struct{} // holds a token while a job is in progress
+	next    int           // number for the next new node ID
 }
 
 // job is a request to replace a machine. The new machine starts with an empty directory.
@@ -31,7 +31,10 @@ type job struct {
 }
 
 func newOperator(w *world) *operator {
-	return &operator{world: w, jobs: make(chan job), busy: make(chan struct{}, 1), next: w.nodes + 1}
+	return &operator{
+		world: w, cluster: pb.NewClusterClient(w.clients.batched),
+		jobs: make(chan job), busy: make(chan struct{}, 1), next: w.nodes + 1,
+	}
 }
 
 // submit gives the operator a job. It returns false if the operator is busy.
@@ -88,8 +91,7 @@ func (o *operator) replace(ctx context.Context, j job) {
 
 	id := j.old.id
 	if !j.sameID {
-		id = fmt.Sprintf("n%d", o.next)
-		o.next++
+		id = o.newID()
 	}
 
 	order := "removing first"
@@ -102,12 +104,7 @@ func (o *operator) replace(ctx context.Context, j job) {
 	case j.lost:
 		o.setVoters(ctx, uint32(o.world.nodes))
 		o.join(ctx, id)
-		o.retryAtLeader(ctx, "wait until the leader has removed "+j.old.id, func(_ context.Context, n *raftnode.Node) error {
-			if slices.ContainsFunc(n.Status().Members, func(m raftnode.MemberStatus) bool { return m.ID == j.old.id }) {
-				return errors.New("still a member")
-			}
-			return nil
-		})
+		o.awaitRemoval(ctx, j.old)
 		o.setVoters(ctx, 0)
 	case j.joinsFirst:
 		o.join(ctx, id)
@@ -121,18 +118,35 @@ func (o *operator) replace(ctx context.Context, j job) {
 // setVoters sets how many other voters must be responsive before the leader removes a voter
 // automatically.
 func (o *operator) setVoters(ctx context.Context, voters uint32) {
-	o.retryAtLeader(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context, n *raftnode.Node) error {
-		_, err := n.Propose(ctx, catalog.SetMemberSettings{
-			Voters: catalog.Some(voters), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
-		})
+	settings := &pb.SetMemberSettingsRequest{Voters: &voters, RemoveAfterMs: new(int64(catalog.MinRemoveAfter))}
+	o.retry(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context) error {
+		return errorOf(o.cluster.SetMemberSettings(ctx, settings))
+	})
+}
+
+func (o *operator) newID() string {
+	id := fmt.Sprintf("n%d", o.next)
+	o.next++
+	return id
+}
+
+func (o *operator) awaitRemoval(ctx context.Context, m *machine) {
+	o.retry(ctx, "wait until the leader has removed "+m.id, func(ctx context.Context) error {
+		linearizable := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
+		status, err := o.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable})
+		for _, member := range status.GetMembers() {
+			if member.GetMember().GetNodeId() == m.id {
+				return errors.New("still a member")
+			}
+		}
 		return err
 	})
 }
 
 // remove removes a node from the cluster and retires its machine.
 func (o *operator) remove(ctx context.Context, m *machine) {
-	o.retryAtLeader(ctx, "remove "+m.id, func(ctx context.Context, n *raftnode.Node) error {
-		err := n.RemoveMember(ctx, m.id)
+	o.retry(ctx, "remove "+m.id, func(ctx context.Context) error {
+		_, err := o.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: m.id})
 		if err != nil && strings.Contains(err.Error(), "node "+m.id+" is not a member") {
 			return nil // an earlier attempt removed the node
 		}
@@ -147,19 +161,24 @@ func (o *operator) remove(ctx context.Context, m *machine) {
 func (o *operator) join(ctx context.Context, id string) {
 	m := o.world.newMachine(id, o.world.initialCluster())
 	o.world.start(m)
-	o.retryAtLeader(ctx, "add "+id, func(ctx context.Context, n *raftnode.Node) error {
-		return n.AddMember(ctx, id, m.addr)
-	})
-	o.retryAtLeader(ctx, "promote "+id, func(ctx context.Context, n *raftnode.Node) error {
-		return n.PromoteMember(ctx, id)
+	o.add(ctx, m)
+	o.retry(ctx, "promote "+id, func(ctx context.Context) error {
+		return errorOf(o.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id}))
 	})
 }
 
-func (o *operator) retryAtLeader(ctx context.Context, what string, do func(context.Context, *raftnode.Node) error) {
+// add makes a machine a non-voter.
+func (o *operator) add(ctx context.Context, m *machine) {
+	o.retry(ctx, "add "+m.id, func(ctx context.Context) error {
+		return errorOf(o.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: m.id, RaftAddress: m.addr}))
+	})
+}
+
+func (o *operator) retry(ctx context.Context, what string, do func(context.Context) error) {
 	last := ""
 	for ctx.Err() == nil {
 		try, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := o.world.atLeader(try, do)
+		err := do(try)
 		cancel()
 		if err == nil {
 			o.world.record("members", "%s: done", what)

@@ -13,8 +13,10 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -30,47 +32,78 @@ type simulation struct {
 	world    *world
 	operator *operator
 	saved    *saved
-	sameIDs  bool // if true, nodes keep their IDs when their machines are replaced
+	guest    *machine // see startGuest
+	sameIDs  bool     // if true, nodes keep their IDs when their machines are replaced
 }
 
 // History is the result of a simulation.
 type History struct {
 	world *world
+	knobs string
 	// Problem is not nil if the cluster did not recover after it was healed.
 	Problem error
 }
 
-// Run runs the simulation for one seed. It must be called in its own synctest bubble.
-func Run(ctx context.Context, cfg Config) *History {
-	w := newWorld(cfg)
+// Run runs the simulation for one seed. It must be called in its own synctest bubble. It shrinks the
+// knobs, so no other node or client may be running in the process.
+func Run(ctx context.Context, cfg Config) (*History, error) {
+	return run(ctx, cfg, (*simulation).injectFaults)
+}
+
+// run forms a cluster, calls disturb while the cluster is under load, and checks that it recovers.
+func run(ctx context.Context, cfg Config, disturb func(*simulation, context.Context) error) (*History, error) {
+	knobs := knob.Shrink(cfg.Seed, cfg.StandardKnobs...)
+	defer knobs.Restore()
+
+	w, err := newWorld(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer w.shutDown()
+
 	s := &simulation{world: w, operator: newOperator(w), sameIDs: w.rand.IntN(2) == 0}
 	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes,
 		w.threshold, w.latency, w.writeLatency, s.sameIDs)
-	s.form(ctx)
-	load, stopLoad := context.WithCancel(ctx)
-	rest, endRest := context.WithCancel(ctx)
-	var callers, others sync.WaitGroup
-	for i := range 3 {
-		callers.Go(func() { w.calls.caller(i).run(load, 150*time.Millisecond) })
+	if err := s.form(ctx); err != nil {
+		return &History{world: w, knobs: knobs.String(), Problem: err}, nil
 	}
 
-	callers.Go(func() { w.calls.caller(9).fill(load) })
-	callers.Go(func() { w.calls.contendForLock(load) })
-	callers.Go(func() { w.runZnodeLoad(load) })
-	others.Go(func() { s.operator.run(rest) })
-	others.Go(func() { w.calls.observe(rest) })
-	faultErr := s.injectFaults(ctx)
-	w.keepStacks(faultErr)
+	load, stopLoad := context.WithCancel(ctx)
+	rest, stopRest := context.WithCancel(ctx)
+	var tasks sync.WaitGroup
+	tasks.Go(func() { w.runLoad(load) })
+	tasks.Go(func() { s.operator.run(rest) })
+	tasks.Go(func() { w.inspector.run(rest) })
 
+	faultErr := disturb(s, ctx)
+	w.keepStacks(faultErr)
 	recoveryErr := s.recover(ctx, stopLoad)
 	w.keepStacks(recoveryErr)
 
 	stopLoad()
+	stopRest()
+	tasks.Wait()
+	return &History{world: w, knobs: knobs.String(), Problem: errors.Join(faultErr, recoveryErr)}, nil
+}
+
+// runLoad runs the background workloads until ctx is done.
+func (w *world) runLoad(ctx context.Context) {
+	var callers sync.WaitGroup
+	for i, remote := range []*client.Client{nil, nil, w.clients.forgetful} {
+		k := w.calls.caller(i)
+		k.remote = remote
+		callers.Go(func() { k.run(ctx, 150*time.Millisecond) })
+	}
+	callers.Go(func() { w.calls.caller(9).fill(ctx) })
+	callers.Go(func() { w.calls.contendForLock(ctx) })
+	callers.Go(func() { w.tablets.run(ctx) })
+
+	// Sessions add log entries even while the callers are quiet, which can hide bugs that need an idle log.
+	if w.cfg.Seed%2 == 1 {
+		callers.Go(func() { w.runZnodeLoad(ctx) })
+		callers.Go(func() { w.runRandomScenarios(ctx) })
+	}
 	callers.Wait()
-	endRest()
-	others.Wait()
-	w.shutDown()
-	return &History{world: w, Problem: errors.Join(faultErr, recoveryErr)}
 }
 
 // keepStacks captures the stacks of all goroutines at the first error.
@@ -84,6 +117,7 @@ func (w *world) keepStacks(err error) {
 // shutDown shuts down all processes.
 func (w *world) shutDown() {
 	w.connect()
+	w.clients.close()
 	for _, m := range w.all() {
 		if p := m.process(); p != nil {
 			_ = p.disk.Set(cluster.DiskHealthy) // the mode is valid
@@ -95,37 +129,80 @@ func (w *world) shutDown() {
 	w.background.Wait()
 }
 
-// injectFaults injects a random sequence of faults, some of which overlap.
+// injectFaults injects random rounds of faults, and one trial.
 func (s *simulation) injectFaults(ctx context.Context) error {
 	r := s.world.rand
 	cluster.Sleep(ctx, 2*time.Second)
-	for range 3 + r.IntN(5) {
-		s.world.calls.quiet.Store(false)
-		for range 1 + r.IntN(2) {
-			f, ok := s.choose()
-			if !ok {
-				return nil
-			}
-			if err := f.do(ctx, s); err != nil {
-				return fmt.Errorf("%s: %w", f.kind, err)
-			}
-			cluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
-		}
 
-		cluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
-		if r.IntN(4) == 0 {
-			continue // the next faults add to these
-		}
-
-		if err := s.world.heal(); err != nil {
-			return err
-		}
-		if r.IntN(3) == 0 {
-			if err := s.readEverywhere(ctx); err != nil {
+	rounds := 3 + r.IntN(5)
+	trialRound := r.IntN(rounds)
+	for round := range rounds {
+		if round == trialRound {
+			if err := s.injectTrial(ctx); err != nil {
 				return err
 			}
 		}
-		cluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
+		if err := s.injectRound(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *simulation) injectTrial(ctx context.Context) error {
+	f, ok := s.choose(trials)
+	if !ok {
+		return nil
+	}
+	if err := s.world.heal(); err != nil {
+		return err
+	}
+	if err := s.awaitMembershipChange(ctx); err != nil {
+		return err
+	}
+
+	s.world.count(f.kind)
+	return f.do(ctx, s)
+}
+
+// injectRound injects one or two faults, and usually heals them.
+func (s *simulation) injectRound(ctx context.Context) error {
+	r := s.world.rand
+	s.world.calls.quiet.Store(false)
+	for range 1 + r.IntN(2) {
+		f, ok := s.choose(faults)
+		if !ok {
+			return nil
+		}
+		if err := f.do(ctx, s); err != nil {
+			return fmt.Errorf("%s: %w", f.kind, err)
+		}
+		cluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
+	}
+
+	cluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
+	if r.IntN(4) == 0 {
+		return nil // the next faults add to these
+	}
+
+	if err := s.world.heal(); err != nil {
+		return err
+	}
+	if r.IntN(3) == 0 {
+		if err := s.readEverywhere(ctx); err != nil {
+			return err
+		}
+	}
+	cluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
+	return nil
+}
+
+// awaitMembershipChange waits until the operator of a healed cluster is idle.
+func (s *simulation) awaitMembershipChange(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
+	defer cancel()
+	if err := s.operator.awaitIdle(ctx); err != nil {
+		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.world.describe())
 	}
 	return nil
 }
@@ -141,7 +218,7 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 		for end := s.world.now() + convergeTimeout; !s.world.isRetired(m); { // the operator may replace the machine meanwhile
 			call := s.world.now()
 			try, cancel := context.WithTimeout(ctx, 2*time.Second)
-			st, err := m.process().node.Read(try, raftnode.Linearizable)
+			st, err := m.process().openNode().Read(try, raftnode.Linearizable)
 			cancel()
 			if err == nil {
 				s.world.calls.recordReads(m.name, call, st, 100)
@@ -157,9 +234,9 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 	return nil
 }
 
-func (s *simulation) choose() (fault, bool) {
+func (s *simulation) choose(candidates []fault) (fault, bool) {
 	var all []fault
-	for _, f := range faults {
+	for _, f := range candidates {
 		selected := len(s.world.cfg.Only) == 0 || slices.Contains(s.world.cfg.Only, f.kind)
 		if !selected || slices.Contains(s.world.cfg.Off, f.kind) {
 			continue
@@ -184,11 +261,8 @@ func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
 		return err
 	}
 
-	change, cancel := context.WithTimeout(ctx, membershipTimeout)
-	defer cancel()
-
-	if err := s.operator.awaitIdle(change); err != nil {
-		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.world.describe())
+	if err := s.awaitMembershipChange(ctx); err != nil {
+		return err
 	}
 
 	stopLoad()
@@ -245,7 +319,7 @@ func (s *simulation) hasConverged(ctx context.Context) bool {
 		}
 
 		points[point{incarnation: st.Incarnation(), revision: st.Revision()}] = true
-		s.world.calls.checkHash(m.name, st)
+		s.world.inspector.checkState(m.name, st)
 		open++
 	}
 	return open == len(s.world.members()) && len(points) == 1
@@ -275,7 +349,7 @@ func (s *simulation) readAll(ctx context.Context) {
 // each object that recent calls accessed. The parameter named last is the number of recent calls to
 // consider.
 func (c *calls) recordReads(by string, call time.Duration, st *state.State, last int) {
-	c.checkHash(by, st)
+	c.world.inspector.checkState(by, st)
 	now := c.world.now()
 	for _, o := range c.Objects(last) {
 		seen := lookupObject(st, o)

@@ -23,13 +23,14 @@ import (
 )
 
 var (
-	seed    = flag.Uint64("seed", 1, "first seed")
-	seeds   = flag.Uint64("seeds", 2, "number of consecutive seeds to run")
-	off     = flag.String("off", "", "comma-separated kinds of faults to exclude, such as restore,return")
-	only    = flag.String("only", "", "comma-separated kinds of faults to inject (default: all)")
-	keepDir = flag.String("keep", "", "directory for the histories of failed seeds (default: a temporary directory)")
-	first   = flag.Bool("first", false, "stop at the first seed that fails")
-	debug   = flag.Bool("debug", false, "record node logs at debug level")
+	seed          = flag.Uint64("seed", 1, "first seed")
+	seeds         = flag.Uint64("seeds", 2, "number of consecutive seeds to run")
+	off           = flag.String("off", "", "comma-separated kinds of faults to exclude, such as restore,return")
+	only          = flag.String("only", "", "comma-separated kinds of faults to inject (default: all)")
+	standardKnobs = flag.String("standard-knobs", "", "comma-separated name prefixes of the knobs not to shrink")
+	keepDir       = flag.String("keep", "", "directory for the histories of failed seeds (default: a temporary directory)")
+	first         = flag.Bool("first", false, "stop at the first seed that fails")
+	debug         = flag.Bool("debug", false, "record node logs at debug level")
 )
 
 // hangs is the wall-clock time limit for one seed. When the limit is exceeded, the test fails with
@@ -47,7 +48,10 @@ const reportLine = "report: "
 // The cluster keeps its guarantees in random simulations.
 func TestSimulate(t *testing.T) {
 	simulateSeeds(t, "simulate-nodes", func(ctx context.Context, cfg simulation.Config) check {
-		h := simulation.Run(ctx, cfg)
+		h, err := simulation.Run(ctx, cfg)
+		if err != nil {
+			panic(err) // this goroutine cannot stop the test
+		}
 		return func() *history.Result {
 			return &history.Result{History: h.Calls(), Report: h.Check(), Logs: h.Logs()}
 		}
@@ -69,7 +73,7 @@ type (
 )
 
 // simulateSeeds runs each seed in its own process, so that a panic or hang does not affect the
-// others. The target is the make target that repeats a seed.
+// others. The target is the suite that repeats a seed.
 func simulateSeeds(t *testing.T, target string, run scenario) {
 	if *seeds == 1 {
 		simulate(t, target, run)
@@ -101,10 +105,11 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 				var err error
 				for range 5 {
 					c := exec.CommandContext(t.Context(), self, "-test.run", "^"+t.Name()+"$", "-test.v", "-seeds", "1",
-						"-seed", fmt.Sprint(s),
+						"-seed", fmt.Sprint(s), "-standard-knobs", *standardKnobs,
 						"-off", *off, "-only", *only, "-keep", artifactDir(), fmt.Sprintf("-debug=%t", *debug))
 					// Parallelism comes from running several seeds instead, and each of them has a small heap.
-					c.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400")
+					// The GODEBUG settings only save CPU time.
+					c.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400", "GODEBUG=gcshrinkstackoff=1,tlsmlkem=0")
 					out, err = c.CombinedOutput()
 					if !strings.Contains(string(out), clockStopped) {
 						break
@@ -162,9 +167,11 @@ func artifactDir() string {
 
 // simulate runs one seed and checks its history.
 func simulate(t *testing.T, target string, run scenario) {
-	repeat := fmt.Sprint("make ", target, " SEED=", *seed)
+	repeat := fmt.Sprint("make suite NAME=", target, " SEED=", *seed)
 	again := "to reproduce: " + repeat
-	cfg := simulation.Config{Seed: *seed, Dir: memoryDir(t), Off: list(*off), Only: list(*only), LogLevel: slog.LevelInfo}
+	cfg := simulation.Config{
+		Seed: *seed, Dir: memoryDir(t), Off: list(*off), Only: list(*only), StandardKnobs: list(*standardKnobs),
+	}
 	if *debug {
 		cfg.LogLevel = slog.LevelDebug
 	}

@@ -1,8 +1,6 @@
 package simulation
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -10,12 +8,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/raftnode"
 )
 
 // Config configures a simulation.
@@ -29,6 +27,8 @@ type Config struct {
 	Off []string
 	// Only, if not empty, excludes all other kinds.
 	Only []string
+	// StandardKnobs lists the name prefixes of the knobs that are not shrunk.
+	StandardKnobs []string
 	// LogLevel is the minimum level of the node log messages to record.
 	LogLevel slog.Level
 }
@@ -37,12 +37,18 @@ type Config struct {
 // machines' fields are used only by the goroutine that injects faults. mu protects the fields that
 // other goroutines read.
 type world struct {
-	cfg     Config
-	rand    *rand.Rand
-	net     *memnet.Network
-	dns     *cluster.DNS
-	started time.Time
-	calls   *calls
+	cfg       Config
+	rand      *rand.Rand
+	net       *memnet.Network
+	dns       *cluster.DNS
+	started   time.Time
+	calls     *calls
+	clients   *clients
+	tablets   *tabletServers
+	inspector *inspector
+
+	users         atomic.Uint64 // the number of scenarios started
+	isBurstCostly atomic.Bool   // see burstCost
 
 	// Settings derived from the seed.
 	nodes            int
@@ -54,20 +60,21 @@ type world struct {
 	background sync.WaitGroup // goroutines that open or close processes
 	stacks     []byte         // goroutine dump from the first error, if any
 
-	mu       sync.Mutex
-	machines []*machine // all machines, including retired ones
-	founders map[string]string
-	cuts     map[direction]bool
-	frozen   map[string]bool
-	events   []cluster.Event
-	counts   map[string]int
-	lastIP   netip.Addr
+	mu         sync.Mutex
+	machines   []*machine // all machines, including retired ones
+	founders   map[string]string
+	cuts       map[direction]bool
+	frozen     map[string]bool
+	events     []cluster.Event
+	counts     map[string]int
+	operations map[string]int // how often each operation of the scenarios had its expected outcome
+	lastIP     netip.Addr
 }
 
 // direction is one direction of the link between two hosts.
 type direction struct{ from, to string }
 
-func newWorld(cfg Config) *world {
+func newWorld(cfg Config) (*world, error) {
 	r := rand.New(rand.NewPCG(cfg.Seed, 3))
 	w := &world{
 		cfg:          cfg,
@@ -82,14 +89,11 @@ func newWorld(cfg Config) *world {
 		cuts:         map[direction]bool{},
 		frozen:       map[string]bool{},
 		counts:       map[string]int{},
+		operations:   map[string]int{},
 		lastIP:       firstIP,
 	}
 
-	w.dns = cluster.NewDNS(func(effect string) {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.counts[effect]++
-	})
+	w.dns = cluster.NewDNS(w.count)
 	if r.IntN(3) == 0 {
 		w.nodes = 5
 	}
@@ -98,8 +102,25 @@ func newWorld(cfg Config) *world {
 	}
 
 	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
-	w.calls = newCalls(w)
-	return w
+	w.calls = &calls{History: history.New(w.started), world: w}
+	w.tablets = &tabletServers{world: w}
+	w.inspector = newInspector(w)
+
+	var err error
+	w.clients, err = newClients(w)
+	return w, err
+}
+
+func (w *world) count(effect string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.counts[effect]++
+}
+
+func (w *world) countOperation(name string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.operations[name]++
 }
 
 func (w *world) now() time.Duration { return time.Since(w.started) }
@@ -250,6 +271,16 @@ func (w *world) freeze(m *machine, on bool) {
 	}
 }
 
+// cutResponses blocks or unblocks the links from all machines to the clients.
+func (w *world) cutResponses(on bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, m := range w.machines {
+		w.cuts[direction{from: m.name, to: cluster.ClientHost}] = on
+		w.applyLinks(m.name, cluster.ClientHost)
+	}
+}
+
 // connect clears all network and DNS faults.
 func (w *world) connect() {
 	w.dns.Heal()
@@ -260,6 +291,8 @@ func (w *world) connect() {
 	w.frozen = map[string]bool{}
 	for _, a := range w.machines {
 		w.net.Heal(a.name, cluster.ClientHost)
+		w.net.Throttle(a.name, cluster.ClientHost, 0)
+		w.net.Throttle(cluster.ClientHost, a.name, 0)
 		for _, b := range w.machines {
 			if a != b {
 				w.net.Heal(a.name, b.name)
@@ -275,10 +308,12 @@ func (w *world) connect() {
 // have exited.
 func (w *world) heal() error {
 	w.connect()
+	w.isBurstCostly.Store(false)
 	w.record("heal", "heal")
 	for _, m := range w.members() {
 		m.fsync.Store(0)
 		if m.process() != nil {
+			m.process().applyDelay.Store(0)
 			if err := m.process().disk.Set(cluster.DiskHealthy); err != nil {
 				return err
 			}
@@ -294,12 +329,6 @@ func (w *world) heal() error {
 	return nil
 }
 
-// saved is a snapshot and the state that it contains.
-type saved struct {
-	bytes []byte
-	state *state.State
-}
-
 // Events returns all events in order.
 func (w *world) Events() []cluster.Event {
 	w.mu.Lock()
@@ -307,23 +336,7 @@ func (w *world) Events() []cluster.Event {
 	return slices.Clone(w.events)
 }
 
-// atLeader runs the callback on each member that claims to be the leader, until the callback
-// returns something other than ErrNotLeader.
-func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
-	err := error(raftnode.ErrUnavailable)
-	for _, m := range w.members() {
-		n := m.process().openNode()
-		if n == nil || n.Status().Role != "leader" {
-			continue
-		}
-		if err = do(ctx, n); !errors.Is(err, raftnode.ErrNotLeader) {
-			return err
-		}
-	}
-	return err
-}
-
-// initialCluster returns the InitialCluster setting for a new machine. This is normally the
+// initialCluster returns the Peers setting for a new machine. This is normally the
 // original list of nodes, as on all other machines. If none of the original nodes is left, or if
 // the cluster grew from a single node, the method returns the current members instead.
 func (w *world) initialCluster() map[string]string {

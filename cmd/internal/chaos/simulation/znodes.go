@@ -2,56 +2,26 @@ package simulation
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/internal/base/admission"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
-	"github.com/stavedb/stave/internal/zookeeper"
 )
 
-// usesZnodes reports whether the nodes serve ZooKeeper clients. Half of the runs have no ZooKeeper
-// clients, because expiring sessions add log entries, which can hide bugs that occur only when the
-// log is idle.
-func (w *world) usesZnodes() bool { return w.cfg.Seed%2 == 1 }
-
-func (m *machine) zooKeeperAddr() string { return m.name + ":2181" }
-
-// serveZooKeeper starts the ZooKeeper listener of an open node.
-func (p *process) serveZooKeeper(log *slog.Logger) error {
-	l, err := p.port.Listen(p.machine.zooKeeperAddr())
-	if err != nil {
-		return err
-	}
-	p.zk, err = zookeeper.Start([]zookeeper.Port{{Listener: l}}, zookeeper.Config{
-		Node: p.node, MinTimeout: zookeeper.MinTimeout, MaxTimeout: zookeeper.MaxTimeout,
-		Limits: admission.Limits{
-			Memory: admission.NewBudget(64 << 20), Connections: admission.NewBudget(256), MaxPending: 64,
-		},
-		Logger: log, Registerer: prometheus.NewRegistry(),
-	}, func(error) {}) // the listener fails only when the process is killed
-	return err
-}
-
 func (w *world) dialZooKeeper(ctx context.Context, m *machine) (net.Conn, error) {
-	return w.net.Host(cluster.ClientHost).Dial(ctx, m.zooKeeperAddr())
+	return w.clients.dialTLS(ctx, m.apiHost()+zooKeeperPort)
 }
 
 // runZnodeLoad runs the znode workloads until ctx is done. The clients also try to connect to
 // replaced machines. They can reach both sides of a partition, but not a paused machine.
 func (w *world) runZnodeLoad(ctx context.Context) {
-	if !w.usesZnodes() {
-		return
-	}
-
 	load := &history.ZnodeLoad{
 		History: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
 		Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
@@ -72,10 +42,6 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 
 // checkZooKeeperPorts checks that every member of a recovered cluster can execute a znode write.
 func (w *world) checkZooKeeperPorts(ctx context.Context) error {
-	if !w.usesZnodes() {
-		return nil
-	}
-
 	for _, m := range w.members() {
 		err := cluster.Until(ctx, writeTimeout, func(ctx context.Context) string {
 			if err := w.writeZnode(ctx, m); err != nil {
@@ -108,4 +74,72 @@ func (w *world) writeZnode(ctx context.Context, m *machine) error {
 		err = fmt.Errorf("setData failed with code %d", f.Code)
 	}
 	return err
+}
+
+// zooKeeperSession is the session of a user. Like a real client, it moves to the next node as soon as its
+// connection is lost.
+type zooKeeperSession struct {
+	world   *world
+	nodes   []*machine
+	session zk.Session
+}
+
+// attach calls use with one connection after another, until use returns nil or the session expires.
+func (z *zooKeeperSession) attach(ctx context.Context, use func(*zk.Conn) error) error {
+	for ctx.Err() == nil {
+		err := z.useFirstNode(ctx, use)
+		if err == nil || errors.Is(err, zk.ErrExpired) {
+			return err
+		}
+		z.nodes = append(z.nodes[1:], z.nodes[0])
+		cluster.Sleep(ctx, 50*time.Millisecond)
+	}
+	return ctx.Err()
+}
+
+func (z *zooKeeperSession) useFirstNode(ctx context.Context, use func(*zk.Conn) error) error {
+	raw, err := z.world.dialZooKeeper(ctx, z.nodes[0])
+	if err != nil {
+		return err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	defer stop()
+
+	conn, err := zk.Connect(raw, z.session)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	z.session = conn.Session
+	return use(conn)
+}
+
+// awaitZnodeChange waits for a znode with a watch, while another session creates it.
+func awaitZnodeChange(u *user) {
+	newSession := func() *zooKeeperSession {
+		return &zooKeeperSession{world: u.world, nodes: slices.Clone(u.nodes), session: zk.Session{Timeout: leaseTTL}}
+	}
+	send := func(z *zooKeeperSession, request zk.Request) func(context.Context) error {
+		return func(ctx context.Context) error {
+			return z.attach(ctx, func(conn *zk.Conn) error { return errorOf(conn.Do(request)) })
+		}
+	}
+
+	path := "/" + u.name
+	watcher := newSession()
+	created := u.start(func(ctx context.Context) error {
+		return watcher.attach(ctx, func(conn *zk.Conn) error {
+			response, err := conn.Do(zk.Exists(path, true))
+			if err != nil || response.Code == 0 {
+				return err
+			}
+			return errorOf(conn.Next()) // the watch event
+		})
+	})
+	u.linger()
+
+	u.call("ZooKeeper create", send(newSession(), zk.Create(path, nil, zk.Ephemeral)))
+	u.call("ZooKeeper watch", created)
+	u.call("ZooKeeper sync", send(watcher, zk.Sync()))
 }

@@ -1,0 +1,256 @@
+package simulation
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+const (
+	apiPort       = ":7401"
+	httpPort      = ":7501"
+	zooKeeperPort = ":2181"
+	// clusterHost resolves to all members, like a headless service.
+	clusterHost = "cluster.test"
+
+	adminPrincipal  = "admin"
+	writerPrincipal = "writer"
+)
+
+// clients are the connections from outside the cluster. They are all on cluster.ClientHost.
+type clients struct {
+	world  *world
+	log    *recorder
+	issuer certs.Issue
+	cert   *certs.Credentials // of the administrator
+	token  string             // of the administrator
+
+	batched   *client.Client // the administrator, with the default options
+	unbatched *client.Client // the administrator, with a token and one RPC per call
+	forgetful *client.Client // a writer, whose registration expires after a second of silence
+	http      *http.Client
+
+	mu          sync.Mutex
+	plain       map[*machine]*grpc.ClientConn
+	connections map[string]int // how often each Go client has connected to each node
+}
+
+func newClients(w *world) (*clients, error) {
+	c := &clients{
+		world:       w,
+		log:         &recorder{},
+		issuer:      certs.Issue{Dir: filepath.Join(w.cfg.Dir, "certs"), ValidFor: 365 * 24 * time.Hour},
+		plain:       map[*machine]*grpc.ClientConn{},
+		connections: map[string]int{},
+	}
+	c.token, _ = api.NewToken(adminPrincipal)
+	if err := c.issuer.CA(); err != nil {
+		return nil, err
+	}
+
+	var err error
+	c.cert, err = c.issueClientCert(adminPrincipal)
+	if err != nil {
+		return nil, err
+	}
+	writerCert, err := c.issueClientCert(writerPrincipal)
+	if err != nil {
+		return nil, err
+	}
+
+	c.batched, err = c.newClient("batched", c.cert)
+	if err != nil {
+		return nil, err
+	}
+	c.unbatched, err = c.newClient("unbatched", writerCert, client.WithToken(c.token), client.WithBatching(false))
+	if err != nil {
+		return nil, err
+	}
+	c.forgetful, err = c.newClient("forgetful", writerCert, client.WithRecordTTL(time.Second))
+	if err != nil {
+		return nil, err
+	}
+
+	c.http = &http.Client{Transport: &http.Transport{
+		MaxIdleConnsPerHost: 16,
+		DialTLSContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return c.dialTLS(ctx, addr)
+		},
+	}}
+	return c, nil
+}
+
+func (c *clients) issueClientCert(principal string) (*certs.Credentials, error) {
+	dir, err := c.issuer.Client(principal)
+	if err != nil {
+		return nil, err
+	}
+	return certs.Open(certs.InDir(dir))
+}
+
+// issueNodeCert creates the certificate of a machine. It must not be called concurrently.
+func (c *clients) issueNodeCert(m *machine) (*certs.Credentials, error) {
+	dir, err := c.issuer.Node(m.id, []string{m.apiHost(), clusterHost})
+	if err != nil {
+		return nil, err
+	}
+
+	own := filepath.Join(c.issuer.Dir, m.apiHost()) // the next machine may have the same ID
+	if err := os.Rename(dir, own); err != nil {
+		return nil, err
+	}
+	return certs.Open(certs.InDir(own))
+}
+
+func (c *clients) newClient(name string, cert *certs.Credentials, options ...client.Option) (*client.Client, error) {
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := c.dial(ctx, addr)
+		if err == nil {
+			c.countConnection(fmt.Sprintf("the %s client connected to %s", name, addr))
+		}
+		return conn, err
+	}
+	logger := slog.New(slog.NewTextHandler(c.log, &slog.HandlerOptions{Level: c.world.cfg.LogLevel}))
+
+	options = append(options, client.WithName(name), client.WithCertFiles(cert.Files()), client.WithDialer(dial),
+		client.WithResolver(c.resolveCluster), client.WithLogger(logger.With("name", name)))
+	return client.New([]string{"dns:///" + clusterHost + apiPort}, options...)
+}
+
+func (c *clients) logf(format string, args ...any) {
+	_, _ = fmt.Fprintf(c.log, "%8.3f %s\n", c.world.now().Seconds(), fmt.Sprintf(format, args...))
+}
+
+func (c *clients) countConnection(description string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.connections[description]++
+}
+
+// takeConnectionCounts returns the counts since the previous call.
+func (c *clients) takeConnectionCounts() map[string]int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counts := c.connections
+	c.connections = map[string]int{}
+	return counts
+}
+
+func (c *clients) resolveCluster(context.Context, string) ([]string, error) {
+	var hosts []string
+	for _, m := range c.world.members() {
+		hosts = append(hosts, m.apiHost())
+	}
+	return hosts, nil
+}
+
+// dial connects to a port of a machine. DNS faults affect only the nodes.
+func (c *clients) dial(ctx context.Context, addr string) (net.Conn, error) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	return c.world.net.Host(cluster.ClientHost).Dial(ctx, net.JoinHostPort(c.world.ipOf(host), port))
+}
+
+func (c *clients) dialTLS(ctx context.Context, addr string) (net.Conn, error) {
+	raw, err := c.dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+
+	config := c.cert.Client()
+	config.ServerName = clusterHost
+	conn := tls.Client(raw, config)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return nil, errors.Join(err, raw.Close())
+	}
+	return conn, nil
+}
+
+// newPlainConn returns a gRPC connection to one machine, as a program in another language has.
+func (c *clients) newPlainConn(m *machine, cert *certs.Credentials) *grpc.ClientConn {
+	const pause = 200 * time.Millisecond
+	conn, err := grpc.NewClient("passthrough:///"+m.apiHost()+apiPort,
+		grpc.WithContextDialer(c.dial),
+		grpc.WithTransportCredentials(credentials.NewTLS(cert.Client())),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1, MaxDelay: pause},
+			MinConnectTimeout: progressLimit,
+		}))
+	if err != nil {
+		panic(err) // the options are valid
+	}
+	return conn
+}
+
+// grpcTo returns the administrator's plain connection to a machine.
+func (c *clients) grpcTo(m *machine) grpcTransport {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.plain[m] == nil {
+		c.plain[m] = c.newPlainConn(m, c.cert)
+	}
+	return grpcTransport{c.plain[m]}
+}
+
+// httpTo returns the administrator's HTTP client for a machine.
+func (c *clients) httpTo(m *machine) httpTransport {
+	return httpTransport{client: c.http, base: "https://" + m.apiHost() + httpPort, token: c.token}
+}
+
+// enableAccessControl creates the principals of a new cluster.
+func (c *clients) enableAccessControl(ctx context.Context) error {
+	_, hash, err := api.ParseToken(c.token)
+	if err != nil {
+		return err
+	}
+
+	commands := []catalog.Command{
+		catalog.Grant{Principal: adminPrincipal, Permission: everywhere(catalog.Operator)},
+		catalog.Grant{Principal: writerPrincipal, Permission: everywhere(catalog.Writer)},
+		catalog.AddToken{Principal: adminPrincipal, Hash: hash, TTL: tokenTTL},
+	}
+	for _, cmd := range commands {
+		if _, err := c.batched.Do(ctx, cmd); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tokenTTL is a day, which is longer than all clock jumps together.
+const tokenTTL = 24 * 60 * 60 * 1000
+
+func everywhere(role catalog.Role) catalog.Permission {
+	return catalog.Permission{Role: role, Database: catalog.AllDatabases}
+}
+
+// close must be called after all callers have returned.
+func (c *clients) close() {
+	for _, remote := range []*client.Client{c.batched, c.unbatched, c.forgetful} {
+		_ = remote.Close() // fails if the cluster has not recovered
+	}
+	for _, conn := range c.plain {
+		_ = conn.Close() // fails only for a second call
+	}
+	c.http.CloseIdleConnections()
+}

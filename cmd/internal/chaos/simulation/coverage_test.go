@@ -1,0 +1,94 @@
+package simulation
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+// exemptions lists the operations that no scenario calls by name, with the reason.
+var exemptions = map[string]string{
+	"Cluster/Commands":      "carries Client.Do",
+	"Cluster/Reads":         "carries the Go client's reads of single objects",
+	"Watch/Watches":         "carries the Go client's watches",
+	"Cluster/Diagnostics":   "describes one node, sick or not, and would profile the whole simulation",
+	"Client.Invoke":         "carries every unary RPC through the Go client",
+	"Client.NewStream":      "carries every streaming RPC through the Go client",
+	"Collect":               "carries the lists, such as Client.Tables",
+	"Client.Watch":          "carries Client.WatchKeys and the cache",
+	"Watcher.Next":          "carries Client.WatchKeys and the cache",
+	"Client.OpenRouterWith": "carries Client.OpenRouter",
+}
+
+// blockingFunction matches the functions and methods in an API baseline that take a context.
+var blockingFunction = regexp.MustCompile(`(?m)^(\S+) (?:pointer )?(?:method )?func(?:\[.*?\])?\(context\.Context`)
+
+func publicOperations(t *testing.T) (names []string) {
+	for _, method := range rpcMethods() {
+		names = append(names, rpcName(method))
+	}
+
+	baseline := testkit.Must(os.ReadFile("../../../../testdata/api/client.txt"))(t)
+	for _, match := range blockingFunction.FindAllStringSubmatch(string(baseline), -1) {
+		names = append(names, match[1])
+	}
+	return names
+}
+
+// runAllScenarios runs every scenario with every kind of access, on a healthy cluster.
+func (s *simulation) runAllScenarios(ctx context.Context) error {
+	if err := s.awaitLeases(ctx); err != nil {
+		return err
+	}
+
+	healthy := &trial{description: "no fault"}
+	var users sync.WaitGroup
+	for _, sc := range scenarios {
+		for _, via := range sc.access {
+			users.Go(func() { s.world.runScenario(ctx, sc.run, via, healthy) })
+		}
+	}
+	users.Wait()
+
+	for _, procedure := range s.procedures() {
+		s.world.runScenario(ctx, procedure, viaBatched, healthy)
+	}
+	return nil
+}
+
+func TestScenarios_CoverEveryOperation(t *testing.T) {
+	var h *History
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Seed: 4, Dir: t.TempDir(), StandardKnobs: []string{""}}
+		h = testkit.Must(run(t.Context(), cfg, (*simulation).runAllScenarios))(t)
+	})
+	for _, problem := range h.Check().Problems() {
+		t.Error(problem)
+	}
+
+	operations := publicOperations(t)
+	for _, name := range operations {
+		isExercised := h.world.operations[name] > 0
+		_, isExempt := exemptions[name]
+		if !isExercised && !isExempt {
+			t.Errorf("no scenario completes %s: add it to one, or to the exemptions", name)
+		}
+		if isExercised && isExempt {
+			t.Errorf("a scenario completes %s: remove it from the exemptions", name)
+		}
+	}
+	for name := range exemptions {
+		if !slices.Contains(operations, name) {
+			t.Errorf("%s is exempt, but is not an operation", name)
+		}
+	}
+	if h.world.counts["snapshots-loaded"] < 2 {
+		t.Errorf("the inspector found none of the nodes' snapshots")
+	}
+}

@@ -1,0 +1,159 @@
+package simulation
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/snapshots"
+)
+
+// inspector checks the states, snapshots and terms of all nodes. Unlike a caller, it looks inside them.
+type inspector struct {
+	world *world
+
+	// Only run uses these maps.
+	terms  map[*process]uint64
+	loaded map[string]bool // the machine and directory names of snapshots
+
+	mu          sync.Mutex
+	hashes      map[point]seenHash
+	incarnation uint64 // the latest one that any node has reached
+}
+
+// point identifies a revision within an incarnation. All nodes must have the same state at a given
+// point.
+type point struct {
+	incarnation catalog.Incarnation
+	revision    catalog.Revision
+}
+
+type seenHash struct {
+	hash uint64
+	by   string
+}
+
+func newInspector(w *world) *inspector {
+	return &inspector{world: w, terms: map[*process]uint64{}, loaded: map[string]bool{}, hashes: map[point]seenHash{}}
+}
+
+// checkState checks the invariants of the first state that it sees at a point, and that all later
+// ones are equal to it.
+func (i *inspector) checkState(by string, st *state.State) {
+	if st.Revision() == 0 {
+		return
+	}
+
+	at := point{incarnation: st.Incarnation(), revision: st.Revision()}
+	i.mu.Lock()
+	first, known := i.hashes[at]
+	if !known {
+		i.hashes[at] = seenHash{hash: st.Hash(), by: by}
+	}
+	i.incarnation = max(i.incarnation, at.incarnation.Number)
+	i.mu.Unlock()
+
+	if known {
+		if first.hash != st.Hash() {
+			i.world.calls.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x",
+				at.revision, at.incarnation, first.by, first.hash, by, st.Hash())
+		}
+		return
+	}
+
+	i.world.count("states-checked")
+	if err := st.Check(); err != nil {
+		i.world.calls.Violation("invariant violated on %s at revision %d: %v", by, at.revision, err)
+	}
+}
+
+// latestIncarnation changes before any caller can see the effect of a restore.
+func (i *inspector) latestIncarnation() uint64 {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.incarnation
+}
+
+// run checks terms and snapshots until ctx is done. It looks often enough to see every snapshot before
+// newer ones replace it.
+func (i *inspector) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		for _, p := range i.world.running() {
+			i.checkTerm(p)
+			i.loadNewSnapshots(p)
+		}
+		cluster.Sleep(ctx, i.world.snapshotInterval)
+	}
+}
+
+func (i *inspector) checkTerm(p *process) {
+	switch term := p.openNode().Status().Term; { // 0 while Raft is reopening or closing
+	case term >= i.terms[p]:
+		i.terms[p] = term
+	case term > 0:
+		i.world.calls.Violation("%s went from term %d back to %d", p.machine.name, i.terms[p], term)
+	}
+}
+
+func (i *inspector) loadNewSnapshots(p *process) {
+	parent := filepath.Join(p.dir, "snapshots", "snapshots")
+	dirs, _ := os.ReadDir(parent) // the directory of a killed process is gone
+	for _, dir := range dirs {
+		name := "snapshot " + dir.Name() + " of " + p.machine.name
+		if i.loaded[name] || strings.HasSuffix(dir.Name(), ".tmp") {
+			continue
+		}
+		content, err := os.ReadFile(filepath.Join(parent, dir.Name(), "state.bin"))
+		if err != nil {
+			continue // it has just been deleted
+		}
+
+		i.loaded[name] = true
+		i.loadSnapshot(name, content)
+	}
+}
+
+// loadSnapshot returns the state in a snapshot. If it cannot, it reports a violation and returns nil.
+func (i *inspector) loadSnapshot(name string, content []byte) *state.State {
+	i.world.count("snapshots-loaded")
+	snapshot, err := snapshots.Read(bytes.NewReader(content), state.CurrentLevel)
+	if err != nil {
+		i.world.calls.Violation("%s does not load: %v", name, err)
+		return nil
+	}
+	i.checkState(name, snapshot.State)
+	return snapshot.State
+}
+
+// applyObserver implements fsm.Observer for one process.
+type applyObserver struct {
+	world   *world
+	process *process
+}
+
+func (o applyObserver) BeforeCommand(cmd catalog.Command) {
+	if put, ok := cmd.(catalog.PutKV); ok && put.Key == burstKey && o.world.isBurstCostly.Load() {
+		time.Sleep(burstCost)
+	}
+
+	// Sleep in steps, so that healing takes effect.
+	const step = 100 * time.Millisecond
+	for slept := time.Duration(0); ; slept += step {
+		remaining := time.Duration(o.process.applyDelay.Load()) - slept
+		if remaining <= 0 {
+			return
+		}
+		time.Sleep(min(remaining, step))
+	}
+}
+
+func (o applyObserver) AfterEntry(st *state.State) {
+	o.world.inspector.checkState(o.process.machine.name, st)
+}
