@@ -28,7 +28,7 @@ func loseDatabases(c *cluster, n *Node) {
 	l := n.role.currentLeadership()
 	begin := testkit.Must(n.proposer.proposeFenced(t.Context(), l, state.BeginRestore{}))(t)
 	commit := testkit.Must(n.admin.restorer.sendRestore(t.Context(), l, begin.Revision, loader.Built()))(t)
-	testkit.Must(n.admin.restorer.commitRestore(l, commit))(t)
+	testkit.Must(n.admin.restorer.commitRestore(l, commit, Caller{}))(t)
 }
 
 func reportsViolation(n *Node) bool {
