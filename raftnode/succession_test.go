@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"sync"
@@ -86,7 +87,8 @@ func (n *firewalledNetwork) Listen(addr string) (net.Listener, error) {
 }
 
 // A leader that is still sending heartbeats is not replaced, even if its port refuses new
-// connections and one follower has lost its connection.
+// connections and one follower has lost its connection. It is replaced once no follower can call it,
+// because none of them could read or forward a write.
 func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ports := map[string]*firewalledNetwork{}
@@ -101,18 +103,27 @@ func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 
 		l := c.leader()
 		c.converge()
+		time.Sleep(time.Second) // until both followers have called the leader
 		term := l.Status().Term
 		for _, port := range ports[l.cfg.ID].listeners {
 			mustDo(t, port.Close())
 		}
 
+		followers := c.followers()
 		for range 20 {
-			c.net.Reset(l.cfg.ID, c.followers()[0].cfg.ID)
+			c.net.Reset(l.cfg.ID, followers[0].cfg.ID)
 			time.Sleep(300 * time.Millisecond)
 		}
 
 		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
 			t.Errorf("term changed from %d to %d after connections were lost", term, got)
+		}
+
+		c.net.Reset(l.cfg.ID, followers[1].cfg.ID)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		if _, err := followers[1].Read(ctx, Linearizable); err != nil {
+			t.Errorf("read after both followers lost their connections: %v", err)
 		}
 	})
 }
