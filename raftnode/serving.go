@@ -26,6 +26,9 @@ const (
 	maxSharedTimeouts = 6
 )
 
+// staleWarningInterval limits the log messages of a node that keeps falling behind.
+const staleWarningInterval = time.Minute
+
 // servingInterval is how often the node applies the serving rule.
 const servingInterval = 100 * time.Millisecond
 
@@ -68,9 +71,10 @@ type serving struct {
 
 	period atomic.Pointer[servingPeriod] // replaced with mu held
 
-	mu     sync.Mutex // protects the fields below
-	opened time.Time  // zero until the replica is open
-	tooOld error      // set while the age alone keeps the node from serving
+	mu       sync.Mutex // protects the fields below
+	opened   time.Time  // zero until the replica is open
+	tooOld   error      // set while the age alone keeps the node from serving
+	warnedAt time.Time  // when tooOld was last logged
 	// sharedUntil is when the finding expires that a majority is about as old as this node.
 	sharedUntil time.Time
 }
@@ -122,6 +126,11 @@ func (s *serving) update() {
 	why := s.checkCanAdvance()
 	if why == nil {
 		why = s.checkAgeLocked()
+		_, hasServed := s.reader.age() // a node that is starting has its own messages
+		if why != nil && hasServed && time.Since(s.warnedAt) >= staleWarningInterval {
+			s.warnedAt = time.Now()
+			s.log.Warn("state is too old; not serving", "age_ms", s.ageLocked().Milliseconds())
+		}
 		s.tooOld = why
 	} else {
 		s.tooOld = nil

@@ -3,6 +3,7 @@ package raftlog
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/hashicorp/raft-wal/types"
@@ -185,7 +186,7 @@ func (d *disk) attempt(j *job, again bool) error {
 
 func (d *disk) reopen() error {
 	d.closeLog()
-	log, err := openWAL(d.cfg, d.stable)
+	log, err := openWAL(d.cfg, d.stable, slog.LevelDebug) // the failed write has been reported
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package raftlog
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -86,7 +87,7 @@ func Open(c Config) (_ *Stores, err error) {
 	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, exited: make(chan struct{})}
 	d.rewind = s.rewind
 	err = catchPanic(func() (err error) {
-		d.log, err = openWAL(&c, d.stable)
+		d.log, err = openWAL(&c, d.stable, slog.LevelWarn)
 		if err != nil {
 			return fmt.Errorf("open log: %w", err)
 		}

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -29,14 +30,15 @@ type logFile interface {
 	Close() error
 }
 
-func openWAL(c *Config, stable *stableFile) (logFile, error) {
+// openWAL opens the log. It reports an interrupted write at the given level.
+func openWAL(c *Config, stable *stableFile, tornLevel slog.Level) (logFile, error) {
 	if err := c.Faults.Before(OpOpen); err != nil {
 		return nil, err
 	}
 
 	dir := filepath.Join(c.Dir, walName)
 	stable.monitor.forget(func(path string) bool { return filepath.Dir(path) == dir })
-	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
+	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger, tornLevel: tornLevel}
 	files := &filer{Filer: segment.NewFiler(dir, segmentFS{walfs.New()}), list: list, dir: dir}
 	// Pass a logger, because raft-wal reports some errors only by logging them.
 	logger := hclog.New(&hclog.LoggerOptions{
@@ -73,10 +75,11 @@ func (s segmentFS) ListDir(dir string) ([]string, error) {
 // newest segment before raft-wal reads the segment, and repairs the segment after a crash. raft-wal
 // holds its own lock when it calls any method other than Load.
 type segmentList struct {
-	stable *stableFile
-	faults Faults
-	log    *slog.Logger
-	state  types.PersistentState
+	stable    *stableFile
+	faults    Faults
+	log       *slog.Logger
+	tornLevel slog.Level
+	state     types.PersistentState
 }
 
 // CommitState implements types.MetaStore.
@@ -169,7 +172,8 @@ func (m *segmentList) repairTail(dir string) error {
 		return fmt.Errorf("%w: %s has %d of %d bytes and %d entries, expected at least %d entries", ErrLost, file, len(b),
 			size, t.entries, want.Entries)
 	case t.dirtyEnd > t.end:
-		m.log.Warn("discarding an interrupted write", "file", file, "offset", t.end, "bytes", t.dirtyEnd-t.end)
+		m.log.Log(context.Background(), m.tornLevel, "discarding an interrupted write",
+			"file", file, "offset", t.end, "bytes", t.dirtyEnd-t.end)
 		if _, err := f.WriteAt(make([]byte, t.dirtyEnd-t.end), int64(t.end)); err != nil {
 			return err
 		}
