@@ -33,7 +33,7 @@ The archive contains no keys, values, rows, certificates or tokens. Conditions a
 include the names of tables, partitions and clients.
 
 FILE defaults to stave-debug-TIME.tar.gz. Use - for standard output. This command requires
-the operator role.`,
+the operator role or, if the cluster has no leader, the certificate of the node.`,
 		Example: "  stave debug collect",
 		RunE: func(c *cobra.Command, args []string) error {
 			now := time.Now().UTC()

@@ -128,6 +128,12 @@ func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
 	}
 
 	inMajority := minorityWarning(r) == ""
+	if inMajority && !hasWorkingQuorum(r) {
+		voters, working := countVoters(r)
+		message := fmt.Sprintf("writes have stopped, because only %d of %d voters can store them", working, voters)
+		return append(out, healthProblem{Code: "NO_MAJORITY", Message: message})
+	}
+
 	lacksRedundancy := failureTolerance(r) == 0 && len(r.GetMembers()) > 1
 	if inMajority && lacksRedundancy {
 		voters, _ := countVoters(r)
@@ -152,6 +158,11 @@ func countVoters(r *pb.StatusResponse) (voters, working int) {
 		}
 	}
 	return voters, working
+}
+
+func hasWorkingQuorum(r *pb.StatusResponse) bool {
+	voters, working := countVoters(r)
+	return working > voters/2
 }
 
 func preventsWrites(c *pb.Condition) bool {

@@ -79,11 +79,14 @@ func planRecovery(st *pb.StatusResponse) recovery {
 	members := st.GetMembers()
 	var p recovery
 	p.Voters, p.Reachable = countReachableVoters(st)
-	var unreachable []string
+	var unreachable, unwritable []string
 	for _, m := range members {
 		p.Members = append(p.Members, wire.JSONMessage{Message: m})
 		if !m.GetReachable() {
 			unreachable = append(unreachable, m.GetMember().GetNodeId())
+		}
+		if slices.ContainsFunc(m.GetConditions(), preventsWrites) {
+			unwritable = append(unwritable, m.GetMember().GetNodeId())
 		}
 	}
 
@@ -95,6 +98,12 @@ func planRecovery(st *pb.StatusResponse) recovery {
 			fmt.Sprintf("%s, but a quorum requires %d. The cluster cannot accept writes.", counted, p.Voters/2+1),
 			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, "+
 				"and no other steps are needed.", strings.Join(unreachable, ", ")),
+		}
+	case !hasWorkingQuorum(st):
+		p.Steps = []string{
+			fmt.Sprintf("%s, but %s cannot write to disk. The cluster cannot accept writes.", counted,
+				strings.Join(unwritable, ", ")),
+			"Free or repair those disks, or restart the unreachable members with their data directories. No data is lost.",
 		}
 	case st.GetHeader().GetLeader().GetNodeId() == "":
 		p.Steps = []string{

@@ -21,6 +21,9 @@ func TestPlanRecovery(t *testing.T) {
 		return m
 	}
 
+	full := member("b", voter, 2, 8)
+	full.Conditions = []*pb.Condition{{Code: "NO_SPACE"}}
+
 	for _, tt := range []struct {
 		name    string
 		leader  string
@@ -56,6 +59,9 @@ func TestPlanRecovery(t *testing.T) {
 			"a",
 			false, "a quorum, but there is no leader",
 		},
+		{"one down and one full", "a", []*pb.MemberStatus{
+			member("a", voter, 2, 9), full, member("c", voter),
+		}, "a", false, "b cannot write to disk"},
 		{"nobody", "", []*pb.MemberStatus{
 			member("a", voter), member("b", voter), member("c", voter),
 		}, "", true, "0 of 3 voters are reachable"},

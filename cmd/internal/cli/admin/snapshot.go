@@ -53,7 +53,8 @@ a temporary copy is created next to FILE, or in TMPDIR. If several directories a
 choose the one whose log has the highest term, and then the highest index.
 
 If the node cannot be stopped, set --endpoints to that node only and use --consistency
-at-least:REV to save the state that it has applied.`,
+at-least:REV to save the state that it has applied. With TLS, that requires the node's own
+certificate, because no leader can confirm an operator's.`,
 		Example: "  stave snapshot save backup.stave\n  stave snapshot save left.stave --data-dir /var/lib/stave",
 		RunE: func(c *cobra.Command, args []string) error {
 			write := func(f func(io.Writer) error) error {

@@ -68,6 +68,9 @@ func repairFile(ctx context.Context, inv *command.Invocation, source, output str
 		return err
 	}
 
+	if len(changes) == 0 && !inv.WantsJSON() {
+		return inv.Print("no row needed a repair\n")
+	}
 	g := command.NewGrid("CHANGE")
 	for _, change := range changes {
 		g.Add(change)
