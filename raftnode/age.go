@@ -72,18 +72,22 @@ func (r *reader) markUpToDate(st *state.State, at time.Time) {
 	}
 }
 
-// keepAgeLow performs a linearizable read whenever there has been none for a heartbeat timeout.
+// keepAgeLow performs a linearizable read whenever there has been none for a heartbeat timeout. The only
+// member of a cluster does so too, because its age counts from that read as soon as another node joins.
 func (r *reader) keepAgeLow() {
 	interval := r.cfg.HeartbeatTimeout
+	untilDue := func() time.Duration {
+		last := r.upToDate.Load()
+		if last == nil {
+			return 0
+		}
+		return interval - time.Since(*last)
+	}
+
 	for wait := time.Duration(0); r.replica.Sleep(wait); {
-		age, _ := r.age()
-		due := r.upToDate.Load() == nil || age >= interval
-		if due && r.replica.Leader() != "" {
+		if untilDue() <= 0 && r.replica.Leader() != "" {
 			_, _ = r.readLinearizable(r.replica.Context()) // the age grows until a read succeeds
 		}
-		wait = interval / 10
-		if age, ok := r.age(); ok {
-			wait = max(wait, interval-age)
-		}
+		wait = max(interval/10, untilDue())
 	}
 }

@@ -33,19 +33,30 @@ type cluster struct {
 }
 
 // run runs a subtest with three nodes in virtual time.
-func run(t *testing.T, name string, f func(*testing.T, *cluster)) {
+func run(t *testing.T, name string, f func(*testing.T, *cluster), configure ...func(*stave.Config)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
-		synctest.Test(t, func(t *testing.T) {
-			c := &cluster{t: t, disks: map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}}
-			c.Cluster = testcluster.Start(t, testcluster.Options{Size: 3, Disks: c.disks}, func(cfg *stave.Config) {
-				cfg.ZooKeeper.Addr = cfg.ID + ":2181"
-			})
-			time.Sleep(time.Second) // until the nodes have announced their addresses
-			f(t, c)
-		})
+		synctest.Test(t, func(t *testing.T) { f(t, start(t, 3, configure...)) })
 	})
+}
+
+// start starts a cluster of up to three nodes.
+func start(t *testing.T, size int, configure ...func(*stave.Config)) *cluster {
+	t.Helper()
+	configure = append(configure, func(cfg *stave.Config) { cfg.ZooKeeper.Addr = cfg.ID + ":2181" })
+	c := &cluster{t: t, disks: map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}}
+	c.Cluster = testcluster.Start(t, testcluster.Options{Size: size, Disks: c.disks}, configure...)
+	time.Sleep(time.Second) // until the nodes have announced their addresses
+	return c
+}
+
+func (c *cluster) setRoundTrip(d time.Duration) {
+	for _, from := range c.IDs() {
+		for _, to := range c.IDs() {
+			c.Network.Delay(from, to, d/2)
+		}
+	}
 }
 
 func (c *cluster) timeout(d time.Duration) context.Context {
@@ -241,13 +252,7 @@ func TestHealthyNodesKeepServing(t *testing.T) {
 			c.throttle(id, 1_000_000)
 		}
 	}
-	longLinks := func(c *cluster) {
-		for _, from := range c.IDs() {
-			for _, to := range c.IDs() {
-				c.Network.Delay(from, to, 150*time.Millisecond)
-			}
-		}
-	}
+	longLinks := func(c *cluster) { c.setRoundTrip(300 * time.Millisecond) }
 
 	for name, tt := range map[string]struct {
 		conditions []func(*cluster)
