@@ -11,7 +11,11 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// The limits of the serving rule, in heartbeat timeouts.
+// minServingTimeout replaces a shorter heartbeat timeout in the serving rule. Raft extends a short timeout for
+// slow disks and links, but the rule cannot, and would exclude a healthy node in another region.
+const minServingTimeout = 500 * time.Millisecond
+
+// The limits of the serving rule, as multiples of serving.timeout.
 const (
 	// maxAgeTimeouts is the age at which a node stops serving while a majority does better.
 	maxAgeTimeouts = 4
@@ -39,7 +43,7 @@ const servingInterval = 100 * time.Millisecond
 // and network. The limit is 60 timeouts if clients have nowhere better to go: on the leader, which is
 // replaced if it is slower than the others, and while a majority of the voters is over the limit too or
 // at least half as old, as in an election or an overloaded cluster. A node does not wait for the limit if
-// it knows that its state cannot advance.
+// it knows that its state cannot advance. A heartbeat timeout below 500 ms counts as 500 ms.
 //
 // The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable.
 func (n *Node) CheckServing() error { return n.serving.check() }
@@ -68,6 +72,7 @@ type serving struct {
 	role    *role
 	reader  *reader
 	history *watch.History
+	timeout time.Duration // the heartbeat timeout, or minServingTimeout
 
 	period atomic.Pointer[servingPeriod] // replaced with mu held
 
@@ -92,6 +97,7 @@ func newServingPeriod() *servingPeriod {
 
 func newServing(c *core, role *role, reader *reader, history *watch.History) *serving {
 	s := &serving{core: c, role: role, reader: reader, history: history}
+	s.timeout = max(c.cfg.HeartbeatTimeout, minServingTimeout)
 	s.period.Store(newServingPeriod())
 	return s
 }
@@ -162,12 +168,12 @@ func (s *serving) checkCanAdvance() error {
 }
 
 func (s *serving) checkAgeLocked() error {
-	limit := maxAgeTimeouts * s.cfg.HeartbeatTimeout
+	limit := maxAgeTimeouts * s.timeout
 	switch {
 	case s.replica.Leads(), time.Now().Before(s.sharedUntil):
-		limit = maxSharedAgeTimeouts * s.cfg.HeartbeatTimeout
+		limit = maxSharedAgeTimeouts * s.timeout
 	case s.tooOld != nil:
-		limit = resumeAgeTimeouts * s.cfg.HeartbeatTimeout
+		limit = resumeAgeTimeouts * s.timeout
 	}
 
 	age := s.ageLocked()
@@ -207,31 +213,34 @@ func (s *serving) issues() []HealthIssue {
 // compareAges maintains sharedUntil while the node approaches the limit or exceeds it. The node's own
 // latencies must not raise the limit, because an unhealthy node would then excuse itself.
 func (s *serving) compareAges() {
-	timeout := s.cfg.HeartbeatTimeout
-	for s.replica.Sleep(timeout / 2) {
+	for s.replica.Sleep(s.timeout / 2) {
 		// A healthy voter's age reaches one timeout, which must be less than half of this one.
 		age := s.age()
-		if age < 5*timeout/2 {
+		if age < 5*s.timeout/2 {
 			continue
 		}
-		shared, ok := s.findSharedAge(min(age/2, maxAgeTimeouts*timeout))
-		if !ok {
-			continue
-		}
-		validity := min(max(shared, minSharedTimeouts*timeout), maxSharedTimeouts*timeout)
-
-		s.mu.Lock()
-		s.sharedUntil = time.Now().Add(validity)
-		s.mu.Unlock()
+		// Comparisons overlap, so that neither a silent voter nor a long round trip lets a finding expire.
+		s.replica.Go(func() { s.compareAge(age) })
 	}
+}
+
+func (s *serving) compareAge(age time.Duration) {
+	shared, ok := s.findSharedAge(min(age/2, maxAgeTimeouts*s.timeout))
+	if !ok {
+		return
+	}
+	validity := min(max(shared, minSharedTimeouts*s.timeout), maxSharedTimeouts*s.timeout)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sharedUntil = time.Now().Add(validity)
 }
 
 // findSharedAge reports whether so many voters are at least the given age that the others are not a
 // majority, and returns the lowest of their ages. A voter that does not respond may be healthy.
 func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
-	// The next comparison must be able to succeed before the last one expires.
-	timeout := s.cfg.HeartbeatTimeout + min(s.replica.Slack(), s.cfg.HeartbeatTimeout/2)
-	ctx, cancel := context.WithTimeout(s.replica.Context(), timeout)
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(s.replica.Context(), s.timeout+s.replica.Slack())
 	defer cancel()
 
 	voters := consensus.Voters(s.replica.Members())
@@ -245,7 +254,9 @@ func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
 			continue
 		}
 		age := time.Duration(binary.BigEndian.Uint64(response.Data))
-		if age < least {
+		// If all links were this slow, the voter would be older. It may have caught up since it responded.
+		outdated := time.Since(start) > age
+		if age < least || outdated {
 			continue
 		}
 
