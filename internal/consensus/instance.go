@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -39,6 +40,7 @@ type instance struct {
 	proposals chan proposal // queues proposals in submission order, with capacity for all in-flight proposals
 
 	followed     leaderTracker
+	pings        latency.Meter               // to the leader
 	congestion   atomic.Pointer[congestion]  // nil if the last ping to the leader was prompt, and none is pending
 	comparedTerm atomic.Uint64               // the last term in which this replica and another one both saw congestion
 	stalled      atomic.Pointer[[]Condition] // the health conditions from replication.update

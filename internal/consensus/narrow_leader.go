@@ -71,7 +71,10 @@ func (i *instance) pingDuringTerm(leader RemoteLeader, tolerance func() time.Dur
 	for {
 		sent := time.Now()
 		i.congestion.CompareAndSwap(nil, &congestion{leader: leader, since: sent, traffic: r.mux.Traffic(leader.Directory)})
-		if _, err := leader.Call(r.ctx, methodPing, nil); err == nil {
+		i.pings.Start()
+		_, err := leader.Call(r.ctx, methodPing, nil)
+		i.pings.Stop()
+		if err == nil {
 			took := time.Since(sent)
 			fastest = min(fastest, took)
 			if took-fastest < tolerance() {
@@ -206,5 +209,11 @@ func (i *instance) hasFasterLinks(c *congestion) bool {
 		return false
 	}
 	roundTrip := time.Since(start)
+
+	// An idle link has little traffic however wide it is, so latency on all links would pass the measurement.
+	leaderIsAsPrompt := i.pings.Read().Latest < roundTrip+window/2
+	if leaderIsAsPrompt {
+		return false
+	}
 	return i.askFollowers(c.leader, methodPing, make([]byte, size), roundTrip+window)
 }

@@ -38,3 +38,21 @@ func TestDistantNodesKeepServing(t *testing.T) {
 		expectServing(t, c, remote)
 	}, shortTimeout)
 }
+
+func TestLatencyOnAllLinksKeepsTheLeader(t *testing.T) {
+	t.Parallel()
+	for _, roundTrip := range []time.Duration{200 * time.Millisecond, 450 * time.Millisecond} {
+		run(t, roundTrip.String(), func(t *testing.T, c *cluster) {
+			leader := c.Leader()
+			term := c.term(leader)
+			c.setRoundTrip(roundTrip / 2) // a larger jump would exceed the leader's lease
+			time.Sleep(5 * time.Second)
+			c.setRoundTrip(roundTrip)
+			time.Sleep(10 * time.Second)
+
+			if c.term(leader) != term {
+				t.Errorf("the term went from %d to %d", term, c.term(leader))
+			}
+		})
+	}
+}
