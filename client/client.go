@@ -23,7 +23,6 @@ type Client struct {
 	metrics   *metrics
 	results   outcomes
 	window    sendWindow
-	lagLimit  lagLimit
 	closeOnce sync.Once
 }
 

@@ -26,7 +26,7 @@ import (
 const (
 	// probeEvery is how long a link that is in use may be silent before it is probed.
 	probeEvery = 500 * time.Millisecond
-	// streamProbeEvery replaces probeEvery while data arrives but no call completes.
+	// streamProbeEvery replaces probeEvery while data arrives, but no call completes or a watch is open.
 	streamProbeEvery = 1500 * time.Millisecond
 	// probeTimeout is how long a probe may take before a rival can win. Against a late link, a rival that
 	// has been slow itself has to wait for up to maxRivalWait.
@@ -90,7 +90,7 @@ func (p *pool) monitor(l *link) {
 // probeSchedule is what a monitor remembers between probes.
 type probeSchedule struct {
 	sampledAt   time.Time
-	respondedAt time.Time // when a call or a probe last returned, or the link was idle
+	respondedAt time.Time // when a probe last returned, or the link needed none
 }
 
 // probeIfDue runs a contest if a link may be slow. An error means that the link must be closed.
@@ -99,7 +99,9 @@ func (p *pool) probeIfDue(l *link, s *probeSchedule) error {
 	// The limit discounts a pause of this process.
 	sample := l.traffic.sample(min(now.Sub(s.sampledAt), probeEvery+probeTimeout))
 	s.sampledAt = now
-	if sample.responded || !sample.inUse {
+	// Responses that trickle in do not show how far behind a watch is, and a watch has no deadline.
+	keepsUp := sample.responded && !sample.watching
+	if keepsUp || !sample.inUse {
 		s.respondedAt = now
 	}
 

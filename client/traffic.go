@@ -146,6 +146,7 @@ func (t *linkTraffic) countLocked() (n int) {
 type trafficSample struct {
 	inUse     bool // an attempt is waiting, or has ended without a response
 	responded bool
+	watching  bool // a watch or another stream is open
 	// stuckFor is the longest time for which a class that is in use has received no response.
 	stuckFor time.Duration
 }
@@ -155,6 +156,7 @@ func (t *linkTraffic) sample(interval time.Duration) (s trafficSample) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	s.watching = t.classes[classWatch].waiting > 0
 	for i := range callClasses {
 		class := &t.classes[i]
 		inUse := class.waiting > 0 || class.abandoned

@@ -68,17 +68,6 @@ func (c *Client) startWatchMux(ctx context.Context, l *link, req *pb.WatchReques
 	m := newWatchMux()
 	w := m.add(req) // add the watch before opening the stream, which may fail immediately
 	started := c.pool.goFunc(func() {
-		var monitor sync.WaitGroup
-		defer monitor.Wait()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-
-		monitor.Go(func() {
-			if err := c.awaitLag(ctx, l, m); err != nil {
-				m.end(err)
-				cancel()
-			}
-		})
 		err := m.run(ctx, l)
 		m.end(err)
 	})
@@ -120,12 +109,6 @@ func (m *watchMux) add(req *pb.WatchRequest) *muxedWatch {
 	c.Start = req
 	c.Credit = uint32(w.window)
 	return w
-}
-
-func (m *watchMux) isEmpty() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return len(m.watches) == 0
 }
 
 // control returns the next control to be sent for a watch. The caller must hold mu.
