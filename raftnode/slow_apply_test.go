@@ -10,6 +10,45 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
+// newDelayedCluster starts three nodes. The map holds the time to apply a batch, by node ID.
+func newDelayedCluster(t *testing.T, delays *sync.Map) *cluster {
+	t.Helper()
+	return newCluster(t, 3, func(cfg *Config) {
+		id := cfg.ID
+		cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+			if delay, ok := delays.Load(id); ok {
+				select {
+				case <-time.After(delay.(time.Duration)):
+				case <-t.Context().Done():
+				}
+			}
+			return machine(logs)
+		}
+	})
+}
+
+// With one node down, no quorum of other voters could replace a slow successor.
+func TestNode_ShutdownAvoidsSlowSuccessor(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, &delays)
+		leader := c.leader()
+		slow := c.followers()[0]
+		healthy := c.followers()[1]
+		c.converge()
+
+		delays.Store(slow.cfg.ID, time.Minute)
+		c.net.Delay(healthy.cfg.ID, leader.cfg.ID, time.Millisecond) // the slow node responds first
+		c.propose(leader, catalog.PutKV{Key: "k"})
+		time.Sleep(3 * time.Second)
+		c.stop(leader.cfg.ID)
+
+		if _, err := healthy.Propose(c.timeout(5*time.Second), catalog.PutKV{Key: "k"}); err != nil {
+			t.Errorf("write with %s as the leader: %v", healthy.Leader(), err)
+		}
+	})
+}
+
 func TestNode_SlowApplies(t *testing.T) {
 	for name, tt := range map[string]struct {
 		leader, first, second time.Duration // the time to apply a batch
@@ -23,18 +62,7 @@ func TestNode_SlowApplies(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var delays sync.Map
-				c := newCluster(t, 3, func(cfg *Config) {
-					id := cfg.ID
-					cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
-						if delay, ok := delays.Load(id); ok {
-							select {
-							case <-time.After(delay.(time.Duration)):
-							case <-t.Context().Done():
-							}
-						}
-						return machine(logs)
-					}
-				})
+				c := newDelayedCluster(t, &delays)
 				leader := c.leader()
 				writer := c.followers()[1]
 				c.propose(writer, catalog.PutKV{Key: "k"})

@@ -15,7 +15,8 @@ type position struct {
 	// Last and LastTerm are the index and term of the last entry. LastTerm is 0 if the entry was
 	// deleted; see snapshotLog.GetLog.
 	Last, LastTerm uint64
-	Unsynced       bool // whether the last entry is not on disk yet
+	Unsynced       bool   // whether the last entry is not on disk yet
+	Applied        uint64 // the last index that the state machine has finished
 }
 
 // position returns this replica's current position.
@@ -27,6 +28,7 @@ func (i *instance) position() position {
 	p.Last = i.raft.LastIndex()
 	p.Unsynced = i.Synced(p.Last) < p.Last
 	p.LastTerm, _ = i.replica.termAt(p.Last)
+	p.Applied = i.applied()
 	return p
 }
 

@@ -45,14 +45,19 @@ type stageWork struct {
 
 type workDone [stages]stageWork
 
-func (i *instance) finished() workDone {
-	applied := i.raft.AppliedIndex() // includes the entries that are only queued
+// applied returns the last index that the state machine has finished.
+func (i *instance) applied() uint64 {
+	queued := i.raft.AppliedIndex()
 	if first := i.machine.applying.Load(); first != 0 {
-		applied = first - 1
+		return first - 1
 	}
+	return queued
+}
+
+func (i *instance) finished() workDone {
 	return workDone{
 		stageSync:  {Usage: i.replica.stores.AppendUsage(), Last: i.Synced(i.raft.LastIndex())},
-		stageApply: {Usage: i.machine.meter.Read(), Last: applied},
+		stageApply: {Usage: i.machine.meter.Read(), Last: i.applied()},
 	}
 }
 

@@ -118,6 +118,8 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
 
+	applied := i.applied()
+
 	// The log may grow until all pending proposals complete. The wait is limited, because a leader
 	// that cannot commit must also be replaceable.
 	for start := time.Now(); i.pending.Load() > 0 && time.Since(start) < r.transferStep()/2; {
@@ -126,7 +128,9 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 		}
 	}
 
-	for {
+	for start := time.Now(); ; {
+		// A voter with a backlog could not serve until it has applied it, so it is the last resort.
+		acceptsBacklog := id != "" || time.Since(start) >= r.cfg.Timeout/10
 		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
 		for a := range r.Broadcast(round, voters, methodPosition, nil) {
 			p, ok := decodePosition(a)
@@ -136,8 +140,9 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 
 			followsUs := p.Follows && p.Leader == r.DirectoryID()
 			caughtUp := p.Last >= i.raft.LastIndex() && p.LastTerm > 0 && !p.Unsynced
+			suitable := p.Applied >= applied || acceptsBacklog
 			switch {
-			case followsUs && caughtUp:
+			case followsUs && caughtUp && suitable:
 				cancel()
 				return a.Member, nil
 			case !p.Follows && id != "":
