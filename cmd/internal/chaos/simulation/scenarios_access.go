@@ -60,7 +60,15 @@ func (u *user) expectDenial(target *machine, via transport, req proto.Message) {
 	ctx, cancel := context.WithTimeout(u.ctx, callTimeout)
 	defer cancel()
 
+	// A leader that has been replaced without its knowledge validates a command, but cannot commit it.
+	node := target.process().openNode()
+	_, isCommand := req.(wire.Request)
+	mayValidate := isCommand && node != nil && node.Leads() && u.world.leader() != target
+
 	_, err := invoke(ctx, via, req)
+	if err != nil && mayValidate {
+		return
+	}
 	isDenied := isAnyOf(err, []error{catalog.ErrAuthorization, catalog.ErrAuthenticate})
 	u.expect(isDenied || isTransient(err), "%s authorized %s for a revoked operator (error: %v)",
 		target.name, rpcName(methodOf(req)), err)

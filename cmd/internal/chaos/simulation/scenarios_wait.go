@@ -110,7 +110,14 @@ func awaitKeyChange(u *user) {
 	u.linger()
 
 	written := u.doElsewhere(catalog.PutKV{Key: key})
-	u.call("Cache.Wait", func(ctx context.Context) error { return cache.Wait(ctx, written.Revision) })
+	u.call("Cache.Wait", func(ctx context.Context) error {
+		err := cache.Wait(ctx, written.Revision)
+		if errors.Is(err, context.DeadlineExceeded) { // whatever the faults are, the cache must know that it is old
+			isSilentlyOld := errors.Is(errorOf(cache.Get(key)), catalog.ErrKeyNotExist)
+			u.expect(!isSilentlyOld, "a cache lacks a write from %s ago, and reports no error", progressLimit)
+		}
+		return err
+	})
 	u.call("Cache.Get", func(context.Context) error { return errorOf(cache.Get(key)) })
 	u.call("Cache.Changes", notified)
 	u.call("Client.WatchKeys", watched)
