@@ -25,6 +25,7 @@ func (s *State) Repair() (repaired *State, changes []string, err error) {
 		r.correctTables()
 		r.correctPartitions()
 		r.correctZnodes()
+		r.ensureOperator()
 		s = r.copyValidRows()
 		changes = append(changes, r.changes...)
 
@@ -201,10 +202,35 @@ func (r *repairer) recreateParents(z *Znode) {
 	}
 }
 
+// placeholderOperator keeps access control enabled in a state that has lost its operators. Nobody has its
+// certificate unless the CA issues one.
+const placeholderOperator = "stave-repair"
+
+func (r *repairer) ensureOperator() {
+	s := r.tx.Publish()
+	if !s.AuthorizationEnabled() {
+		return
+	}
+	for p := range s.Principals() {
+		c := checker{state: s}
+		c.principal(p)
+		if isOperator(p) && len(c.errs) == 0 {
+			return
+		}
+	}
+
+	r.notef("added the operator %s, because no valid one is left; use a node's certificate to grant the role again",
+		placeholderOperator)
+	r.tx.putPrincipal(&catalog.Principal{
+		Name:        placeholderOperator,
+		Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}},
+		Revision:    s.revision,
+	})
+}
+
 // copyValidRows builds a new state, and thereby new indexes, totals and hashes.
 func (r *repairer) copyValidRows() *State {
 	s := r.tx.Publish()
-	hasOperator := slices.ContainsFunc(slices.Collect(s.Principals()), isOperator)
 	loader := NewLoader()
 	for o := range s.Rows() {
 		if belongsToSession(o) {
@@ -213,9 +239,6 @@ func (r *repairer) copyValidRows() *State {
 
 		c := checker{state: s}
 		c.removableRow(o)
-		if p, ok := o.(*catalog.Principal); ok && !hasOperator {
-			c.failf("I16: neither %s nor any other principal is an operator", p.Name)
-		}
 		if len(c.errs) > 0 {
 			r.notef("removed a %s row: %v", o.Object(), c.errs[0])
 			continue

@@ -71,6 +71,23 @@ func TestRepair_KeepsRows(t *testing.T) {
 	}
 }
 
+func TestRepair_KeepsAccessControlEnabled(t *testing.T) {
+	reader := catalog.Permission{Role: catalog.Reader, Database: catalog.AllDatabases}
+	operator := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
+	for name, permissions := range map[string][]catalog.Permission{
+		"no operator":      {reader},
+		"invalid operator": {operator, operator},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, tx := corruptibleState(t)
+			tx.putPrincipal(&catalog.Principal{Name: "alice", Permissions: permissions})
+			if repaired := expectRecoverable(t, tx.Publish()); !repaired.AuthorizationEnabled() {
+				t.Error("the repair has disabled access control")
+			}
+		})
+	}
+}
+
 func TestCheckChanges_FindsOrphans(t *testing.T) {
 	for name, spoil := range map[string]func(tx *Txn){
 		"tables": func(tx *Txn) {
