@@ -85,6 +85,8 @@ func classOf(method string, kind callKind, target linkChoice) callClass {
 	switch {
 	case method == pb.Watch_Watch_FullMethodName:
 		return classWatch
+	case method == pb.Cluster_SnapshotSave_FullMethodName: // the node writes the whole snapshot before it responds
+		return classWatch
 	case kind.isWrite():
 		return classWrite
 	case target.readOnly:
