@@ -41,6 +41,8 @@ type instance struct {
 
 	followed     leaderTracker
 	pings        latency.Meter               // to the leader
+	pingFailed   atomic.Bool                 // the last one
+	suspectsLink atomic.Bool                 // another follower has reported congestion since the last ping
 	congestion   atomic.Pointer[congestion]  // nil if the last ping to the leader was prompt, and none is pending
 	comparedTerm atomic.Uint64               // the last term in which this replica and another one both saw congestion
 	stalled      atomic.Pointer[[]Condition] // the health conditions from replication.update

@@ -23,6 +23,8 @@ const (
 	// larger one is busy, not narrow.
 	minSampleBytes = 32 << 10
 	maxSampleBytes = 1 << 20
+	// paddingBytes delays a ping noticeably below about 250 kbit/s.
+	paddingBytes = 4 << 10
 	// maxSampleBackoff is the longest pause after the links have failed a measurement, as a multiple of Config.Timeout.
 	// Measurements would otherwise congest a network that is narrow everywhere.
 	maxSampleBackoff = 20
@@ -71,10 +73,7 @@ func (i *instance) pingDuringTerm(leader RemoteLeader, tolerance func() time.Dur
 	for {
 		sent := time.Now()
 		i.congestion.CompareAndSwap(nil, &congestion{leader: leader, since: sent, traffic: r.mux.Traffic(leader.Directory)})
-		i.pings.Start()
-		_, err := leader.Call(r.ctx, methodPing, nil)
-		i.pings.Stop()
-		if err == nil {
+		if err := i.ping(leader); err == nil {
 			took := time.Since(sent)
 			fastest = min(fastest, took)
 			if took-fastest < tolerance() {
@@ -91,6 +90,22 @@ func (i *instance) pingDuringTerm(leader RemoteLeader, tolerance func() time.Dur
 		}
 		leader = current
 	}
+}
+
+// ping pings the leader once. An empty message passes even a narrow link promptly if that link is idle, so
+// the ping is padded after another follower has reported congestion.
+func (i *instance) ping(leader RemoteLeader) error {
+	var padding []byte
+	isSuspected := i.suspectsLink.Swap(false)
+	if isSuspected {
+		padding = make([]byte, paddingBytes)
+	}
+
+	i.pings.Start()
+	_, err := leader.Call(i.replica.ctx, methodPing, padding)
+	i.pings.Stop()
+	i.pingFailed.Store(err != nil)
+	return err
 }
 
 // lastingCongestion returns the current congestion if it has lasted for congestionPeriod, and otherwise nil.
@@ -175,6 +190,7 @@ func (r *Replica) serveCongested(_ context.Context, from Member, req []byte) ([]
 		return nil, ErrUnavailable
 	}
 
+	i.suspectsLink.Store(true)
 	own := i.position()
 	switch {
 	case own.Term != other.Term:
@@ -211,7 +227,7 @@ func (i *instance) hasFasterLinks(c *congestion) bool {
 	roundTrip := time.Since(start)
 
 	// An idle link has little traffic however wide it is, so latency on all links would pass the measurement.
-	leaderIsAsPrompt := i.pings.Read().Latest < roundTrip+window/2
+	leaderIsAsPrompt := !i.pingFailed.Load() && i.pings.Read().Latest < roundTrip+window/2
 	if leaderIsAsPrompt {
 		return false
 	}

@@ -22,9 +22,9 @@ const (
 	maxBackoff = 7
 )
 
-// maxDistanceRoundTrip is about the longest round trip on Earth, and maxDistanceSlack is its slack.
+// maxDistanceRoundTrip is a little over the longest round trip on Earth, and maxDistanceSlack is its slack.
 const (
-	maxDistanceRoundTrip = 300 * time.Millisecond
+	maxDistanceRoundTrip = 320 * time.Millisecond
 	maxDistanceSlack     = 4 * maxDistanceRoundTrip
 )
 
@@ -32,10 +32,14 @@ const (
 // distant reachable member, which is negligible on a local network. Beyond what distance can explain, only the
 // members that a quorum needs count, so that one congested node cannot slow down the others.
 func (r *Replica) Slack() time.Duration {
-	var slowest time.Duration
+	var slowest, mostDistant time.Duration
 	members := r.Members()
 	for _, m := range members {
-		slowest = max(slowest, r.mux.Slack(m.Directory))
+		slack := r.mux.Slack(m.Directory)
+		slowest = max(slowest, slack)
+		if slack <= maxDistanceSlack {
+			mostDistant = max(mostDistant, slack)
+		}
 	}
 	if slowest <= maxDistanceSlack {
 		return slowest
@@ -52,7 +56,7 @@ func (r *Replica) Slack() time.Duration {
 		return slowest
 	}
 	slices.Sort(reachable)
-	return max(reachable[len(voters)/2], maxDistanceSlack)
+	return max(reachable[len(voters)/2], mostDistant)
 }
 
 // SyncLatency returns the recent duration of a log sync, or 0 if Raft is not running.

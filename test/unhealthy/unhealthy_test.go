@@ -240,6 +240,16 @@ func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	})
 }
 
+// Only the follower that forwards a write notices that the leader's links are narrow.
+func TestNarrowLeaderOfIdleClusterIsReplaced(t *testing.T) {
+	t.Parallel()
+	run(t, "one large write", func(t *testing.T, c *cluster) {
+		follower := c.Server(c.Followers()[0]).Node()
+		c.throttle(c.Leader(), 50_000)
+		testkit.Must(follower.Propose(c.timeout(guarantee), catalog.PutKV{Key: "k", Value: make([]byte, 60_000)}))(t)
+	})
+}
+
 func TestHealthyNodesKeepServing(t *testing.T) {
 	t.Parallel()
 	slowDisks := func(c *cluster) {
