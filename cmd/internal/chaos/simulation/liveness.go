@@ -153,12 +153,14 @@ func (s *simulation) checkProgress(ctx context.Context, m *machine, cmd catalog.
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, 100*time.Millisecond) {
 		_, err = submit(ctx, via, nil, cmd)
 		if err != nil {
+			s.world.clients.logf("write through %s: %v", m.name, err)
 			continue
 		}
 		_, err = invoke(ctx, via, &pb.ListRequest{Prefix: "bulk", KeysOnly: true})
 		if err == nil {
 			return nil
 		}
+		s.world.clients.logf("read through %s: %v", m.name, err)
 	}
 
 	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name,
