@@ -9,11 +9,11 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 )
 
-// After each checkSlice of work, a scan pauses for checkPause, so that it does not keep commands waiting
-// for a CPU.
+// After each scanSlice of work, a scan of the whole state pauses for scanPause, so that it does not keep
+// commands waiting for a CPU.
 const (
-	checkSlice = time.Millisecond
-	checkPause = 2 * time.Millisecond
+	scanSlice = time.Millisecond
+	scanPause = 4 * time.Millisecond
 )
 
 // InvariantError reports that a state violates an invariant, because of a bug or faulty memory.
@@ -52,8 +52,6 @@ func (f *FSM) Audit() {
 func (f *FSM) Verify(st *state.State) error { return f.scan(st, st.CheckRows) }
 
 // scan runs a check of st with pauses, and records its violations.
-//
-//nolint:forbidigo // the clock only paces the scan, which changes no state
 func (f *FSM) scan(st *state.State, check func(pause func()) error) (err error) {
 	defer func() {
 		if v := recover(); v != nil { // nothing can be assumed about a corrupt state
@@ -61,18 +59,24 @@ func (f *FSM) scan(st *state.State, check func(pause func()) error) (err error) 
 		}
 	}()
 
+	return f.recordViolation(st, check(f.newPacer()))
+}
+
+// newPacer returns a function that a scan must call frequently, and that pauses when it is time to.
+//
+//nolint:forbidigo // the clock only paces the scan, which changes no state
+func (f *FSM) newPacer() func() {
 	resumed := time.Now()
-	pause := func() {
-		if time.Since(resumed) < checkSlice {
+	return func() {
+		if time.Since(resumed) < scanSlice {
 			return
 		}
 		select {
-		case <-time.After(checkPause):
+		case <-time.After(scanPause):
 		case <-f.closed:
 		}
 		resumed = time.Now()
 	}
-	return f.recordViolation(st, check(pause))
 }
 
 // recordViolation records and wraps the error of a check of st. It returns nil if cause is nil.
