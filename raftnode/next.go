@@ -27,7 +27,7 @@ func (d *leaderDuties) proposeMarker(ctx context.Context, l *leadership) error {
 		}
 		// Only the state machine rejects the command, so it enters the log.
 		c := &call{commands: []encodedCommand{{data: data}}, done: make(chan struct{})}
-		if err := l.packer.add(c, d.proposer.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
+		if _, err := l.packer.add(c, d.proposer.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
 			return err
 		}
 		return d.proposer.wait(ctx, l, c)
