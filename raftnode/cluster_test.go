@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -128,6 +130,7 @@ func (c *cluster) followers() []*Node {
 			out = append(out, n)
 		}
 	}
+	slices.SortFunc(out, func(a, b *Node) int { return strings.Compare(a.cfg.ID, b.cfg.ID) })
 	return out
 }
 

@@ -41,9 +41,10 @@ const servingInterval = 100 * time.Millisecond
 //
 // A node serves while its Age is at most four heartbeat timeouts, whatever the state of its disk, CPU
 // and network. The limit is 60 timeouts if clients have nowhere better to go: on the leader, which is
-// replaced if it is slower than the others, and while a majority of the voters is over the limit too or
-// at least half as old, as in an election or an overloaded cluster. A node does not wait for the limit if
-// it knows that its state cannot advance. A heartbeat timeout below 500 ms counts as 500 ms.
+// replaced if it is slower than the others; on a follower without which the leader has no quorum; and while
+// a majority of the voters is over the limit too or at least half as old, as in an election or an overloaded
+// cluster. A node does not wait for the limit if it knows that its state cannot advance. A heartbeat timeout
+// below 500 ms counts as 500 ms.
 //
 // The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable.
 func (n *Node) CheckServing() error { return n.serving.check() }
@@ -237,7 +238,8 @@ func (s *serving) compareAge(age time.Duration) {
 }
 
 // findSharedAge reports whether so many voters are at least the given age that the others are not a
-// majority, and returns the lowest of their ages. A voter that does not respond may be healthy.
+// majority, and returns the lowest of their ages. A voter that does not respond may be healthy, unless the
+// leader cannot reach it either.
 func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(s.replica.Context(), s.timeout+s.replica.Slack())
@@ -250,10 +252,15 @@ func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
 	}
 	shared := s.age()
 	for response := range s.replica.Broadcast(ctx, voters, methodAge, nil) {
-		if response.Err != nil || len(response.Data) != 8 {
+		var report ageReport
+		if _, err := binary.Decode(response.Data, binary.BigEndian, &report); err != nil {
 			continue
 		}
-		age := time.Duration(binary.BigEndian.Uint64(response.Data))
+		if report.NeedsCaller {
+			return maxSharedTimeouts * s.timeout, true
+		}
+
+		age := report.Age
 		// If all links were this slow, the voter would be older. It may have caught up since it responded.
 		outdated := time.Since(start) > age
 		if age < least || outdated {
@@ -269,6 +276,14 @@ func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
 	return 0, false
 }
 
-func (s *serving) serveAge(context.Context, consensus.Member, []byte) ([]byte, error) {
-	return binary.BigEndian.AppendUint64(nil, uint64(s.age())), nil
+// ageReport is the response to methodAge. The format is part of peer protocol v1.
+type ageReport struct {
+	Age time.Duration
+	// NeedsCaller is set by a leader that has no quorum without the caller.
+	NeedsCaller bool
+}
+
+func (s *serving) serveAge(_ context.Context, from consensus.Member, _ []byte) ([]byte, error) {
+	report := ageReport{Age: s.age(), NeedsCaller: s.replica.Leads() && !s.replica.HasQuorumWithout(from.ID)}
+	return binary.Append(nil, binary.BigEndian, report)
 }

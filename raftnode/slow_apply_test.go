@@ -49,6 +49,27 @@ func TestNode_ShutdownAvoidsSlowSuccessor(t *testing.T) {
 	})
 }
 
+// With one node down, no majority does better than a slow follower, so it keeps serving its host.
+func TestNode_NeededFollowerKeepsServing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, &delays)
+		followers := c.followers()
+		c.converge()
+		c.stop(followers[0].cfg.ID)
+		time.Sleep(3 * time.Second)
+
+		slow := followers[1]
+		serving, release := slow.WhileServing(c.timeout(time.Minute))
+		defer release()
+		delays.Store(slow.cfg.ID, 3*time.Second)
+		c.propose(c.leader(), catalog.PutKV{Key: "k"})
+		if _, err := slow.Read(serving, Linearizable); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestNode_SlowApplies(t *testing.T) {
 	for name, tt := range map[string]struct {
 		leader, first, second time.Duration // the time to apply a batch

@@ -168,10 +168,17 @@ func (r *Replica) LacksMajority() bool {
 	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(anyBlocker) {
 		return false
 	}
+	return !r.HasQuorumWithout("")
+}
+
+// HasQuorumWithout reports whether this replica reaches a quorum even without the node with the given ID.
+func (r *Replica) HasQuorumWithout(id string) bool {
 	voters := Voters(r.Members())
 	missing := r.unreachableNames()
-	responsive := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return slices.Contains(missing, m.ID) })
-	return len(responsive) <= len(voters)/2
+	responsive := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool {
+		return m.ID == id || slices.Contains(missing, m.ID)
+	})
+	return len(responsive) > len(voters)/2
 }
 
 func (r *Replica) unreachableNames() []string {
