@@ -133,10 +133,8 @@ func (s *serving) update() {
 	why := s.checkCanAdvance()
 	if why == nil {
 		why = s.checkAgeLocked()
-		_, hasServed := s.reader.age() // a node that is starting has its own messages
-		if why != nil && hasServed && time.Since(s.warnedAt) >= staleWarningInterval {
-			s.warnedAt = time.Now()
-			s.log.Warn("state is too old; not serving", "age_ms", s.ageLocked().Milliseconds())
+		if why != nil {
+			s.warnLocked()
 		}
 		s.tooOld = why
 	} else {
@@ -152,6 +150,16 @@ func (s *serving) update() {
 	}
 	s.history.Interrupt(why)
 	s.period.Store(period)
+}
+
+// warnLocked logs that the state is too old. A node that is starting or has no leader has its own messages.
+func (s *serving) warnLocked() {
+	age, hasServed := s.reader.age()
+	if !hasServed || s.replica.Leader() == "" || time.Since(s.warnedAt) < staleWarningInterval {
+		return
+	}
+	s.warnedAt = time.Now()
+	s.log.Warn("state is too old; not serving", "age_ms", age.Milliseconds())
 }
 
 // checkCanAdvance returns an error if the node knows that its state will only get older.
