@@ -28,15 +28,16 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 		return err
 	}
 
+	if !ms.knowsOfHigherLevel() {
+		return nil // no response of a member could raise the level, so do not wait for an unhealthy one
+	}
+
 	waiting, cancel := withMemberWait(ctx, catchUpTimeout)
 	defer cancel()
 
 	for {
 		reports := ms.reporter.queryReports(ctx, 0)
 		low, high := levelRange(reports)
-		if high.Reachable && high.Level <= ms.fsm.State().Cluster().Level {
-			return nil // whatever the silent members support, the others allow no higher level
-		}
 		if !low.Reachable {
 			if ms.pause(waiting) == nil {
 				continue // it may have just restarted
@@ -45,15 +46,13 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 				"cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)}
 		}
 
-		if err := ms.reader.checkCaller(ctx); err != nil { // the wait may have been long
-			return err
-		}
-
 		switch {
 		case low.Level != high.Level:
 			return &catalog.Error{
 				Code: catalog.ErrUnsupportedVersion, Message: "cannot finalize the upgrade: " + mixedLevels(low, high),
 			}
+		case low.Level <= ms.fsm.State().Cluster().Level:
+			return nil
 		case announcedLevel(ms.fsm.State()) >= low.Level:
 			return ms.raiseLevel(ctx, l, low.Level)
 		}
@@ -63,6 +62,16 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 			return ms.raiseLevel(ctx, l, low.Level)
 		}
 	}
+}
+
+// knowsOfHigherLevel reports whether this node or any member record supports a higher level than the cluster's.
+func (ms *membership) knowsOfHigherLevel() bool {
+	st := ms.fsm.State()
+	highest := ms.cfg.featureLevel
+	for m := range st.Members() {
+		highest = max(highest, m.Level)
+	}
+	return highest > st.Cluster().Level
 }
 
 // autoFinalize is the leader task for Config.AutoFinalize. NextChanges reports what it is waiting for.
