@@ -74,13 +74,14 @@ func (i *instance) watchOwnSpeed(s stage) {
 	r := i.replica
 	for r.ctx.Err() == nil {
 		term := r.terms.term()
+		appliedEarlier := i.applied()
 		if !i.isBottleneck(s, term) {
 			continue
 		}
 
 		r.terms.forbid(blockerSlow)
 		r.log.Warn("leader is much slower than its followers; stepping down", "stage", stageNames[s])
-		i.appointSuccessor(term)
+		i.appointSuccessor(term, appliedEarlier)
 		i.awaitProbation()
 		r.terms.allow(blockerSlow)
 	}
@@ -160,14 +161,16 @@ func (i *instance) findQuorum(match func(Member, workDone) bool) map[Member]work
 
 // appointSuccessor saves the followers their heartbeat timeout. An ordinary transfer would wait for this
 // replica's pending entries. If the attempt fails, the followers time out as usual.
-func (i *instance) appointSuccessor(term uint64) {
+//
+// The successor must have applied minApplied. That index must not be recent, because the followers may
+// never learn the last commit index of this term.
+func (i *instance) appointSuccessor(term, minApplied uint64) {
 	r := i.replica
 	if !r.Sleep(r.cfg.Timeout / 10) { // for the last appends
 		return
 	}
 
-	own := i.finished()
-	quorum := i.findQuorum(func(_ Member, done workDone) bool { return done[stageApply].Last >= own[stageApply].Last })
+	quorum := i.findQuorum(func(_ Member, done workDone) bool { return done[stageApply].Last >= minApplied })
 	if quorum == nil {
 		return
 	}
