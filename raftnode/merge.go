@@ -139,10 +139,7 @@ func (g *merger) sendMerged(ctx context.Context, leader consensus.RemoteLeader, 
 		defer cancel()
 	}
 
-	m.outcomes = g.sendForward(
-		ctx,
-		leader,
-		forwardMessage{Term: leader.Term, Commands: m.commands, TimeoutsMs: m.timeouts},
-	)
+	message := forwardMessage{Term: leader.Term, Commands: m.commands, TimeoutsMs: m.timeouts}
+	m.outcomes = g.sendForward(ctx, leader, message)
 	close(m.done)
 }

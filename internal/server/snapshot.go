@@ -34,11 +34,9 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	case s.spools <- struct{}{}:
 	default:
 		s.Rejected("snapshots")()
-		return nil, nil, Busy(
-			maxSpools.Get(),
-			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node",
-			maxSpools.Get(),
-		)
+		limit := maxSpools.Get()
+		return nil, nil, Busy(limit,
+			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", limit)
 	}
 
 	f, err = createUnlinked(s.cfg.SpoolDir)
