@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -107,8 +108,8 @@ func lostResponses(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// strandedLeader leaves the leader alone with a non-voter. Its disk hangs, so it is slow to step down, and
-// a reader keeps asking it for a key that the other side writes.
+// strandedLeader leaves the leader alone with a non-voter. It is used to late responses, so it is slow to
+// step down. A reader keeps asking it for a key that the other side writes.
 func strandedLeader(ctx context.Context, s *simulation) error {
 	return s.whenStable(ctx, func(leader *machine) error {
 		w := s.world
@@ -118,19 +119,28 @@ func strandedLeader(ctx context.Context, s *simulation) error {
 		s.operator.add(joining, nonVoter)
 		pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, nonVoter) })
 
-		if err := leader.process().disk.Set(cluster.DiskStall); err != nil {
-			return err
+		for _, other := range w.others(leader) {
+			if other != nonVoter {
+				w.net.Delay(other.name, leader.name, 150*time.Millisecond)
+			}
 		}
-		cluster.Sleep(ctx, time.Duration(w.rand.IntN(300))*time.Millisecond)
+		cluster.Sleep(ctx, time.Second)
 		w.partition([]*machine{leader, nonVoter})
 
+		// The calls overlap, because those that start before the election block for longer than the old
+		// leader lasts.
+		var calls sync.WaitGroup
 		k := w.calls.caller(14)
 		key := "stranded/" + nonVoter.id
-		for range 5 {
-			k.putAt(pick(w.rand, w.others(leader)).process(), key, false)
-			k.read(w.clients.grpcTo(leader), key)
+		for range 20 {
+			other := pick(w.rand, w.others(leader)).process()
+			calls.Go(func() {
+				k.putAt(other, key, false)
+				k.read(w.clients.grpcTo(leader), key)
+			})
 			cluster.Sleep(ctx, 100*time.Millisecond)
 		}
+		calls.Wait()
 
 		if err := w.heal(); err != nil {
 			return err
