@@ -184,14 +184,17 @@ func failTransactions(u *user) {
 	u.linger()
 
 	const unknownSession = 1 << 60
-	failing := catalog.Txn{
+	failing := []catalog.Op{{Key: u.name, Session: unknownSession}}
+	rescale := catalog.Txn{
 		RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 5, Propagated: true}),
-		Ops:          []catalog.Op{{Key: u.name, Session: unknownSession}},
+		Ops:          failing,
 	}
+	drop := catalog.Txn{DropTable: catalog.Some(catalog.DropTable{Table: table}), Ops: failing}
+
 	var results []func(context.Context) error
 	for i := range 3 {
 		alter := catalog.AlterTable{Table: table, Comment: catalog.Some(strconv.Itoa(i))}
-		for _, cmd := range []catalog.Command{alter, failing} {
+		for _, cmd := range []catalog.Command{alter, drop, rescale} {
 			result := u.start(func(ctx context.Context) error { return errorOf(u.client.Do(ctx, cmd)) })
 			results = append(results, result)
 		}
