@@ -14,11 +14,11 @@ cd "$(dirname "$0")/.."
 table() {
 	cat <<'END'
 KIND   NAME            TIER     TIME  NEEDS                    DESCRIPTION
-suite  full            check    2m    -                        the exhaustive tests, which go test skips or shortens
+suite  full            check    3m    -                        the exhaustive tests, which go test skips or shortens
 suite  lint            check    3m    -                        make lint
-suite  race-short      check    3m    cc                       the most concurrent packages with the race detector
+suite  race-short      check    5m    cc                       the most concurrent packages with the race detector
 suite  scripts         check    2m    -                        all fault scripts in virtual time
-suite  simulate-short  check    1m    -                        30 simulations of each kind
+suite  simulate-short  check    2m    -                        30 simulations of each kind
 suite  modules         nightly  10m   -                        vet the nested modules, and check that they are tidy
 suite  cross           nightly  3m    -                        compile for macOS, and the libraries for Windows
 suite  examples        nightly  1m    curl,python3,node        the commands in README.md and docs
@@ -36,7 +36,7 @@ suite  day             nightly  1m    -                        the operational p
 suite  netns           nightly  1m    ip,nft                   three partition scripts in network namespaces
 suite  shared-storage  nightly  2m    -                        the scripts with tablet servers on shared storage
 suite  upgrades        nightly  2m    -                        upgrades and rollbacks during partitions (Linux)
-suite  simulate        nightly  3m    -                        SEEDS simulations of each kind, or only that of SEED
+suite  simulate        nightly  5m    -                        SEEDS simulations of each kind, or only that of SEED
 suite  model           nightly  4m    -                        the model checker with large bounds
 suite  race            nightly  30m   cc                       all tests with the race detector
 suite  mutants         nightly  1h    -                        the tests detect every bug in testdata/mutants
@@ -47,7 +47,7 @@ suite  faults          nightly  20m   root                     crashes, power lo
 suite  interop         nightly  90m   javac,mvn,python3        Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others
 suite  package         nightly  20m   root                     the release artifacts; uses Helm, dockerd and Compose
 suite  kubernetes      nightly  10m   helm,kubectl             the Kubernetes guide; see test/e2e/kubernetes/run.sh
-suite  simulate-nodes  manual   2m    -                        the simulations of node faults, membership and restores
+suite  simulate-nodes  manual   4m    -                        the simulations of node faults, membership and restores
 suite  simulate-rows   manual   1m    -                        the simulations of replicating tablet servers
 suite  interop-short   manual   5m    javac,mvn,python3        the quick part of interop
 suite  buckets         manual   5m    javac,mvn                the part of interop that compares buckets with the lakes'
