@@ -81,6 +81,8 @@ type serving struct {
 	opened   time.Time  // zero until the replica is open
 	tooOld   error      // set while the age alone keeps the node from serving
 	warnedAt time.Time  // when tooOld was last logged
+	// excusedAt is when the node last had no leader or could not advance. Both have their own log messages.
+	excusedAt time.Time
 	// sharedUntil is when the finding expires that a majority is about as old as this node.
 	sharedUntil time.Time
 }
@@ -131,6 +133,10 @@ func (s *serving) update() {
 	defer s.mu.Unlock()
 
 	why := s.checkCanAdvance()
+	if why != nil || s.replica.Leader() == "" {
+		s.excusedAt = time.Now()
+	}
+
 	if why == nil {
 		why = s.checkAgeLocked()
 		if why != nil {
@@ -152,10 +158,12 @@ func (s *serving) update() {
 	s.period.Store(period)
 }
 
-// warnLocked logs that the state is too old. A node that is starting or has no leader has its own messages.
+// warnLocked logs that the state is too old. A node that is starting or has just found a leader
+// is expected to be old.
 func (s *serving) warnLocked() {
 	age, hasServed := s.reader.age()
-	if !hasServed || s.replica.Leader() == "" || time.Since(s.warnedAt) < staleWarningInterval {
+	catchingUp := time.Since(s.excusedAt) < maxAgeTimeouts*s.timeout
+	if !hasServed || catchingUp || time.Since(s.warnedAt) < staleWarningInterval {
 		return
 	}
 	s.warnedAt = time.Now()
