@@ -117,7 +117,7 @@ func (d *leaderDuties) openTerm(ctx context.Context, term uint64) (*leadership, 
 	}
 	if d.fsm.State().Incarnation().IsZero() {
 		first := nextIncarnation(catalog.Incarnation{}, catalog.Millis(d.cfg.Clock.Wall().UnixMilli()))
-		begin := state.ActivateIncarnation{ClusterID: d.replica.ClusterID(), Incarnation: first}
+		begin := state.ActivateIncarnation{ClusterID: d.replica.GroupID(), Incarnation: first}
 		begin.Level = d.membership.initialLevel(ctx)
 		if _, err := d.proposer.proposeUnfenced(ctx, begin); err != nil {
 			return nil, err

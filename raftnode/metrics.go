@@ -180,7 +180,7 @@ func (c *collector) register() error {
 	if c.cfg.Registerer == nil {
 		return nil
 	}
-	reg := prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": c.replica.ClusterID()}, c.cfg.Registerer)
+	reg := prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": c.replica.GroupID()}, c.cfg.Registerer)
 	if err := reg.Register(c); err != nil {
 		return fmt.Errorf("register metrics of node %s: %w", c.cfg.ID, err)
 	}

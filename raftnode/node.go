@@ -96,7 +96,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}
 
 	n.started.Store(true)
-	n.log.Info("node started", "cluster", n.replica.ClusterID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
+	n.log.Info("node started", "cluster", n.replica.GroupID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
 		"api", cfg.APIAddr, "http", cfg.HTTPAddr)
 	return n, nil
 }

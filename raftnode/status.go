@@ -50,7 +50,7 @@ type HealthIssue = consensus.Condition
 func (n *Node) Status() Status {
 	r := n.replica.Status()
 	s := Status{
-		ID: n.cfg.ID, ClusterID: n.replica.ClusterID(), DirectoryID: n.replica.DirectoryID(),
+		ID: n.cfg.ID, ClusterID: n.replica.GroupID(), DirectoryID: n.replica.DirectoryID(),
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health.issues(),
 	}

@@ -252,7 +252,7 @@ func (r *Replica) decide(responses map[string]introduction, missing []string) (d
 			initial[id] = responses[id].Directory
 		}
 	}
-	return decision{cluster: clusterID(initial), initial: initial}, nil
+	return decision{cluster: groupID(initial), initial: initial}, nil
 }
 
 // describeMissing returns a message that lists the initial members that have not responded yet.

@@ -109,10 +109,10 @@ func decodeIdentity(data []byte) (identity, error) {
 // isBound reports whether the directory belongs to a cluster.
 func (i identity) isBound() bool { return i.Cluster != "" }
 
-// clusterID derives a cluster ID by hashing the directory IDs of the initial members. Directory IDs
+// groupID derives a group ID by hashing the directory IDs of the initial members. Directory IDs
 // are random, so two clusters have different IDs even if their nodes have the same IDs and
 // addresses.
-func clusterID(initial map[string]string) string {
+func groupID(initial map[string]string) string {
 	dirs := slices.Sorted(maps.Values(initial))
 	sum := sha256.Sum256([]byte(strings.Join(dirs, ",")))
 	return hex.EncodeToString(sum[:8])

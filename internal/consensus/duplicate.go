@@ -49,7 +49,7 @@ func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 // directory. It stops this replica if this replica's cluster is a duplicate of the dialing node's
 // cluster. It also stops a replica that is about to bootstrap such a duplicate.
 func (r *Replica) handleMisdirected(h raftnet.Hello) {
-	if h.Cluster == r.ClusterID() {
+	if h.Cluster == r.GroupID() {
 		return
 	}
 
@@ -81,7 +81,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 			return p.Directory == dialed || p.Addr == r.Address(m)
 		})
 	}
-	if other.Cluster == r.ClusterID() || !isListed(Member{ID: r.cfg.ID}) {
+	if other.Cluster == r.GroupID() || !isListed(Member{ID: r.cfg.ID}) {
 		return
 	}
 
@@ -102,7 +102,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 	// Only the operator knows which cluster to keep.
 	message := fmt.Sprintf("node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
 		"stop one of the two clusters",
-		r.cfg.ID, r.ClusterID(), other.Cluster, other.Node, other.Addr)
+		r.cfg.ID, r.GroupID(), other.Cluster, other.Node, other.Addr)
 	r.rival.Store(&rival{
 		until:     time.Now().Add(5 * bootstrapWait),
 		condition: Condition{Code: "DUPLICATE_CLUSTER", Message: message},

@@ -156,8 +156,9 @@ func (r *Replica) self() raftnet.Peer {
 	}
 }
 
-// ClusterID returns the cluster ID.
-func (r *Replica) ClusterID() string { return r.dir.identity().Cluster }
+// GroupID identifies the Raft group. Unlike the cluster ID in the state, it changes when a cluster is restored
+// into new directories.
+func (r *Replica) GroupID() string { return r.dir.identity().Cluster }
 
 // DirectoryID returns the ID of the data directory. The replica uses this ID when it votes.
 func (r *Replica) DirectoryID() string { return r.dir.identity().Directory }

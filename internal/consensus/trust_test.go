@@ -89,7 +89,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 				}
 				defer mux.Close()
 
-				mux.SetCluster(leader.ClusterID())
+				mux.SetCluster(leader.GroupID())
 				trans := raftnet.NewTransport(raftnet.TransportConfig{Mux: mux})
 				defer trans.Close()
 
