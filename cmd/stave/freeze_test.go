@@ -151,7 +151,7 @@ func (r *recorder) checkCoverage() {
 func (r *recorder) record() {
 	r.do(state.NewTerm{Term: 1, Leader: "n1"},
 		state.ActivateIncarnation{
-			ClusterID: r.replica.ClusterID(), Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: catalog.FirstLevel,
+			ClusterID: r.replica.GroupID(), Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: catalog.FirstLevel,
 		},
 		state.AnnounceMember{NodeID: "n1", Level: state.CurrentLevel},
 		state.AnnounceMember{NodeID: "n2", Level: state.CurrentLevel}, state.ForgetMember{NodeID: "n2"},
