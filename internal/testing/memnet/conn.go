@@ -44,6 +44,18 @@ func (q *queue) scheduleArrival(bytes int) time.Time {
 	return at
 }
 
+// deliverBy moves later arrivals forward to the given time.
+func (q *queue) deliverBy(latest time.Time) {
+	for i := range q.segments {
+		if q.segments[i].arrival.After(latest) {
+			q.segments[i].arrival = latest
+		}
+	}
+	if q.finishAt.After(latest) {
+		q.finishAt = latest
+	}
+}
+
 // wait blocks until the queue changes or the earliest of the given times is reached. Zero times are
 // ignored. The caller must hold Network.mu, which is released while waiting.
 func (q *queue) wait(times ...time.Time) {

@@ -137,7 +137,23 @@ func (n *Network) Delay(from, to string, d time.Duration) {
 // connections share one FIFO queue, so a bulk transfer delays the others, as it does
 // behind a router with a large buffer.
 func (n *Network) Throttle(from, to string, bitsPerSecond int64) {
-	n.change(func() { n.link(from, to).rate = bitsPerSecond })
+	n.change(func() {
+		l := n.link(from, to)
+		if l.rate > 0 && bitsPerSecond == 0 {
+			n.drain(l)
+		}
+		l.rate = bitsPerSecond
+	})
+}
+
+// drain transmits everything that is queued on a link. The caller must hold mu.
+func (n *Network) drain(l *link) {
+	l.idleAt = time.Now()
+	for c := range n.conns {
+		if c.in.link == l {
+			c.in.deliverBy(l.idleAt.Add(l.delay))
+		}
+	}
 }
 
 // Loss drops packets from one host to another with the given probability, which must be in [0, 1).

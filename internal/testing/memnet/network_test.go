@@ -232,3 +232,20 @@ func closeAll(t *testing.T, n *Network, cs ...net.Conn) {
 		t.Errorf("%d endpoints are still open", k)
 	}
 }
+
+func TestNetwork_RemovingThrottleDrainsQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := New()
+		c, s := pair(t, n)
+		n.Throttle("a", "b", 8)
+		start := time.Now()
+		mustWrite(t, c, "slow")
+
+		n.Throttle("a", "b", 0)
+		mustRead(t, s, 4)
+		if took := time.Since(start); took != 0 {
+			t.Errorf("the queued bytes arrived after %v, want no delay", took)
+		}
+		closeAll(t, n, c, s)
+	})
+}
