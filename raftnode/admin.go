@@ -71,8 +71,11 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
 
-	// Unlike leader.Call, this call survives the change of leader that a transfer or a removal causes.
-	data, err := a.replica.Call(ctx, leader.Member, methodAdmin, req)
+	call := leader.CallAcrossTransfer
+	if r.Op == adminConfirm {
+		call = leader.Call
+	}
+	data, err := call(ctx, methodAdmin, req)
 	removesSelf := r.Op == adminRemove && r.ID == a.cfg.ID
 	if removesSelf && errors.Is(err, consensus.ErrOutcomeUnknown) {
 		if a.awaitRemoval(ctx) {

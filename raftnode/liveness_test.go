@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -348,4 +349,33 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// An operator's request does not wait for a former leader whose link still makes progress.
+func TestLiveness_AdminCallsLeaveReplacedLeader(t *testing.T) {
+	calls := map[string]func(context.Context, *Node) error{
+		"confirm":  func(ctx context.Context, n *Node) error { return n.ConfirmCaller(ctx, Caller{}) },
+		"promote":  func(ctx context.Context, n *Node) error { return n.PromoteMember(ctx, n.cfg.ID) },
+		"transfer": func(ctx context.Context, n *Node) error { return n.TransferLeadership(ctx, "") },
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, nil)
+				leader := c.leader()
+				c.converge()
+				follower := c.followers()[0]
+
+				c.throttle(leader.cfg.ID, 60_000, 0)
+				_, _ = leader.Propose(c.timeout(100*time.Millisecond), catalog.PutKV{Key: "bulk", Value: make([]byte, 200_000)})
+
+				start := time.Now()
+				err := call(c.timeout(time.Minute), follower)
+				if took := time.Since(start); took > 4*time.Second {
+					t.Errorf("the call returned %v after %s, want at most 4s", err, took)
+				}
+				c.throttle(leader.cfg.ID, 0, 0)
+			})
+		})
+	}
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"sync"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // errLeaderChanged is the cancellation cause for calls to a former leader.
@@ -27,6 +29,31 @@ func (l RemoteLeader) Call(ctx context.Context, method uint8, req []byte) ([]byt
 	stop := context.AfterFunc(l.lost, func() { cancel(context.Cause(l.lost)) })
 	defer stop()
 	return l.replica.Call(ctx, l.Member, method, req)
+}
+
+// CallAcrossTransfer is like Call, for a request that may itself replace the leader. Once there is a
+// successor, the former leader has two more heartbeat timeouts and the usual slack to respond.
+func (l RemoteLeader) CallAcrossTransfer(ctx context.Context, method uint8, req []byte) ([]byte, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	r := l.replica
+	r.Go(func() {
+		for !l.hasSuccessor() {
+			if platform.Sleep(ctx, r.cfg.Timeout/4) != nil {
+				return
+			}
+		}
+		if platform.Sleep(ctx, 2*r.cfg.Timeout+r.Slack()) == nil {
+			cancel(errLeaderChanged)
+		}
+	})
+	return r.Call(ctx, l.Member, method, req)
+}
+
+func (l RemoteLeader) hasSuccessor() bool {
+	current := l.replica.Leader()
+	return current != "" && current != l.ID
 }
 
 // RemoteLeader returns the leader, if it is known and is another node.
