@@ -147,6 +147,22 @@ func (i *instance) watchLeaderLink() {
 	}
 }
 
+// isReplacingCongestedLeader reports whether the last leader was congested, and has no successor yet. A long
+// round trip is then not a sign of distance. The first election often fails, because entries that trickle in
+// give a voter a longer log than the candidate's.
+func (r *Replica) isReplacingCongestedLeader() bool {
+	i := r.current.Load()
+	if i == nil {
+		return false
+	}
+	compared := i.comparedTerm.Load()
+	if compared == 0 {
+		return false
+	}
+	_, term, leader := i.view()
+	return leader == "" && term <= compared+1
+}
+
 // hasSupport reports whether a quorum would vote for this replica because of congestion.
 func (i *instance) hasSupport(leader RemoteLeader) bool {
 	r := i.replica
@@ -196,6 +212,7 @@ func (r *Replica) serveCongested(_ context.Context, from Member, req []byte) ([]
 	case own.Term != other.Term:
 		return json.Marshal(false)
 	case own.Leader == "":
+		i.comparedTerm.Store(own.Term)
 		return json.Marshal(true)
 	case i.lastingCongestion() == nil:
 		return json.Marshal(false)

@@ -41,7 +41,9 @@ func (r *Replica) Slack() time.Duration {
 			mostDistant = max(mostDistant, slack)
 		}
 	}
-	if slowest <= maxDistanceSlack {
+	if r.isReplacingCongestedLeader() {
+		mostDistant = 0
+	} else if slowest <= maxDistanceSlack {
 		return slowest
 	}
 
