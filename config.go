@@ -43,8 +43,8 @@ type Config struct {
 	// Join on that node.
 	Peers map[string]string
 	// Join lists API addresses of a running cluster. A node with a new data directory adds itself
-	// to that cluster, and becomes a voter after it has been ready for 10 s. If the cluster has
-	// access control, an operator must add the node first.
+	// to that cluster, and becomes a voter after it has been ready for 10 s. With TLS,
+	// an operator must add the node first.
 	Join []string
 	// NonVoter prevents the node from being promoted to a voter. It can only be used together with
 	// Join.
@@ -71,6 +71,13 @@ type Config struct {
 	// authentication on all ports. It also enables authentication in Server.Handler. The node
 	// reloads the certificate files when they change.
 	TLS *certs.Credentials
+	// InitialOperators lists the common names of the client certificates that get the operator role when
+	// the cluster is created. It requires TLS. Give all initial members the same list. It has no effect on
+	// an existing cluster, so it never undoes a revocation.
+	//
+	// With TLS, every caller needs a permission. If the list is empty, only Server.Client and the members'
+	// certificates have access until they grant one.
+	InitialOperators []string
 	// Insecure allows a node without TLS to serve other machines. Anyone who can connect can then read,
 	// change and delete everything.
 	Insecure bool
@@ -349,7 +356,7 @@ func (c Config) nodeConfig() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
 		HTTPAddr: c.AdvertiseHTTP, ZooKeeperAddr: c.ZooKeeper.Advertise,
-		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure,
+		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure, InitialOperators: c.InitialOperators,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,

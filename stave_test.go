@@ -185,6 +185,13 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		a := start(t, config("a"))
 		bConfig := config("b", a.APIAddr())
 		b := start(t, bConfig)
+		time.Sleep(5 * time.Second)
+		if a.Node().HasMember("b") {
+			t.Fatal("a node added itself to a cluster with TLS")
+		}
+
+		add := &pb.AddMemberRequest{NodeId: "b", RaftAddress: b.RaftAddr()}
+		testkit.Must(pb.NewClusterClient(a.Client()).AddMember(t.Context(), add))(t)
 		ready(t, b)
 		testkit.Must(b.Client().Do(t.Context(), catalog.Grant{
 			Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},

@@ -70,14 +70,14 @@ type Token struct {
 func (t Token) ID() string { return hex.EncodeToString(t.Hash[:min(6, len(t.Hash))]) }
 
 // Principal is an identity that has permissions. A caller authenticates as a principal by
-// presenting either a token or a certificate whose common name is Name. While the cluster has no
-// principals, authorization is disabled.
+// presenting either a token or a certificate whose common name is Name.
 type Principal struct {
 	Name string
 	// Permissions is sorted and never empty.
 	Permissions []Permission
 	// Tokens is sorted by hash and may include expired tokens.
-	Tokens   []Token
+	Tokens []Token
+	// Revision is 0 while the access control list is still the one that the cluster was created with.
 	Revision Revision
 	hashed
 }
@@ -127,9 +127,8 @@ const (
 	MaxTokenTTL Millis = 10 * 366 * 86_400_000
 )
 
-// Grant gives a permission to a principal. The first grant in a cluster must be for the Operator
-// role. It enables authorization for all callers except the cluster's own nodes. The database does
-// not have to exist, and the permission remains if the database is dropped.
+// Grant gives a permission to a principal. A cluster's first principal must have the Operator
+// role. The database does not have to exist, and the permission remains if the database is dropped.
 type Grant struct {
 	Principal  string
 	Permission Permission

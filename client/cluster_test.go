@@ -53,6 +53,7 @@ func newSecuredCluster(t *testing.T) *cluster {
 	c.ca.ValidFor = time.Minute
 	c.certify()
 	return c.start(func(cfg *stave.Config) {
+		cfg.InitialOperators = []string{"alice"}
 		var err error
 		cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, cfg.ID)))
 		if err != nil {

@@ -83,6 +83,9 @@ type Config struct {
 	// even though TLS is off. Anyone who can connect to such an address can read, modify and delete
 	// all data.
 	Insecure bool
+	// InitialOperators lists the principals that get the operator role in the command that creates the
+	// cluster. It requires TLS. Only the first leader's value applies.
+	InitialOperators []string
 
 	// HeartbeatTimeout is used for three Raft timeouts. A follower waits this long for a message
 	// from the leader, and a candidate waits this long for votes. A leader steps down after it has
@@ -213,6 +216,12 @@ func (c Config) Validate() error {
 			c.TLS, c.ID)
 	} else if c.TLS != nil && !slices.Contains(c.TLS.Nodes(), c.ID) {
 		fail("%s is valid for nodes %q, not for node %q", c.TLS, c.TLS.Nodes(), c.ID)
+	}
+	if len(c.InitialOperators) > 0 && c.TLS == nil {
+		fail("%s is set, but callers cannot be authenticated: set %s", field("InitialOperators"), field("TLS"))
+	}
+	if err := state.CheckInitialOperators(c.InitialOperators); err != nil {
+		fail("%s: %s", field("InitialOperators"), err.Message)
 	}
 	if c.Network == nil && c.RaftAddr != "" {
 		if err := c.checkSecure(c.RaftAddr); err != nil {

@@ -56,6 +56,7 @@ func (h *healthMonitor) issues() []HealthIssue {
 		}
 	}
 
+	out = append(out, h.operatorHealth(h.fsm.State())...)
 	out = append(out, h.quotaHealth(h.fsm.State())...)
 	out = append(out, stateHealth(h.fsm.State())...)
 	for _, err := range h.taskErrors.messages() {

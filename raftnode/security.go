@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
 )
 
@@ -19,6 +20,24 @@ func (c Config) checkSecure(addr string) error {
 	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, "+
 		"so anyone who connects could destroy the cluster; "+
 		"set TLS, or set Insecure on a trusted network", addr)
+}
+
+// operatorHealth reports the initial operators that the cluster was not created with, because the first
+// leader had another list or TLS was off. The first change to the permissions makes the setting obsolete.
+func (h *healthMonitor) operatorHealth(st *state.State) (out []HealthIssue) {
+	if st.Incarnation().IsZero() || !st.HasInitialAccess() {
+		return nil
+	}
+
+	for _, name := range h.cfg.InitialOperators {
+		if _, ok := st.Principal(name); ok {
+			continue
+		}
+		out = append(out, HealthIssue{Code: "INITIAL_OPERATOR", Message: fmt.Sprintf(
+			"%s is configured as an initial operator, but the cluster was created without it; remove the setting, "+
+				"or run 'stave access grant %[1]s operator' as an operator or with a node's certificate", name)})
+	}
+	return out
 }
 
 const (

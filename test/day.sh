@@ -68,7 +68,7 @@ host() {
 start() {
 	local id=$1 ip=${hosts[$1]}
 	shift
-	"${program:-$stave}" server --id "$id" --data-dir "$dir/$id" --certs-dir "$dir/certs/$id" --snapshot-threshold 500 \
+	"${program:-$stave}" server --id "$id" --data-dir "$dir/$id" --certs-dir "$dir/certs/$id" --initial-operator writer --snapshot-threshold 500 \
 		--raft-addr "$ip:7601" --api-addr "$ip:7401" --http-addr "$ip:7501" --backup-to "$dir/backups" --backup-interval 1m "$@" >>"$dir/$id.log" 2>&1 &
 	pids[$id]=$!
 }
@@ -117,7 +117,7 @@ writers=()
 for i in 1 2 3; do write $i & writers+=($!); done
 await_writes
 
-say "losing the machine of n3; a replacement joins with one command"
+say "losing the machine of n3; a replacement joins"
 lose n3
 publish_endpoints
 await_writes
@@ -125,6 +125,7 @@ await shows '^next +n3 has been unreachable'
 status | grep '^next'
 host n4 "127.$net.0.4"
 start n4 --join "$(endpoints)"
+await cli cluster add "n4=${hosts[n4]}:7601"
 await shows '^n4 +voter'
 await eval "! shows '^n3 '"
 publish_endpoints

@@ -18,22 +18,27 @@ func comparePermissions(r catalog.Permission, o catalog.Permission) int {
 	return int(r.Role) - int(o.Role)
 }
 
-// AuthorizationEnabled reports whether callers need permissions. Once authorization is enabled, the
-// only way to disable it is to create a new cluster from a snapshot that has no principals.
-func (s *State) AuthorizationEnabled() bool { return tree.Len(&s.principals) > 0 }
+// HasPrincipals reports whether the access control list has entries. Without any, a cluster with TLS
+// serves only its own nodes.
+func (s *State) HasPrincipals() bool { return tree.Len(&s.principals) > 0 }
+
+// HasInitialAccess reports whether the access control list, which may be empty, is still the one that the
+// cluster was created with.
+func (s *State) HasInitialAccess() bool {
+	for p := range s.Principals() {
+		return p.Revision == 0 // endInitialAccess changes all principals together
+	}
+	return true
+}
 
 // Principal returns a principal by name.
 func (s *State) Principal(name string) (*catalog.Principal, bool) {
 	return tree.Get(&s.principals, name)
 }
 
-// AccessVersion returns a value that changes whenever the permissions or tokens of a principal do. It is
-// 0 while authorization is disabled.
+// AccessVersion returns a value that changes whenever the permissions or tokens of a principal do.
 func (s *State) AccessVersion(name string) catalog.Revision {
 	const noPermissions = math.MaxInt64
-	if !s.AuthorizationEnabled() {
-		return 0
-	}
 	p, ok := s.Principal(name)
 	if !ok {
 		return noPermissions
@@ -62,7 +67,44 @@ const (
 	// maxPermissions and maxTokens limit the permissions and tokens of one principal.
 	maxPermissions = 1_000
 	maxTokens      = 100
+	// maxInitialOperators limits the work of endInitialAccess.
+	maxInitialOperators = 16
 )
+
+var operatorPermission = catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
+
+// CheckInitialOperators returns an error unless names is a valid value of ActivateIncarnation.Operators.
+func CheckInitialOperators(names []string) *catalog.Error {
+	if len(names) > maxInitialOperators {
+		return rejectLimit(catalog.ErrTooLarge, maxInitialOperators, uint64(len(names)),
+			"%d initial operators exceed the limit of %d; grant the role to the others later", len(names), maxInitialOperators)
+	}
+	for _, name := range names {
+		if err := checkPrincipal(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (tx *Txn) addInitialOperators(names []string) {
+	for _, name := range names {
+		tx.putPrincipal(&catalog.Principal{Name: name, Permissions: []catalog.Permission{operatorPermission}})
+	}
+}
+
+// endInitialAccess precedes every change to the access control list. It leaves a record even of changes
+// that cancel each other out, such as a grant and its revocation, which a restore must not undo.
+func (tx *Txn) endInitialAccess() {
+	if !tx.state.HasInitialAccess() {
+		return
+	}
+	for _, initial := range slices.Collect(tx.state.Principals()) {
+		p := *initial
+		p.Revision = tx.rev
+		tx.putPrincipal(&p)
+	}
+}
 
 func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	if err := checkPermission(c.Principal, c.Permission); err != nil {
@@ -71,10 +113,9 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 
 	old, ok := tree.Get(&tx.state.principals, c.Principal)
 	switch {
-	case !tx.state.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
+	case !tx.state.HasPrincipals() && c.Permission.Role != catalog.Operator:
 		return catalog.Result{}, withReason(reject(catalog.ErrInvalidArgument,
-			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
-			tx.actorOr("yourself")), catalog.ReasonOperatorRequired)
+			"the cluster has no operator; grant the operator role first"), catalog.ReasonOperatorRequired)
 	case !ok && tree.Len(&tx.state.principals) >= maxPrincipals:
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPrincipals, maxPrincipals+1,
 			"too many principals, limit %d", maxPrincipals)
@@ -96,17 +137,9 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	p.Name = c.Principal
 	p.Revision = tx.rev
 	p.Permissions = slices.Insert(slices.Clone(old.Permissions), at, c.Permission)
+	tx.endInitialAccess()
 	tx.putPrincipal(&p)
 	return catalog.Result{Changed: true}, nil
-}
-
-// actorOr returns the principal that sent the command, or the given fallback if the sender is
-// unknown.
-func (tx *Txn) actorOr(other string) string {
-	if tx.actor == "" {
-		return other
-	}
-	return tx.actor
 }
 
 func checkPermission(principal string, r catalog.Permission) *catalog.Error {
@@ -172,8 +205,10 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 			"%s is the last operator; grant the operator role to another principal first",
 			c.Principal), catalog.ReasonOperatorRequired)
 	}
+
+	tx.endInitialAccess()
 	if len(p.Permissions) == 0 {
-		tx.deletePrincipal(old)
+		tx.deletePrincipal(p.Name)
 	} else {
 		tx.putPrincipal(&p)
 	}
@@ -185,8 +220,7 @@ func withoutTokens(list []catalog.Token, gone func(catalog.Token) bool) []catalo
 }
 
 func isOperator(p *catalog.Principal) bool {
-	_, ok := slices.BinarySearchFunc(p.Permissions,
-		catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}, comparePermissions)
+	_, ok := slices.BinarySearchFunc(p.Permissions, operatorPermission, comparePermissions)
 	return ok
 }
 
@@ -236,6 +270,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	}
 
 	p.Tokens = slices.Insert(p.Tokens, at, catalog.Token{Hash: c.Hash, CreateTime: now, ExpireTime: now + c.TTL})
+	tx.endInitialAccess()
 	tx.putPrincipal(&p)
 	return catalog.Result{Changed: true}, nil
 }
@@ -248,26 +283,33 @@ func (tx *Txn) putPrincipal(p *catalog.Principal) {
 	tree.Set(&tx.state.principals, tx.state.gen, p.Name, p)
 }
 
-func (tx *Txn) deletePrincipal(p *catalog.Principal) {
-	account(tx, p, nil)
-	tree.Delete(&tx.state.principals, tx.state.gen, p.Name)
+func (tx *Txn) deletePrincipal(name string) {
+	old, _ := tree.Get(&tx.state.principals, name)
+	account(tx, old, nil)
+	tree.Delete(&tx.state.principals, tx.state.gen, name)
 }
 
-// keepPrincipals copies the current access control list into a restored state, so that a restore
-// does not reinstate a revoked permission. If the cluster currently has no principals, the
-// snapshot's access control list is used instead.
+// restorePrincipals chooses the access control list of a restored state.
+//
+// A list that has ever been changed is kept, so that a restore does not reinstate a revoked permission.
+// Otherwise, the snapshot's list replaces the initial operators, because a new cluster's configuration
+// may name one that was revoked long ago. Only the operator who performs the restore keeps the role.
+func (tx *Txn) restorePrincipals(now *State, actor string) *catalog.Error {
+	if !now.HasInitialAccess() || !tx.state.HasPrincipals() {
+		tx.keepPrincipals(now)
+		return nil
+	}
+	if _, isInitialOperator := now.Principal(actor); !isInitialOperator {
+		return nil
+	}
+	_, err := tx.grant(catalog.Grant{Principal: actor, Permission: operatorPermission})
+	return err
+}
+
+// keepPrincipals replaces the access control list of a restored state with the current one.
 func (tx *Txn) keepPrincipals(now *State) {
-	if !now.AuthorizationEnabled() {
-		return
-	}
-
-	var restored []*catalog.Principal
-	for p := range tx.state.Principals() {
-		restored = append(restored, p)
-	}
-
-	for _, p := range restored {
-		tx.deletePrincipal(p)
+	for _, p := range slices.Collect(tx.state.Principals()) {
+		tx.deletePrincipal(p.Name)
 	}
 
 	for p := range now.Principals() {

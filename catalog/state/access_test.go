@@ -19,16 +19,16 @@ func right(role catalog.Role, db string) catalog.Permission {
 func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
-	if h.last.AuthorizationEnabled() {
+	if h.last.HasPrincipals() {
 		t.Fatal("authorization is enabled in a new state, want it disabled")
 	}
 
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")},
-		"make ann an operator")
+		"grant the operator role first")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 1000},
 		"has no permissions")
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
-	if !h.last.AuthorizationEnabled() {
+	if !h.last.HasPrincipals() {
 		t.Fatal("authorization is disabled after the first grant, want it enabled")
 	}
 
@@ -193,6 +193,67 @@ func TestAccess_Restore(t *testing.T) {
 	}
 }
 
+func createdWith(t *testing.T, operators ...string) *history {
+	h := newHistory(t)
+	h.must(ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1}, Operators: operators})
+	return h
+}
+
+func wantPrincipals(t *testing.T, s *State, want ...string) {
+	t.Helper()
+	var got []string
+	for p := range s.Principals() {
+		got = append(got, p.Name)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("principals = %v, want %v", got, want)
+	}
+}
+
+func TestInitialOperators_OnlyAtCreation(t *testing.T) {
+	wantPrincipals(t, createdWith(t, "bob", "ann", "bob").last, "ann", "bob")
+
+	h := createdWith(t)
+	h.must(ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 2}, Operators: []string{"eve"}})
+	wantPrincipals(t, h.last)
+}
+
+func TestInitialOperators_Restore(t *testing.T) {
+	grantBob := catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")}
+	secured := createdWith(t, "ann")
+	secured.must(grantBob)
+
+	for name, tt := range map[string]struct {
+		snapshot *State
+		changes  []catalog.Command
+		actor    string
+		want     []string
+	}{
+		"by a node":               {snapshot: secured.last, actor: "n1", want: []string{"ann", "bob"}},
+		"by an initial operator":  {snapshot: secured.last, actor: "cid", want: []string{"ann", "bob", "cid"}},
+		"snapshot without a list": {snapshot: createdWith(t).last, want: []string{"cid", "eve"}},
+		"after a revoked grant": {
+			snapshot: secured.last, changes: []catalog.Command{grantBob, catalog.Revoke{Principal: "bob"}},
+			want: []string{"cid", "eve"},
+		},
+		"after a revoked initial operator": {
+			snapshot: createdWith(t, "cid", "eve").last, changes: []catalog.Command{catalog.Revoke{Principal: "eve"}},
+			want: []string{"cid"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := createdWith(t, "cid", "eve")
+			for _, cmd := range tt.changes {
+				h.must(cmd)
+			}
+
+			h.env.Actor = tt.actor
+			h.restoreWith(CommitRestore{Incarnation: catalog.Incarnation{Number: 9, Random: 9}}, tt.snapshot)
+			wantPrincipals(t, h.last, tt.want...)
+		})
+	}
+}
+
 // Tablet server and client records store the principal that registered them.
 func TestOwner(t *testing.T) {
 	h := newHistory(t)
@@ -236,12 +297,12 @@ func FuzzAccess(f *testing.F) {
 
 			steps = steps[3:]
 			rev++
-			closed := tx.View().AuthorizationEnabled()
+			closed := tx.View().HasPrincipals()
 			res, ev := tx.Apply(rev, Envelope{Wall: catalog.Millis(rev) * 10, Actor: name}, cmd)
-			reopened := closed && !tx.View().AuthorizationEnabled()
+			reopened := closed && !tx.View().HasPrincipals()
 			if err := tx.View().Check(); err != nil || ev != nil || reopened {
 				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
-					err, ev, tx.View().AuthorizationEnabled())
+					err, ev, tx.View().HasPrincipals())
 			}
 
 			if g, ok := cmd.(catalog.Grant); ok && res.Rejection.Code == catalog.Done {

@@ -318,7 +318,7 @@ func (c *checker) principals() {
 		c.principal(p)
 	}
 
-	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), isOperator) {
+	if s.HasPrincipals() && !slices.ContainsFunc(slices.Collect(s.Principals()), isOperator) {
 		c.failf("I16: none of the %d principals is an operator", tree.Len(&s.principals))
 	}
 }

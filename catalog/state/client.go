@@ -138,7 +138,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 // needed because client IDs are sequential and easy to guess.
 func (tx *Txn) ownClient(id catalog.ClientID) (*Client, bool) {
 	c, ok := tree.Get(&tx.state.clients, id)
-	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.state.AuthorizationEnabled() {
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.state.HasPrincipals() {
 		return c, ok
 	}
 	p, _ := tree.Get(&tx.state.principals, tx.actor)

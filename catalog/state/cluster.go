@@ -37,6 +37,8 @@ type ActivateIncarnation struct {
 	Incarnation catalog.Incarnation
 	// Level is the initial feature level of a new cluster.
 	Level catalog.FeatureLevel
+	// Operators lists the first operators of a new cluster. Later incarnations ignore it.
+	Operators []string `since:"1"`
 }
 
 func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *catalog.Error) {
@@ -55,6 +57,14 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 
 	if err := checkString("cluster ID", c.ClusterID, maxNameBytes); err != nil {
 		return catalog.Result{}, err
+	}
+
+	if err := CheckInitialOperators(c.Operators); err != nil {
+		return catalog.Result{}, err
+	}
+
+	if cl.Incarnation.IsZero() && !tx.state.HasPrincipals() {
+		tx.addInitialOperators(c.Operators)
 	}
 
 	before := tx.clusterRow()

@@ -202,13 +202,13 @@ func (r *repairer) recreateParents(z *Znode) {
 	}
 }
 
-// placeholderOperator keeps access control enabled in a state that has lost its operators. Nobody has its
+// placeholderOperator keeps the access control list valid if it has lost its operators. Nobody has its
 // certificate unless the CA issues one.
 const placeholderOperator = "stave-repair"
 
 func (r *repairer) ensureOperator() {
 	s := r.tx.Publish()
-	if !s.AuthorizationEnabled() {
+	if !s.HasPrincipals() {
 		return
 	}
 	for p := range s.Principals() {

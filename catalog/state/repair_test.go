@@ -81,7 +81,7 @@ func TestRepair_KeepsAccessControlEnabled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			_, tx := corruptibleState(t)
 			tx.putPrincipal(&catalog.Principal{Name: "alice", Permissions: permissions})
-			if repaired := expectRecoverable(t, tx.Publish()); !repaired.AuthorizationEnabled() {
+			if repaired := expectRecoverable(t, tx.Publish()); !repaired.HasPrincipals() {
 				t.Error("the repair has disabled access control")
 			}
 		})

@@ -273,7 +273,9 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	}
 
 	n.keepRenewals(&tx.state)
-	n.keepPrincipals(&tx.state)
+	if err := n.restorePrincipals(&tx.state, tx.actor); err != nil {
+		return catalog.Result{}, err
+	}
 
 	cl := &n.state.cluster
 	cl.ID = now.ID

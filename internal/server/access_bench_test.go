@@ -11,12 +11,12 @@ import (
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-// BenchmarkCommands_AccessControl is like BenchmarkCommands, but uses TLS. It runs once before the
-// first grant, and once afterward as a principal with the Writer role.
+// BenchmarkCommands_AccessControl is like BenchmarkCommands, but uses TLS. It runs once as an
+// operator, and once as a principal with the Writer role.
 func BenchmarkCommands_AccessControl(b *testing.B) {
 	s := testserver.Start(b, testserver.Options{TLS: true, Loopback: true})
 	bob := s.Conn(s.Nodes[0], "bob")
-	b.Run("open", func(b *testing.B) { benchCommands(b, bob) })
+	b.Run("operator", func(b *testing.B) { benchCommands(b, s.Conn(s.Nodes[0], "ann")) })
 	access := s.At(s.Nodes[0], "ann").Access
 	for _, g := range []*pb.GrantRequest{
 		{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: catalog.AllDatabases}},
@@ -34,7 +34,7 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	b.Run("closed", func(b *testing.B) { benchCommands(b, bob) })
+	b.Run("writer", func(b *testing.B) { benchCommands(b, bob) })
 }
 
 // BenchmarkAuthorize measures the permission check for one command on a stream.

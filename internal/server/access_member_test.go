@@ -17,7 +17,7 @@ func TestAccess_RemovedMember(t *testing.T) {
 		ann := s.At(nodes[0], "ann")
 		atLeader := s.At(nodes[0], id)
 		atFollower := s.At(nodes[1], id)
-		s.OK(ann.Grant("ann operator"), atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
+		s.OK(atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
 		testkit.Must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
 		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}
 		for _, removed := range []*testserver.Principal{atLeader, atFollower} {

@@ -42,7 +42,7 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				restart(snapshotting)
 				time.Sleep(4 * time.Second)
 				restart(s.Cfgs[id])
-				s.OK(ann.Grant("ann operator"), ann.Revoke("bob operator"))
+				s.OK(ann.Revoke("bob operator"))
 				testkit.Must(n.Read(s.Ctx(), raftnode.Linearizable))(t)
 				s.Net.CutBoth(id, nodes[0].Srv.ID)
 				s.Net.CutBoth(id, nodes[1].Srv.ID)

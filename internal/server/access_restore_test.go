@@ -13,12 +13,12 @@ import (
 // Until a new cluster is restored, it accepts no writes or grants, and only a caller that has a
 // node certificate may upload a snapshot. Afterward, the permissions in the snapshot apply.
 func TestAccess_AwaitRestore(t *testing.T) {
-	old := testserver.Start(t, testserver.Options{TLS: true})
+	old := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{"alice"}})
 	alice := old.At(old.Nodes[0], "alice")
 	old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
 	backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
 
-	s := testserver.Start(t, testserver.Options{TLS: true})
+	s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{}})
 	awaiting := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
 	mallory := s.At(awaiting, "mallory")
 	node := s.At(awaiting, "n1")

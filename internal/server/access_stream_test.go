@@ -21,7 +21,7 @@ func TestAccess_Watch(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
+		s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
 			ann.CreateDatabase("secret"), ann.CreateDatabase("shop"))
 		for _, busy := range []bool{false, true} {
 			w := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
@@ -100,7 +100,7 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		bob := s.At(nodes[1], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader secret"),
+		s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader secret"),
 			ann.CreateDatabase("shop"), ann.CreateDatabase("secret"))
 		bob.Databases()
 		s.Net.Delay(nodes[0].Srv.ID, nodes[1].Srv.ID, 100*time.Millisecond)
@@ -130,7 +130,7 @@ func TestAccess_Streams(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
+		s.OK(ann.Grant("bob admin shop"))
 		client := func(p *testserver.Principal) uint64 {
 			return testkit.Must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
@@ -182,7 +182,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
+		s.OK(ann.Grant("bob admin shop"))
 		c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 		m := &pb.CommandsRequest{}
 		for range server.MessageCommands - 1 { // the responses to these commands fill the flow control window

@@ -71,21 +71,15 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 	}
 }
 
-// Before the first grant, any certificate has full access. After the first grant, each caller may
-// do only what its permissions allow, and learns nothing about other objects.
+// Each caller may do only what its permissions allow, and learns nothing about other objects.
 func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")
-		s.OK(bob.CreateDatabase("shop"), bob.CreateDatabase("secret"), bob.CreateTable("shop.t"), bob.CreateTable("secret.t"))
-		if err := wantCode(t, ann.Grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
-			"make ann an operator") {
-			t.Errorf("the first grant returned %v, want advice to make ann an operator", err)
-		}
-
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob writer lake"))
+		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("secret"), ann.CreateTable("shop.t"), ann.CreateTable("secret.t"))
+		s.OK(ann.Grant("bob reader shop"), ann.Grant("bob writer lake"))
 		if got := bob.Databases(); !slices.Equal(got, []string{"shop", "shop.t"}) {
 			t.Errorf("objects visible to bob = %v, want [shop shop.t]", got)
 		}
@@ -157,7 +151,7 @@ func TestAccess_Import(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"))
+		s.OK(ann.Grant("bob admin"))
 		load := func(p *testserver.Principal, name string, l *pb.Limits) error {
 			_, err := p.Catalog.Import(s.Ctx(), &pb.ImportRequest{
 				Import: &pb.ImportID{Revision: 1}, Databases: []*pb.Database{{Name: name, Limits: l}},
@@ -177,7 +171,7 @@ func TestAccess_Transaction(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"))
+		s.OK(ann.Grant("bob writer"))
 		for want, requests := range map[catalog.Code][]*pb.TxnRequest{
 			catalog.ErrAuthorization: {
 				{CreateTable: &pb.CreateTableRequest{Table: "a.t"}},
@@ -203,7 +197,7 @@ func TestAccess_Tokens(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
+		s.OK(ann.Grant("bob admin shop"))
 		text, hash := api.NewToken("bob")
 		add := func() {
 			t.Helper()
@@ -274,7 +268,7 @@ func TestAccess_Followers(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
+		s.OK(ann.CreateDatabase("shop"))
 		for _, n := range nodes {
 			bob := s.At(n, "bob")
 			for range 20 {
@@ -301,7 +295,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
 		away := nodes[1]
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
+		s.OK(ann.CreateDatabase("shop"))
 		bob := s.At(away, "bob")
 		anonymous := s.At(away, "")
 		wantCode(t, bob.CreateDatabase("shop"), catalog.ErrAuthorization)
@@ -345,7 +339,7 @@ func TestAccess_Restarted(t *testing.T) {
 		n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 
-		if n.State().AuthorizationEnabled() {
+		if n.State().HasPrincipals() {
 			t.Fatal("the restarted node applied the grant too early, so the test is inconclusive")
 		}
 
@@ -401,7 +395,7 @@ func TestAccess_RestartedConditions(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
 		ann := s.At(nodes[0], "ann")
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
+		s.OK(ann.CreateDatabase("shop"))
 		table := catalog.Table{
 			Path: "shop.secret", NextColumn: 1, Buckets: 1, Schemas: []catalog.Schema{
 				{ID: 1, Columns: []catalog.Column{{Name: "a", Type: "INT"}}},
@@ -448,7 +442,7 @@ func TestAccess_Tablets(t *testing.T) {
 			return err
 		}
 
-		s.OK(ann.Grant("ann operator"), ann.Grant("one tablet"), ann.Grant("two tablet"), register(one, 1),
+		s.OK(ann.Grant("one tablet"), ann.Grant("two tablet"), register(one, 1),
 			register(two, 2), register(one, 1))
 		lease := &pb.Lease{ServerId: 1, Incarnation: incarnation}
 		for name, call := range map[string]func(*testserver.Principal) error{
@@ -512,7 +506,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		if catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {
 			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
 		}
-		if n.Node.State().AuthorizationEnabled() {
+		if n.Node.State().HasPrincipals() {
 			t.Error("access control is enforced even though TLS is off")
 		}
 	})

@@ -141,7 +141,7 @@ func TestAudit_DataLoss(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		owner := s.At(s.Nodes[0], "owner")
-		s.OK(ann.Grant("ann operator"), ann.Grant("owner tablet"), ann.CreateDatabase("d"))
+		s.OK(ann.Grant("owner tablet"), ann.CreateDatabase("d"))
 		register := func(id int32, ttl int64) {
 			testkit.Must(owner.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,

@@ -73,8 +73,6 @@ func (s *Server) permissions(st *state.State, c *Caller) (*catalog.Principal, er
 		return allowAll, nil
 	case !s.node.HasAge(st):
 		return undetermined, nil
-	case !st.AuthorizationEnabled():
-		return allowAll, nil
 	case !ok:
 		return denyAll, nil
 	}
@@ -140,6 +138,9 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 		return p, s.checkSecurityEnabled(req)
 	case required.scope == nil:
 		return p, nil
+	case !st.HasPrincipals() && len(c.Nodes) == 0:
+		return nil, Reject(catalog.ErrAuthorization,
+			"permission denied: the cluster has no operator; with a node's certificate, run 'stave access grant NAME operator'")
 	}
 
 	if err := required.check(required.scope(st, c, req), c, p); err != nil {

@@ -37,7 +37,7 @@ func TestListBuckets(t *testing.T) {
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("a"), ann.CreateDatabase("b"), ann.Grant("bob reader b"))
+		s.OK(ann.CreateDatabase("a"), ann.CreateDatabase("b"), ann.Grant("bob reader b"))
 		for id, ttl := range []int64{600_000, 10_000} {
 			testkit.Must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: int32(id), DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,

@@ -34,7 +34,7 @@ type revocation struct {
 func newRevocation(t *testing.T) *revocation {
 	t.Helper()
 	r := &revocation{disks: map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}}
-	r.Cluster = testserver.Start(t, testserver.Options{Size: 3, TLS: true, Disks: r.disks})
+	r.Cluster = testserver.Start(t, testserver.Options{Size: 3, TLS: true, Operators: []string{"root"}, Disks: r.disks})
 	leader, followers := testserver.LeaderOf(t, r.Nodes)
 	r.leader = leader
 	r.follower = followers[0]

@@ -137,7 +137,7 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
+		s.OK(ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
 		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},

@@ -22,7 +22,7 @@ func TestAccess_Sessions(t *testing.T) {
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
 		cid := s.At(s.Nodes[0], "cid")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"), ann.Grant("cid writer"))
+		s.OK(ann.Grant("bob writer"), ann.Grant("cid writer"))
 		id := testkit.Must(bob.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{TtlMs: 10_000}))(t).GetClientId()
 		use := map[string]func(*testserver.Principal) error{
 			"renew": func(p *testserver.Principal) error {

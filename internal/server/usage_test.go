@@ -17,7 +17,7 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
-		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.CreateDatabase("secret"),
+		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("secret"),
 			ann.Grant("bob reader shop"))
 		registry := prometheus.NewRegistry()
 		sizes := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})

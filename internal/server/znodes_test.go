@@ -105,7 +105,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		n := s.Nodes[0]
 		ann := s.At(n, "ann")
 		bob := s.At(n, "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"), ann.Grant("bob tablet"))
+		s.OK(ann.Grant("bob admin"), ann.Grant("bob tablet"))
 		annZnodes := pb.NewZnodesClient(s.Conn(n, "ann"))
 		bobZnodes := pb.NewZnodesClient(s.Conn(n, "bob"))
 		start := uint64(n.Node.State().Revision())

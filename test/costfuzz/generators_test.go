@@ -205,7 +205,7 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 
 	opcode.Grant: func(g *gen) Command {
-		if !g.s.AuthorizationEnabled() || g.on("operator") {
+		if !g.s.HasPrincipals() || g.on("operator") {
 			return Grant{Principal: g.principal(), Permission: Permission{Role: Operator, Database: AllDatabases}}
 		}
 		return Grant{Principal: g.principal(), Permission: Permission{Role: Reader, Database: g.name(200)}}

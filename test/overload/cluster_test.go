@@ -67,7 +67,7 @@ func startCluster(t *testing.T) *cluster {
 			InitialCluster: []string{"n1=" + addrs[0], "n2=" + addrs[1], "n3=" + addrs[2]},
 			ZooKeeperAddr:  n.zooKeeper,
 			CertsDir:       certsDir,
-			Flags:          []string{"--pprof", "--zookeeper-plaintext"},
+			Flags:          []string{"--pprof", "--zookeeper-plaintext", "--initial-operator", "operator"},
 			// The limit that the binary would derive from a cgroup.
 			Env: []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)},
 		}
@@ -80,7 +80,7 @@ func startCluster(t *testing.T) *cluster {
 
 	c.operator = c.principal("operator", catalog.Permission{})
 	c.admin = c.client(c.operator)
-	c.do(catalog.Grant{Principal: "operator", Permission: everywhere(catalog.Operator)})
+	c.do(catalog.Grant{Principal: "operator", Permission: everywhere(catalog.Operator)}) // waits for a leader
 	return c
 }
 

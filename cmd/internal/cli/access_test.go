@@ -32,7 +32,7 @@ func TestAccess(t *testing.T) {
 	}
 
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir",
-		filepath.Join(ca, "n1"), "--audit-log", log)
+		filepath.Join(ca, "n1"), "--audit-log", log, "--initial-operator", "alice")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice := r.withCerts(filepath.Join(ca, "alice"))
@@ -43,7 +43,7 @@ func TestAccess(t *testing.T) {
 		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 
-	bob.fails(t, command.ExitFailure, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
+	bob.fails(t, command.ExitFailure, []string{"AUTHORIZATION_EXCEPTION"}, "access", "grant", "bob", "operator")
 	alice.must(t, "access", "grant", "alice", "operator")
 	bob.fails(t, command.ExitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"},
 		"database", "list")
@@ -164,7 +164,7 @@ func TestAccess(t *testing.T) {
 	}
 
 	if d := cmp.Diff([]string{
-		"bob Grant bob reader shop INVALID_ARGUMENT", "alice Grant alice operator OK",
+		"bob RegisterClient AUTHORIZATION_EXCEPTION", "alice Grant alice operator OK",
 		"bob ListDatabases AUTHORIZATION_EXCEPTION",
 		"alice Grant bob reader shpo OK", "alice Revoke bob reader shpo OK",
 		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice AddToken bob OK",

@@ -47,7 +47,8 @@ func TestServer_Certificates(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ours, "n1"))
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ours, "n1"),
+		"--initial-operator", "alice")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice := r.withCerts(filepath.Join(ours, "alice"))

@@ -22,7 +22,7 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	}
 
 	old := start()
-	fresh := start("--await-restore")
+	fresh := start("--await-restore", "--initial-operator", "alice")
 	old.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")
 	token := decode[issuedToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
 	old.must(t, "snapshot", "save", file)

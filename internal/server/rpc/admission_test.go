@@ -187,7 +187,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 // newBudgetedCluster returns a node with a small budget, and the principals op, tablets, ann and
 // bob.
 func newBudgetedCluster(t *testing.T) (*testserver.Cluster, *testserver.Node) {
-	s := testserver.Start(t, testserver.Options{TLS: true, Tune: smallBudget})
+	s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{"op"}, Tune: smallBudget})
 	op := s.At(s.Nodes[0], "op")
 	s.OK(op.Grant("op operator"), op.Grant("tablets tablet"), op.Grant("ann writer"), op.Grant("bob writer"))
 	return s, s.Nodes[0]

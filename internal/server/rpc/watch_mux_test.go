@@ -228,7 +228,7 @@ func TestWatches_AuthorizeIndividually(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
 		bob := s.At(s.Nodes[0], "bob")
-		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
+		s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
 		c := newMuxClient(s.Ctx(), t, bob.Watch)
 		for id, database := range []string{"shop", "lake", "", "secret"} {
 			o := c.start(uint64(id), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: database}})

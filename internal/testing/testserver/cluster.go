@@ -22,6 +22,8 @@ type Options struct {
 	Size int
 	// TLS gives the nodes certificates and an audit log. Clients then connect with Cluster.At.
 	TLS bool
+	// Operators lists the initial operators of a cluster with TLS. If it is nil, the operator is ann.
+	Operators []string
 	// Loopback serves gRPC on TCP sockets. It cannot be used in a synctest bubble.
 	Loopback bool
 	// Network carries the Raft traffic. The default is a new network.
@@ -52,6 +54,10 @@ func Start(tb testing.TB, opts Options) *Cluster {
 	s := &Cluster{T: tb, Net: opts.Network, Cfgs: map[string]raftnode.Config{}}
 	if s.Net == nil {
 		s.Net = memnet.New()
+	}
+
+	if opts.Operators == nil {
+		opts.Operators = []string{"ann"}
 	}
 
 	var auditLog slog.Handler
@@ -102,6 +108,7 @@ func (s *Cluster) configureNodes(opts Options) []raftnode.Config {
 		if opts.TLS {
 			certDir := testkit.Must(s.CA.Node(id, []string{id}))(s.T)
 			configs[i].TLS = testkit.Must(certs.Open(certs.InDir(certDir)))(s.T)
+			configs[i].InitialOperators = opts.Operators
 		}
 	}
 	return configs

@@ -50,6 +50,14 @@ func (c *Cluster) Principal(name string) (string, error) {
 // CertsDir returns the certificate directory of a host, or "" if TLS is off.
 func (c *Cluster) CertsDir(host string) string { return c.cfg.certsDir(host) }
 
+// operators returns the initial operators of the cluster.
+func (c Config) operators() []string {
+	if !c.TLS {
+		return nil
+	}
+	return []string{ClientHost}
+}
+
 func (c Config) certsDir(host string) string {
 	if !c.TLS {
 		return ""

@@ -170,7 +170,7 @@ func (p *proc) arguments(id string) ([]string, error) {
 		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
 		"--initial-cluster", strings.Join(p.initial, ","),
 		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
-		"--certs-dir", p.cfg.certsDir(id),
+		"--certs-dir", p.cfg.certsDir(id), "--initial-operator", strings.Join(p.cfg.operators(), ","),
 	}, nil
 }
 

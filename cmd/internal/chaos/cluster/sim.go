@@ -136,6 +136,7 @@ func (s *sim) startServer(ctx context.Context, id string) (*stave.Server, error)
 		APIAddr:           s.apiAddr(id),
 		ZooKeeper:         stave.ZooKeeperConfig{Addr: s.zooKeeperAddr(id)},
 		TLS:               cert,
+		InitialOperators:  s.cfg.operators(),
 		SnapshotThreshold: s.cfg.SnapshotThreshold,
 		SnapshotInterval:  s.cfg.SnapshotInterval,
 		Logger:            s.cfg.logger(id),

@@ -225,7 +225,6 @@ func (c *clients) enableAccessControl(ctx context.Context) error {
 	}
 
 	commands := []catalog.Command{
-		catalog.Grant{Principal: adminPrincipal, Permission: everywhere(catalog.Operator)},
 		catalog.Grant{Principal: writerPrincipal, Permission: everywhere(catalog.Writer)},
 		catalog.AddToken{Principal: adminPrincipal, Hash: hash, TTL: tokenTTL},
 	}

@@ -247,6 +247,7 @@ func (w *world) start(m *machine) {
 		AdvertiseHTTP:     m.apiHost() + httpPort,
 		ZooKeeper:         stave.ZooKeeperConfig{Addr: m.ip + zooKeeperPort},
 		TLS:               m.cert,
+		InitialOperators:  []string{adminPrincipal},
 		SnapshotThreshold: w.threshold,
 		SnapshotInterval:  w.snapshotInterval,
 		Logger:            slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),

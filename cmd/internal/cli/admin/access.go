@@ -20,8 +20,7 @@ func AccessCommand(inv *command.Invocation) *cobra.Command {
 	c := command.Group("access", "Manage permissions and tokens", accessGrant(inv), accessRevoke(inv),
 		accessList(inv), accessToken(inv))
 	c.Long = `Manage permissions and tokens. A principal is the common name of a certificate, or a name
-for which tokens were issued. Until the first grant, every certificate signed by the
-cluster's CA has full access. After that, a principal is limited to its roles:
+for which tokens were issued. A principal is limited to its roles:
 
   reader DATABASE     read, list and watch
   writer DATABASE     as reader, and manage partitions and lake snapshots
@@ -90,9 +89,8 @@ func accessGrant(inv *command.Invocation) *cobra.Command {
 		Long: `Grant a role to a principal. The roles reader, writer and admin apply to a database, which
 does not have to exist yet. The roles tablet and operator apply to the whole cluster.
 
-The first grant in a cluster must be the operator role, and you should grant it to
-yourself. From then on, all other principals need a role, and the cluster always has at
-least one operator.`,
+The first operator is named by 'stave server --initial-operator'. If a cluster has none,
+use a node's certificate to grant that role before any other.`,
 		Example: `  stave access grant alice operator
   stave access grant etl writer shop
   stave access grant bob reader '*'`,

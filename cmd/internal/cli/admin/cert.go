@@ -120,7 +120,7 @@ address can change.`,
 		}
 		return showIssued(inv, dir, `Copy it to the host of %[2]s, and make it readable only by the user that runs the node:
   scp -r %[1]s HOST:/etc/stave/certs
-  stave server --id %[2]s --certs-dir /etc/stave/certs ...`, dir, args[0])
+  stave server --id %[2]s --certs-dir /etc/stave/certs --initial-operator YOUR_NAME ...`, dir, args[0])
 	})
 }
 

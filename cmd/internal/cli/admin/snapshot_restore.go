@@ -47,12 +47,15 @@ func unexpiredTokens(st *state.State) (out []restoredToken) {
 	return out
 }
 
-// hasAccessList reports whether the cluster has any principals. It returns false if the query
-// fails. If the cluster has principals, a restore keeps them and ignores the snapshot's principals.
+// hasAccessList reports whether the cluster's permissions have changed since it was created. If so, a restore
+// keeps them and ignores the snapshot's. It returns false if the query fails.
 func hasAccessList(ctx context.Context, conn *command.Connection) bool {
 	list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName,
 		&pb.ListPrincipalsRequest{})
-	return err == nil && len(list.GetPrincipals()) > 0
+	if err != nil || len(list.GetPrincipals()) == 0 {
+		return false
+	}
+	return list.GetPrincipals()[0].GetModRevision() > 0
 }
 
 func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
@@ -116,7 +119,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		if err != nil {
 			return snapshots.Header{}, err
 		}
-		hasPrincipals = s.State.AuthorizationEnabled()
+		hasPrincipals = s.State.HasPrincipals()
 		tokens = unexpiredTokens(s.State)
 		return s.Header, nil
 	})

@@ -38,6 +38,7 @@ Without --id, --initial-cluster and --join, the node forms a one-node cluster. I
 "default", and it listens on 127.0.0.1 at ports 7401 (gRPC), 7501 (HTTP) and 7601 (Raft).
 
 A node that is reachable from other machines requires certificates; see 'stave cert'.
+Every client then needs a permission, so name yourself with --initial-operator.
 
 A listen address may use port 0, or be fd://N for an inherited listening socket. The
 node logs and advertises the actual address.
@@ -49,7 +50,7 @@ HTTP port and /readyz fails.
 The node tunes the garbage collector to the size of its heap, and releases unused
 memory when it is idle. Set GOGC to disable both.`,
 		Example: `  stave server --data-dir ./stave-data
-  stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs \
+  stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs --initial-operator alice \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
     --initial-cluster n1=10.0.0.1:7601,n2=10.0.0.2:7601,n3=10.0.0.3:7601`,
 		RunE: func(c *cobra.Command, _ []string) error {

@@ -42,6 +42,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"AdvertiseHTTP":                "--advertise-http",
 	"TLS":                          "--certs-dir (see 'stave cert')",
 	"Insecure":                     "--insecure",
+	"InitialOperators":             "--initial-operator",
 	"MaxRequests":                  "--max-requests-per-second",
 	"Backup.Dir":                   "--backup-to",
 	"Backup.Interval":              "--backup-interval",
@@ -130,13 +131,15 @@ func (f *serverFlags) defineMembershipFlags(s *pflag.FlagSet) {
 		"initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
 	s.StringSliceVar(&f.node.Join, "join", nil,
 		"API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; "+
-			"a new node adds itself and becomes a voter after it has been ready for 10s")
+			"a new node adds itself (with TLS, an operator adds it) and becomes a voter after it has been ready for 10s")
 	s.BoolVar(&f.node.NonVoter, "non-voter", false,
 		"with --join, remain a non-voting member that serves reads and does not participate in elections")
 }
 
 func (f *serverFlags) defineSecurityFlags(s *pflag.FlagSet) {
 	f.certs.Define(s)
+	s.StringSliceVar(&f.node.InitialOperators, "initial-operator", nil,
+		"common name of a client certificate that gets the operator role when the cluster is created (can be repeated)")
 	s.BoolVar(&f.node.Insecure, "insecure", false,
 		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
 	s.StringSliceVar(&f.node.HTTPHosts, "http-hosts", nil,
