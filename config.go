@@ -49,8 +49,9 @@ type Config struct {
 	// NonVoter prevents the node from being promoted to a voter. It can only be used together with
 	// Join.
 	NonVoter bool
-	// RequireExisting makes Start fail if Dir is new and neither Peers nor Join is set. It prevents a
-	// node that has lost its directory from starting an empty cluster.
+	// RequireExisting prevents nodes that have lost their directories from starting an empty cluster. Set it on
+	// all nodes. With Peers, new directories wait until [ApproveCreation] is called for one of them. If neither
+	// Peers nor Join is set, Start fails if Dir is new.
 	RequireExisting bool
 
 	// RaftAddr, APIAddr and HTTPAddr are the host:port addresses to listen on. RaftAddr serves
@@ -356,7 +357,8 @@ func (c Config) nodeConfig() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
 		HTTPAddr: c.AdvertiseHTTP, ZooKeeperAddr: c.ZooKeeper.Advertise,
-		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure, InitialOperators: c.InitialOperators,
+		InitialCluster: c.Peers, RequireExisting: c.RequireExisting,
+		TLS: c.TLS, Insecure: c.Insecure, InitialOperators: c.InitialOperators,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,

@@ -103,7 +103,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	needsPeers := make(chan struct{})
 	if cfg.bootstrapsAlone() {
 		node.InitialCluster = map[string]string{node.ID: cmp.Or(node.AdvertiseRaft, node.RaftAddr)}
-	} else {
+	}
+	needsApproval := cfg.RequireExisting && !consensus.IsCreationApproved(cfg.Dir)
+	if needsApproval || !cfg.bootstrapsAlone() {
 		node.OnNewDirectory = func() { close(needsPeers) }
 	}
 
@@ -113,6 +115,14 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	return s, nil
 }
+
+// ApproveCreation allows nodes with Config.Peers and Config.RequireExisting to create one new, empty cluster.
+// Call it with the data directory of one initial member, before or after Start. It fails if the directory does
+// not exist or already belongs to a cluster. Without an approval, Start returns, and Ready reports the wait.
+//
+// The approval is stored in the directory, and is deleted as soon as the node creates or finds a cluster. Call
+// ApproveCreation from an installation step, never on every start.
+func ApproveCreation(dir string) error { return consensus.ApproveCreation(dir) }
 
 // awaitStart waits until the node has done all that it can do without other members.
 func (s *Server) awaitStart(ctx context.Context, needsPeers <-chan struct{}) error {

@@ -1,6 +1,7 @@
 # A three-node cluster on one machine, for development and evaluation. It does not use TLS or
 # authentication, so it publishes its ports only on the loopback interface.
 #
+#   docker compose -f deploy/compose.yaml run --rm n1 cluster create /var/lib/stave    # only the first time
 #   docker compose -f deploy/compose.yaml up --wait
 #   export STAVE_ENDPOINTS=127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403
 #
@@ -19,6 +20,7 @@ x-node: &node
 x-environment: &environment
   STAVE_DATA_DIR: /var/lib/stave
   STAVE_INITIAL_CLUSTER: n1=n1:7601,n2=n2:7601,n3=n3:7601
+  STAVE_REQUIRE_EXISTING: "true"
   STAVE_INSECURE: "true"
   STAVE_API_ADDR: 0.0.0.0:7401
   STAVE_HTTP_ADDR: 0.0.0.0:7501

@@ -75,6 +75,9 @@ type Config struct {
 	// map must be identical on all of those nodes. A node that is not in the map never bootstraps a
 	// cluster, and instead joins the cluster formed by the listed nodes.
 	InitialCluster map[string]string
+	// RequireExisting makes a new directory wait instead of bootstrapping a cluster, until the creation is
+	// approved in the directory of one initial member; see stave.ApproveCreation.
+	RequireExisting bool
 	// TLS contains the node's credentials; see certs.Open. If it is set, the Raft port accepts only
 	// nodes with certificates from the same CA. Package stave also uses these credentials to secure
 	// the other ports. The node reloads the certificate files when they change.

@@ -55,6 +55,12 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx))
 		}
 
+		if anyHasLog(responses) {
+			if err := r.discardApproval(); err != nil {
+				return err
+			}
+		}
+
 		next, err := r.decide(responses, missing)
 		if err != nil {
 			return err
@@ -244,6 +250,8 @@ func (r *Replica) decide(responses map[string]introduction, missing []string) (d
 		return decision{waitFor: "a member of the cluster among " + names}, nil
 	case len(missing) > 0:
 		return decision{waitFor: describeMissing(missing)}, nil
+	case r.cfg.RequireExisting && !IsCreationApproved(r.cfg.Dir):
+		return decision{waitFor: r.describeApprovalWait(responses)}, nil
 	}
 
 	initial := map[string]string{r.cfg.ID: own}
@@ -274,6 +282,10 @@ func (r *Replica) replaceCommands() string {
 // member writes an identical entry. A member that does not know the initial directory IDs receives
 // the entry from the leader instead. The function is safe to retry.
 func (r *Replica) bootstrap() error {
+	if err := r.discardApproval(); err != nil {
+		return err
+	}
+
 	initial := r.dir.identity().Initial
 	last, err := r.stores.LastIndex()
 	if err != nil {
@@ -327,6 +339,8 @@ type introduction struct {
 	// its commit index. A replica with a higher commit index may know of later changes.
 	Members []raftnet.Peer `json:"members"`
 	Commit  uint64         `json:"commit"`
+	// Approved is true if the directory is new and may create a cluster; see ApproveCreation.
+	Approved bool `json:"approved,omitempty"`
 }
 
 func (r *Replica) introduce() ([]byte, error) {
@@ -334,6 +348,7 @@ func (r *Replica) introduce() ([]byte, error) {
 	// Until the log has been opened, assume that the directory has a log if it belongs to a
 	// cluster.
 	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.isBound()}
+	out.Approved = !id.isBound() && IsCreationApproved(r.cfg.Dir)
 	if i := r.current.Load(); i != nil {
 		out.HasLog = r.lastIndex() > 0
 		out.HasLeader = r.Leader() != ""

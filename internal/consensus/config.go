@@ -24,6 +24,8 @@ type Config struct {
 	NewAddress bool
 	// InitialCluster maps the IDs of the nodes that bootstrap the cluster to their Raft addresses.
 	InitialCluster map[string]string
+	// RequireExisting is optional. It keeps a new directory from creating a cluster without ApproveCreation.
+	RequireExisting bool
 	// Build is the feature level of this binary; see Replica.RequireBuild.
 	Build uint32
 

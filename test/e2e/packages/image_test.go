@@ -157,6 +157,7 @@ func TestCompose(t *testing.T) {
 	})
 
 	t.Setenv("STAVE_ENDPOINTS", "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")
+	compose("run --rm -T n1 cluster create /var/lib/stave")
 	compose("up --wait")
 	nodes := []string{"1", "2", "3"}
 	for _, i := range nodes {

@@ -58,6 +58,7 @@ func TestPackage(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	run(t, "stave", "cluster", "create", data)
 	command := strings.Fields(service["ExecStart"])
 	node := exec.Command(command[0], command[1:]...)
 	node.Env = []string{"NOTIFY_SOCKET=/run/notify"}

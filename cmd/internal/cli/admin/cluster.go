@@ -21,7 +21,7 @@ import (
 func ClusterCommand(inv *command.Invocation) *cobra.Command {
 	return command.Group("cluster", "Manage cluster membership, limits and settings", clusterStatus(inv), clusterAdd(inv),
 		clusterPromote(inv), clusterRemove(inv), clusterTransfer(inv), clusterLimits(inv), clusterSettings(inv),
-		clusterFinalize(inv), clusterReplace(inv), clusterResize(inv))
+		clusterFinalize(inv), clusterReplace(inv), clusterResize(inv), clusterCreate(inv))
 }
 
 func clusterStatus(inv *command.Invocation) *cobra.Command {

@@ -45,7 +45,8 @@ node logs and advertises the actual address.
 
 All initial members must use the same --initial-cluster. A node with a new data
 directory waits until all of them have responded. Until then, /livez succeeds on the
-HTTP port and /readyz fails.
+HTTP port and /readyz fails. With --require-existing, they also wait for
+'stave cluster create', so that the loss of all directories does not start an empty cluster.
 
 The node tunes the garbage collector to the size of its heap, and releases unused
 memory when it is idle. Set GOGC to disable both.`,
@@ -195,7 +196,7 @@ func (f *serverFlags) nodeConfig(inv *command.Invocation) (stave.Config, error) 
 		cfg.RaftAddr = cmp.Or(cfg.RaftAddr, "127.0.0.1:7601")
 		cfg.APIAddr = cmp.Or(cfg.APIAddr, command.DefaultEndpoint)
 		cfg.HTTPAddr = cmp.Or(cfg.HTTPAddr, "127.0.0.1:7501")
-	} else {
+	} else if len(f.cluster) == 0 {
 		cfg.RequireExisting = true
 	}
 

@@ -129,6 +129,8 @@ func (f *serverFlags) defineAddressFlags(s *pflag.FlagSet) {
 func (f *serverFlags) defineMembershipFlags(s *pflag.FlagSet) {
 	s.StringSliceVar(&f.cluster, "initial-cluster", nil,
 		"initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
+	s.BoolVar(&f.node.RequireExisting, "require-existing", false,
+		"if all initial members have empty data directories, wait for 'stave cluster create' instead of creating a cluster")
 	s.StringSliceVar(&f.node.Join, "join", nil,
 		"API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; "+
 			"a new node adds itself (with TLS, an operator adds it) and becomes a voter after it has been ready for 10s")
