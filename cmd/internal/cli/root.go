@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli/admin"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/cmd/internal/cli/keys"
+	"github.com/stavedb/stave/cmd/internal/cli/kubernetes"
 	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/cmd/internal/cli/tables"
 	"github.com/stavedb/stave/cmd/internal/cli/tablets"
@@ -36,7 +37,7 @@ when the partition is created, and a table's default bucket count can be changed
 		Version: raftnode.ReadBuild().Version,
 	}
 
-	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv))
+	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv), kubernetes.Command(inv))
 	addSection(root, "Tables and routing", tables.DatabaseCommand(inv), tables.TableCommand(inv),
 		tables.PartitionCommand(inv), tables.LayoutCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
 		tables.WatchCommand(inv))
