@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
@@ -123,22 +124,70 @@ func probeDir(dir string) error {
 	return errors.Join(closeErr, os.Remove(probe.Name()))
 }
 
+// destination returns the store for backups, or nil if backups are not configured.
+func (c BackupConfig) destination() BackupStore {
+	if c.Dir != "" {
+		return backup.Directory(c.Dir)
+	}
+	return c.Store
+}
+
+// backupFinder returns a function that looks up the latest backup, or nil if backups are not configured.
+func (s *Server) backupFinder() func(context.Context) *pb.BackupStatus {
+	store := s.cfg.Backup.destination()
+	if store == nil {
+		return nil
+	}
+
+	return func(ctx context.Context) *pb.BackupStatus {
+		ctx, cancel := context.WithTimeout(ctx, storePatience)
+		defer cancel()
+
+		found := make(chan *pb.BackupStatus, 1)
+		go func() { found <- latestBackup(ctx, store, s.node.Status().GroupID) }()
+		select {
+		case status := <-found:
+			return status
+		case <-ctx.Done(): // a system call on a hung mount cannot be canceled
+			return &pb.BackupStatus{Location: store.String(), Error: store.String() + " does not respond"}
+		}
+	}
+}
+
+// latestBackup compares the backups of a group by revision, because a clock may have been wrong.
+func latestBackup(ctx context.Context, store BackupStore, group string) *pb.BackupStatus {
+	latest := &pb.BackupStatus{Location: store.String()}
+	files, err := backup.New(store).List(ctx)
+	if err != nil {
+		latest.Error = err.Error()
+		return latest
+	}
+
+	for _, f := range files {
+		if f.Group == group && f.Revision > latest.GetRevision() {
+			latest.Name = f.Name
+			latest.Revision = f.Revision
+			latest.CreateTimeMs = f.At.UnixMilli()
+		}
+	}
+	return latest
+}
+
 // startBackups starts periodic backups and returns a function that reports their health conditions.
 // It returns nil if backups are not configured.
 func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	cfg := s.cfg.Backup.withDefaults()
-	if cfg.Dir != "" {
-		cfg.Store = backup.Directory(cfg.Dir)
-	} else if cfg.Store == nil {
+	cfg.Store = cfg.destination()
+	if cfg.Store == nil {
 		return nil
 	}
 
 	scheduler := &backup.Scheduler{
 		Repository: backup.New(cfg.Store), Interval: cfg.Interval, Retention: max(0, cfg.Retention),
-		Cluster: s.node.Status().ClusterID, TempDir: s.cfg.Dir, Logger: s.cfg.Logger,
+		Group: s.node.Status().GroupID, TempDir: s.cfg.Dir, Logger: s.cfg.Logger,
 		Rank: func() int { return backupRank(s.node.Status()) }, Write: s.writeBackup,
 	}
-	labels := prometheus.Labels{"cluster_id": scheduler.Cluster, "node": s.cfg.ID}
+	labels := prometheus.Labels{"cluster_id": scheduler.Group, "node": s.cfg.ID}
 	s.metrics.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_newest_timestamp_seconds", Help: "Time of the newest backup that this node knows of.",
@@ -167,15 +216,15 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	}
 }
 
-func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
-	st, err := s.node.Snapshot(ctx, raftnode.Linearizable, w)
+func (s *Server) writeBackup(ctx context.Context, w io.Writer) (backup.Content, error) {
+	st, err := s.node.Snapshot(ctx, raftnode.Linearizable.Administrative(), w)
 	if err != nil {
-		return 0, err
+		return backup.Content{}, err
 	}
 	if !st.HasDurableData() {
-		return 0, backup.ErrEmptyState
+		return backup.Content{}, backup.ErrEmptyState
 	}
-	return uint64(st.Revision()), nil
+	return backup.Content{Cluster: st.Cluster().ID, Revision: uint64(st.Revision())}, nil
 }
 
 // backupRank returns the number of members that have priority over this node for writing a backup.

@@ -91,8 +91,9 @@ type Config struct {
 	AuditLog slog.Handler
 	// MaxRequests limits the requests per second of one principal. By default there is no limit.
 	MaxRequests int
-	// AwaitRestore makes a new cluster reject clients until a snapshot is restored into it. Calls
-	// from cluster members and from Server.Client are still accepted.
+	// AwaitRestore creates a cluster that replaces a lost one. Until a snapshot is restored, it is not ready, and the
+	// calls of all applications wait, including those of Server.Client. It then takes the snapshot's cluster ID.
+	// The setting applies if any initial member has it, and has no effect on an existing cluster.
 	AwaitRestore bool
 
 	// RegisterServices is called once to register the program's own gRPC services on the API port.
@@ -362,7 +363,7 @@ func (c Config) nodeConfig() raftnode.Config {
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
-		AutoFinalize: c.AutoFinalize, LookupHost: c.lookupHost(),
+		AutoFinalize: c.AutoFinalize, AwaitRestore: c.AwaitRestore, LookupHost: c.lookupHost(),
 		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults,
 		Observer: c.seams.Observer, Logger: c.Logger,
 	}

@@ -48,7 +48,7 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() // the client is not registered
 }
 
-// fetchMembers returns the cluster ID and a map from node ID to Raft address. The map excludes this
+// fetchMembers returns the group ID and a map from node ID to Raft address. The map excludes this
 // node.
 func (j *joiner) fetchMembers(ctx context.Context) (cluster string, addrs map[string]string, err error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
@@ -61,7 +61,7 @@ func (j *joiner) fetchMembers(ctx context.Context) (cluster string, addrs map[st
 			addrs[m.GetNodeId()] = m.GetRaftAddress()
 		}
 	}
-	return r.GetCluster().GetClusterId(), addrs, nil
+	return r.GetCluster().GetGroupId(), addrs, nil
 }
 
 // addSelf adds the node to the cluster. It must only be called for a node with a new data

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/dnscache"
@@ -72,9 +73,9 @@ type Server struct {
 // Start starts a node. The context only applies to the startup; the node runs until Close is
 // called.
 //
-// A one-node cluster is ready when Start returns. A member of a larger cluster does not wait for
-// the other members, so one goroutine can start several nodes in a row. Calls on the node's Client
-// wait for a leader within their own timeout; use Ready to wait explicitly.
+// A one-node cluster is ready when Start returns, unless it awaits a restore. A member of a larger cluster
+// does not wait for the other members, so one goroutine can start several nodes in a row. Calls on the node's
+// Client wait for a leader within their own timeout; use Ready to wait explicitly.
 //
 // Before a node bootstraps a one-node cluster on a fixed Raft port, it waits 2 s. If an existing
 // cluster contacts it as a member during that time, Start fails, because the node has probably lost
@@ -134,7 +135,7 @@ func (s *Server) awaitStart(ctx context.Context, needsPeers <-chan struct{}) err
 		if !isOnlyMember {
 			return nil
 		}
-		return s.Ready(ctx)
+		return s.ReadyExceptPeers(ctx)
 	case <-s.done:
 		return s.Err()
 	case <-ctx.Done():
@@ -259,9 +260,9 @@ func (s *Server) openNode(cfg raftnode.Config) (err error) {
 func (s *Server) checkMembership(joined string) error {
 	st := s.node.Status()
 	switch {
-	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
+	case joined != "" && joined != st.GroupID && len(st.Members) == 1:
 		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: "+
-			"use an empty %s to join it", s.cfg.Dir, st.ClusterID, field("Join"), joined, field("Dir"))
+			"use an empty %s to join it", s.cfg.Dir, st.GroupID, field("Join"), joined, field("Dir"))
 	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
 		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s",
 			s.cfg.Dir, len(st.Members), field("RaftAddr"))
@@ -299,7 +300,7 @@ func (s *Server) openAPI() (err error) {
 		AuditLog:            s.cfg.AuditLog,
 		Conditions:          conditions,
 		RecentLog:           s.recent.String,
-		AwaitRestore:        s.cfg.AwaitRestore,
+		LatestBackup:        s.backupFinder(),
 		MaxRequests:         s.cfg.MaxRequests,
 		ZooKeeperIdentities: s.zooKeeperIdentities,
 		ZooKeeper:           s.cfg.ZooKeeper.isEnabled(),
@@ -418,8 +419,8 @@ func (s *Server) Err() error { return context.Cause(s.ctx) }
 func (s *Server) Ready(ctx context.Context) error { return s.awaitReady(ctx, false) }
 
 // ReadyExceptPeers is like Ready, but it also returns nil if the node is only waiting for other
-// members to come up. Use it to report readiness to a service manager that starts the nodes one
-// after another.
+// members to come up, or for a restore. Use it to report readiness to a service manager that starts the
+// nodes one after another.
 func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.awaitReady(ctx, true) }
 
 func (s *Server) awaitReady(ctx context.Context, exceptPeers bool) error {
@@ -449,7 +450,8 @@ func (s *Server) checkReady(ctx context.Context, exceptPeers bool) error {
 		err = fmt.Errorf("node %s is not open yet: %s", s.cfg.ID, w.Reason)
 	}
 
-	if awaitsPeers && exceptPeers {
+	awaitsOthers := awaitsPeers || errors.Is(err, state.ErrAwaitingRestore)
+	if awaitsOthers && exceptPeers {
 		return nil
 	}
 	return err

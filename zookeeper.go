@@ -330,7 +330,7 @@ func (s *Server) startZooKeeper() (err error) {
 	}
 
 	cfg := zookeeper.Config{
-		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
+		Node: s.node, Limits: s.api.Limits(), Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
 	}
 	cfg.Words, err = zookeeper.ParseWords(z.FourLetterWords)

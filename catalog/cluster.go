@@ -1,10 +1,15 @@
 package catalog
 
-import "github.com/stavedb/stave/catalog/znode"
+import (
+	"cmp"
+
+	"github.com/stavedb/stave/catalog/znode"
+)
 
 // Cluster is the single row of cluster-wide state.
 type Cluster struct {
-	// ID is set by the first ActivateIncarnation.
+	// ID identifies the cluster permanently. It changes only while AwaitsRestore is set, so applications
+	// never see it change.
 	ID          string
 	Incarnation Incarnation
 	// Term is the latest Raft term announced by NewTerm.
@@ -39,7 +44,14 @@ type Cluster struct {
 	RestoreHold Millis
 	// Import is the state of the latest import of a ZooKeeper ensemble.
 	Import znode.Import
+	// Group is the ID of the Raft group. It may be empty if it equals ID; see GroupID.
+	Group string `since:"1"`
+	// AwaitsRestore is set from the creation of a cluster that must receive a snapshot until the restore.
+	AwaitsRestore bool `since:"1"`
 }
+
+// GroupID identifies the Raft group. It differs from ID once the cluster was restored into new directories.
+func (c *Cluster) GroupID() string { return cmp.Or(c.Group, c.ID) }
 
 // Restored reports whether a snapshot was ever restored into this cluster.
 func (c *Cluster) Restored() bool { return c.CounterFloor > 0 }

@@ -60,6 +60,9 @@ const (
 	// UnregisterServer removes those replicas if Abandon is set, even if they are the last copy of
 	// the data.
 	ReasonAbandonRequired Reason = "ABANDON_REQUIRED"
+	// ReasonCopyRequired means that this cluster cannot take the place of a snapshot's cluster, and accepts the
+	// snapshot only as a copy.
+	ReasonCopyRequired Reason = "COPY_REQUIRED"
 	// ReasonDataLoss means that a replica may lack acknowledged rows. ElectLeaders elects it if
 	// AcceptDataLoss is set.
 	ReasonDataLoss Reason = "DATA_LOSS"

@@ -63,7 +63,7 @@ func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 // awaitCluster delays a new connection until a cluster is selected. It returns an error if the
 // connection must be closed.
 func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
-	c := &candidate{cluster: st.GetCluster().GetClusterId(), respondedAt: time.Now(), alone: len(st.GetMembers()) == 1}
+	c := &candidate{cluster: groupOf(st), respondedAt: time.Now(), alone: len(st.GetMembers()) == 1}
 	var grace <-chan time.Time
 	if !c.alone {
 		grace = time.After(discoveryGrace)
@@ -74,7 +74,7 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 
 	q.candidate = c
 	expired := false
-	for p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil {
+	for p.mu.group == "" && c.err == nil && p.ctx.Err() == nil {
 		if expired || p.hasQueriedAll(q.connectingSince) {
 			p.finishDiscovery(q.connectingSince)
 			break
@@ -126,8 +126,8 @@ func (p *pool) finishDiscovery(since time.Time) {
 		}
 	}
 
-	p.mu.cluster = selectCluster(list, len(p.mu.peers))
-	if p.mu.cluster == "" {
+	p.mu.group = selectCluster(list, len(p.mu.peers))
+	if p.mu.group == "" {
 		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
 			strings.Join(found, ", "))
 		for _, c := range list {
@@ -136,7 +136,7 @@ func (p *pool) finishDiscovery(since time.Time) {
 		return
 	}
 
-	list = slices.DeleteFunc(list, func(c *candidate) bool { return c.cluster != p.mu.cluster })
+	list = slices.DeleteFunc(list, func(c *candidate) bool { return c.cluster != p.mu.group })
 	keep := list[rand.IntN(len(list))] // spreads clients over the nodes
 	p.mu.provisional = keep.alone
 	for _, q := range p.mu.peers {
@@ -199,7 +199,7 @@ func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 			Message: fmt.Sprintf(
 				"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+
 					"check the endpoints and reconnect",
-				p.mu.cluster, q.addr, st.GetCluster().GetClusterId(), len(st.GetMembers())),
+				p.mu.group, q.addr, groupOf(st), len(st.GetMembers())),
 		})
 	}
 }

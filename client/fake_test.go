@@ -62,7 +62,7 @@ type fakeNode struct {
 	f         *fake
 	id        string
 	addr      string
-	// cluster is the cluster ID that the node reports.
+	// cluster is the group ID that the node reports. All groups share one cluster ID.
 	cluster string
 	srv     *grpc.Server
 	done    chan struct{}
@@ -408,7 +408,8 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	defer f.mu.Unlock()
 	c := f.state.Cluster()
 	out := &pb.StatusResponse{Header: f.header(), NodeId: n.id, Cluster: wire.ClusterToProto(&c)}
-	out.Cluster.ClusterId = n.cluster
+	out.Cluster.ClusterId = "c1"
+	out.Cluster.GroupId = n.cluster
 	out.DirectoryId = n.directory
 	for _, m := range f.nodes {
 		out.Members = append(out.Members, &pb.MemberStatus{Member: &pb.Member{NodeId: m.id, ApiAddress: m.addr}})

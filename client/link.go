@@ -43,7 +43,7 @@ var (
 
 // identity identifies the node on a connection. An address is not enough, because it can move to
 // another node. Neither is a node ID, because a removed node may still run next to its replacement.
-type identity struct{ cluster, node, directory string }
+type identity struct{ group, node, directory string }
 
 // link is a single transport connection to an identified node. It never reconnects, so its identity
 // cannot change during a call. Reconnecting to an address creates a new link, which identifies the
@@ -257,8 +257,8 @@ func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
 	}
 	l.identifyTook = time.Since(start)
 
-	l.id = identity{cluster: st.GetCluster().GetClusterId(), node: st.GetNodeId(), directory: st.GetDirectoryId()}
-	if l.id.cluster == "" || l.id.node == "" {
+	l.id = identity{group: groupOf(st), node: st.GetNodeId(), directory: st.GetDirectoryId()}
+	if l.id.group == "" || l.id.node == "" {
 		return nil, fmt.Errorf("node %q has not joined a cluster yet", l.id.node)
 	}
 	return st, nil

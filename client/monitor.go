@@ -274,7 +274,7 @@ func (p *pool) observeReply(reply statusReply) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	reply.link.timing.status.observe(reply.took)
-	if reply.link.id.cluster == p.mu.cluster {
+	if reply.link.id.group == p.mu.group {
 		p.observeStatus(reply.status)
 	}
 }

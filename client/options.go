@@ -210,9 +210,9 @@ func WithoutRegistration() Option {
 	return option(true, "", func(c *config) { c.registers = false })
 }
 
-// WithFollowRestore lets the client switch to a different cluster that takes over its endpoints, as
-// happens after a recovery from quorum loss. By default the client closes instead, because the new
-// cluster may be the wrong one.
+// WithFollowRestore lets the client continue if its cluster is restored into new nodes at the same endpoints, as
+// happens after a recovery from quorum loss. By default the client closes instead. It always closes if a
+// cluster with another ID takes over the endpoints.
 //
 // A switch has the same effects as a restore within a cluster. In-flight writes fail with
 // catalog.ErrOutcomeUnknown, and tablet servers must register again. Watches fail with an

@@ -65,7 +65,7 @@ func (p *pool) acquire(ctx context.Context, choice linkChoice) (*link, error) {
 		}
 
 		// The connect timeout applies only until the first node responds.
-		limited := p.cfg.connectTimeout > 0 && p.mu.cluster == ""
+		limited := p.cfg.connectTimeout > 0 && p.mu.group == ""
 		resolving := limited && p.isAwaitingAddresses()
 		responded := slices.ContainsFunc(p.mu.peers, (*peer).isCandidate)
 		changed := p.mu.changed
@@ -185,7 +185,7 @@ func (p *pool) findLink(wanted func(*link) bool) *link {
 // choose either returns a link, or starts connecting and returns how long to wait before trying
 // again. The caller must hold mu.
 func (p *pool) choose(now time.Time, waited time.Duration, choice linkChoice) (*link, time.Duration) {
-	if p.mu.cluster == "" {
+	if p.mu.group == "" {
 		wait := p.discover(now, choice.readOnly)
 		return nil, wait
 	}

@@ -62,8 +62,11 @@ type pool struct {
 
 	mu struct {
 		sync.Mutex
-		peers   []*peer
-		cluster string // empty during discovery
+		peers []*peer
+		// group is the Raft group that the client uses. It is empty during discovery. The cluster ID would not
+		// separate a restored cluster from the surviving nodes of its predecessor.
+		group   string
+		cluster string // the permanent ID, once it is known
 		// provisional is set as long as the client knows of only one node in the selected cluster.
 		provisional bool
 		// resolved maps each resolved address to its DNS endpoint, for use in certificate verification.
@@ -271,13 +274,16 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 		q.notBefore = time.Time{}
 		return false
 	}
-	if err == nil && p.mu.cluster != "" && l.id.cluster != p.mu.cluster {
-		err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", q.addr, l.id.node, l.id.cluster, p.mu.cluster)
-		q.otherCluster = &otherCluster{l.id.cluster, api.IncarnationFromProto(st.GetHeader().GetIncarnation())}
+	if err == nil && p.mu.group != "" && l.id.group != p.mu.group {
+		err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", q.addr, l.id.node, l.id.group, p.mu.group)
+		q.otherCluster = &otherCluster{
+			id: l.id.group, permanentID: permanentIDOf(st),
+			incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
+		}
 		if !reported {
 			p.forgetFailures()
 			mismatch = fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s",
-				q.addr, l.id.node, l.id.cluster, p.mu.cluster)
+				q.addr, l.id.node, l.id.group, p.mu.group)
 		}
 		p.checkProvisional(q, st)
 	}
@@ -359,7 +365,7 @@ func (p *pool) restore(l *link, owners []*peer) (restored bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if l.id.cluster != p.mu.cluster {
+	if l.id.group != p.mu.group {
 		return false
 	}
 	for _, q := range owners {
@@ -386,6 +392,7 @@ func (p *pool) observeStatus(st *pb.StatusResponse) {
 	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
 	if at.compare(p.mu.membersAt) >= 0 {
 		p.mu.membersAt = at
+		p.mu.cluster = cmp.Or(p.mu.cluster, permanentIDOf(st))
 		if len(st.GetMembers()) != 1 {
 			p.mu.provisional = false
 		}

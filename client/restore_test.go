@@ -33,11 +33,14 @@ func (c *cluster) restoreBackup(backup []byte) {
 }
 
 // restartAll crashes and restarts all nodes. If keepData is false, the nodes lose their data and
-// form a new cluster at the same addresses.
+// await a restore at the same addresses.
 func (c *cluster) restartAll(keepData bool) {
 	for i, id := range c.IDs() {
 		c.Crash(id)
 		if !keepData {
+			cfg := c.Configs[id]
+			cfg.AwaitRestore = true
+			c.Configs[id] = cfg
 			if err := os.RemoveAll(c.dirs[i]); err != nil {
 				c.t.Fatal(err)
 			}
@@ -129,8 +132,10 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		}
 
 		old := c.client(client.WithFollowRestore())
+		empty := c.backup()
 		oldSession, oldLock, oldLease := acquire(old)
 		c.restartAll(false)
+		c.restoreBackup(empty)
 		cl := c.client()
 		_, newLock, _ := acquire(cl)
 

@@ -33,6 +33,7 @@ type adminRequest struct {
 	Upload uint64
 	Grace  catalog.Opt[catalog.Millis]
 	Caller Caller
+	AsCopy bool `since:"1"`
 }
 
 type adminResponse struct {
@@ -156,7 +157,7 @@ func (a *admin) executeAdmin(
 	case adminFinalize:
 		return none, a.membership.finalizeUpgrade(ctx)
 	case adminRestore:
-		return a.restorer.restore(ctx, snapshot, r.Grace)
+		return a.restorer.restore(ctx, snapshot, r)
 	}
 	return none, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unknown operation %d", r.Op)}
 }

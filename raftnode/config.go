@@ -122,6 +122,10 @@ type Config struct {
 	// AutoFinalize finalizes an upgrade as soon as every member runs the new build, which leaves no time
 	// for a rollback; see Node.FinalizeUpgrade. Only the leader's value applies.
 	AutoFinalize bool
+	// AwaitRestore creates a cluster that rejects commands, reads and watches with ErrUnavailable until Node.Restore,
+	// and then takes the snapshot's cluster ID. It applies if any initial member sets it, and has no effect on
+	// an existing cluster.
+	AwaitRestore bool
 
 	// MemoryBytes is the amount of memory available to the node, or 0 if unknown. The node reports
 	// MEMORY_TOO_SMALL if this is not enough for the cluster's quota.

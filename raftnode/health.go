@@ -76,6 +76,9 @@ func stateHealth(st *state.State) (out []HealthIssue) {
 			out = append(out, HealthIssue{Code: code, Message: what})
 		}
 	}
+	if st.AwaitsRestore() {
+		add("AWAITING_RESTORE", state.ErrAwaitingRestore.Message)
+	}
 	add(catalog.ErrClockJump.String(), clockJumpWarning(st))
 	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
 	for _, shortage := range st.Shortages() {

@@ -118,6 +118,7 @@ func (d *leaderDuties) openTerm(ctx context.Context, term uint64) (*leadership, 
 	if d.fsm.State().Incarnation().IsZero() {
 		first := nextIncarnation(catalog.Incarnation{}, catalog.Millis(d.cfg.Clock.Wall().UnixMilli()))
 		begin := state.ActivateIncarnation{ClusterID: d.replica.GroupID(), Incarnation: first}
+		begin.AwaitRestore = d.reporter.anyAwaitsRestore(ctx)
 		begin.Level = d.membership.initialLevel(ctx)
 		begin.Operators = d.cfg.InitialOperators
 		if _, err := d.proposer.proposeUnfenced(ctx, begin); err != nil {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/admission"
@@ -96,7 +97,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}
 
 	n.started.Store(true)
-	n.log.Info("node started", "cluster", n.replica.GroupID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
+	n.log.Info("node started", "group", n.replica.GroupID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
 		"api", cfg.APIAddr, "http", cfg.HTTPAddr)
 	return n, nil
 }
@@ -252,6 +253,9 @@ func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	}
 	if err := n.role.checkReadable(); err != nil {
 		return nil, err
+	}
+	if n.State().AwaitsRestore() {
+		return nil, state.ErrAwaitingRestore
 	}
 	return n.history.Subscribe(o)
 }

@@ -141,6 +141,10 @@ func EndsBatch(err error) bool {
 
 // encode returns a command as it enters the log. The request is as in submitTagged.
 func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
+	if err := p.fsm.State().CheckNotAwaiting(cmd); err != nil { // keeps retries out of the log
+		return nil, err
+	}
+
 	env = l.envelope(env)
 	if err := p.admitCommand(env, cmd); err != nil {
 		var rejection *catalog.Error

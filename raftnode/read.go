@@ -16,9 +16,10 @@ import (
 
 // Consistency specifies how fresh the result of a read must be.
 type Consistency struct {
-	kind     consistencyKind
-	revision catalog.Revision
-	inc      catalog.Opt[catalog.Incarnation]
+	kind           consistencyKind
+	revision       catalog.Revision
+	inc            catalog.Opt[catalog.Incarnation]
+	administrative bool
 }
 
 type consistencyKind uint8
@@ -48,6 +49,13 @@ func (c Consistency) In(inc catalog.Incarnation) Consistency {
 	return c
 }
 
+// Administrative returns a copy of c that also reads a cluster that awaits a restore. Use it to manage the
+// cluster, but not to serve applications, which would take the empty state for their data.
+func (c Consistency) Administrative() Consistency {
+	c.administrative = true
+	return c
+}
+
 // State returns the state that this node has applied. The state may be stale, or incorrect if the
 // node is fenced, so use it only to inspect this node.
 func (n *Node) State() *state.State { return n.fsm.State() }
@@ -60,9 +68,17 @@ func (n *Node) State() *state.State { return n.fsm.State() }
 //     is done (see WhileServing), or if the node was removed from the cluster.
 //   - *catalog.RestoredError, if the cluster is not in the requested incarnation.
 //   - catalog.ErrDiverged, while the node is fenced.
+//   - state.ErrAwaitingRestore, which wraps ErrUnavailable; see Config.AwaitRestore.
 //   - ErrClosed, after Close.
 func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State, error) {
-	return n.reader.read(ctx, consistency)
+	st, err := n.reader.read(ctx, consistency)
+	if err != nil {
+		return nil, err
+	}
+	if st.AwaitsRestore() && !consistency.administrative {
+		return nil, state.ErrAwaitingRestore
+	}
+	return st, nil
 }
 
 // reader serves reads, and tracks how stale this node's state may be.

@@ -41,8 +41,9 @@ type report struct {
 	HasHash bool
 	Hash    uint64
 	// DiskBlocked is true if the member's disk is not accepting writes.
-	DiskBlocked bool
-	Level       catalog.FeatureLevel // of the running build
+	DiskBlocked  bool
+	Level        catalog.FeatureLevel // of the running build
+	AwaitRestore bool                 // see Config.AwaitRestore
 }
 
 // memberReport pairs a member with its report, which is zero if the member did not respond.
@@ -115,7 +116,7 @@ func (rp *reporter) queryReportsOf(
 
 func (rp *reporter) report(marker catalog.Revision) report {
 	s := rp.replica.Status()
-	r := report{Level: rp.cfg.featureLevel, DiskBlocked: s.DiskBlocked}
+	r := report{Level: rp.cfg.featureLevel, DiskBlocked: s.DiskBlocked, AwaitRestore: rp.cfg.AwaitRestore}
 	r.Wall = catalog.Millis(rp.cfg.Clock.Wall().UnixMilli())
 	r.MemberProgress = MemberProgress{
 		Reachable: true, Index: rp.fsm.Index(), Revision: rp.fsm.State().Revision(), LastContact: -1,

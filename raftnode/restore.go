@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -36,6 +37,32 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 	return func(c *state.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
+// AsCopy restores a snapshot of another cluster, but keeps this cluster's own ID. The result is a
+// separate cluster, which the original's clients and tablet servers reject.
+func AsCopy() RestoreOption {
+	return func(c *state.CommitRestore) { c.AsCopy = true }
+}
+
+// anyAwaitsRestore reports whether any member sets Config.AwaitRestore, so that the outcome does not depend on
+// which one leads first. If that member does not respond, the cluster gets its own ID, and rejects the
+// snapshot and the tablet servers of the lost cluster.
+func (rp *reporter) anyAwaitsRestore(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rp.replica.Slack())
+	defer cancel()
+
+	for {
+		reports := rp.queryReports(ctx, 0)
+		if slices.ContainsFunc(reports, func(r memberReport) bool { return r.AwaitRestore }) {
+			return true
+		}
+
+		allResponded := !slices.ContainsFunc(reports, func(r memberReport) bool { return !r.Reachable })
+		if allResponded || rp.pause(ctx) != nil {
+			return false
+		}
+	}
+}
+
 // restorer executes restores on the leader.
 type restorer struct {
 	*core
@@ -56,6 +83,9 @@ type restorer struct {
 // state as a new incarnation. Clients and watchers of the old incarnation receive RESTORED. After
 // any error other than ErrOutcomeUnknown, the state is unchanged.
 //
+// A snapshot of another cluster is rejected with catalog.ErrInvalidArgument, unless AsCopy is given or this
+// cluster replaces the other one; see Config.AwaitRestore. It cannot replace a cluster that still has a leader.
+//
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
 // docs/guides/restore.md.
@@ -64,14 +94,10 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	for _, o := range opts {
 		o(&commit)
 	}
-	return n.admin.runOnLeader(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace}, r)
+	return n.admin.runOnLeader(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace, AsCopy: commit.AsCopy}, r)
 }
 
-func (rs *restorer) restore(
-	ctx context.Context,
-	r io.Reader,
-	grace catalog.Opt[catalog.Millis],
-) (catalog.Incarnation, error) {
+func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminRequest) (catalog.Incarnation, error) {
 	if _, err := rs.role.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
@@ -98,6 +124,10 @@ func (rs *restorer) restore(
 				"upgrade every member and finalize the upgrade first", need, now)}
 	}
 
+	if err := rs.checkIdentity(ctx, snap.State, request.AsCopy); err != nil {
+		return catalog.Incarnation{}, err
+	}
+
 	l, err := rs.role.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
@@ -119,8 +149,38 @@ func (rs *restorer) restore(
 		return catalog.Incarnation{}, err
 	}
 
-	commit.Grace = grace
+	commit.Grace = request.Grace
+	commit.AsCopy = request.AsCopy
 	return rs.commitRestore(l, commit, callerOf(ctx))
+}
+
+// checkIdentity rejects a snapshot that this cluster must not restore, before its rows are replicated.
+func (rs *restorer) checkIdentity(ctx context.Context, snapshot *state.State, asCopy bool) error {
+	now := rs.fsm.State()
+	if err := now.CheckRestoreSource(snapshot, asCopy); err != nil {
+		return err
+	}
+
+	id := now.IDAfterRestore(snapshot, asCopy)
+	if id == now.Cluster().ID {
+		return nil
+	}
+
+	var addrs []string
+	for m := range snapshot.Members() {
+		addrs = append(addrs, m.RaftAddr)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rs.replica.Slack())
+	defer cancel()
+
+	original := snapshot.Cluster()
+	if addr := rs.replica.FindRunning(ctx, original.GroupID(), addrs); addr != "" {
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: catalog.ReasonCopyRequired, Message: fmt.Sprintf(
+			"cluster %s is still running: its node at %s has a leader; "+
+				"stop that cluster to replace it, or restore the snapshot as a copy", id, addr)}
+	}
+	return nil
 }
 
 // sendRestore replicates the rows of the restore with the given ID, and returns the command that

@@ -338,7 +338,7 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 		file := old.snapshotOf(old.leader())
 		epoch := old.leader().fsm.State().Cluster().Coordinator
 		l := newCluster(t, 1, nil).leader()
-		if _, err := l.Restore(t.Context(), file); err != nil {
+		if _, err := l.Restore(t.Context(), file, AsCopy()); err != nil {
 			t.Fatal(err)
 		}
 		if got := l.fsm.State().Cluster().Coordinator; got <= epoch {

@@ -194,6 +194,9 @@ func (s *clientSession) register(ctx context.Context) error {
 		if isFinal(err) || errors.Is(err, ErrClosed) {
 			return err
 		}
+		if s.fsm.State().AwaitsRestore() { // more useful than the timeout of the last attempt
+			err = state.ErrAwaitingRestore
+		}
 		if pauseErr := s.pause(ctx); pauseErr != nil {
 			return unavailable("register the node's client: %s; last error: %s", pauseErr, err)
 		}

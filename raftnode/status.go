@@ -10,7 +10,11 @@ import (
 
 // Status is a node's local view of itself and its cluster.
 type Status struct {
-	ID, ClusterID, DirectoryID string
+	ID, DirectoryID string
+	// ClusterID survives restores. It is empty until the node has applied the creation of the cluster.
+	ClusterID string
+	// GroupID identifies the Raft group, which is new after a restore into new directories.
+	GroupID string
 	// Role is "leader", "follower", "candidate", "waiting" or "stopped". A node is "waiting" while
 	// its directory is new and not yet bound to a cluster.
 	Role string
@@ -43,14 +47,14 @@ type MemberStatus struct {
 // HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
 // name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
 // TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
-// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE and TOO_MANY_CLIENTS.
+// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE, AWAITING_RESTORE and TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
 func (n *Node) Status() Status {
 	r := n.replica.Status()
 	s := Status{
-		ID: n.cfg.ID, ClusterID: n.replica.GroupID(), DirectoryID: n.replica.DirectoryID(),
+		ID: n.cfg.ID, ClusterID: n.State().Cluster().ID, GroupID: n.replica.GroupID(), DirectoryID: n.replica.DirectoryID(),
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health.issues(),
 	}

@@ -41,7 +41,7 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 
 		found := newCluster(t, 1, nil)
 		n := found.leader()
-		inc, err := n.Restore(found.timeout(30*time.Second), &file)
+		inc, err := n.Restore(found.timeout(30*time.Second), &file, AsCopy())
 		mustDo(t, err)
 		if inc.Compare(st.Incarnation()) <= 0 {
 			t.Errorf("incarnation after the restore = %v, want later than %v", inc, st.Incarnation())

@@ -268,15 +268,15 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
-		_, err := c.leader().Restore(t.Context(), bytes.NewReader(saved.Bytes()))
+		_, err := c.leader().Restore(t.Context(), bytes.NewReader(saved.Bytes()), AsCopy())
 		if !isCode(err, catalog.ErrUnsupportedVersion) {
 			t.Errorf("Restore before the upgrade is finalized = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
-		if _, err := at(2).Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
+		if _, err := at(2).Restore(t.Context(), bytes.NewReader(saved.Bytes()), AsCopy()); err != nil {
 			t.Error(err)
 		}
 
-		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes())); !isCode(err, catalog.ErrUnsupportedVersion) {
+		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes()), AsCopy()); !isCode(err, catalog.ErrUnsupportedVersion) {
 			t.Errorf("Restore with members at feature level 1 = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
 	})

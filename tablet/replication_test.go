@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -37,12 +38,14 @@ func (g *group) backup() []byte {
 	return b.Bytes()
 }
 
+func awaitRestore(c *stave.Config) { c.AwaitRestore = true }
+
 // restore restores a backup into the same cluster or a new one. No server may be running.
 func (g *group) restore(backup []byte, newCluster bool) {
 	g.t.Helper()
 	if newCluster {
 		g.Stop("n1")
-		g.Cluster = stavetest.NewCluster(g.t, 1)
+		g.Cluster = stavetest.NewCluster(g.t, 1, awaitRestore)
 		g.admin = g.Client()
 	}
 	if _, err := g.Server("n1").Node().Restore(g.t.Context(), bytes.NewReader(backup)); err != nil {

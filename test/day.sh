@@ -201,7 +201,7 @@ cd "$dir"
 unset "hosts[n1]"
 for i in 1 2 3; do host new$i "127.$net.2.$i"; done
 for i in 1 2 3; do start new$i --await-restore --initial-cluster "$(initial new1 new2 new3)"; done
-for i in 1 2 3; do await ready new$i; done
+for i in 1 2 3; do await get new$i "/readyz?exclude=restore"; done
 if cli kv put early 1 --timeout 1s; then fail "the new cluster accepted a write before the restore"; fi
 # shellcheck disable=SC2086
 cli --certs-dir "$dir/certs/new1" $restore

@@ -39,6 +39,8 @@ type ActivateIncarnation struct {
 	Level catalog.FeatureLevel
 	// Operators lists the first operators of a new cluster. Later incarnations ignore it.
 	Operators []string `since:"1"`
+	// AwaitRestore makes a new cluster serve no application until a restore. Later incarnations ignore it.
+	AwaitRestore bool `since:"1"`
 }
 
 func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *catalog.Error) {
@@ -72,6 +74,7 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 	cl.NextClient = max(cl.NextClient, firstClient(c.Incarnation))
 	if cl.ID == "" {
 		cl.ID = c.ClusterID
+		cl.AwaitsRestore = c.AwaitRestore
 	}
 
 	cl.Level = max(cl.Level, c.Level)

@@ -6,7 +6,7 @@ import (
 )
 
 // MinRecoveryGrace is the minimum default grace period after restoring a snapshot from another
-// cluster. That cluster may have granted locks and leases after the snapshot was taken, and the
+// Raft group. That group may have granted locks and leases after the snapshot was taken, and the
 // grace period gives them time to expire.
 const MinRecoveryGrace catalog.Millis = 60_000
 
@@ -52,7 +52,7 @@ func (s *State) graceAfterRestore(
 	now := &s.cluster
 	start := func(current, restored catalog.Grace, heldTTL catalog.Millis) catalog.Grace {
 		wait := max(heldTTL, current.Remaining(now.Lease))
-		if from.ID != now.ID { // the snapshot is from another cluster, whose current leases are unknown
+		if from.GroupID() != now.GroupID() { // the snapshot is from another group, whose current leases are unknown
 			wait = max(wait, MinRecoveryGrace, restored.LongestTTL, restored.Remaining(from.Lease))
 		}
 		return catalog.Grace{Until: now.Lease + override.Or(wait), LongestTTL: max(current.LongestTTL, restored.LongestTTL)}

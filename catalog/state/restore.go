@@ -233,10 +233,12 @@ type CommitRestore struct {
 	Parts    uint32
 	// If Grace is set, it replaces the computed grace periods. It must not exceed ClientTTL.
 	Grace catalog.Opt[catalog.Millis]
+	// AsCopy keeps the cluster's own ID; see [State.IDAfterRestore].
+	AsCopy bool `since:"1"`
 }
 
 // commitRestore makes the restored rows current and starts a new incarnation. The cluster keeps its
-// ID, feature level, members, member settings, term, clocks and client ID range. All sessions and
+// group, feature level, members, member settings, term, clocks and client ID range. All sessions and
 // leases are revoked (see Grace).
 func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	r, e := tx.findRestore(c.Restore)
@@ -278,7 +280,11 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	}
 
 	cl := &n.state.cluster
-	cl.ID = now.ID
+	cl.ID = tx.state.IDAfterRestore(r.State, c.AsCopy)
+	cl.Group = ""
+	if cl.ID != now.GroupID() {
+		cl.Group = now.GroupID()
+	}
 	cl.Incarnation = c.Incarnation
 	cl.Level = now.Level
 	cl.MemberSettings = now.MemberSettings

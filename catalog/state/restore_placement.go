@@ -57,12 +57,12 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	r.restoreMoves()
 }
 
-// isSuccessorOf reports whether s is a later state of the snapshot's cluster, with the same kind of storage.
+// isSuccessorOf reports whether s is a later state of the snapshot's Raft group, with the same kind of storage.
 func (s *State) isSuccessorOf(snapshot *State) bool {
-	sameCluster := s.cluster.ID == snapshot.cluster.ID
+	sameGroup := s.cluster.GroupID() == snapshot.cluster.GroupID()
 	older := s.Incarnation().Compare(snapshot.Incarnation()) < 0
 	storageChanged := tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != s.sharedStorage()
-	return sameCluster && !older && !storageChanged
+	return sameGroup && !older && !storageChanged
 }
 
 // keepRenewals updates the restored servers with the renewals since restorePlacements.

@@ -170,6 +170,9 @@ func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
 	if err := tx.state.Allows(cmd); err != nil {
 		return catalog.Result{}, err
 	}
+	if err := tx.state.CheckNotAwaiting(cmd); err != nil {
+		return catalog.Result{}, err
+	}
 	if err := tx.state.checkNotRestoring(cmd.Kind()); err != nil {
 		return catalog.Result{}, err
 	}

@@ -79,7 +79,7 @@ func verify(t *testing.T, dir string) {
 			t.Errorf("state hash = %x, want %x", got, hash)
 		}
 		srv := start(t, t.TempDir())
-		run(t, srv, "snapshot", "restore", "--yes", filepath.Join(dir, snapshotFile))
+		run(t, srv, "snapshot", "restore", "--yes", "--as-copy", filepath.Join(dir, snapshotFile))
 		expectRows(t, srv, want)
 	})
 

@@ -5,7 +5,6 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
@@ -18,12 +17,13 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
 	backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
 
-	s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{}})
-	awaiting := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
+	s := testserver.Start(t, testserver.Options{TLS: true, AwaitRestore: true})
+	awaiting := s.Nodes[0]
 	mallory := s.At(awaiting, "mallory")
 	node := s.At(awaiting, "n1")
 	wantCode(t, mallory.Grant("mallory operator"), catalog.ErrUnavailable)
 	wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
+	wantCode(t, node.CreateDatabase("early"), catalog.ErrUnavailable)
 	_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)
 	wantCode(t, err, catalog.ErrAuthorization)
 	testkit.Must(mallory.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)

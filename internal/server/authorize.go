@@ -122,8 +122,8 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 		}
 	}
 
-	if s.cfg.AwaitRestore {
-		if err := s.checkAwaitRestore(st, c, req); err != nil {
+	if st.AwaitsRestore() {
+		if err := s.checkAwaitRestore(c, req); err != nil {
 			return nil, err
 		}
 	}
@@ -174,10 +174,10 @@ func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
 	}
 }
 
-// checkAwaitRestore returns an error if the cluster is still waiting for a restore and req is not
-// allowed until then. See Config.AwaitRestore.
-func (s *Server) checkAwaitRestore(st *state.State, c *Caller, req any) error {
-	if cl := st.Cluster(); s.isMember(c) || cl.Restored() {
+// checkAwaitRestore lets only members manage a cluster that awaits a restore, because the permissions
+// arrive with the snapshot. The node itself holds back the reads and writes of all callers.
+func (s *Server) checkAwaitRestore(c *Caller, req any) error {
+	if s.node.TLS() == nil || s.isMember(c) {
 		return nil
 	}
 
@@ -185,15 +185,10 @@ func (s *Server) checkAwaitRestore(st *state.State, c *Caller, req any) error {
 	case nil, *pb.StatusRequest:
 		return nil
 	case *pb.SnapshotRestoreRequest:
-		if s.node.TLS() == nil {
-			return nil
-		}
 		return withReason(catalog.ReasonNodeCertRequired, Reject(catalog.ErrAuthorization,
 			"this cluster is new and only accepts a snapshot from a caller with a node certificate"))
 	}
-
-	return Reject(catalog.ErrUnavailable,
-		"this cluster is new and is waiting for a snapshot to be restored: see 'stave snapshot restore'")
+	return state.ErrAwaitingRestore
 }
 
 // hiddenError is a permission denial that is reported to the client as a not-found error.
@@ -393,7 +388,7 @@ func (s *Server) latestAccessState(ctx context.Context) (*state.State, error) {
 	case s.node.Leader() == "":
 		return nil, &catalog.NotLeaderError{}
 	default:
-		return s.readLatest(ctx)
+		return s.readLatest(ctx, raftnode.Linearizable.Administrative())
 	}
 }
 

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -40,11 +39,29 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.Majority = proto.Bool(reachesMajority(out))
 	}
 
+	if r.GetQueryBackups() {
+		out.Backup = s.queryBackups(ctx)
+	}
+
 	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
 	for _, m := range out.GetMembers() {
 		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
 	}
 	return out, nil
+}
+
+// queryBackups returns the latest backup, or nil if the node has no backup destination.
+func (s *Server) queryBackups(ctx context.Context) *pb.BackupStatus {
+	if s.cfg.LatestBackup == nil {
+		return nil
+	}
+	if !CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
+		return &pb.BackupStatus{Error: "listing them requires the operator role or this node's certificate"}
+	}
+
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return s.cfg.LatestBackup(ctx)
 }
 
 // reachesMajority reports whether the leader and a majority of the voters responded to queryMembers.
@@ -166,7 +183,7 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	st := s.node.Status()
 	cl := v.Cluster()
 	n := v.Counts()
-	cl.ID = cmp.Or(cl.ID, st.ClusterID) // the state may be empty if the node started without a quorum
+	cl.Group = st.GroupID // the state may be empty if the node started without a quorum
 	out := &pb.StatusResponse{
 		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex,
 		AppliedIndex: st.AppliedIndex,
@@ -253,7 +270,7 @@ func (s *service) UnregisterClient(
 	id := catalog.ClientID(r.GetClientId())
 	st := s.node.State()
 	if r.GetZookeeper() || id >= st.Cluster().NextClient { // this node may not know the client yet
-		v, err := s.readLatest(ctx)
+		v, err := s.readLatest(ctx, raftnode.Linearizable.Administrative())
 		if err != nil {
 			return nil, err
 		}
@@ -296,7 +313,7 @@ func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest)
 // not a member.
 func (s *service) suffrage(ctx context.Context, id string) string {
 	if leader := s.node.Leader(); leader != s.id && leader != "" {
-		_, _ = s.readLatest(ctx) // the change itself reports a failure
+		_, _ = s.readLatest(ctx, raftnode.Linearizable.Administrative()) // the change itself reports a failure
 	}
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {
@@ -331,7 +348,7 @@ func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadersh
 
 // FinalizeUpgrade implements pb.ClusterServer.
 func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
-	before, err := s.readLatest(ctx)
+	before, err := s.readLatest(ctx, raftnode.Linearizable.Administrative())
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -48,11 +50,8 @@ type Config struct {
 	// RequestTimeout is the timeout for unary calls that have no deadline, and for the initial
 	// reads of a stream. The default is 30 seconds.
 	RequestTimeout time.Duration
-	// AwaitRestore makes a new cluster reject requests until a snapshot has been restored into it.
-	// Until then, a caller that has no node certificate can only read the cluster status. Without
-	// this option, clients could write data that the restore would overwrite, and anyone could
-	// become an operator.
-	AwaitRestore bool
+	// LatestBackup lists the node's backup destination. It is nil if there is none.
+	LatestBackup func(context.Context) *pb.BackupStatus
 	// MaxRequests is the maximum number of requests per second per principal, or per client address
 	// if TLS is off. Each call counts as one request, and so does each command or read on a stream.
 	// Excess requests fail with BUSY, and clients retry them after a delay. The default is 0, which

@@ -244,8 +244,8 @@ func (s *Server) withFailoverTimeout(ctx context.Context) (context.Context, cont
 	return context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
 }
 
-// readLatest performs a linearizable read.
-func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
+// readLatest performs a linearizable read, which may be administrative.
+func (s *Server) readLatest(ctx context.Context, linearizable raftnode.Consistency) (*state.State, error) {
 	ctx, cancel := s.withFailoverTimeout(ctx)
 	defer cancel()
 	ctx, release, err := s.startServing(ctx)
@@ -253,7 +253,7 @@ func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
 		return nil, err
 	}
 	defer release()
-	return s.node.Read(ctx, raftnode.Linearizable)
+	return s.node.Read(ctx, linearizable)
 }
 
 // withRequestTimeout applies Config.RequestTimeout to an operation within a stream.

@@ -126,7 +126,7 @@ func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
 // checks with the leader before denying a stale read based on this node's local state.
 func (r *readStream) chooseState(ctx context.Context, batch []queuedRead) (*state.State, error) {
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
-		return r.server.readLatest(ctx)
+		return r.server.readLatest(ctx, raftnode.Linearizable)
 	}
 
 	st, err := r.server.readState(ctx, raftnode.Stale)

@@ -156,6 +156,9 @@ func (s *service) SnapshotRestore(
 	if last.GracePeriodMs != nil {
 		opts = append(opts, raftnode.WithGracePeriod(time.Duration(last.GetGracePeriodMs())*time.Millisecond))
 	}
+	if last.GetAsCopy() {
+		opts = append(opts, raftnode.AsCopy())
+	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return spoolError(err)
 	}

@@ -51,7 +51,7 @@ func newStats(s *Server) (*stats, error) {
 	}
 	status := s.node.Status()
 	reg := prometheus.WrapRegistererWith(prometheus.Labels{
-		"cluster_id": status.ClusterID, "node": status.ID,
+		"cluster_id": status.GroupID, "node": status.ID,
 	}, s.cfg.Registerer)
 
 	for _, c := range []prometheus.Collector{

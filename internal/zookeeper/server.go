@@ -53,11 +53,9 @@ type Config struct {
 	Audit func(principal, remote, action, subject string, code znode.Code)
 	// MinTimeout and MaxTimeout limit the session timeout that a client can negotiate.
 	MinTimeout, MaxTimeout time.Duration
-	// AwaitRestore, if true, makes the server reject sessions until a snapshot has been restored
-	// into the cluster.
-	AwaitRestore bool
-	Logger       *slog.Logger
-	Registerer   prometheus.Registerer
+
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer
 }
 
 // Server serves the ZooKeeper protocol for one node. It is safe for concurrent use.

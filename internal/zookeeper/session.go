@@ -149,8 +149,7 @@ func (s *Server) acceptsSessions(st *state.State) bool {
 		return false
 	}
 	cluster := st.Cluster()
-	awaitsRestore := s.cfg.AwaitRestore && !cluster.Restored()
-	return !cluster.Import.Active() && !awaitsRestore
+	return !cluster.Import.Active() && !cluster.AwaitsRestore
 }
 
 // register records c as the current connection of its session. It fails if the session has been

@@ -79,7 +79,9 @@ type StatusRequest struct {
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	// If query_members is true, the node queries every other member, and waits up to one second for
 	// them. The response then includes the reachability and state of each member.
-	QueryMembers  bool `protobuf:"varint,2,opt,name=query_members,json=queryMembers,proto3" json:"query_members,omitempty"`
+	QueryMembers bool `protobuf:"varint,2,opt,name=query_members,json=queryMembers,proto3" json:"query_members,omitempty"`
+	// If query_backups is true, the node lists its backup destination.
+	QueryBackups  bool `protobuf:"varint,3,opt,name=query_backups,json=queryBackups,proto3" json:"query_backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +126,13 @@ func (x *StatusRequest) GetConsistency() *Consistency {
 func (x *StatusRequest) GetQueryMembers() bool {
 	if x != nil {
 		return x.QueryMembers
+	}
+	return false
+}
+
+func (x *StatusRequest) GetQueryBackups() bool {
+	if x != nil {
+		return x.QueryBackups
 	}
 	return false
 }
@@ -501,7 +510,9 @@ type StatusResponse struct {
 	ZookeeperListening bool `protobuf:"varint,17,opt,name=zookeeper_listening,json=zookeeperListening,proto3" json:"zookeeper_listening,omitempty"`
 	// directory_id identifies the data directory of the responding node. Unlike node_id, it differs
 	// between a removed node that is still running and its replacement.
-	DirectoryId   string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
+	DirectoryId string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
+	// backup is included if query_backups is set and the responding node has a backup destination.
+	Backup        *BackupStatus `protobuf:"bytes,19,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -662,6 +673,93 @@ func (x *StatusResponse) GetDirectoryId() string {
 	return ""
 }
 
+func (x *StatusResponse) GetBackup() *BackupStatus {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+// BackupStatus describes the backup of this Raft group that has the highest revision.
+type BackupStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// location describes the backup destination.
+	Location string `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	// name is the name of the file, or empty if there is no backup.
+	Name         string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Revision     uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTimeMs int64  `protobuf:"varint,4,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	// error is the reason why the destination was not listed, for example because the caller is not an operator.
+	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupStatus) Reset() {
+	*x = BackupStatus{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupStatus) ProtoMessage() {}
+
+func (x *BackupStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
+func (*BackupStatus) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BackupStatus) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetCreateTimeMs() int64 {
+	if x != nil {
+		return x.CreateTimeMs
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // Usage is the accounted size of the cluster state or of one database. It is identical on all
 // nodes.
 type Usage struct {
@@ -677,7 +775,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +787,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +800,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -735,7 +833,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -747,7 +845,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -760,7 +858,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 // MemberActivity is the activity of one member. It is reset when the member restarts.
@@ -789,7 +887,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -801,7 +899,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -814,7 +912,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -893,7 +991,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +1003,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1016,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -951,7 +1049,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -963,7 +1061,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,7 +1074,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -992,7 +1090,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1102,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1115,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1054,7 +1152,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1164,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1177,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1117,7 +1215,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1227,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1240,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1170,7 +1268,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1280,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1293,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1222,7 +1320,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1332,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1345,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1267,7 +1365,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1377,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1390,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1315,7 +1413,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1327,7 +1425,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1340,7 +1438,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1367,7 +1465,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1477,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1490,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1413,7 +1511,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +1523,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +1536,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1465,7 +1563,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1575,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1588,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1510,7 +1608,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1620,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1633,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1554,7 +1652,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1664,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1677,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -1592,7 +1690,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1702,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1715,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1640,7 +1738,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1750,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1763,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1696,7 +1794,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1708,7 +1806,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1721,7 +1819,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1762,13 +1860,15 @@ type SnapshotRestoreRequest struct {
 	// grace period after a restore. Set this field in the final chunk. The maximum is one hour. If
 	// the period is too short, two clients can hold the same lock.
 	GracePeriodMs *uint32 `protobuf:"varint,3,opt,name=grace_period_ms,json=gracePeriodMs,proto3,oneof" json:"grace_period_ms,omitempty"`
+	// as_copy accepts a snapshot of another cluster, and keeps this cluster's own ID. Set this field in the final chunk.
+	AsCopy        bool `protobuf:"varint,4,opt,name=as_copy,json=asCopy,proto3" json:"as_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1880,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1893,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -1817,6 +1917,13 @@ func (x *SnapshotRestoreRequest) GetGracePeriodMs() uint32 {
 	return 0
 }
 
+func (x *SnapshotRestoreRequest) GetAsCopy() bool {
+	if x != nil {
+		return x.AsCopy
+	}
+	return false
+}
+
 // SnapshotRestoreResponse contains the new incarnation in its header.
 type SnapshotRestoreResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1832,7 +1939,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1951,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +1964,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -1885,10 +1992,11 @@ var File_stave_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"m\n" +
+	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\x92\x01\n" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
-	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"9\n" +
+	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\x12#\n" +
+	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"9\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\"\xc3\x03\n" +
@@ -1930,7 +2038,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xb6\x06\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xe6\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1953,10 +2061,17 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentities\x12/\n" +
 	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12/\n" +
 	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListening\x12!\n" +
-	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryIdB\n" +
+	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
+	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backupB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
-	"\t_majority\"c\n" +
+	"\t_majority\"\x96\x01\n" +
+	"\fBackupStatus\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
+	"\x0ecreate_time_ms\x18\x04 \x01(\x03R\fcreateTimeMs\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"c\n" +
 	"\x05Usage\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1d\n" +
 	"\n" +
@@ -2024,11 +2139,12 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\bR\x04last\"\x81\x01\n" +
+	"\x04last\x18\x04 \x01(\bR\x04last\"\x9a\x01\n" +
 	"\x16SnapshotRestoreRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\x12+\n" +
-	"\x0fgrace_period_ms\x18\x03 \x01(\rH\x00R\rgracePeriodMs\x88\x01\x01B\x12\n" +
+	"\x0fgrace_period_ms\x18\x03 \x01(\rH\x00R\rgracePeriodMs\x88\x01\x01\x12\x17\n" +
+	"\aas_copy\x18\x04 \x01(\bR\x06asCopyB\x12\n" +
 	"\x10_grace_period_ms\"\x9d\x01\n" +
 	"\x17SnapshotRestoreResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
@@ -2072,7 +2188,7 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
@@ -2080,106 +2196,108 @@ var file_stave_v1_cluster_proto_goTypes = []any{
 	(*MemberStatus)(nil),              // 3: stave.v1.MemberStatus
 	(*StateCounts)(nil),               // 4: stave.v1.StateCounts
 	(*StatusResponse)(nil),            // 5: stave.v1.StatusResponse
-	(*Usage)(nil),                     // 6: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 7: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 8: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 9: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 10: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 11: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 12: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 13: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 14: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 15: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 16: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 17: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 18: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 19: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 20: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 21: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 22: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 23: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 24: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 25: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 26: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 27: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 28: stave.v1.Consistency
-	(*Member)(nil),                    // 29: stave.v1.Member
-	(*ResponseHeader)(nil),            // 30: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 31: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 32: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 33: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 34: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 35: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 36: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 37: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 38: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 39: stave.v1.ReadsResponse
+	(*BackupStatus)(nil),              // 6: stave.v1.BackupStatus
+	(*Usage)(nil),                     // 7: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 8: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 9: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 10: stave.v1.ActivityResponse
+	(*DiagnosticsRequest)(nil),        // 11: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 12: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 13: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 14: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 15: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 16: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 17: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 18: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 19: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 20: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 21: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 22: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 23: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 24: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 25: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 26: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 27: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 28: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 29: stave.v1.Consistency
+	(*Member)(nil),                    // 30: stave.v1.Member
+	(*ResponseHeader)(nil),            // 31: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 32: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 33: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 34: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 35: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 36: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 37: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 38: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 39: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 40: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	28, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	29, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	29, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	30, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
-	30, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	31, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	32, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	3,  // 6: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	4,  // 7: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
 	2,  // 8: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
-	6,  // 9: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	6,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	6,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
-	2,  // 12: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	30, // 13: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	8,  // 14: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	30, // 15: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	11, // 16: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	30, // 17: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 18: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 19: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	28, // 20: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	30, // 21: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	30, // 22: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 23: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	7,  // 24: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	10, // 25: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	13, // 26: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	15, // 27: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	17, // 28: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	32, // 29: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	19, // 30: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	20, // 31: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	21, // 32: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	23, // 33: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	22, // 34: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	33, // 35: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	34, // 36: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	24, // 37: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	26, // 38: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	35, // 39: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	36, // 40: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 41: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	9,  // 42: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	12, // 43: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	14, // 44: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	16, // 45: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	18, // 46: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	37, // 47: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 48: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 49: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 50: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 51: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	5,  // 52: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	37, // 53: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	37, // 54: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	25, // 55: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	27, // 56: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	38, // 57: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	39, // 58: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	41, // [41:59] is the sub-list for method output_type
-	23, // [23:41] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	7,  // 9: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	7,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	7,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	6,  // 12: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
+	2,  // 13: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	31, // 14: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	9,  // 15: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	31, // 16: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	12, // 17: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	31, // 18: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 19: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 20: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 21: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	31, // 22: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	31, // 23: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 24: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	8,  // 25: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	11, // 26: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	14, // 27: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	16, // 28: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	18, // 29: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	33, // 30: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	20, // 31: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	21, // 32: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	22, // 33: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	24, // 34: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	23, // 35: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	34, // 36: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	35, // 37: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	25, // 38: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	27, // 39: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	36, // 40: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	37, // 41: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 42: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	10, // 43: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	13, // 44: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	15, // 45: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	17, // 46: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	19, // 47: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	38, // 48: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 49: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 50: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 51: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 52: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	5,  // 53: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	38, // 54: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	38, // 55: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	26, // 56: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	28, // 57: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	39, // 58: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	40, // 59: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	42, // [42:60] is the sub-list for method output_type
+	24, // [24:42] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2194,14 +2312,14 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

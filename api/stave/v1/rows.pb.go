@@ -457,10 +457,11 @@ func (x *MemberSettings) GetRemoveAfterMs() int64 {
 
 // ClusterState contains the cluster-wide state.
 type ClusterState struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId   string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Incarnation *Incarnation           `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Term        uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// cluster_id is permanent: a cluster that awaits a restore takes it from the snapshot.
+	ClusterId   string       `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Incarnation *Incarnation `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Term        uint64       `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	// coordinator_epoch is the epoch of the current term's leader, or -1 if there has never been a
 	// leader.
 	CoordinatorEpoch int64   `protobuf:"varint,4,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
@@ -489,8 +490,13 @@ type ClusterState struct {
 	// restore_hold_until_ms is the value that the latest restore assigned to retention_hold_until_ms.
 	// It is 0 if there has been no restore.
 	RestoreHoldUntilMs int64 `protobuf:"varint,19,opt,name=restore_hold_until_ms,json=restoreHoldUntilMs,proto3" json:"restore_hold_until_ms,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// group_id identifies the Raft group, which is new after a restore into new directories. It may be
+	// empty if it equals cluster_id.
+	GroupId string `protobuf:"bytes,20,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
+	// awaits_restore is true while the cluster serves no application, because it was created to receive a snapshot.
+	AwaitsRestore bool `protobuf:"varint,21,opt,name=awaits_restore,json=awaitsRestore,proto3" json:"awaits_restore,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterState) Reset() {
@@ -654,6 +660,20 @@ func (x *ClusterState) GetRestoreHoldUntilMs() int64 {
 		return x.RestoreHoldUntilMs
 	}
 	return 0
+}
+
+func (x *ClusterState) GetGroupId() string {
+	if x != nil {
+		return x.GroupId
+	}
+	return ""
+}
+
+func (x *ClusterState) GetAwaitsRestore() bool {
+	if x != nil {
+		return x.AwaitsRestore
+	}
+	return false
 }
 
 // GracePeriod is the state of the grace period that follows a restore, for one kind of lease.
@@ -2970,7 +2990,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"znodeBytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xb7\x06\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xf9\x06\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -2993,7 +3013,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"epochFloor\x12:\n" +
 	"\rsession_grace\x18\x11 \x01(\v2\x15.stave.v1.GracePeriodR\fsessionGrace\x128\n" +
 	"\fserver_grace\x18\x12 \x01(\v2\x15.stave.v1.GracePeriodR\vserverGrace\x121\n" +
-	"\x15restore_hold_until_ms\x18\x13 \x01(\x03R\x12restoreHoldUntilMs\"Y\n" +
+	"\x15restore_hold_until_ms\x18\x13 \x01(\x03R\x12restoreHoldUntilMs\x12\x19\n" +
+	"\bgroup_id\x18\x14 \x01(\tR\agroupId\x12%\n" +
+	"\x0eawaits_restore\x18\x15 \x01(\bR\rawaitsRestore\"Y\n" +
 	"\vGracePeriod\x12$\n" +
 	"\x0eexpire_time_ms\x18\x01 \x01(\x03R\fexpireTimeMs\x12$\n" +
 	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xfd\x02\n" +

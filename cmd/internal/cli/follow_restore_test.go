@@ -1,12 +1,12 @@
 package cli
 
 import (
-	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -14,28 +14,11 @@ import (
 // RESTORED. If --follow-restore is set, they continue in the new cluster instead.
 func TestFollowRestore(t *testing.T) {
 	t.Parallel()
-	f := node.DevConfig{Nodes: 1, Addrs: testkit.Addrs(t, 3)}
-	open := func() *node.DevCluster {
-		t.Helper()
-		f.Dir = t.TempDir()
-		d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := d.AwaitReads(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		return d
-	}
-
-	d := open()
-	t.Cleanup(func() { // runs after the commands have exited
-		if err := d.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-
-	r := runner{endpoints: d.Endpoints}
+	dir := filepath.Join(t.TempDir(), "data")
+	serverArgs := oneNode(t, "n1", dir)
+	r, stop := serve(t, serverArgs)
+	backup := filepath.Join(t.TempDir(), "backup.stave")
+	r.must(t, "snapshot", "save", backup)
 	commands := [][]string{
 		{"watch", "--snapshot"},
 		{"tablet", "register", "1", "--listener", "h:1", "--ttl", "3s", "--keep"},
@@ -50,11 +33,9 @@ func TestFollowRestore(t *testing.T) {
 		testkit.AwaitState(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
 	}
 
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
-
-	d = open()
+	stop()
+	testkit.NoError(t, os.RemoveAll(dir))
+	runner{}.background(t, append(serverArgs, "--await-restore")...)
 	for i, p := range all[:2] {
 		testkit.AwaitState(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
 			return p.exited(), p.errs.String()
@@ -65,6 +46,7 @@ func TestFollowRestore(t *testing.T) {
 		}
 	}
 
+	r.must(t, "snapshot", "restore", backup, "--yes", "--grace-period", "0s")
 	testkit.AwaitState(t, "the registration in the new cluster", func() (bool, string) {
 		text := r.must(t, "tablet", "list", "-o", "json")
 		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +
@@ -76,4 +58,5 @@ func TestFollowRestore(t *testing.T) {
 		text := all[2].out.String()
 		return strings.Contains(text, "database after"), text + all[2].errs.String()
 	})
+	all[3].end(t) // before its server
 }

@@ -110,7 +110,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			fresh, stop := serve(t, oneNode(t, "n1", filepath.Join(t.TempDir(), "new")))
 			defer stop()
 
-			fresh.must(t, "snapshot", "restore", file, "--yes")
+			fresh.must(t, "snapshot", "restore", file, "--yes", "--as-copy")
 			if got := fresh.must(t, "export"); rowsOf(got) != rowsOf(want) {
 				t.Errorf("restored:\n%s\nwant\n%s", got, want)
 			}

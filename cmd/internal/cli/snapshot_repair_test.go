@@ -23,7 +23,7 @@ func TestSnapshotRepair_RestoresOrphanedTable(t *testing.T) {
 
 	r, stop := serve(t, oneNode(t, "n1", filepath.Join(t.TempDir(), "new")))
 	defer stop()
-	r.must(t, "snapshot", "restore", repaired, "--yes")
+	r.must(t, "snapshot", "restore", repaired, "--yes", "--as-copy")
 	r.must(t, "table", "describe", "d.t")
 	r.must(t, "snapshot", "save", repaired)
 	r.fails(t, command.ExitUsage, []string{"new file"}, "snapshot", "save", repaired, "--unverified")

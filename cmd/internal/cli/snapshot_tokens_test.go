@@ -27,7 +27,7 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	token := decode[issuedToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
 	old.must(t, "snapshot", "save", file)
 	for _, listed := range []bool{true, false} { // the second restore keeps the cluster's access list
-		o := fresh.run(t.Context(), "snapshot", "restore", file, "--yes", "--timeout", "1m")
+		o := fresh.run(t.Context(), "snapshot", "restore", file, "--yes", "--as-copy", "--timeout", "1m")
 		if o.code != command.ExitOK || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
 			t.Errorf("exit code %d, output %q; want token listed: %v", o.code, o.errs, listed)
 		}

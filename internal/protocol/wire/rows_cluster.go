@@ -16,6 +16,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
 		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace),
 		ServerGrace: graceToProto(c.ServerGrace), RestoreHoldUntilMs: int64(c.RestoreHold),
+		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore,
 		MemberSettings: &pb.MemberSettings{
 			Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter),
 		},
@@ -38,7 +39,7 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
 		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
-		RestoreHold: catalog.Millis(p.GetRestoreHoldUntilMs()),
+		RestoreHold: catalog.Millis(p.GetRestoreHoldUntilMs()), Group: p.GetGroupId(), AwaitsRestore: p.GetAwaitsRestore(),
 	}
 }
 

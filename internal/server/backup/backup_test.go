@@ -17,9 +17,9 @@ import (
 
 func save(t *testing.T, p *Repository, cluster, text string) File {
 	t.Helper()
-	f, err := p.Save(t.Context(), cluster, t.TempDir(), func(w io.Writer) (uint64, error) {
+	f, err := p.Save(t.Context(), cluster, t.TempDir(), func(w io.Writer) (Content, error) {
 		_, err := io.WriteString(w, text)
-		return 7, err
+		return Content{Revision: 7}, err
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -63,8 +63,8 @@ func TestRepository_SaveListFetch(t *testing.T) {
 func TestRepository_FailedSaveLeavesNoFiles(t *testing.T) {
 	dir := t.TempDir()
 	broken := errors.New("broken")
-	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) {
-		return 0, broken
+	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (Content, error) {
+		return Content{}, broken
 	}); !errors.Is(err, broken) {
 		t.Errorf("Save returned an unexpected error value: %v", err)
 	}
@@ -84,9 +84,9 @@ func (d corruptingStore) Put(ctx context.Context, name string, from io.Reader, s
 // A backup that fails verification is removed.
 func TestRepository_VerifiesBackup(t *testing.T) {
 	p := &Repository{corruptingStore{Directory(t.TempDir())}}
-	_, err := p.Save(t.Context(), "c", t.TempDir(), func(w io.Writer) (uint64, error) {
+	_, err := p.Save(t.Context(), "c", t.TempDir(), func(w io.Writer) (Content, error) {
 		_, err := io.WriteString(w, "two")
-		return 1, err
+		return Content{Revision: 1}, err
 	})
 	if err == nil || !strings.Contains(err.Error(), "checksum mismatch") {
 		t.Errorf("Save returned an unexpected error value: %v", err)
@@ -106,9 +106,9 @@ func TestScheduler_Unreadable(t *testing.T) {
 	dir := Directory(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		k := &Scheduler{
-			Repository: &Repository{writeOnly{dir}}, Interval: time.Hour, Cluster: "c", TempDir: string(dir),
+			Repository: &Repository{writeOnly{dir}}, Interval: time.Hour, Group: "c", TempDir: string(dir),
 			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 1, nil },
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 1}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -140,19 +140,19 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 		var stops []context.CancelFunc
 		for i := range counts {
 			k := &Scheduler{
-				Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+				Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Group: "c", TempDir: dir,
 				Logger: slog.New(slog.DiscardHandler),
 				Rank:   func() int { return i },
-				Write: func(_ context.Context, w io.Writer) (uint64, error) {
+				Write: func(_ context.Context, w io.Writer) (Content, error) {
 					if time.Since(firstDue) < 30*time.Minute {
-						return 0, ErrEmptyState
+						return Content{}, ErrEmptyState
 					}
 					if broken.Load() {
-						return 0, errors.New("no leader")
+						return Content{}, errors.New("no leader")
 					}
 					counts[i].Add(1)
 					_, err := io.WriteString(w, "state")
-					return 1, err
+					return Content{Revision: 1}, err
 				},
 			}
 
@@ -204,9 +204,9 @@ func TestScheduler_WrongClock(t *testing.T) {
 		}
 
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Group: "c", TempDir: dir,
 			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -236,9 +236,9 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 		}
 
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Group: "c", TempDir: dir,
 			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return next(), nil },
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: next()}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -271,9 +271,9 @@ func TestScheduler_FailedBackupDeletesNothing(t *testing.T) {
 	}
 
 	s := &Scheduler{
-		Repository: New(writeOnly{Directory(dir)}), Interval: time.Hour, Retention: time.Hour, Cluster: "c", TempDir: dir,
+		Repository: New(writeOnly{Directory(dir)}), Interval: time.Hour, Retention: time.Hour, Group: "c", TempDir: dir,
 		Logger: slog.New(slog.DiscardHandler),
-		Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
+		Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 	}
 	if _, err := s.step(t.Context()); err == nil {
 		t.Fatal("an unreadable backup succeeded")
@@ -321,9 +321,9 @@ func TestScheduler_Prune(t *testing.T) {
 
 				var log strings.Builder
 				s := &Scheduler{
-					Repository: New(store), Interval: tt.interval, Retention: 720 * time.Hour, Cluster: "c", TempDir: dir,
+					Repository: New(store), Interval: tt.interval, Retention: 720 * time.Hour, Group: "c", TempDir: dir,
 					Logger: slog.New(slog.NewTextHandler(&log, nil)),
-					Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
+					Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 				}
 
 				if _, err := s.step(t.Context()); err != nil {

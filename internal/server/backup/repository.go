@@ -2,7 +2,7 @@
 // periodically.
 //
 // A backup is a single file that is written atomically and verified by reading it back. Its name
-// contains the cluster ID, the creation time and the revision of the state.
+// contains the cluster ID, the group ID if it differs, the creation time and the revision of the state.
 package backup
 
 import (
@@ -47,18 +47,35 @@ func IsName(name string) bool { return strings.HasSuffix(name, extension) }
 type File struct {
 	Name     string
 	Cluster  string
+	Group    string
 	At       time.Time
 	Revision uint64
 	Size     int64
 }
 
+// Content describes the state in a backup.
+type Content struct {
+	// Cluster is the cluster ID. It defaults to the group ID.
+	Cluster  string
+	Revision uint64
+}
+
+// source returns the part of a file name that identifies the writer.
+func (f File) source() string {
+	if f.Group == f.Cluster {
+		return f.Cluster
+	}
+	return f.Cluster + groupSeparator + f.Group
+}
+
 const (
-	extension  = ".stave"
-	timeLayout = "20060102T150405Z"
+	groupSeparator = "_"
+	extension      = ".stave"
+	timeLayout     = "20060102T150405Z"
 )
 
-func fileName(cluster string, at time.Time, revision uint64) string {
-	return fmt.Sprintf("%s-%s-%d%s", cluster, at.UTC().Format(timeLayout), revision, extension)
+func fileName(source string, at time.Time, revision uint64) string {
+	return fmt.Sprintf("%s-%s-%d%s", source, at.UTC().Format(timeLayout), revision, extension)
 }
 
 // parseName parses the name of a backup file. It reports false for any other name.
@@ -70,13 +87,13 @@ func parseName(name string) (f File, ok bool) {
 		return File{}, false
 	}
 
-	cluster := strings.Join(parts[:n-2], "-")
+	cluster, group, _ := strings.Cut(strings.Join(parts[:n-2], "-"), groupSeparator)
 	at, timeErr := time.Parse(timeLayout, parts[n-2])
 	revision, revisionErr := strconv.ParseUint(parts[n-1], 10, 64)
 	if cluster == "" || timeErr != nil || revisionErr != nil {
 		return File{}, false
 	}
-	return File{Name: name, Cluster: cluster, At: at, Revision: revision}, true
+	return File{Name: name, Cluster: cluster, Group: cmp.Or(group, cluster), At: at, Revision: revision}, true
 }
 
 // List returns the backups, newest first. It ignores other files.
@@ -101,10 +118,10 @@ func (repo *Repository) List(ctx context.Context) ([]File, error) {
 }
 
 // Save creates a backup from the output of the write callback, and verifies the backup by reading
-// it back. The callback returns the revision of the state that it wrote. Save stages the backup in
+// it back. The callback describes the state that it wrote. Save stages the backup in
 // a temporary file in tempDir. If tempDir is empty, it uses the default temporary directory.
 func (repo *Repository) Save(
-	ctx context.Context, cluster, tempDir string, write func(io.Writer) (revision uint64, err error),
+	ctx context.Context, group, tempDir string, write func(io.Writer) (Content, error),
 ) (File, error) {
 	f, err := os.CreateTemp(tempDir, "stave-backup-*.tmp")
 	if err != nil {
@@ -117,7 +134,7 @@ func (repo *Repository) Save(
 	}
 
 	wrote := sha256.New()
-	revision, err := write(io.MultiWriter(f, wrote))
+	content, err := write(io.MultiWriter(f, wrote))
 	if err != nil {
 		return File{}, err
 	}
@@ -130,8 +147,11 @@ func (repo *Repository) Save(
 		return File{}, err
 	}
 
-	b := File{Cluster: cluster, At: time.Now().UTC().Truncate(time.Second), Revision: revision, Size: size}
-	b.Name = fileName(b.Cluster, b.At, b.Revision)
+	b := File{
+		Cluster: cmp.Or(content.Cluster, group), Group: group, At: time.Now().UTC().Truncate(time.Second),
+		Revision: content.Revision, Size: size,
+	}
+	b.Name = fileName(b.source(), b.At, b.Revision)
 	if err := repo.store.Put(ctx, b.Name, f, size); err != nil {
 		return File{}, fmt.Errorf("write %s to %s: %w", b.Name, repo, err)
 	}
@@ -180,13 +200,16 @@ func Caveats(list []File, now time.Time) (out []string) {
 	if slices.ContainsFunc(list, func(f File) bool { return f.Cluster != first.Cluster }) {
 		out = append(out, "the backups belong to more than one cluster; check the cluster ID before you restore one")
 	}
+	if slices.ContainsFunc(list, func(f File) bool { return f.Cluster == first.Cluster && f.Group != first.Group }) {
+		out = append(out, "the cluster was restored into new directories; check the group ID before you restore a backup")
+	}
 	if first.At.After(now.Add(time.Minute)) {
 		out = append(out, first.Name+" is dated in the future, so it may not be the newest backup")
 	}
 
 	highest := first
 	for _, f := range list {
-		if f.Cluster == first.Cluster && f.Revision > highest.Revision {
+		if f.source() == first.source() && f.Revision > highest.Revision {
 			highest = f
 		}
 	}

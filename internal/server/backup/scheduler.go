@@ -24,17 +24,18 @@ type Scheduler struct {
 	Interval time.Duration
 	// Retention is how long backups are kept; zero keeps all of them. See prune.
 	Retention time.Duration
-	// Cluster is the cluster ID.
-	Cluster string
+	// Group is the ID of the Raft group. The backups of other groups are never counted or deleted, even if they
+	// have the same cluster ID, because such a group may still be running.
+	Group string
 	// TempDir is a directory with enough space for a snapshot.
 	TempDir string
 	// Rank returns this node's rank, starting at 0. When a backup is due, nodes try to create it in
 	// rank order: the higher the rank, the longer the node waits. For example, followers try before
 	// the leader.
 	Rank func() int
-	// Write writes a snapshot of the state and returns its revision. It returns ErrEmptyState if
+	// Write writes a snapshot of the state and describes it. It returns ErrEmptyState if
 	// there is nothing to back up.
-	Write  func(context.Context, io.Writer) (uint64, error)
+	Write  func(context.Context, io.Writer) (Content, error)
 	Logger *slog.Logger
 
 	listing atomic.Pointer[time.Time] // when the List call in flight started, or nil
@@ -91,7 +92,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	due := s.firstDue
 	all = slices.DeleteFunc(all, func(f File) bool {
 		// Ignore backups dated in the future, which were written by a node with a wrong clock.
-		return f.Cluster != s.Cluster || time.Until(f.At) >= slot
+		return f.Group != s.Group || time.Until(f.At) >= slot
 	})
 	if len(all) > 0 {
 		s.setNewest(all[0].At)
@@ -102,7 +103,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 		return wait, nil
 	}
 
-	f, err := s.Repository.Save(ctx, s.Cluster, s.TempDir, func(w io.Writer) (uint64, error) { return s.Write(ctx, w) })
+	f, err := s.Repository.Save(ctx, s.Group, s.TempDir, func(w io.Writer) (Content, error) { return s.Write(ctx, w) })
 	if errors.Is(err, ErrEmptyState) {
 		s.firstDue = time.Now().Add(slot) // the first backup is due at the next check
 		s.setNewest(time.Now())

@@ -9,12 +9,14 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -197,16 +199,16 @@ func startupHandler(reason func() Waiting) http.Handler {
 //
 // With the query parameter exclude=peers, a node that is only waiting for its peers counts as
 // ready. Without this option, an orchestrator that starts each node only after the previous one is
-// ready would wait forever for a quorum. With the parameter verbose, a ready node also reports the failure
-// tolerance.
+// ready would wait forever for a quorum. Likewise, exclude=restore accepts a node that only awaits a restore.
+// With the parameter verbose, a ready node also reports the failure tolerance.
 func readyHandler(
 	ready func(context.Context) (peers bool, err error), tolerance func(context.Context) (int, bool),
 ) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		exclude := r.URL.Query()["exclude"]
 		for _, e := range exclude {
-			if e != "peers" {
-				writeText(w, http.StatusBadRequest, fmt.Sprintf("exclude is %.64q, must be \"peers\"", e))
+			if e != "peers" && e != "restore" {
+				writeText(w, http.StatusBadRequest, fmt.Sprintf("exclude is %.64q, must be \"peers\" or \"restore\"", e))
 				return
 			}
 		}
@@ -221,7 +223,9 @@ func readyHandler(
 			writeText(w, http.StatusOK, "ok\nfailure tolerance: "+text)
 		case err == nil:
 			writeText(w, http.StatusOK, "ok")
-		case peers && len(exclude) > 0:
+		case errors.Is(err, state.ErrAwaitingRestore) && slices.Contains(exclude, "restore"):
+			writeText(w, http.StatusOK, "ok, waiting for a restore")
+		case peers && slices.Contains(exclude, "peers"):
 			writeText(w, http.StatusOK, "ok, waiting for peers: "+err.Error())
 		default:
 			writeText(w, http.StatusServiceUnavailable, err.Error())

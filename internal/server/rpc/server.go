@@ -98,7 +98,7 @@ func New(cfg Config) (*Server, error) {
 		stop()
 		return nil, err
 	}
-	if err := s.metrics.register(cfg.Registerer, st.ClusterID, s.id); err != nil {
+	if err := s.metrics.register(cfg.Registerer, st.GroupID, s.id); err != nil {
 		stop()
 		return nil, err
 	}

@@ -4,6 +4,7 @@ package testcluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -13,8 +14,10 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testdisk"
@@ -277,7 +280,7 @@ func (c *Cluster) WaitReady() {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	for _, id := range c.reachable() {
-		if err := c.servers[id].Ready(ctx); err != nil {
+		if err := awaitCaughtUp(ctx, c.servers[id]); err != nil {
 			c.t.Fatalf("stavetest: %s is not ready: %v", id, err)
 		}
 	}
@@ -295,7 +298,8 @@ func (c *Cluster) Leader() string {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			err := n.Ready(ctx)
 			cancel()
-			if err == nil && n.Leads() {
+			confirmed := err == nil || errors.Is(err, state.ErrAwaitingRestore)
+			if confirmed && n.Leads() {
 				return id
 			}
 		}
@@ -380,4 +384,25 @@ func (c *Cluster) Restart(id string) {
 	c.t.Helper()
 	c.Stop(id)
 	c.start(id)
+}
+
+// awaitCaughtUp waits until a node is ready, or only awaits a restore.
+func awaitCaughtUp(ctx context.Context, s *stave.Server) error {
+	for {
+		err := s.ReadyExceptPeers(ctx)
+		if err != nil {
+			return err
+		}
+
+		if node := s.Node(); node != nil && node.Leader() != "" {
+			st, err := node.Read(ctx, raftnode.Linearizable.Administrative())
+			if err == nil && st.AwaitsRestore() {
+				return nil
+			}
+			return s.Ready(ctx)
+		}
+		if err := platform.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return s.Ready(ctx) // for the reason
+		}
+	}
 }

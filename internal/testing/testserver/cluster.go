@@ -32,6 +32,8 @@ type Options struct {
 	Disks map[string]*testdisk.Disk
 	// Tune, if set, adjusts the configuration of each node's servers.
 	Tune func(*Config)
+	// AwaitRestore creates a cluster that awaits a restore.
+	AwaitRestore bool
 }
 
 // Cluster is a set of nodes in this process.
@@ -78,7 +80,9 @@ func Start(tb testing.TB, opts Options) *Cluster {
 	}
 
 	for _, n := range s.Nodes {
-		n.Await(30*time.Second, "ready", func() error { return n.Srv.Ready(tb.Context()) })
+		if !opts.AwaitRestore {
+			n.Await(30*time.Second, "ready", func() error { return n.Srv.Ready(tb.Context()) })
+		}
 		n.Await(30*time.Second, "announcements", n.checkAnnounced)
 	}
 	return s
@@ -100,7 +104,7 @@ func (s *Cluster) configureNodes(opts Options) []raftnode.Config {
 		peers[id] = raftAddr(id, len(configs))
 		configs[i] = raftnode.Config{
 			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.Net.Host(id),
-			APIAddr: id + ":7401", Logger: testLog(),
+			APIAddr: id + ":7401", Logger: testLog(), AwaitRestore: opts.AwaitRestore,
 		}
 		if disk := opts.Disks[id]; disk != nil {
 			configs[i].Faults = disk

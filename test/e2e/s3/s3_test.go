@@ -53,9 +53,9 @@ func TestS3(t *testing.T) {
 	p := backup.New(store)
 	state := bytes.Repeat([]byte("state "), 1<<20)
 	save := func(ctx context.Context) (backup.File, error) {
-		return p.Save(ctx, "c1", t.TempDir(), func(w io.Writer) (uint64, error) {
+		return p.Save(ctx, "c1", t.TempDir(), func(w io.Writer) (backup.Content, error) {
 			_, err := w.Write(state)
-			return 5, err
+			return backup.Content{Revision: 5}, err
 		})
 	}
 

@@ -17,6 +17,7 @@ import (
 type listedBackup struct {
 	Name     string    `json:"name"`
 	Cluster  string    `json:"cluster_id"`
+	Group    string    `json:"group_id"`
 	At       time.Time `json:"at"`
 	Revision uint64    `json:"revision,string"`
 	Size     int64     `json:"size,string"`

@@ -145,6 +145,9 @@ func statusFacts(r *pb.StatusResponse) *command.Grid {
 	facts.Add("limits", limitsText(c.GetLimits()))
 	facts.Add("settings", settingsText(c.GetMemberSettings()))
 	facts.Add("cluster", c.GetClusterId())
+	if c.GetGroupId() != c.GetClusterId() {
+		facts.Add("raft group", c.GetGroupId())
+	}
 	facts.Add("incarnation", command.IncarnationOf(r))
 	facts.Add("revision", h.GetRevision())
 	facts.Add("leader", h.GetLeader().GetNodeId())

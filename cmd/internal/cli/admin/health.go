@@ -258,9 +258,9 @@ func majorityStatus(
 			// The first response is the fallback.
 			_ = inv.PinnedTo(addr).Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
 				r, err := conn.Cluster.Status(ctx, req)
-				id := first.GetCluster().GetClusterId()
-				sameCluster := id == "" || id == r.GetCluster().GetClusterId()
-				if r.GetMajority() && sameCluster {
+				id := first.GetCluster().GetGroupId()
+				sameGroup := id == "" || id == r.GetCluster().GetGroupId()
+				if r.GetMajority() && sameGroup {
 					found <- r
 					cancel()
 				}

@@ -66,8 +66,14 @@ func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
 	}
 }
 
+// restoreOptions holds the flags of 'stave snapshot restore'.
+type restoreOptions struct {
+	yes, asCopy bool
+	graceMs     *uint32
+}
+
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
-	var yes bool
+	var opts restoreOptions
 	var grace *time.Duration
 	c := &cobra.Command{
 		Use: "restore FILE", Short: "Replace the cluster state with a snapshot",
@@ -81,29 +87,32 @@ All sessions and tablet server leases are revoked. No lock or lease is granted d
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
 that they do not repeat. See docs/guides/restore.md.
 
+A cluster that was created with --await-restore replaces the snapshot's cluster, and takes
+its ID. For any other use of another cluster's snapshot, such as staging, add --as-copy.
+
 The current state of the cluster is lost. The command prompts for confirmation, and
 requires --yes if standard input is not a terminal.`,
 		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
 		RunE: func(c *cobra.Command, args []string) error {
-			var graceMs *uint32
 			if grace != nil {
 				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
 					return command.Usagef("invalid --grace-period %s: must be between 0 and 1h", grace)
 				}
 				ms := uint32(grace.Milliseconds())
-				graceMs = &ms
+				opts.graceMs = &ms
 			}
-			if args[0] == "-" && !yes {
+			if args[0] == "-" && !opts.yes {
 				return command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
 			}
 
 			return withSnapshot(c.Context(), inv, args[0], func(path string) error {
-				return restoreFile(c.Context(), inv, args[0], path, yes, graceMs)
+				return restoreFile(c.Context(), inv, args[0], path, opts)
 			})
 		},
 	}
 
-	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	c.Flags().BoolVar(&opts.asCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
+	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
 	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
 	return c
@@ -111,7 +120,7 @@ requires --yes if standard input is not a terminal.`,
 
 // restoreFile verifies and restores the snapshot file at path. The name argument identifies the
 // snapshot in the confirmation prompt.
-func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, yes bool, graceMs *uint32) error {
+func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, opts restoreOptions) error {
 	var hasPrincipals bool
 	var tokens []restoredToken
 	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
@@ -130,7 +139,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
 		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
-	if err := inv.Confirm(ctx, yes, question); err != nil {
+	if err := inv.Confirm(ctx, opts.yes, question); err != nil {
 		return err
 	}
 
@@ -139,7 +148,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		defer cancel()
 
 		restoresAccess := hasPrincipals && !hasAccessList(retryCtx, conn)
-		r, err := restoreSnapshot(ctx, retryCtx, conn, path, graceMs)
+		r, err := restoreSnapshot(ctx, retryCtx, conn, path, opts)
 		if err != nil {
 			return err
 		}
@@ -170,10 +179,10 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 // is done, because that error guarantees that nothing was restored. It does not retry after other
 // errors, because the cluster cannot detect a duplicate restore.
 func restoreSnapshot(
-	ctx, retryCtx context.Context, conn *command.Connection, path string, graceMs *uint32,
+	ctx, retryCtx context.Context, conn *command.Connection, path string, opts restoreOptions,
 ) (*pb.SnapshotRestoreResponse, error) {
 	for {
-		r, err := sendSnapshot(ctx, conn.Cluster, path, graceMs)
+		r, err := sendSnapshot(ctx, conn.Cluster, path, opts)
 		err = command.APIError(err)
 		if !errors.Is(err, catalog.ErrNotLeader) {
 			return r, err
@@ -208,7 +217,7 @@ func restoreOutcome(err error, whole bool) error {
 }
 
 func sendSnapshot(
-	ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32,
+	ctx context.Context, c pb.ClusterClient, path string, opts restoreOptions,
 ) (*pb.SnapshotRestoreResponse, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -229,7 +238,7 @@ func sendSnapshot(
 			return nil, command.Localf("read %s: %w", path, err)
 		}
 
-		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
+		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy})
 		closedByServer := errors.Is(err, io.EOF)
 		sentAll := last && err == nil
 		if closedByServer || sentAll {

@@ -153,7 +153,7 @@ func (f *serverFlags) defineSecurityFlags(s *pflag.FlagSet) {
 func (f *serverFlags) defineBackupFlags(s *pflag.FlagSet) {
 	f.backup.define(s)
 	s.BoolVar(&f.node.AwaitRestore, "await-restore", false,
-		"in a new cluster, serve only clients with a node certificate until a snapshot is restored")
+		"create a cluster that serves no application until a snapshot is restored; an existing cluster ignores it")
 }
 
 func (f *serverFlags) defineTuningFlags(s *pflag.FlagSet) {

@@ -90,7 +90,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            httpGet: {path: "/readyz?exclude=restore", port: https, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
           {{- end }}

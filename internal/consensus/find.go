@@ -1,0 +1,26 @@
+package consensus
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// FindRunning returns the first of the addresses at which a node of the given group reports a leader.
+// It returns "" if none does before ctx is done, which does not prove that the group has stopped.
+func (r *Replica) FindRunning(ctx context.Context, group string, addrs []string) string {
+	running := make([]bool, len(addrs))
+	var queries sync.WaitGroup
+	for i, addr := range addrs {
+		queries.Go(func() {
+			other, err := r.queryIdentity(ctx, addr)
+			running[i] = err == nil && other.Cluster == group && other.HasLeader
+		})
+	}
+	queries.Wait()
+
+	if i := slices.Index(running, true); i >= 0 {
+		return addrs[i]
+	}
+	return ""
+}
