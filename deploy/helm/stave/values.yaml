@@ -1,4 +1,9 @@
-# See docs/guides/kubernetes.md. RELEASE stands for the name of the Helm release.
+# See docs/guides/kubernetes.md.
+
+# FULLNAME, the prefix of all names, is RELEASE-stave, or RELEASE if the release's name contains "stave".
+# Set these before the installation: other names select other volumes, and so another cluster.
+nameOverride: "" # replaces "stave"
+fullnameOverride: ""
 
 # The number of voters: 3 or 5. Change it with Helm, not with 'kubectl scale'.
 replicas: 3
@@ -20,9 +25,9 @@ storage:
   className: "" # defaults to the cluster's default class
 
 tls:
-  # What creates the Secrets RELEASE-node-0, RELEASE-node-1, ... and RELEASE-client-NAME: helm, cert-manager,
-  # or external (you do). Each has ca.crt, tls.crt and tls.key. A node needs the names that
-  # 'stave cert node POD POD.RELEASE.NAMESPACE.svc RELEASE.NAMESPACE.svc' gives it, or access control stays off.
+  # What creates the Secrets FULLNAME-node-0, FULLNAME-node-1, ... and FULLNAME-client-NAME: helm (a hook of this
+  # chart), cert-manager, or external (you do). Each has ca.crt, tls.crt and tls.key. A node needs the names that
+  # 'stave cert node POD POD.FULLNAME.NAMESPACE.svc FULLNAME.NAMESPACE.svc' gives it.
   source: helm
   days: 365
   # For cert-manager, an issuer that serves only this cluster and fills in ca.crt. By default, the chart creates one.
@@ -63,15 +68,23 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-serviceAccountName: ""
-podAnnotations: {}
+serviceAccountName: "" # an existing account for the servers; by default, the chart creates one
+# The image runs as user 65532, and fsGroup defaults to that ID. On OpenShift, which assigns both, it has no default.
+# 'helm template' detects OpenShift only with '--api-versions security.openshift.io/v1'.
 podSecurityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+
+# For every rendered object and pod. No value replaces a label or annotation that the chart sets.
+commonLabels: {}
+commonAnnotations: {}
+# For the servers.
+statefulSet: {labels: {}, annotations: {}}
+podLabels: {}
+podAnnotations: {}
+# For the Jobs that issue certificates and change the members.
+jobs: {labels: {}, annotations: {}, podLabels: {}, podAnnotations: {}}
 
 # Further flags and environment variables of 'stave server'.
 extraArgs: []

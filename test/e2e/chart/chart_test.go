@@ -2,10 +2,8 @@
 package chart
 
 import (
-	"maps"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,9 +14,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -31,16 +29,20 @@ const (
 // custom has the fields of custom resources that the tests check.
 type custom struct {
 	Kind     string
-	Metadata struct{ Name string }
-	Spec     struct {
-		SecretName, CommonName, JobLabel string
-		DNSNames                         []string
-		IssuerRef                        struct{ Name string }
-		Selector                         struct{ MatchLabels map[string]string }
-		Groups                           []any
-		PodMetricsEndpoints              []struct {
-			Port      string
-			TLSConfig struct {
+	Metadata struct {
+		Name                string
+		Labels, Annotations map[string]string
+	}
+	Spec struct {
+		SecretName, CommonName string
+		DNSNames               []string
+		IssuerRef              struct{ Name string }
+		Selector               struct{ MatchLabels map[string]string }
+		Groups                 []any
+		PodMetricsEndpoints    []struct {
+			Port        string
+			Relabelings []struct{ Replacement string }
+			TLSConfig   struct {
 				ServerName string
 				KeySecret  struct{ Name string }
 			}
@@ -49,34 +51,51 @@ type custom struct {
 }
 
 type release struct {
-	service corev1.Service
-	set     appsv1.StatefulSet
-	job     batchv1.Job
-	budget  policyv1.PodDisruptionBudget
-	policy  networkingv1.NetworkPolicy
-	secrets map[string]*corev1.Secret
-	objects map[string]custom // by KIND/NAME
+	service  corev1.Service
+	set      appsv1.StatefulSet
+	job      batchv1.Job
+	budget   policyv1.PodDisruptionBudget
+	policy   networkingv1.NetworkPolicy
+	hook     batchv1.Job // issues the certificates
+	hookRole rbacv1.Role
+	text     string
+	objects  map[string]custom // by KIND/NAME
 }
 
-// render renders the release "meta" in the namespace "prod". It rejects unknown fields in built-in kinds.
+// render renders a release whose full name is "meta".
 func render(t *testing.T, flags ...string) *release {
 	t.Helper()
-	helm := exec.Command("helm", append([]string{"template", "meta", chart, "-n", "prod"}, flags...)...)
+	return renderChart(t, "meta", chart, append(flags, "--set=fullnameOverride=meta")...)
+}
+
+// renderChart renders a release in the namespace "prod". It rejects unknown fields in built-in kinds.
+func renderChart(t *testing.T, name, dir string, flags ...string) *release {
+	t.Helper()
+	helm := exec.Command("helm", append([]string{"template", name, dir, "-n", "prod"}, flags...)...)
 	helm.Stderr = t.Output()
 	out, err := helm.Output()
 	testkit.NoError(t, err)
-	r := &release{secrets: map[string]*corev1.Secret{}, objects: map[string]custom{}}
+	r := &release{text: string(out), objects: map[string]custom{}}
 	for doc := range strings.SplitSeq(string(out), "\n---\n") {
 		var o custom
 		testkit.NoError(t, yaml.Unmarshal([]byte(doc), &o))
-		r.objects[o.Kind+"/"+o.Metadata.Name] = o
-		if o.Kind == "Secret" {
-			r.secrets[o.Metadata.Name] = new(corev1.Secret)
+		key := o.Kind + "/" + o.Metadata.Name
+		if _, twice := r.objects[key]; twice {
+			t.Fatalf("%s is rendered twice", key)
+		}
+		r.objects[key] = o
+
+		job := &r.job
+		role := new(rbacv1.Role)
+		if o.Metadata.Annotations["helm.sh/hook"] != "" {
+			job = &r.hook
+			role = &r.hookRole
 		}
 
 		into, known := map[string]any{
-			"Service": &r.service, "StatefulSet": &r.set, "Job": &r.job, "PodDisruptionBudget": &r.budget,
-			"NetworkPolicy": &r.policy, "Secret": r.secrets[o.Metadata.Name], "ConfigMap": new(corev1.ConfigMap),
+			"Service": &r.service, "StatefulSet": &r.set, "Job": job, "PodDisruptionBudget": &r.budget,
+			"NetworkPolicy": &r.policy, "ConfigMap": new(corev1.ConfigMap),
+			"ServiceAccount": new(corev1.ServiceAccount), "Role": role, "RoleBinding": new(rbacv1.RoleBinding),
 			"Issuer": new(any), "Certificate": new(any), "PodMonitor": new(any), "PrometheusRule": new(any),
 		}[o.Kind]
 		if !known {
@@ -87,18 +106,29 @@ func render(t *testing.T, flags ...string) *release {
 	return r
 }
 
-func (r *release) open(t *testing.T, secret string) *certs.Credentials {
-	t.Helper()
-	if r.secrets[secret] == nil {
-		t.Fatalf("there is no Secret %q", secret)
+// issues reports whether the hook may write a Secret.
+func (r *release) issues(secret string) bool {
+	return slices.Contains(r.hookRole.Rules[0].ResourceNames, secret)
+}
+
+// hookFlag returns the values of one of the hook's flags.
+func (r *release) hookFlag(name string) []string {
+	for _, arg := range r.hook.Spec.Template.Spec.Containers[0].Args {
+		if list, ok := strings.CutPrefix(arg, name+"="); ok {
+			return strings.Split(list, ",")
+		}
 	}
-	dir := t.TempDir()
-	for name, data := range r.secrets[secret].Data {
-		testkit.NoError(t, os.WriteFile(filepath.Join(dir, name), data, 0o600))
+	return nil
+}
+
+// selects reports whether a selector is not empty and matches the labels.
+func selects(selector, labels map[string]string) bool {
+	for key, value := range selector {
+		if labels[key] != value {
+			return false
+		}
 	}
-	c, err := certs.Open(certs.InDir(dir))
-	testkit.NoError(t, err)
-	return c
+	return len(selector) > 0
 }
 
 func TestReferencesResolve(t *testing.T) {
@@ -117,7 +147,7 @@ func TestReferencesResolve(t *testing.T) {
 			r.service.Spec.Selector, r.budget.Spec.Selector.MatchLabels, r.set.Spec.Selector.MatchLabels,
 			pod.Spec.TopologySpreadConstraints[0].LabelSelector.MatchLabels,
 		} {
-			if !maps.Equal(selector, pod.Labels) || maps.Equal(selector, job.Labels) {
+			if !selects(selector, pod.Labels) || selects(selector, job.Labels) {
 				t.Errorf("%s: the selector %v must match %v, and not %v", values, selector, pod.Labels, job.Labels)
 			}
 		}
@@ -131,6 +161,7 @@ func TestReferencesResolve(t *testing.T) {
 		pod.Spec.Volumes = append(pod.Spec.Volumes, corev1.Volume{Name: r.set.Spec.VolumeClaimTemplates[0].Name})
 		checkContainers(t, pod.Spec, flags)
 		checkContainers(t, job.Spec, flags)
+		checkContainers(t, r.hook.Spec.Template.Spec, flags)
 	}
 }
 
@@ -141,7 +172,7 @@ func checkContainers(t *testing.T, pod corev1.PodSpec, flags string) {
 			if i := slices.IndexFunc(pod.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name }); i < 0 {
 				t.Errorf("container %s mounts the unknown volume %s", c.Name, m.Name)
 			} else if pod.Volumes[i].Projected != nil && len(c.Ports) > 0 {
-				t.Errorf("container %s has ports, and can read the keys of all nodes", c.Name)
+				t.Errorf("container %s has ports, and can read the keys of all nodes or an API token", c.Name)
 			}
 		}
 		for _, arg := range c.Args {
@@ -169,17 +200,20 @@ func TestResizingRestartsNoPod(t *testing.T) {
 func TestCertificatesIdentifyOneOwner(t *testing.T) {
 	helm := render(t, everything)
 	managed := render(t, everything, "--set=tls.source=cert-manager")
-	if len(managed.secrets) > 0 {
-		t.Errorf("the chart creates %d Secrets despite cert-manager", len(managed.secrets))
+	if managed.hook.Name != "" {
+		t.Error("the chart issues certificates despite cert-manager")
+	}
+	services := []string{"meta", "meta.prod", "meta.prod.svc", "meta.prod.svc.example.internal"}
+	if !slices.Equal(helm.hookFlag("--services"), services) || helm.hookFlag("--replicas")[0] != "5" {
+		t.Errorf("the hook has the wrong arguments: %+v", helm.hook.Spec.Template.Spec.Containers)
 	}
 
 	for _, i := range []string{"0", "1", "2", "3", "4"} {
 		pod := "meta-" + i
 		secret := "meta-node-" + i
-		c := helm.open(t, secret)
 		spec := managed.objects["Certificate/"+secret].Spec
-		if !slices.Equal(c.Nodes(), []string{pod}) {
-			t.Errorf("%s identifies %v, want %s", secret, c.Nodes(), pod)
+		if !helm.issues(secret) {
+			t.Errorf("the hook may not write %s", secret)
 		}
 		if _, ok := managed.objects["Issuer/"+spec.IssuerRef.Name]; !ok || spec.SecretName != secret {
 			t.Errorf("the Certificate for %s has the wrong issuer or Secret: %+v", secret, spec)
@@ -188,17 +222,19 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 		for _, host := range []string{
 			pod + ".node.stave.invalid", pod + ".meta", pod + ".meta.prod.svc", "meta.prod.svc.example.internal",
 		} {
-			if problem := c.Problem(host + ":7401"); problem != "" || !slices.Contains(spec.DNSNames, host) {
-				t.Errorf("%s is not valid for %s: Helm: %q; cert-manager: %v", secret, host, problem, spec.DNSNames)
+			if !slices.Contains(spec.DNSNames, host) {
+				t.Errorf("%s is not valid for %s: %v", secret, host, spec.DNSNames)
 			}
 		}
 	}
 
 	for _, name := range []string{"admin", "metrics", "app", "007", "no"} {
-		c := helm.open(t, "meta-client-"+name)
+		if !helm.issues("meta-client-"+name) || !slices.Contains(helm.hookFlag("--clients"), name) {
+			t.Errorf("the hook issues no certificate for client %s", name)
+		}
 		spec := managed.objects["Certificate/meta-client-"+name].Spec
-		if c.Name() != name || spec.CommonName != name || len(c.Nodes())+len(spec.DNSNames) > 0 {
-			t.Errorf("client %s has the %s for nodes %v, or the Certificate %+v", name, c, c.Nodes(), spec)
+		if spec.CommonName != name || len(spec.DNSNames) > 0 {
+			t.Errorf("client %s has the Certificate %+v", name, spec)
 		}
 	}
 }
@@ -208,14 +244,14 @@ func TestMonitoringReachesThePods(t *testing.T) {
 	monitor := r.objects["PodMonitor/meta"].Spec
 	pod := r.set.Spec.Template
 	endpoint := monitor.PodMetricsEndpoints[0]
-	if !maps.Equal(monitor.Selector.MatchLabels, pod.Labels) || pod.Labels[monitor.JobLabel] != "stave" ||
+	if !selects(monitor.Selector.MatchLabels, pod.Labels) || endpoint.Relabelings[0].Replacement != "stave" ||
 		endpoint.Port != pod.Spec.Containers[0].ReadinessProbe.HTTPGet.Port.StrVal {
 		t.Errorf("the PodMonitor does not scrape the HTTP ports as the job stave: %+v", monitor)
 	}
 
-	r.open(t, endpoint.TLSConfig.KeySecret.Name)
-	if problem := r.open(t, "meta-node-4").Problem(endpoint.TLSConfig.ServerName + ":7501"); problem != "" {
-		t.Error(problem)
+	tls := endpoint.TLSConfig
+	if !r.issues(tls.KeySecret.Name) || !slices.Contains(r.hookFlag("--services"), tls.ServerName) {
+		t.Errorf("the certificates do not match %+v", tls)
 	}
 
 	text, err := os.ReadFile(root + "deploy/monitoring/stave.yml")
@@ -229,8 +265,8 @@ func TestMonitoringReachesThePods(t *testing.T) {
 
 func TestNetworkPolicyAdmitsOnlyTheRelease(t *testing.T) {
 	r := render(t, "--set=networkPolicy.enabled=true")
-	if p := r.policy.Spec; !maps.Equal(p.PodSelector.MatchLabels, r.set.Spec.Template.Labels) || len(p.Ingress) != 1 ||
-		!maps.Equal(p.Ingress[0].From[0].PodSelector.MatchLabels, r.job.Spec.Template.Labels) {
+	if p := r.policy.Spec; !selects(p.PodSelector.MatchLabels, r.set.Spec.Template.Labels) || len(p.Ingress) != 1 ||
+		!selects(p.Ingress[0].From[0].PodSelector.MatchLabels, r.job.Spec.Template.Labels) {
 		t.Errorf("unexpected policy: %+v", p)
 	}
 }

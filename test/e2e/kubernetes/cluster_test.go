@@ -36,8 +36,6 @@ type cluster struct {
 	lines        int               // how much of the writer's log has been read
 	acknowledged map[string]uint64 // revisions by key
 	restored     []uint64          // revisions of the backups that were restored
-	// The writer follows any cluster at its address. New writes below this revision went to an empty one.
-	minRevision uint64
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -197,7 +195,7 @@ func (c *cluster) checkWrites(outage bool) {
 		var revision uint64
 		var took time.Duration
 		_, err := fmt.Sscanf(line, "acknowledged %s %d %d", &key, &revision, &took)
-		if err != nil || revision < c.minRevision {
+		if err != nil {
 			failed = append(failed, line)
 			continue
 		}

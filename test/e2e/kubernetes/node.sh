@@ -116,20 +116,20 @@ isolate() {
 	ip link set lo up
 	ip link add cni0 address 02:00:00:00:00:01 type bridge
 	ip address add $address/24 dev cni0
+	ip address add 10.96.0.1/32 dev lo # the Service of the API server, because there is no kube-proxy
 	ip link set cni0 up
 	ip route add default dev cni0
 }
 
 control_plane() {
 	local etc=/etc/kubernetes pki=/etc/kubernetes/pki
-	for phase in certs kubeconfig; do
-		kubeadm init phase $phase all --apiserver-advertise-address $address \
-			--kubernetes-version "$(kubeadm version -o short)" >>/var/log/kubeadm.log
-	done
+	local init=(--apiserver-advertise-address "$address" --kubernetes-version "$(kubeadm version -o short)")
+	kubeadm init phase certs all "${init[@]}" >>/var/log/kubeadm.log
+	kubeadm init phase kubeconfig all "${init[@]}" --apiserver-bind-port 443 >>/var/log/kubeadm.log
 	export KUBECONFIG=$etc/super-admin.conf
 	daemon etcd --data-dir /var/lib/etcd --listen-client-urls http://127.0.0.1:2379 \
 		--advertise-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380
-	daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address $address \
+	daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address $address --secure-port 443 \
 		--service-cluster-ip-range 10.96.0.0/24 --client-ca-file $pki/ca.crt --authorization-mode Node,RBAC \
 		--tls-cert-file $pki/apiserver.crt --tls-private-key-file $pki/apiserver.key \
 		--service-account-issuer https://node --service-account-key-file $pki/sa.pub \
@@ -145,7 +145,8 @@ worker() {
 	mkdir /etc/cni/net.d
 	cat >/etc/cni/net.d/pods.conflist <<-END
 		{"cniVersion": "1.0.0", "name": "pods", "plugins": [
-		  {"type": "bridge", "bridge": "cni0", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}
+		  {"type": "bridge", "bridge": "cni0",
+		   "ipam": {"type": "host-local", "subnet": "10.244.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]}}]}
 	END
 	cat >/run/containerd.toml <<-END
 		version = 2

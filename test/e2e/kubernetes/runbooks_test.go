@@ -18,6 +18,8 @@ func TestRunbooks(t *testing.T) {
 		outage bool // writes may fail
 	}{
 		{"Access", c.access, false},
+		{"AllVolumesLost", c.allVolumesLost, true}, // must precede the first upgrade
+		{"Drill", c.drill, false},
 		{"Restart", func() { c.runbook("restart") }, false},
 		{"Eviction", c.eviction, false},
 		{"LostVolume", c.lostVolume, false},
@@ -219,17 +221,15 @@ func (c *cluster) quorumLoss() {
 	c.access()
 }
 
-// firstPodsLost recovers after the pods that bootstrap a cluster have started a new one.
+// firstPodsLost recovers after the pods that bootstrap a cluster have lost their volumes.
 func (c *cluster) firstPodsLost() {
 	c.resizeTo(5)
-	c.minRevision = restoreSkip
 	c.sh(`kubectl exec stave-0 -- /stave cluster transfer stave-4
 		kubectl delete pvc --wait=false data-stave-{0,1,2}
 		kubectl delete pod stave-{0,1,2}`)
-	c.await("kubectl exec stave-0 -- /stave kv put stray value --timeout 3s")
+	c.checkWaiting()
 	c.runbook("salvage", "SURVIVORS=(stave-3 stave-4)")
 	c.runbook("recover", "SOURCE=$(echo salvage.*/stave-4.stave)")
-	c.rejected("kubectl exec stave-0 -- /stave kv get stray", "KEY_NOT_EXIST")
 	c.access()
 	c.checkWrites(true)
 	c.resizeTo(3)
@@ -241,7 +241,8 @@ func (c *cluster) releaseLost() {
 	url, revision := c.lastBackup()
 	c.sh(`helm get values stave -o yaml >values.yaml
 		helm uninstall stave --wait --cascade foreground
-		kubectl delete pvc,secret -l app.kubernetes.io/instance=stave`)
+		kubectl delete pvc -l app.kubernetes.io/instance=stave
+		kubectl delete configmap,secret -l app.kubernetes.io/part-of=stave`)
 	c.runbook("reinstall")
 	c.runbook("salvage", "SURVIVORS=()")
 	c.runbook("recover", "SOURCE='"+url+"'")

@@ -1,41 +1,30 @@
-{{- define "stave.operatorContainer" -}}
-{{ include "stave.smallContainer" . }}
-env:
-  - {name: STAVE_ENDPOINTS, value: "dns:///{{ include "stave.service" . }}:7401"}
-  - {name: STAVE_CERTS_DIR, value: /etc/stave/certs}
-volumeMounts:
-  - {name: certs, mountPath: /etc/stave/certs, readOnly: true}
-{{- end }}
-
 {{- /*
-A pod that turns on access control and sets the voters. The arguments are the root context and the voters. If those
-are empty, the pod reads them from the ConfigMap.
+A pod that sets the voters. The arguments are the root context and the voters. If those are empty, the pod reads
+them from the ConfigMap.
 */}}
 {{- define "stave.membersPod" -}}
 {{- with first . -}}
-metadata:
-  labels: {{- include "stave.labels" . | nindent 4 }}
+metadata: {{- include "stave.podMetadata" (list . "members" .Values.jobs) | nindent 2 }}
 spec:
   {{- include "stave.pod" . | nindent 2 }}
   restartPolicy: OnFailure
-  {{- /* A cluster that has permissions ignores those of a snapshot. */}}
-  {{- if not .Values.awaitRestore }}
-  initContainers:
-    - name: grant
-      args: [access, grant, admin, operator, --timeout=5m]
-      {{- include "stave.operatorContainer" . | nindent 6 }}
-  {{- end }}
+  serviceAccountName: {{ include "stave.serviceAccount" . }}
   containers:
-    - name: resize
+    - name: stave
       args: [cluster, resize, --yes, {{ last $ | default "$(MEMBERS)" | quote }}]
-      {{- include "stave.operatorContainer" . | nindent 6 }}
+      {{- include "stave.smallContainer" . | nindent 6 }}
+      volumeMounts:
+        - {name: certs, mountPath: /etc/stave/certs, readOnly: true}
+      env:
+        - {name: STAVE_ENDPOINTS, value: "dns:///{{ include "stave.service" . }}:7401"}
+        - {name: STAVE_CERTS_DIR, value: /etc/stave/certs}
       {{- if not (last $) }}
       envFrom:
-        - configMapRef: {name: {{ .Release.Name }}-members}
+        - configMapRef: {name: {{ include "stave.fullname" . }}-members}
       {{- end }}
   volumes:
     - name: certs # only a member's certificate works regardless of permissions, and before a restore
-      secret: {secretName: {{ .Release.Name }}-node-0, defaultMode: 0440}
+      secret: {secretName: {{ include "stave.fullname" . }}-node-0, defaultMode: 0440}
 {{- end }}
 {{- end }}
 
@@ -56,20 +45,18 @@ member. A Job is immutable, so its name changes with its contents.
 {{- $suffix := print $pod $members .Release.Revision | sha256sum | trunc 8 | print "-members-" }}
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "stave.metadata" (list . $suffix) | nindent 2 }}
+metadata: {{- include "stave.metadata" (list . $suffix .Values.jobs) | nindent 2 }}
 spec:
   template: {{- $pod | nindent 4 }}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
+{{- $name := include "stave.fullname" . }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
 {{- if gt (int $running) (int .Values.replicas) }}
+{{- $hook := include "stave.hook" "pre-upgrade" | fromYaml }}
 ---
 # Removes members before their pods stop, so that the cluster tolerates a failure throughout.
 apiVersion: batch/v1
 kind: Job
-metadata:
-  {{- include "stave.metadata" (list . "-shrink") | nindent 2 }}
-  annotations:
-    helm.sh/hook: pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+metadata: {{- include "stave.metadata" (list . "-shrink" $hook .Values.jobs) | nindent 2 }}
 spec:
   activeDeadlineSeconds: 240 # gives up before Helm does
   template: {{- include "stave.membersPod" (list . $members) | nindent 4 }}

@@ -4,7 +4,7 @@ metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "stave.serverLabels" . | nindent 6 }}
+    matchLabels: {{- include "stave.serverSelector" . | nindent 6 }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -12,13 +12,13 @@ kind: NetworkPolicy
 metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- include "stave.serverLabels" . | nindent 6 }}
+    matchLabels: {{- include "stave.serverSelector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 7401}, {port: 7601}]
       from:
         - podSelector:
-            matchLabels: {{- include "stave.labels" . | nindent 14 }}
+            matchLabels: {{- include "stave.selector" . | nindent 14 }}
     {{- /* A rule without peers would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
     - ports: [{port: 7401}, {port: 7501}, {port: 2181}]

@@ -4,7 +4,7 @@ metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true # nodes have to find each other before they are ready
-  selector: {{- include "stave.serverLabels" . | nindent 4 }}
+  selector: {{- include "stave.serverSelector" . | nindent 4 }}
   ports:
     - {name: api, port: 7401}
     - {name: https, port: 7501}

@@ -11,27 +11,25 @@ volumeMounts:
   - {name: certs, mountPath: /certs}
 {{- end }}
 
+{{- $name := include "stave.fullname" . }}
 {{- $service := include "stave.service" . }}
 {{- $zookeeper := .Values.zookeeper }}
 {{- $jaas := $zookeeper.jaasSecret }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}
+metadata: {{- include "stave.metadata" (list . "" .Values.statefulSet) | nindent 2 }}
 spec:
-  serviceName: {{ quote .Release.Name }}
+  serviceName: {{ quote $name }}
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel # a node is ready once the cluster has a leader
   selector:
-    matchLabels: {{- include "stave.serverLabels" . | nindent 6 }}
+    matchLabels: {{- include "stave.serverSelector" . | nindent 6 }}
   {{- /* The template must not depend on replicas, or resizing would restart all pods. */}}
   template:
-    metadata:
-      labels: {{- include "stave.serverLabels" . | nindent 8 }}
-      annotations:
-        kubectl.kubernetes.io/default-container: stave
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    metadata: {{- include "stave.podMetadata" (list . "server" .Values) | nindent 6 }}
     spec:
       {{- include "stave.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "stave.serviceAccount" . }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -43,13 +41,23 @@ spec:
           whenUnsatisfiable: {{ . }}
           nodeTaintsPolicy: Honor # or an empty control plane node would limit the others to one pod each
           labelSelector:
-            matchLabels: {{- include "stave.serverLabels" $ | nindent 14 }}
+            matchLabels: {{- include "stave.serverSelector" $ | nindent 14 }}
         {{- end }}
         {{- end }}
       initContainers:
         - name: copy-certs
           args: [cert, copy, /secrets/$(POD_NAME), /certs]
           {{- include "stave.certsContainer" . | nindent 10 }}
+        {{- if not .Values.maintenance }}
+        - name: record-creation
+          args: [kubernetes, record, {{ quote $name }}, $(POD_NAME), /var/lib/stave]
+          {{- include "stave.smallContainer" . | nindent 10 }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/stave}
+            - {{ include "stave.apiMount" . }}
+        {{- end }}
       containers:
         - name: stave
           {{- include "stave.container" . | nindent 10 }}
@@ -67,6 +75,8 @@ spec:
             - --advertise-http=$(POD_NAME).{{ $service }}:7501
             - --advertise-raft=$(POD_NAME).{{ $service }}:7601
             - --initial-cluster={{ include "stave.members" (list . 3) }}
+            - --require-existing
+            - --initial-operator=admin
             - --log-format=json
             {{- if .Values.awaitRestore }}
             - --await-restore
@@ -123,17 +133,18 @@ spec:
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: certs, emptyDir: {medium: Memory}}
+        - {{ include "stave.apiVolume" . | nindent 10 | trim }}
         - name: secrets
           projected:
             defaultMode: 0440
             sources:
               {{- range $i := until 5 }}
               - secret:
-                  name: {{ $.Release.Name }}-node-{{ $i }}
+                  name: {{ $name }}-node-{{ $i }}
                   optional: {{ ge $i 3 }}
                   items:
                     {{- range list "ca.crt" "tls.crt" "tls.key" }}
-                    - {key: {{ . }}, path: {{ $.Release.Name }}-{{ $i }}/{{ . }}}
+                    - {key: {{ . }}, path: {{ $name }}-{{ $i }}/{{ . }}}
                     {{- end }}
               {{- end }}
         {{- with $jaas }}

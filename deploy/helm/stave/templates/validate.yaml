@@ -1,6 +1,8 @@
 {{- /* The rules that values.schema.json cannot explain. */}}
-{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" .Release.Name) }}
-  {{- fail (printf "the release name is %q: want a letter and at most 39 letters, digits or hyphens" .Release.Name) }}
+{{- $name := include "stave.fullname" . }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+  {{- $want := "a letter and at most 39 letters, digits or hyphens" }}
+  {{- fail (printf "the full name is %q: want %s; change the release name, or set fullnameOverride" $name $want) }}
 {{- end }}
 {{- if eq (int .Values.replicas) 4 }}
   {{- fail "replicas is 4: want 3 or 5, because four voters tolerate no more failures than three" }}

@@ -20,7 +20,12 @@ nodeSelector: {disk: ssd}
 tolerations: [{key: dedicated, operator: Exists}]
 priorityClassName: high
 serviceAccountName: backups
-podAnnotations: {example.com/audited: "true"}
+commonLabels: {team: storage, app.kubernetes.io/name: ignored}
+commonAnnotations: {team: storage}
+statefulSet: {labels: {owner: set}, annotations: {owner: set}}
+podLabels: {owner: server, app.kubernetes.io/component: ignored}
+podAnnotations: {owner: server}
+jobs: {labels: {owner: job}, annotations: {owner: job}, podLabels: {owner: task}, podAnnotations: {owner: task}}
 extraArgs: [--audit-log=-]
 extraEnv: [{name: STAVE_LOG_LEVEL, value: debug}]
 awaitRestore: true

@@ -3,6 +3,8 @@
 package main
 
 import (
+	"archive/zip"
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -36,7 +38,7 @@ func main() {
 		return
 	}
 	commands := map[string]func([]string) error{
-		"write": write, "s3": s3, "scrape": scrape, "znode": znode, "login": login,
+		"write": write, "s3": s3, "scrape": scrape, "znode": znode, "login": login, "pack": pack, "unpack": unpack,
 	}
 	command, ok := commands[os.Args[1]]
 	if !ok {
@@ -80,6 +82,28 @@ func s3(args []string) error {
 		}
 		server.ServeHTTP(w, r)
 	}))
+}
+
+// pack DIR writes an archive of a directory to standard output.
+func pack(args []string) error {
+	archive := zip.NewWriter(os.Stdout)
+	if err := archive.AddFS(os.DirFS(args[0])); err != nil {
+		return err
+	}
+	return archive.Close()
+}
+
+// unpack DIR extracts the output of pack from standard input.
+func unpack(args []string) error {
+	data, err := io.ReadAll(os.Stdin)
+	if err != nil {
+		return err
+	}
+	archive, err := zip.NewReader(bytes.NewReader(data), int64(len(data)))
+	if err != nil {
+		return err
+	}
+	return os.CopyFS(args[0], archive)
 }
 
 func tlsConfig(dir, serverName string) (*tls.Config, error) {
