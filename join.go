@@ -57,7 +57,8 @@ func (j *joiner) fetchMembers(ctx context.Context) (cluster string, addrs map[st
 	}
 	addrs = map[string]string{}
 	for _, m := range r.GetMembers() {
-		if m := m.GetMember(); m.GetNodeId() != j.id {
+		// The responding node may not know the address of a member that was just added.
+		if m := m.GetMember(); m.GetNodeId() != j.id && m.GetRaftAddress() != "" {
 			addrs[m.GetNodeId()] = m.GetRaftAddress()
 		}
 	}
