@@ -154,7 +154,8 @@ type level struct {
 type status struct {
 	Cluster struct {
 		level
-		ID string `json:"cluster_id"`
+		ID    string `json:"cluster_id"`
+		Group string `json:"group_id"`
 	}
 	Members []struct {
 		Member level

@@ -12,6 +12,7 @@ func TestRunbooks(t *testing.T) {
 	c.runbook("install")
 	c.sh(`kubectl create -f "$REPOSITORY/test/e2e/kubernetes/testdata/probe.yaml"
 		kubectl wait pod/probe --for condition=Ready --timeout 3m`)
+	id := c.checkMembers().Cluster.ID
 	for _, step := range []struct {
 		name   string
 		run    func()
@@ -37,7 +38,9 @@ func TestRunbooks(t *testing.T) {
 		if !t.Run(step.name, func(t *testing.T) {
 			c.T = t
 			step.run()
-			c.checkMembers()
+			if now := c.checkMembers().Cluster.ID; now != id {
+				t.Errorf("the cluster ID changed from %s to %s", id, now)
+			}
 			c.checkWrites(step.outage)
 		}) {
 			return
@@ -183,11 +186,11 @@ func (c *cluster) restore() {
 	c.restored = append(c.restored, revision)
 }
 
-// lastBackup waits for a backup of the current cluster, and then for a write that the backup lacks.
+// lastBackup waits for a backup of the current Raft group, and then for a write that the backup lacks.
 func (c *cluster) lastBackup() (url string, revision uint64) {
 	c.Helper()
 	row := c.await("kubectl exec stave-0 -- /stave snapshot list '" + backupPrefix + backupOptions + "' | grep " +
-		c.checkMembers().Cluster.ID)
+		c.checkMembers().Cluster.Group)
 	var name, cluster, time string
 	if _, err := fmt.Sscan(row, &name, &cluster, &time, &revision); err != nil {
 		c.Fatalf("cannot parse %q: %v", row, err)
