@@ -101,6 +101,9 @@ type RegisterServer struct {
 	// renewed is not expected, because it may have exited before it could be stored.
 	Previous ServerIncarnation
 	Clean    bool
+	// ClusterID is the cluster that the data belongs to. Any other cluster rejects the registration. If it is
+	// empty, the cluster must have issued Previous, or restored a record with this DirectoryID.
+	ClusterID string `since:"1"`
 }
 
 // UnregisterServer deletes the record of a tablet server. It is rejected while the server has

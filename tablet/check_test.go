@@ -48,7 +48,7 @@ func TestCheck_Errors(t *testing.T) {
 // The test is not parallel, because AllocsPerRun counts the allocations of all goroutines.
 func TestCheck_DoesNotAllocate(t *testing.T) {
 	cl := stavetest.NewCluster(t, 1)
-	f := &fixture{Cluster: cl, t: t, admin: cl.Client()}
+	f := &fixture{Cluster: cl, t: t, admin: cl.Client(), sharedDir: t.TempDir()}
 	p := f.start(0)
 	f.createTable(1, 1)
 	f.awaitServed(time.Minute)

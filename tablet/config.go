@@ -33,10 +33,13 @@ type Config struct {
 	// tables with a replication factor of 1.
 	Store Store
 	// Dir is the directory of the server's local data. It is created if necessary. The Server keeps
-	// the file "tablet.db" in it, with a random directory ID and a clean-shutdown marker, and locks
+	// the file "tablet.db" in it, with the cluster ID, a random directory ID and a clean-shutdown marker, and locks
 	// that file while it runs. Store the data in Dir as well, so that the cluster notices if it is
 	// lost.
 	Dir string
+	// AdoptFrom hands the data in Dir to a copy of its cluster, which may then change and delete it. Use it on a copy
+	// of the directory. The value is the ID of the Raft group that last used the data, which the error of Start names.
+	AdoptFrom string
 
 	// NoSync commits rows before Log.Sync is called, as Kafka does by default. Rows are then lost if
 	// all replicas that have them lose power. After a crash of all in-sync replicas, a bucket has no
@@ -83,6 +86,10 @@ func (c Config) Validate() error {
 			"if all servers access the same data, embed SharedStore in Config.Store"))
 	}
 
+	if c.isShared() && !c.protectsSharedData() {
+		errs = append(errs, fmt.Errorf("tablet: Config.Store is a %T, which embeds SharedStore but has no Claim method; "+
+			"implement Claimer, for example with ClaimDirectory", c.Store))
+	}
 	if c.MaxLag != 0 && (c.MaxLag < minMaxLag || c.MaxLag > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxLag is %s, want %s to %s", c.MaxLag, minMaxLag, maxTTL))
 	}
@@ -98,6 +105,15 @@ func (c Config) Validate() error {
 func (c Config) isShared() bool {
 	_, ok := c.Store.(interface{ sharedStorage() })
 	return ok
+}
+
+// protectsSharedData reports whether the store knows its cluster, or has no methods that could change data.
+func (c Config) protectsSharedData() bool {
+	switch c.Store.(type) {
+	case Claimer, SharedStore, *SharedStore:
+		return true
+	}
+	return false
 }
 
 func (c Config) storage() catalog.Storage {

@@ -28,10 +28,12 @@ const directoryFile = "tablet.db"
 
 // The file has three tables. The last two are keyed by bucketKey.
 var (
-	identityTable    = []byte("identity") // one identity, with the same key
+	identityTable    = []byte("identity") // one identity with the same key, and one origin
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
 )
+
+var originKey = []byte("origin")
 
 // identity tells the cluster whether a directory still has the data that the cluster expects.
 type identity struct {
@@ -61,8 +63,9 @@ type directory struct {
 	identity
 }
 
-// openDirectory locks a directory, creating it if necessary, and removes its clean-shutdown marker.
-func openDirectory(path string, server catalog.ServerID) (*directory, error) {
+// openDirectory locks a directory, creating it if necessary, and reads its origin into from.
+// It does not modify an existing directory.
+func openDirectory(path string, server catalog.ServerID, from *origin) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
@@ -77,32 +80,43 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		return nil, err
 	}
 
-	d := &directory{db: db}
-	err = db.Update(func(tx *bolt.Tx) error {
+	d := &directory{db: db, identity: identity{DirectoryID: rand.Text(), Server: server}}
+	err = db.View(func(tx *bolt.Tx) error {
+		if tx.Bucket(identityTable) == nil {
+			return nil
+		}
+
+		d.identity = identity{}
+		if err := get(tx, identityTable, identityTable, &d.identity); err != nil {
+			return err
+		}
+		if d.Server != server {
+			return fmt.Errorf("it belongs to tablet server %d, but Config.ID is %d", d.Server, server)
+		}
+		return get(tx, identityTable, originKey, from)
+	})
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return d, nil
+}
+
+// markRunning initializes a new directory, and removes the clean-shutdown marker.
+func (d *directory) markRunning() error {
+	err := d.db.Update(func(tx *bolt.Tx) error {
 		for _, name := range [][]byte{identityTable, offsetsTable, assignmentsTable} {
 			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return err
 			}
 		}
-
-		if err := get(tx, identityTable, identityTable, &d.identity); err != nil {
-			return err
-		}
-		if d.DirectoryID == "" {
-			d.identity = identity{DirectoryID: rand.Text(), Server: server}
-		} else if d.Server != server {
-			return fmt.Errorf("it belongs to tablet server %d, but Config.ID is %d", d.Server, server)
-		}
 		return d.putIdentity(tx, false)
 	})
 
 	// Both the file and its directory may be new.
+	path := filepath.Dir(d.db.Path())
 	syncErr := syncDirectory(path)
-	parentErr := syncDirectory(filepath.Dir(filepath.Clean(path)))
-	if err := errors.Join(err, syncErr, parentErr); err != nil {
-		return nil, errors.Join(err, db.Close())
-	}
-	return d, nil
+	parentErr := syncDirectory(filepath.Dir(path))
+	return errors.Join(err, syncErr, parentErr)
 }
 
 // syncDirectory makes the entries of a directory durable. A power failure must not remove the
@@ -138,13 +152,19 @@ func (d *directory) putIdentity(tx *bolt.Tx, clean bool) error {
 }
 
 // setIncarnation records a registration, or with 0 that data has disappeared.
-func (d *directory) setIncarnation(incarnation catalog.ServerIncarnation) error {
+func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
+	d := s.dir
 	if d == nil {
 		return nil
 	}
 	d.Incarnation = incarnation
 	d.Clean = incarnation != 0
-	return d.db.Update(func(tx *bolt.Tx) error { return d.putIdentity(tx, false) })
+	return d.db.Update(func(tx *bolt.Tx) error {
+		if err := s.putOrigin(tx); err != nil {
+			return err
+		}
+		return d.putIdentity(tx, false)
+	})
 }
 
 // bucketKey returns a key that starts with the table ID and the partition ID.
@@ -278,7 +298,7 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 	}
 
 	if short {
-		return s.dir.setIncarnation(0)
+		return s.setIncarnation(0)
 	}
 	return nil
 }

@@ -30,8 +30,9 @@ const (
 // fixture is a cluster with tablet servers and one table.
 type fixture struct {
 	*stavetest.Cluster
-	t     *testing.T
-	admin *client.Client
+	t         *testing.T
+	admin     *client.Client
+	sharedDir string
 	// servers are all processes that were started, including those that have stopped.
 	mu       sync.Mutex
 	servers  []*process
@@ -50,12 +51,12 @@ func run(t *testing.T, nodes int, test func(*testing.T, *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := stavetest.NewCluster(t, nodes)
-		test(t, &fixture{Cluster: cl, t: t, admin: cl.Client()})
+		test(t, &fixture{Cluster: cl, t: t, admin: cl.Client(), sharedDir: t.TempDir()})
 	})
 }
 
 func (f *fixture) newProcess(id catalog.ServerID) *process {
-	return &process{id: id, conn: &conn{Client: f.Client()}, store: &store{t: f.t, id: id}}
+	return &process{id: id, conn: &conn{Client: f.Client()}, store: &store{t: f.t, id: id, dir: f.sharedDir}}
 }
 
 func (f *fixture) logger() *slog.Logger { return slog.New(slog.NewTextHandler(f.t.Output(), nil)) }
@@ -237,6 +238,7 @@ func (s feedStream) RecvMsg(m any) error {
 // store records its calls, and checks the ordering rules of tablet.Store.
 type store struct {
 	tablet.SharedStore
+	dir    string
 	t      *testing.T
 	id     catalog.ServerID
 	server atomic.Pointer[tablet.Server]
@@ -303,6 +305,10 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 		s.led[r.Bucket] = call == "lead"
 	}
 	return err
+}
+
+func (s *store) Claim(_ context.Context, clusterID string) (string, error) {
+	return tablet.ClaimDirectory(s.dir, clusterID)
 }
 
 func (s *store) Lead(ctx context.Context, r tablet.Replica) error { return s.change(ctx, "lead", r) }

@@ -75,7 +75,7 @@ func (s *Server) run(lastErr *error) error {
 			return err
 		}
 		if registered {
-			if err := s.dir.setIncarnation(lease.Incarnation); err != nil {
+			if err := s.setIncarnation(lease.Incarnation); err != nil {
 				return fmt.Errorf("write directory %s: %w", s.cfg.Dir, err)
 			}
 			failures = 0
@@ -143,6 +143,10 @@ func (s *Server) dataIdentity() identity {
 
 // register makes one attempt to obtain a lease.
 func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
+	cluster, err := s.checkCluster(ctx)
+	if err != nil {
+		return catalog.Lease{}, renewal{}, err
+	}
 	if err := s.awaitPredecessor(ctx, lastErr); err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
@@ -152,6 +156,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	r, err := s.client.Do(ctx, catalog.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
+		ClusterID: s.claimedCluster(cluster),
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {
@@ -172,6 +177,9 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.origin = origin{Cluster: cluster.GetClusterId(), Group: cluster.GetGroupId(), RenewTime: sent.UnixMilli()}
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
@@ -377,6 +385,7 @@ func (s *Server) recordRenewal(reg *registration, r renewal) {
 	if len(reg.pendingRenewals) == 0 {
 		reg.lastFeed = time.Now()
 	}
+	s.mu.origin.RenewTime = r.sendTime.UnixMilli()
 	reg.pendingRenewals = append(reg.pendingRenewals, r)
 	s.confirm(reg)
 }

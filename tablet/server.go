@@ -65,6 +65,7 @@ type Server struct {
 		buckets   map[routing.TableBucket]*bucket
 		deletions map[Deletion]*deletion
 		logs      logSet
+		origin    origin
 	}
 }
 
@@ -72,14 +73,14 @@ type Server struct {
 // Check passes for a bucket as soon as Store.Lead has returned for that bucket, which may happen
 // after Start returns.
 //
-// ctx limits only the startup. Start retries while the cluster is unavailable. After a restore, it
-// waits for the grace period to end. If an earlier process with the same ID was not closed, Start
+// ctx limits only the startup. Start retries while the cluster is unavailable or awaits a restore. After a
+// restore, it waits for the grace period to end. If an earlier process with the same ID was not closed, Start
 // also waits for that process's lease to expire. After a crash, this takes up to 1.5 times the
 // earlier process's TTL.
 //
 // Start returns catalog.ErrServerIDInUse if a running server has the same ID or Dir. It returns the
 // same error if Dir is new, and the previous directory of this server ID has a bucket's only copy.
-// It returns catalog.ErrInvalidArgument if Dir was used with another cluster, or if the cluster
+// It returns catalog.ErrInvalidArgument if the data belongs to another cluster, or if the cluster
 // would have servers on both shared and local storage.
 //
 // The caller must call Close, and must keep c open until then.
@@ -109,6 +110,9 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	if cfg.Logs != nil {
 		s.wg.Go(s.checkpoint)
+	}
+	if s.dir != nil {
+		s.wg.Go(s.saveRenewTime)
 	}
 
 	var lastErr error // must only be read after s.done is closed
@@ -141,9 +145,15 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 		s.store = localStore{s.cfg.Store}
 	}
 
-	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID)
+	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.mu.origin)
 	if err != nil {
 		return err
+	}
+	if err := s.awaitCluster(ctx); err != nil {
+		return errors.Join(err, s.dir.db.Close())
+	}
+	if err := s.dir.markRunning(); err != nil {
+		return errors.Join(err, s.dir.db.Close())
 	}
 	if err := s.recoverLogs(ctx); err != nil {
 		s.logFailed.Store(true) // the remaining logs have not been checked

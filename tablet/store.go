@@ -51,8 +51,8 @@ type Store interface {
 
 // SharedStore is a Store that declares that all servers access the same data, for example in a
 // shared file system, an object store or a database. Any live replica can then lead a bucket, and
-// there is no minimum ISR. Its methods do nothing. Use it as is, or embed it and override the
-// methods that you need. Never use it for data on local disks.
+// there is no minimum ISR. Its methods do nothing. Use it as is, or embed it, implement [Claimer] and override
+// the methods that you need. Never use it for data on local disks.
 type SharedStore struct{}
 
 // Lead does nothing.

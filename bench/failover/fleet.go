@@ -108,6 +108,9 @@ type store struct {
 	fleet *fleet
 }
 
+// Claim accepts any cluster, because the store has no data.
+func (store) Claim(_ context.Context, clusterID string) (string, error) { return clusterID, nil }
+
 func (s store) Lead(_ context.Context, r tablet.Replica) error {
 	s.fleet.recordElection(r.LeaderEpoch)
 	return nil

@@ -34,6 +34,10 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
+	if err := tx.state.checkOrigin(&c); err != nil {
+		return catalog.Result{}, err
+	}
+
 	cl := &tx.state.cluster
 	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
 		return catalog.Result{}, err
@@ -105,6 +109,34 @@ func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *catalo
 	}
 }
 
+// checkOrigin rejects a server whose data may belong to another cluster, which uses the same table IDs for
+// different tables.
+func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
+	cl := &s.cluster
+	if c.ClusterID != "" && c.ClusterID != cl.ID {
+		return reject(catalog.ErrInvalidArgument,
+			"the data of tablet server %d belongs to cluster %.64q, but this is cluster %s; correct the endpoints",
+			c.ID, c.ClusterID, cl.ID)
+	}
+
+	issuedHere := c.Previous >= serverIncarnationAt(cl.Incarnation, 0) &&
+		c.Previous <= serverIncarnationAt(cl.Incarnation, s.revision)
+	if c.Previous == 0 || issuedHere {
+		return nil
+	}
+
+	// Only a restore lets a cluster inherit directories.
+	old, ok := tree.Get(&s.servers, c.ID)
+	knowsDirectory := ok && old.DirectoryID == c.DirectoryID
+	isOwnData := c.ClusterID != "" || knowsDirectory
+	if cl.Restored() && isOwnData {
+		return nil
+	}
+	return reject(catalog.ErrInvalidArgument,
+		"directory %s of tablet server %d belongs to another cluster; "+
+			"restore that cluster's snapshot, or use an empty directory", c.DirectoryID, c.ID)
+}
+
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
 // server's current record, or nil.
 func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
@@ -121,15 +153,6 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 				"unregister them first, or use another cluster", c.ID, names[shared], names[!shared])
 	}
 
-	// Only a restore lets a cluster inherit directories. Another cluster uses the same table IDs for
-	// different tables.
-	issuedHere := c.Previous >= serverIncarnationAt(cl.Incarnation, 0) &&
-		c.Previous <= serverIncarnationAt(cl.Incarnation, s.revision)
-	if c.Previous != 0 && !issuedHere && !cl.Restored() {
-		return reject(catalog.ErrInvalidArgument,
-			"directory %s of tablet server %d belongs to another cluster; "+
-				"restore that cluster's snapshot, or use an empty directory", c.DirectoryID, c.ID)
-	}
 	if old == nil || old.DirectoryID == c.DirectoryID {
 		return nil
 	}

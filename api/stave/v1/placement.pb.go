@@ -1760,8 +1760,11 @@ type RegisterServerRequest struct {
 	// must store its new incarnation, and then renew its lease once, before it serves.
 	PreviousIncarnation uint64 `protobuf:"varint,8,opt,name=previous_incarnation,json=previousIncarnation,proto3" json:"previous_incarnation,omitempty"`
 	Clean               bool   `protobuf:"varint,9,opt,name=clean,proto3" json:"clean,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// cluster_id is the cluster that the server's data belongs to. Any other cluster rejects the request. If it is
+	// empty, the cluster must have issued previous_incarnation, or restored a record with this directory_id.
+	ClusterId     string `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RegisterServerRequest) Reset() {
@@ -1855,6 +1858,13 @@ func (x *RegisterServerRequest) GetClean() bool {
 		return x.Clean
 	}
 	return false
+}
+
+func (x *RegisterServerRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
 }
 
 // ServerResponse contains the record of one tablet server. The result field is only set in response
@@ -2865,7 +2875,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
-	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xc9\x02\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xe8\x02\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -2875,7 +2885,10 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x121\n" +
 	"\astorage\x18\a \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\x121\n" +
 	"\x14previous_incarnation\x18\b \x01(\x04R\x13previousIncarnation\x12\x14\n" +
-	"\x05clean\x18\t \x01(\bR\x05clean\"\x96\x01\n" +
+	"\x05clean\x18\t \x01(\bR\x05clean\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\n" +
+	" \x01(\tR\tclusterId\"\x96\x01\n" +
 	"\x0eServerResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12(\n" +

@@ -127,6 +127,11 @@ type files struct {
 	open map[routing.TableBucket]*bucketFile
 }
 
+// Claim keeps other clusters, which use the same table IDs, away from the files.
+func (fs *files) Claim(_ context.Context, clusterID string) (string, error) {
+	return tablet.ClaimDirectory(fs.dir, clusterID)
+}
+
 // Lead opens the file of a bucket. It fails while the previous leader still holds the file lock, in
 // which case tablet.Server retries the call.
 func (fs *files) Lead(_ context.Context, r tablet.Replica) error {

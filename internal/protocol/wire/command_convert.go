@@ -110,7 +110,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return catalog.RegisterServer{
 			ID: catalog.ServerID(r.GetServerId()), DirectoryID: r.GetDirectoryId(), Listeners: r.GetListeners(),
 			Rack: r.GetRack(), TTL: catalog.Millis(r.GetTtlMs()), Storage: catalog.Storage(r.GetStorage()),
-			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(),
+			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
@@ -279,6 +279,7 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.RegisterServerRequest{
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
+			ClusterId: c.ClusterID,
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{

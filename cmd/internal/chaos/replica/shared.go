@@ -52,6 +52,11 @@ type sharedRecord struct {
 	Epoch  catalog.LeaderEpoch
 }
 
+// Claim implements tablet.Claimer.
+func (s *sharedStore) Claim(_ context.Context, clusterID string) (string, error) {
+	return tablet.ClaimDirectory(s.dir, clusterID)
+}
+
 // Lead implements tablet.Store. It fails, and is retried, while the previous leader has the lock.
 func (s *sharedStore) Lead(_ context.Context, r tablet.Replica) error {
 	partition := filepath.Join(s.dir, fmt.Sprintf("%d-%d", r.Bucket.Table, r.Bucket.Partition))

@@ -31,6 +31,7 @@ func CheckShared(dir string) (SharedStats, error) {
 		return SharedStats{}, err
 	}
 
+	partitions = slices.DeleteFunc(partitions, func(e os.DirEntry) bool { return !e.IsDir() }) // the cluster ID
 	stats := SharedStats{Partitions: len(partitions)}
 	var errs []error
 	for _, partition := range partitions {
