@@ -46,4 +46,8 @@ type ReportLogs struct {
 	Server      ServerID
 	Incarnation ServerIncarnation
 	Logs        []LogReport
+	// If Inventory is set, the command has no Logs, and replaces Server.Orphans. Unassigned then has one replica of
+	// each table or partition that the server stores without an assignment, up to MaxBucketChanges.
+	Inventory  bool        `since:"1"`
+	Unassigned []BucketRef `since:"1"`
 }

@@ -26,8 +26,14 @@ type Server struct {
 	Revision Revision
 	Storage  Storage
 	Failover Failover
+	// Orphans has one replica of each table or partition that the server stores, but that the cluster does not know,
+	// for example after the restore of an older snapshot. It lists at most MaxOrphans.
+	Orphans []BucketRef `since:"1"`
 	hashed
 }
+
+// MaxOrphans limits Server.Orphans.
+const MaxOrphans = 16
 
 // Storage describes where a tablet server keeps its replicas. Either all servers of a cluster use
 // StorageShared, or none does.

@@ -278,6 +278,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.acknowledge(ctx, reg) })
 	s.wg.Go(func() { s.maintain(ctx, reg) }) // use s.wg, so that a slow disk cannot delay the next registration
+	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 
 	s.mu.Lock()

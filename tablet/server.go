@@ -142,7 +142,7 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 	case s.cfg.Logs != nil:
 		s.store = logStore{s}
 	default:
-		s.store = localStore{s.cfg.Store}
+		s.store = localStore{Store: s.cfg.Store, server: s}
 	}
 
 	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.mu.origin)

@@ -67,7 +67,10 @@ func (SharedStore) Delete(context.Context, Deletion) error { return nil }
 func (SharedStore) sharedStorage() {}
 
 // localStore is a Store with local data that nothing replicates.
-type localStore struct{ Store }
+type localStore struct {
+	Store
+	server *Server
+}
 
 // Lead rejects a bucket that the cluster could fail over to a replica without the data.
 func (s localStore) Lead(ctx context.Context, r Replica) error {
@@ -75,7 +78,18 @@ func (s localStore) Lead(ctx context.Context, r Replica) error {
 		return fmt.Errorf("table %s has replicas %v, but Config.Store does not replicate; "+
 			"use Config.Logs, SharedStore or a replication factor of 1", r.Table, r.Replicas)
 	}
+	if err := s.server.dir.remember(r.Bucket); err != nil {
+		return err
+	}
 	return s.Store.Lead(ctx, r)
+}
+
+// Delete implements Store.
+func (s localStore) Delete(ctx context.Context, d Deletion) error {
+	if err := s.Store.Delete(ctx, d); err != nil {
+		return err
+	}
+	return s.server.dir.forget(d)
 }
 
 // Replica is a point-in-time view of one bucket that is assigned to this server. Its slices are

@@ -69,6 +69,9 @@ func mostRecentLog(b *catalog.Bucket) catalog.LogEnd {
 
 // reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
+	if c.Inventory {
+		return tx.reportUnassigned(c)
+	}
 	if err := validateReports(c.Logs); err != nil {
 		return catalog.Result{}, err
 	}

@@ -40,6 +40,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 			row := *v
 			row.Live = false
 			row.ShuttingDown = false
+			row.Orphans = nil
 			row.Failover = catalog.Failover{}
 			row.Revision = tx.rev
 			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served

@@ -35,6 +35,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 	out := s.clusterStatus(ctx, v)
 	if r.GetQueryMembers() { // plain liveness probes must not scan all databases
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
+		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}

@@ -337,6 +337,8 @@ type StateCounts struct {
 	// failing_over_servers is the number of tablet servers whose buckets are still being updated after
 	// a failure, restart or drain. The bucket counts above omit the buckets that are not updated yet.
 	FailingOverServers uint64 `protobuf:"varint,14,opt,name=failing_over_servers,json=failingOverServers,proto3" json:"failing_over_servers,omitempty"`
+	// servers_with_orphans is the number of tablet servers with Server.orphans. It is included if query_members is set.
+	ServersWithOrphans uint64 `protobuf:"varint,15,opt,name=servers_with_orphans,json=serversWithOrphans,proto3" json:"servers_with_orphans,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -465,6 +467,13 @@ func (x *StateCounts) GetExpiredServers() uint64 {
 func (x *StateCounts) GetFailingOverServers() uint64 {
 	if x != nil {
 		return x.FailingOverServers
+	}
+	return 0
+}
+
+func (x *StateCounts) GetServersWithOrphans() uint64 {
+	if x != nil {
+		return x.ServersWithOrphans
 	}
 	return 0
 }
@@ -2018,7 +2027,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x10_last_contact_msB\v\n" +
 	"\t_log_termB\f\n" +
 	"\n" +
-	"_log_index\"\x89\x04\n" +
+	"_log_index\"\xbb\x04\n" +
 	"\vStateCounts\x12\x1c\n" +
 	"\tdatabases\x18\x01 \x01(\x04R\tdatabases\x12\x16\n" +
 	"\x06tables\x18\x02 \x01(\x04R\x06tables\x12\x1e\n" +
@@ -2038,7 +2047,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xe6\x06\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\x120\n" +
+	"\x14servers_with_orphans\x18\x0f \x01(\x04R\x12serversWithOrphans\"\xe6\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +

@@ -463,11 +463,15 @@ func (x *LogReport) GetReplicas() []int32 {
 
 // ReportLogsRequest contains the logs that one tablet server reports.
 type ReportLogsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Logs          []*LogReport           `protobuf:"bytes,4,rep,name=logs,proto3" json:"logs,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Logs        []*LogReport           `protobuf:"bytes,4,rep,name=logs,proto3" json:"logs,omitempty"`
+	// If inventory is true, the request has no logs, and replaces Server.orphans. unassigned then has one replica of
+	// each table or partition that the server stores without an assignment, up to 256.
+	Inventory     bool         `protobuf:"varint,5,opt,name=inventory,proto3" json:"inventory,omitempty"`
+	Unassigned    []*BucketRef `protobuf:"bytes,6,rep,name=unassigned,proto3" json:"unassigned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -526,6 +530,20 @@ func (x *ReportLogsRequest) GetIncarnation() uint64 {
 func (x *ReportLogsRequest) GetLogs() []*LogReport {
 	if x != nil {
 		return x.Logs
+	}
+	return nil
+}
+
+func (x *ReportLogsRequest) GetInventory() bool {
+	if x != nil {
+		return x.Inventory
+	}
+	return false
+}
+
+func (x *ReportLogsRequest) GetUnassigned() []*BucketRef {
+	if x != nil {
+		return x.Unassigned
 	}
 	return nil
 }
@@ -2775,12 +2793,16 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\x04 \x01(\x03R\tendOffset\x12)\n" +
 	"\x10assignment_epoch\x18\x05 \x01(\x05R\x0fassignmentEpoch\x12\x1a\n" +
-	"\breplicas\x18\x06 \x03(\x05R\breplicas\"\xa8\x01\n" +
+	"\breplicas\x18\x06 \x03(\x05R\breplicas\"\xfb\x01\n" +
 	"\x11ReportLogsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12'\n" +
-	"\x04logs\x18\x04 \x03(\v2\x13.stave.v1.LogReportR\x04logs\"\xad\x01\n" +
+	"\x04logs\x18\x04 \x03(\v2\x13.stave.v1.LogReportR\x04logs\x12\x1c\n" +
+	"\tinventory\x18\x05 \x01(\bR\tinventory\x123\n" +
+	"\n" +
+	"unassigned\x18\x06 \x03(\v2\x13.stave.v1.BucketRefR\n" +
+	"unassigned\"\xad\x01\n" +
 	"\x10AdjustISRRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -3068,98 +3090,99 @@ var file_stave_v1_placement_proto_depIdxs = []int32{
 	40, // 4: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
 	38, // 5: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	5,  // 6: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	38, // 7: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	4,  // 8: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	38, // 9: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	0,  // 10: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	40, // 11: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	38, // 12: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	41, // 13: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	42, // 14: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	43, // 15: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	41, // 16: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	11, // 17: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	40, // 18: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	38, // 19: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	41, // 20: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	42, // 21: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	38, // 22: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	43, // 23: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	44, // 24: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	45, // 25: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	1,  // 26: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	38, // 27: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	17, // 28: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	46, // 29: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	40, // 30: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	47, // 31: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	43, // 32: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	21, // 33: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	20, // 34: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	22, // 35: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	40, // 36: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	48, // 37: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	38, // 38: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	49, // 39: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	43, // 40: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	44, // 41: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	50, // 42: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	26, // 43: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	43, // 44: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	26, // 45: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	38, // 46: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	42, // 47: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	42, // 48: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	43, // 49: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	50, // 50: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	32, // 51: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	42, // 52: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	2,  // 53: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	47, // 54: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	43, // 55: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 56: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	38, // 57: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	24, // 58: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	27, // 59: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	29, // 60: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	30, // 61: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	31, // 62: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	34, // 63: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	37, // 64: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	3,  // 65: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	7,  // 66: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	6,  // 67: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	8,  // 68: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	9,  // 69: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	10, // 70: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	13, // 71: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	14, // 72: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	15, // 73: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	18, // 74: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	19, // 75: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	25, // 76: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	28, // 77: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	51, // 78: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	25, // 79: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	33, // 80: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	36, // 81: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	51, // 82: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	51, // 83: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	51, // 84: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	51, // 85: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	51, // 86: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	16, // 87: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	12, // 88: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	16, // 89: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	16, // 90: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	16, // 91: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	51, // 92: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	23, // 93: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	76, // [76:94] is the sub-list for method output_type
-	58, // [58:76] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	40, // 7: stave.v1.ReportLogsRequest.unassigned:type_name -> stave.v1.BucketRef
+	38, // 8: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	4,  // 9: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	38, // 10: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	0,  // 11: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	40, // 12: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	38, // 13: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	41, // 14: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	42, // 15: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	43, // 16: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	41, // 17: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	11, // 18: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	40, // 19: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	38, // 20: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	41, // 21: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	42, // 22: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	38, // 23: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	43, // 24: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	44, // 25: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	45, // 26: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	1,  // 27: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	38, // 28: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	17, // 29: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	46, // 30: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	40, // 31: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	47, // 32: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	43, // 33: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	21, // 34: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	20, // 35: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	22, // 36: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	40, // 37: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	48, // 38: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	38, // 39: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	49, // 40: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	43, // 41: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	44, // 42: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	50, // 43: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	26, // 44: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	43, // 45: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	26, // 46: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	38, // 47: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	42, // 48: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	42, // 49: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	43, // 50: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	50, // 51: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	32, // 52: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	42, // 53: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	2,  // 54: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	47, // 55: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	43, // 56: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 57: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	38, // 58: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	24, // 59: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	27, // 60: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	29, // 61: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	30, // 62: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	31, // 63: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	34, // 64: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	37, // 65: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	3,  // 66: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	7,  // 67: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	6,  // 68: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	8,  // 69: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	9,  // 70: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	10, // 71: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	13, // 72: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	14, // 73: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	15, // 74: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	18, // 75: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	19, // 76: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	25, // 77: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	28, // 78: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	51, // 79: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	25, // 80: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	33, // 81: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	36, // 82: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	51, // 83: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	51, // 84: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	51, // 85: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	51, // 86: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	51, // 87: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	16, // 88: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	12, // 89: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	16, // 90: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	16, // 91: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	16, // 92: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	51, // 93: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	23, // 94: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	77, // [77:95] is the sub-list for method output_type
+	59, // [59:77] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }

@@ -1825,8 +1825,11 @@ type Server struct {
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,13,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// owner is the principal that registered the server, or empty if TLS is off.
-	Owner         string        `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
-	Storage       ServerStorage `protobuf:"varint,15,opt,name=storage,proto3,enum=stave.v1.ServerStorage" json:"storage,omitempty"`
+	Owner   string        `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
+	Storage ServerStorage `protobuf:"varint,15,opt,name=storage,proto3,enum=stave.v1.ServerStorage" json:"storage,omitempty"`
+	// orphans has one replica of each table or partition that the server stores, but that the cluster does not
+	// know, for example after the restore of an older snapshot. It lists at most 16.
+	Orphans       []*BucketRef `protobuf:"bytes,16,rep,name=orphans,proto3" json:"orphans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1964,6 +1967,13 @@ func (x *Server) GetStorage() ServerStorage {
 		return x.Storage
 	}
 	return ServerStorage_SERVER_STORAGE_UNSPECIFIED
+}
+
+func (x *Server) GetOrphans() []*BucketRef {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
 }
 
 // Member contains the information that a node most recently announced about itself.
@@ -3135,7 +3145,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xf4\x03\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xa3\x04\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -3152,7 +3162,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x10register_time_ms\x18\f \x01(\x03R\x0eregisterTimeMs\x12!\n" +
 	"\fmod_revision\x18\r \x01(\x04R\vmodRevision\x12\x14\n" +
 	"\x05owner\x18\x0e \x01(\tR\x05owner\x121\n" +
-	"\astorage\x18\x0f \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\"\xd7\x02\n" +
+	"\astorage\x18\x0f \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\x12-\n" +
+	"\aorphans\x18\x10 \x03(\v2\x13.stave.v1.BucketRefR\aorphans\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -3350,27 +3361,28 @@ var file_stave_v1_rows_proto_depIdxs = []int32{
 	34, // 19: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
 	2,  // 20: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
 	1,  // 21: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	24, // 22: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	26, // 23: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	3,  // 24: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	27, // 25: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	13, // 26: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	7,  // 27: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	9,  // 28: stave.v1.Object.database:type_name -> stave.v1.Database
-	17, // 29: stave.v1.Object.table:type_name -> stave.v1.Table
-	18, // 30: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	20, // 31: stave.v1.Object.server:type_name -> stave.v1.Server
-	21, // 32: stave.v1.Object.member:type_name -> stave.v1.Member
-	22, // 33: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	23, // 34: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	25, // 35: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	28, // 36: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	29, // 37: stave.v1.Object.import:type_name -> stave.v1.Import
-	38, // [38:38] is the sub-list for method output_type
-	38, // [38:38] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	26, // 22: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	24, // 23: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	26, // 24: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	3,  // 25: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	27, // 26: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	13, // 27: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	7,  // 28: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	9,  // 29: stave.v1.Object.database:type_name -> stave.v1.Database
+	17, // 30: stave.v1.Object.table:type_name -> stave.v1.Table
+	18, // 31: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	20, // 32: stave.v1.Object.server:type_name -> stave.v1.Server
+	21, // 33: stave.v1.Object.member:type_name -> stave.v1.Member
+	22, // 34: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	23, // 35: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	25, // 36: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	28, // 37: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	29, // 38: stave.v1.Object.import:type_name -> stave.v1.Import
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }

@@ -134,7 +134,8 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.ReportLogsRequest:
 		return catalog.ReportLogs{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Logs: convertEach(r.GetLogs(), logReportFromProto),
+			Logs:      convertEach(r.GetLogs(), logReportFromProto),
+			Inventory: r.GetInventory(), Unassigned: convertEach(r.GetUnassigned(), BucketRefFromProto),
 		}, nil
 	case *pb.ElectLeadersRequest:
 		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_BALANCE {
@@ -296,6 +297,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case catalog.ReportLogs:
 		return &pb.ReportLogsRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: convertEach(c.Logs, logReportToProto),
+			Inventory: c.Inventory, Unassigned: convertEach(c.Unassigned, BucketRefToProto),
 		}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{

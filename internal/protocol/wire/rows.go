@@ -244,6 +244,7 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		ShuttingDown: v.ShuttingDown,
 		Tag:          pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner,
 		ModRevision: uint64(v.Revision), Storage: pb.ServerStorage(v.Storage),
+		Orphans: convertEach(v.Orphans, BucketRefToProto),
 	}
 }
 
@@ -262,6 +263,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Tag:          catalog.ServerTag(p.GetTag()),
 		RegisterTime: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(),
 		Revision: catalog.Revision(p.GetModRevision()), Storage: catalog.Storage(p.GetStorage()),
+		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto),
 	}, nil
 }
 

@@ -41,7 +41,7 @@ func HealthCommand(inv *command.Invocation) *cobra.Command {
 		Use: "health", Short: "Check the nodes, tablet servers and buckets, and list all problems",
 		Long: `Check the nodes, tablet servers and buckets. The cluster is unhealthy if a node is unreachable
 or reports a condition, there are several nodes but one more failure would stop writes,
-a tablet server's lease has expired or its failover is in progress, or
+a tablet server's lease has expired, its failover is in progress or it has orphaned replicas, or
 a bucket is leaderless or under-replicated. If any tablet server is registered, it is also
 unhealthy while buckets are waiting for replicas. An upgrade that is not finalized is reported, but is healthy.
 
@@ -209,6 +209,9 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
 	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
 		"with buckets that are still being updated after a failure or restart, and are not counted above")
+	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
+		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+
+			"restore a snapshot that has them, or delete them with tablet.Server.DeleteOrphans")
 	if n.GetServers() > 0 { // a cluster that has no tablet servers only routes rows and never assigns replicas
 		add("UNASSIGNED", n.GetUnassigned(), "object",
 			"(tables or partitions) without replicas; check 'stave tablet list' and the quota")

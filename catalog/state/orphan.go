@@ -1,0 +1,58 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// reportUnassigned records which of a server's unassigned replicas are orphans. A replica of an existing table or
+// partition never is, because a recovery may still find that the bucket was moved there.
+func (tx *Txn) reportUnassigned(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
+	if len(c.Logs) > 0 || len(c.Unassigned) > catalog.MaxBucketChanges {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"an inventory has %d log reports and %d unassigned replicas, want none and at most %d",
+			len(c.Logs), len(c.Unassigned), catalog.MaxBucketChanges)
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return catalog.Result{}, err
+	}
+
+	var orphans []catalog.BucketRef
+	for _, ref := range c.Unassigned {
+		tx.addWork(readRowWork)
+		if len(orphans) < catalog.MaxOrphans && !tx.state.hasObject(ref) {
+			orphans = append(orphans, ref)
+		}
+	}
+
+	old, _ := tree.Get(&tx.state.servers, c.Server)
+	if slices.Equal(old.Orphans, orphans) {
+		return catalog.Result{}, nil
+	}
+
+	v := *old
+	v.Orphans = orphans
+	v.Revision = tx.rev
+	tx.putServer(old, &v, false)
+	return catalog.Result{Changed: true}, nil
+}
+
+// hasObject reports whether a bucket's partition or unpartitioned table exists.
+func (s *State) hasObject(ref catalog.BucketRef) bool {
+	if ref.Partition.Set {
+		return tree.Has(&s.partIDs, ref.Partition.V)
+	}
+	return tree.Has(&s.tableIDs, ref.Table)
+}
+
+// ServersWithOrphans counts the tablet servers that have reported orphaned replicas. It visits every server.
+func (s *State) ServersWithOrphans() (n int) {
+	for v := range s.Servers() {
+		if len(v.Orphans) > 0 {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,96 @@
+package tablet_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+func (f *fixture) awaitOrphans(servers uint64) {
+	f.t.Helper()
+	f.await(4*ttl, fmt.Sprint(servers, " servers have orphans"), func() bool {
+		return f.Server("n1").Node().State().ServersWithOrphans() == int(servers)
+	})
+	status := testkit.Must(pb.NewClusterClient(f.admin).Status(f.t.Context(), &pb.StatusRequest{QueryMembers: true}))(f.t)
+	if got := status.GetCounts().GetServersWithOrphans(); got != servers {
+		f.t.Errorf("the status counts %d servers with orphans, want %d", got, servers)
+	}
+}
+
+func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		g := &group{fixture: f}
+		g.boot(0, 1, 2)
+		early := g.backup()
+		g.createTable(1, 3)
+		g.awaitISR(0, 1, 2)
+		g.write(3)
+		late := g.backup()
+
+		// The servers keep running, and have no checkpoint yet.
+		g.restore(early, false)
+		g.awaitOrphans(3)
+		g.restore(late, false)
+		g.awaitOrphans(0)
+		g.wantRecovered(0, 1, 2)
+		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
+		g.wantRows()
+
+		g.stop(0, 1, 2)
+		g.restore(early, true)
+		g.boot(0, 1, 2)
+		g.awaitOrphans(3)
+		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
+		g.awaitOrphans(2)
+		for id := range catalog.ServerID(3) {
+			g.edit(id, func(l *memLog) {
+				if deleted := l == nil; deleted != (id == 0) {
+					t.Errorf("server %d: log deleted = %t", id, deleted)
+				}
+			})
+		}
+	})
+}
+
+func TestOrphans_PartitionOfUnreplicatedStore(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		g := &group{fixture: f}
+		calls := &store{t: t}
+		local := struct{ tablet.Store }{calls}
+		ts := testkit.Must(tablet.Start(t.Context(), f.admin, tablet.Config{Addr: "s:1", Dir: t.TempDir(), Store: local}))(t)
+		defer ts.Close()
+
+		f.do(catalog.CreateDatabase{Name: "db"})
+		f.do(catalog.CreateTable{
+			Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
+			PartitionKeys: []string{"day"}, Buckets: catalog.Some[int32](2), ReplicationFactor: 1,
+		})
+		createPartition := func(day string) {
+			f.do(catalog.CreatePartitions{Table: table, Specs: []catalog.PartitionSpec{{{Key: "day", Value: day}}}})
+		}
+		createPartition("kept")
+		backup := g.backup()
+		for day := range catalog.MaxOrphans + 1 {
+			createPartition(fmt.Sprint(day))
+		}
+		time.Sleep(time.Second)
+
+		g.restore(backup, false)
+		f.awaitOrphans(1)
+		testkit.NoError(t, ts.DeleteOrphans(t.Context()))
+		f.awaitOrphans(0)
+
+		deletions := slices.DeleteFunc(calls.history(), func(call string) bool { return call != "delete" })
+		if len(deletions) != catalog.MaxOrphans+1 {
+			t.Errorf("%d partitions were deleted, want %d", len(deletions), catalog.MaxOrphans+1)
+		}
+		testkit.NoError(t, ts.Check(routing.Request{Bucket: routing.TableBucket{Table: f.table().ID}, Count: 2}))
+	})
+}
