@@ -2,6 +2,7 @@ package cli
 
 import (
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
@@ -24,4 +25,31 @@ func TestSnapshotRestore_GracePeriod(t *testing.T) {
 		"2h")
 	r.must(t, "snapshot", "restore", file, "--yes", "--grace-period", "0s")
 	r.must(t, register...)
+}
+
+func TestSnapshotRestore_ShowsLosses(t *testing.T) {
+	t.Parallel()
+	r, stop := serve(t, oneNode(t, "n1", t.TempDir()))
+	defer stop()
+
+	run := func(line string) string { return r.must(t, strings.Fields(line)...) }
+	file := filepath.Join(t.TempDir(), "backup.stave")
+	run("database create shop")
+	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "day STRING", "--partition-key", "day")
+	run("partition create shop.t day=kept")
+	run("partition create shop.t day=recreated")
+	run("kv put changed 1")
+	r.must(t, "snapshot", "save", file)
+	run("partition drop shop.t day=recreated")
+	run("partition create shop.t day=recreated")
+	run("partition create shop.t day=late")
+	run("kv put changed 2")
+
+	const want = `the restore removes 2 partitions: "shop.t/late", "shop.t/recreated"
+the restore reverts 1 key: "changed"
+`
+	if got := r.must(t, "snapshot", "restore", file, "--dry-run"); got != want {
+		t.Errorf("the dry run printed:\n%swant:\n%s", got, want)
+	}
+	r.fails(t, command.ExitUsage, []string{"removes 2 partitions", "--yes"}, "snapshot", "restore", file)
 }

@@ -24,6 +24,8 @@ type recovery struct {
 	Lost bool `json:"majority_lost"`
 	// Best is the member with the most complete log.
 	Best string `json:"best,omitempty"`
+	// Backup is the name of the latest backup, if it has writes that Best has not applied.
+	Backup string `json:"backup,omitempty"`
 	// Missing describes the writes that Best may not have.
 	Missing string             `json:"may_be_missing,omitempty"`
 	Steps   []string           `json:"steps"`
@@ -39,11 +41,11 @@ func recoverPlan(inv *command.Invocation) *cobra.Command {
 	return inv.Subcommand(&cobra.Command{
 		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
 		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
-be missing, and the commands to recover the cluster. This command makes no changes. It
-contacts one node, which queries the others, so set --endpoints to a surviving node.`,
+be missing, whether a backup is newer, and the commands to recover the cluster. This command makes no changes.
+It contacts one node, which queries the others and lists its backup destination, so set --endpoints to a surviving node.`,
 		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
+		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true, QueryBackups: true})
 		if err != nil {
 			return err
 		}
@@ -74,7 +76,7 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 }
 
 // planRecovery derives recovery steps from a status response. The request must have set
-// QueryMembers.
+// QueryMembers and QueryBackups.
 func planRecovery(st *pb.StatusResponse) recovery {
 	members := st.GetMembers()
 	var p recovery
@@ -134,17 +136,67 @@ func planRecovery(st *pb.StatusResponse) recovery {
 
 	p.Best = best.GetMember().GetNodeId()
 	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
+	source, advice := p.chooseSource(st, best)
+	p.Steps = append(p.Steps, advice...)
 	p.Steps = append(p.Steps,
-		fmt.Sprintf("If that does not help, or they are permanently lost, recover from %s, "+
-			"which has the most up-to-date log. It may be missing %s.", p.Best, p.Missing),
 		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
 		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: "+
 			"stave snapshot save left.stave --data-dir DIR", p.Best),
 		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
-		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore left.stave --yes")
+		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore "+source+" --yes")
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
 		p.Steps = append(p.Steps,
 			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
 	}
 	return p
+}
+
+// chooseSource returns the file to restore, and the reasons for that choice.
+func (p *recovery) chooseSource(st *pb.StatusResponse, best *pb.MemberStatus) (file string, advice []string) {
+	const lead = "If that does not help, or they are permanently lost, recover from"
+	backup := st.GetBackup()
+	if backup.GetRevision() <= best.GetAppliedRevision() {
+		return "left.stave", []string{
+			fmt.Sprintf("%s %s, which has the most up-to-date log. It may be missing %s.", lead, p.Best, p.Missing),
+			explainUnusedBackup(st),
+		}
+	}
+
+	// Only the replay of a log reveals its revision, so the survivor is saved in either case.
+	p.Backup = backup.GetName()
+	return backupPath(backup), []string{
+		fmt.Sprintf("%s the backup %s. It has revision %d, but %s has only applied revision %d. "+
+			"It lacks the writes after %s.", lead, p.Backup, backup.GetRevision(), p.Best, best.GetAppliedRevision(),
+			timeText(backup.GetCreateTimeMs())),
+		fmt.Sprintf("Restore left.stave instead if step 2 prints a higher revision than the backup's, "+
+			"and %s was still in contact with a quorum at that time.", p.Best),
+	}
+}
+
+func explainUnusedBackup(st *pb.StatusResponse) string {
+	const compare = "If 'stave snapshot list' shows a higher revision elsewhere than step 2, restore that backup instead."
+	backup := st.GetBackup()
+	switch {
+	case backup == nil:
+		return fmt.Sprintf("Node %s has no backup destination. %s", st.GetNodeId(), compare)
+	case backup.GetError() != "":
+		return fmt.Sprintf("A backup may be newer, but the backups are unknown: %s. %s", backup.GetError(), compare)
+	case backup.GetName() == "":
+		return fmt.Sprintf("%s has no backup of this cluster. %s", backup.GetLocation(), compare)
+	}
+	return fmt.Sprintf("The latest backup in %s has revision %d, and is not newer. %s",
+		backup.GetLocation(), backup.GetRevision(), compare)
+}
+
+// backupPath returns the path or URL of a backup as a shell argument.
+func backupPath(b *pb.BackupStatus) string {
+	location, options, hasOptions := strings.Cut(b.GetLocation(), "?")
+	path := strings.TrimSuffix(location, "/") + "/" + b.GetName()
+	if hasOptions {
+		path += "?" + options
+	}
+	if strings.ContainsAny(path, "?& ") {
+		return "'" + path + "'"
+	}
+	return path
 }

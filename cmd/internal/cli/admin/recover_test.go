@@ -1,10 +1,20 @@
 package admin
 
 import (
+	"bytes"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/snapshots"
+	"github.com/stavedb/stave/stavetest"
 )
 
 // The recovery plan suggests a new cluster only as a last resort. It recovers from the member with
@@ -76,5 +86,59 @@ func TestPlanRecovery(t *testing.T) {
 				t.Errorf("unexpected recovery plan with Best = %q and Lost = %t:\n%s", p.Best, p.Lost, text)
 			}
 		})
+	}
+}
+
+// The survivor was cut off before the last writes, which only a backup has.
+func TestPlanRecovery_NewerBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := stavetest.NewCluster(t, 3, func(cfg *stave.Config) {
+			cfg.Backup = stave.BackupConfig{Dir: dir, Interval: time.Minute}
+		})
+		c.Isolate("n3")
+		c.Leader()
+		testkit.Must(c.Server("n1").Client().Put(t.Context(), "late", nil))(t)
+		time.Sleep(20 * time.Second)
+		c.Crash("n1")
+		c.Crash("n2")
+		c.Heal()
+
+		foreign := filepath.Join(dir, "other-20300101T000000Z-999999.stave")
+		testkit.NoError(t, os.WriteFile(foreign, nil, 0o600))
+		for _, survivor := range []string{"running", "restarted"} {
+			request := &pb.StatusRequest{QueryMembers: true, QueryBackups: true}
+			plan := planRecovery(testkit.Must(pb.NewClusterClient(c.Client()).Status(t.Context(), request))(t))
+			path := filepath.Join(dir, plan.Backup)
+			if steps := strings.Join(plan.Steps, "\n"); !strings.Contains(steps, "stave snapshot restore "+path) {
+				t.Fatalf("the plan of a %s survivor does not restore a backup:\n%s", survivor, steps)
+			}
+
+			file := testkit.Must(os.ReadFile(path))(t)
+			backup := testkit.Must(snapshots.Read(bytes.NewReader(file), state.CurrentLevel))(t)
+			if _, ok := backup.State.KeyValue("late"); !ok {
+				t.Errorf("%s lacks the last write", path)
+			}
+			c.Restart("n3")
+		}
+	})
+}
+
+func TestChooseSource(t *testing.T) {
+	for _, tt := range []struct {
+		backup     *pb.BackupStatus
+		file, want string
+	}{
+		{nil, "left.stave", "no backup destination"},
+		{&pb.BackupStatus{Error: "denied"}, "left.stave", "unknown: denied"},
+		{&pb.BackupStatus{Location: "/b"}, "left.stave", "/b has no backup"},
+		{&pb.BackupStatus{Name: "f", Revision: 7}, "left.stave", "is not newer"},
+		{&pb.BackupStatus{Location: "s3://b/p?region=r", Name: "f", Revision: 8}, "'s3://b/p/f?region=r'", "revision 8"},
+	} {
+		survivor := &pb.MemberStatus{AppliedRevision: new(uint64(7))}
+		file, advice := new(recovery).chooseSource(&pb.StatusResponse{Backup: tt.backup}, survivor)
+		if file != tt.file || !strings.Contains(strings.Join(advice, " "), tt.want) {
+			t.Errorf("chooseSource(%v) = %s, %q; want %s, %q", tt.backup, file, advice, tt.file, tt.want)
+		}
 	}
 }

@@ -68,8 +68,8 @@ func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
 
 // restoreOptions holds the flags of 'stave snapshot restore'.
 type restoreOptions struct {
-	yes, asCopy bool
-	graceMs     *uint32
+	yes, asCopy, dryRun bool
+	graceMs             *uint32
 }
 
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
@@ -90,8 +90,8 @@ that they do not repeat. See docs/guides/restore.md.
 A cluster that was created with --await-restore replaces the snapshot's cluster, and takes
 its ID. For any other use of another cluster's snapshot, such as staging, add --as-copy.
 
-The current state of the cluster is lost. The command prompts for confirmation, and
-requires --yes if standard input is not a terminal.`,
+The current state of the cluster is lost. The command first downloads that state and shows what
+the restore discards. It then prompts for confirmation, and requires --yes if standard input is not a terminal.`,
 		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
 		RunE: func(c *cobra.Command, args []string) error {
 			if grace != nil {
@@ -101,7 +101,7 @@ requires --yes if standard input is not a terminal.`,
 				ms := uint32(grace.Milliseconds())
 				opts.graceMs = &ms
 			}
-			if args[0] == "-" && !opts.yes {
+			if args[0] == "-" && !opts.yes && !opts.dryRun {
 				return command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
 			}
 
@@ -112,6 +112,7 @@ requires --yes if standard input is not a terminal.`,
 	}
 
 	c.Flags().BoolVar(&opts.asCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
+	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "only show what the restore would discard")
 	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
 	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
@@ -121,21 +122,38 @@ requires --yes if standard input is not a terminal.`,
 // restoreFile verifies and restores the snapshot file at path. The name argument identifies the
 // snapshot in the confirmation prompt.
 func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, opts restoreOptions) error {
-	var hasPrincipals bool
-	var tokens []restoredToken
+	var snapshot *state.State
 	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
 		s, err := snapshots.Read(r, state.CurrentLevel)
 		if err != nil {
 			return snapshots.Header{}, err
 		}
-		hasPrincipals = s.State.HasPrincipals()
-		tokens = unexpiredTokens(s.State)
+		snapshot = s.State
 		return s.Header, nil
 	})
 	if err != nil {
 		return err
 	}
 
+	var preview restorePreview
+	err = inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
+		preview, err = previewRestore(ctx, inv, conn, snapshot, opts.asCopy)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if opts.dryRun {
+		return preview.show(inv)
+	}
+	if !opts.yes || !inv.WantsJSON() {
+		for _, line := range preview.lines() {
+			inv.Notice("%s", line)
+		}
+	}
+
+	hasPrincipals := snapshot.HasPrincipals()
+	tokens := unexpiredTokens(snapshot)
 	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
 		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)

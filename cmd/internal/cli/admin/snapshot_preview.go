@@ -1,0 +1,177 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/snapshots"
+)
+
+// maxExamples is the number of names that a preview shows for each kind of loss.
+const maxExamples = 5
+
+// restorePreview describes what a restore discards. It is the JSON output of 'stave snapshot restore --dry-run'.
+type restorePreview struct {
+	Losses []loss `json:"discarded"`
+	// Unknown, if set, is the reason why the losses cannot be listed.
+	Unknown string `json:"unknown,omitempty"`
+}
+
+// loss counts the objects of one kind that a restore removes or reverts.
+type loss struct {
+	Effect   string   `json:"effect"`
+	Kind     string   `json:"kind"`
+	Count    uint64   `json:"count,string"`
+	Examples []string `json:"examples"`
+}
+
+// previewRestore compares a snapshot with the cluster's state. It fails if the cluster would reject the snapshot's
+// source. A state that cannot be loaded does not prevent the restore, which may be its repair.
+func previewRestore(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, snapshot *state.State, asCopy bool,
+) (restorePreview, error) {
+	limited, cancel := inv.WithTimeout(ctx)
+	defer cancel()
+	status, err := conn.Cluster.Status(limited, &pb.StatusRequest{})
+	if err != nil {
+		return restorePreview{}, err
+	}
+
+	source := snapshot.Cluster()
+	taken := timeText(int64(source.Wall))
+	unknown := func(format string, args ...any) (restorePreview, error) {
+		return restorePreview{Losses: []loss{}, Unknown: fmt.Sprintf(format, args...)}, nil
+	}
+	switch {
+	case status.GetCluster().GetClusterId() == "":
+		return unknown("node %s has no state to compare with yet; all changes after %s are lost", status.GetNodeId(), taken)
+	case status.GetCluster().GetAwaitsRestore() && asCopy:
+		return restorePreview{Losses: []loss{}}, nil
+	case status.GetCluster().GetAwaitsRestore():
+		return unknown("this empty cluster replaces cluster %s, whose changes after %s are lost", source.ID, taken)
+	}
+
+	current, err := loadState(ctx, conn)
+	if err != nil {
+		return unknown("cannot compare with the current state (%s); all changes after %s are lost", err, taken)
+	}
+	if err := current.CheckRestoreSource(snapshot, asCopy); err != nil {
+		return restorePreview{}, err
+	}
+	return compareStates(current, snapshot), nil
+}
+
+func timeText(unixMilli int64) string { return time.UnixMilli(unixMilli).UTC().Format(time.RFC3339) }
+
+func loadState(ctx context.Context, conn *command.Connection) (*state.State, error) {
+	var saved bytes.Buffer
+	if _, err := conn.SaveSnapshot(ctx, &pb.SnapshotSaveRequest{}, &saved); err != nil {
+		return nil, command.APIError(err)
+	}
+	loaded, err := snapshots.Read(&saved, state.CurrentLevel)
+	if err != nil {
+		return nil, err
+	}
+	return loaded.State, nil
+}
+
+// compareStates lists the durable objects of current that the snapshot lacks, or has another version of.
+func compareStates(current, snapshot *state.State) restorePreview {
+	p := restorePreview{Losses: []loss{}}
+	for d := range current.Databases() {
+		old, kept := snapshot.Database(d.Name)
+		p.add("database", d.Name, kept, kept && old.Revision == d.Revision)
+	}
+
+	for t := range current.TablesByID() {
+		if t.Dropped {
+			continue
+		}
+		old, ok := snapshot.Table(t.Path)
+		tableKept := ok && old.ID == t.ID && old.CreateTime == t.CreateTime
+		p.add("table", t.Path, tableKept, tableKept && old.UpdateTime == t.UpdateTime && old.Epoch == t.Epoch)
+
+		for partition := range current.Partitions(t.ID, "") {
+			old, ok := snapshot.Partition(t.ID, partition.Name)
+			kept := tableKept && ok && old.ID == partition.ID
+			p.add("partition", t.Path+"/"+partition.Name, kept, kept)
+		}
+	}
+
+	for kv := range current.KeyValues("") {
+		if kv.Session == 0 {
+			old, kept := snapshot.KeyValue(kv.Key)
+			p.add("key", kv.Key, kept, kept && bytes.Equal(old.Value, kv.Value))
+		}
+	}
+
+	for z := range current.Znodes() {
+		if z.Owner == 0 && !znode.IsSystem(z.Path) {
+			old, kept := snapshot.Znode(z.Path)
+			p.add("znode", z.Path, kept, kept && old.Mzxid == z.Mzxid && old.ACLVersion == z.ACLVersion)
+		}
+	}
+	return p
+}
+
+// add counts an object, unless the snapshot has it unchanged.
+func (p *restorePreview) add(kind, name string, kept, unchanged bool) {
+	if unchanged {
+		return
+	}
+	effect := "removes"
+	if kept {
+		effect = "reverts"
+	}
+
+	i := slices.IndexFunc(p.Losses, func(l loss) bool { return l.Effect == effect && l.Kind == kind })
+	if i < 0 {
+		i = len(p.Losses)
+		p.Losses = append(p.Losses, loss{Effect: effect, Kind: kind})
+	}
+
+	l := &p.Losses[i]
+	l.Count++
+	if len(l.Examples) < maxExamples {
+		l.Examples = append(l.Examples, name)
+	}
+}
+
+func (p *restorePreview) lines() (out []string) {
+	if p.Unknown != "" {
+		return []string{p.Unknown}
+	}
+	if len(p.Losses) == 0 {
+		return []string{"the restore removes or reverts no database, table, partition, key or znode"}
+	}
+
+	for _, l := range p.Losses {
+		var names []string
+		for _, name := range l.Examples {
+			names = append(names, strconv.Quote(name))
+		}
+		if l.Count > maxExamples {
+			names = append(names, "...")
+		}
+		count := command.CountOf(l.Count, l.Kind)
+		out = append(out, fmt.Sprintf("the restore %s %s: %s", l.Effect, count, strings.Join(names, ", ")))
+	}
+	return out
+}
+
+// show prints the result of a dry run.
+func (p *restorePreview) show(inv *command.Invocation) error {
+	if inv.WantsJSON() {
+		return inv.Show(p, nil)
+	}
+	return inv.Print(strings.Join(p.lines(), "\n") + "\n")
+}
