@@ -276,7 +276,16 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 			t.Error(err)
 		}
 
-		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes()), AsCopy()); !isCode(err, catalog.ErrUnsupportedVersion) {
+		if _, err := at(
+			1,
+		).Restore(
+			t.Context(),
+			bytes.NewReader(saved.Bytes()),
+			AsCopy(),
+		); !isCode(
+			err,
+			catalog.ErrUnsupportedVersion,
+		) {
 			t.Errorf("Restore with members at feature level 1 = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
 	})

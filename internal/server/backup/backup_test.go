@@ -106,9 +106,13 @@ func TestScheduler_Unreadable(t *testing.T) {
 	dir := Directory(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		k := &Scheduler{
-			Repository: &Repository{writeOnly{dir}}, Interval: time.Hour, Group: "c", TempDir: string(dir),
-			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 1}, nil },
+			Repository: &Repository{writeOnly{dir}},
+			Interval:   time.Hour,
+			Group:      "c",
+			TempDir:    string(dir),
+			Logger:     slog.New(slog.DiscardHandler),
+			Rank:       func() int { return 0 },
+			Write:      func(context.Context, io.Writer) (Content, error) { return Content{Revision: 1}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -204,9 +208,14 @@ func TestScheduler_WrongClock(t *testing.T) {
 		}
 
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Group: "c", TempDir: dir,
-			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
+			Repository: New(Directory(dir)),
+			Interval:   time.Hour,
+			Retention:  10 * time.Hour,
+			Group:      "c",
+			TempDir:    dir,
+			Logger:     slog.New(slog.DiscardHandler),
+			Rank:       func() int { return 0 },
+			Write:      func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -236,9 +245,14 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 		}
 
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Group: "c", TempDir: dir,
-			Logger: slog.New(slog.DiscardHandler),
-			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: next()}, nil },
+			Repository: New(Directory(dir)),
+			Interval:   time.Hour,
+			Retention:  10 * time.Hour,
+			Group:      "c",
+			TempDir:    dir,
+			Logger:     slog.New(slog.DiscardHandler),
+			Rank:       func() int { return 0 },
+			Write:      func(context.Context, io.Writer) (Content, error) { return Content{Revision: next()}, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -271,9 +285,14 @@ func TestScheduler_FailedBackupDeletesNothing(t *testing.T) {
 	}
 
 	s := &Scheduler{
-		Repository: New(writeOnly{Directory(dir)}), Interval: time.Hour, Retention: time.Hour, Group: "c", TempDir: dir,
-		Logger: slog.New(slog.DiscardHandler),
-		Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
+		Repository: New(writeOnly{Directory(dir)}),
+		Interval:   time.Hour,
+		Retention:  time.Hour,
+		Group:      "c",
+		TempDir:    dir,
+		Logger:     slog.New(slog.DiscardHandler),
+		Rank:       func() int { return 0 },
+		Write:      func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 	}
 	if _, err := s.step(t.Context()); err == nil {
 		t.Fatal("an unreadable backup succeeded")
@@ -321,9 +340,14 @@ func TestScheduler_Prune(t *testing.T) {
 
 				var log strings.Builder
 				s := &Scheduler{
-					Repository: New(store), Interval: tt.interval, Retention: 720 * time.Hour, Group: "c", TempDir: dir,
-					Logger: slog.New(slog.NewTextHandler(&log, nil)),
-					Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
+					Repository: New(store),
+					Interval:   tt.interval,
+					Retention:  720 * time.Hour,
+					Group:      "c",
+					TempDir:    dir,
+					Logger:     slog.New(slog.NewTextHandler(&log, nil)),
+					Rank:       func() int { return 0 },
+					Write:      func(context.Context, io.Writer) (Content, error) { return Content{Revision: 2}, nil },
 				}
 
 				if _, err := s.step(t.Context()); err != nil {

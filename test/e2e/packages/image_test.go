@@ -129,7 +129,7 @@ func testBackup(t *testing.T, image string) {
 
 	startContainer(t, flags, image, singleNode)
 	name := regexp.MustCompile(`[^\s/]+\.stave`).FindString(list)
-	docker(t, client, "snapshot restore --yes s3://backups/stave/"+name+query)
+	docker(t, client, "snapshot restore --yes --as-copy s3://backups/stave/"+name+query)
 	awaitOutput(t, "saved", program, "kv get key")
 }
 

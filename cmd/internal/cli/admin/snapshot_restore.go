@@ -256,7 +256,9 @@ func sendSnapshot(
 			return nil, command.Localf("read %s: %w", path, err)
 		}
 
-		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy})
+		err = stream.Send(
+			&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy},
+		)
 		closedByServer := errors.Is(err, io.EOF)
 		sentAll := last && err == nil
 		if closedByServer || sentAll {
