@@ -29,12 +29,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access manages the permissions of principals. Until the first permission is granted, every caller
-// has full access. If the cluster runs without TLS, all methods of this service fail with
+// Access manages the permissions of principals. Every caller other than a member of the cluster
+// needs one. If the cluster runs without TLS, all methods of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessClient interface {
-	// Grant grants a permission to a principal. The first permission that is granted in a cluster
-	// must be the operator role. Errors: INVALID_ARGUMENT (including a violation of that rule),
+	// Grant grants a permission to a principal. The first principal of a cluster
+	// must have the operator role. Errors: INVALID_ARGUMENT (including a violation of that rule),
 	// INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(ctx context.Context, in *GrantRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
 	// Revoke revokes one permission or token from a principal, or all of its permissions and tokens.
@@ -112,12 +112,12 @@ type Access_ListPrincipalsClient = grpc.ServerStreamingClient[ListPrincipalsResp
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access manages the permissions of principals. Until the first permission is granted, every caller
-// has full access. If the cluster runs without TLS, all methods of this service fail with
+// Access manages the permissions of principals. Every caller other than a member of the cluster
+// needs one. If the cluster runs without TLS, all methods of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessServer interface {
-	// Grant grants a permission to a principal. The first permission that is granted in a cluster
-	// must be the operator role. Errors: INVALID_ARGUMENT (including a violation of that rule),
+	// Grant grants a permission to a principal. The first principal of a cluster
+	// must have the operator role. Errors: INVALID_ARGUMENT (including a violation of that rule),
 	// INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(context.Context, *GrantRequest) (*PrincipalResponse, error)
 	// Revoke revokes one permission or token from a principal, or all of its permissions and tokens.
