@@ -28,4 +28,7 @@ type SetLimits struct {
 	// Database is the database whose limits are set. If it is empty, the cluster's limits are set.
 	Database string
 	Limits   Limits
+	// Reset lists the limits that are inherited again: "buckets", "partitions", "replicas", "bytes" or
+	// "znode_bytes". It is applied before Limits.
+	Reset []string `since:"1"`
 }

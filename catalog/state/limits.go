@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"slices"
 	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog"
@@ -42,17 +43,20 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 	if err := checkLimits(c.Limits); err != nil {
 		return catalog.Result{}, err
 	}
-
-	quota := cmp.Or(c.Limits.Bytes, uint64(tx.state.Quota()), catalog.MaxLimits.Bytes)
-	if n := c.Limits.ZnodeBytes; n >= quota {
-		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
-			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
-	}
 	if c.Database != "" {
 		return tx.setDatabaseLimits(c)
 	}
 
-	l := mergeLimits(tx.state.cluster.Limits, c.Limits)
+	l, err := changeLimits(tx.state.cluster.Limits, c)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+
+	quota := cmp.Or(l.Bytes, tx.state.defaultQuota(), catalog.MaxLimits.Bytes)
+	if n := c.Limits.ZnodeBytes; n >= quota {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
+			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
+	}
 	if l == tx.state.cluster.Limits {
 		return catalog.Result{}, nil
 	}
@@ -61,6 +65,32 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 	tx.state.cluster.Limits = l
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
+}
+
+// changeLimits returns l with the changes of a command.
+func changeLimits(l catalog.Limits, c catalog.SetLimits) (catalog.Limits, *catalog.Error) {
+	for i, name := range c.Reset {
+		if slices.Contains(c.Reset[:i], name) {
+			return l, reject(catalog.ErrInvalidArgument, "limit %q is reset twice; list it once", name)
+		}
+
+		switch name {
+		case "buckets":
+			l.Buckets = 0
+		case "partitions":
+			l.Partitions = 0
+		case "replicas":
+			l.Replicas = 0
+		case "bytes":
+			l.Bytes = 0
+		case "znode_bytes":
+			l.ZnodeBytes = 0
+		default:
+			return l, reject(catalog.ErrInvalidArgument,
+				"cannot reset unknown limit %.64q: want buckets, partitions, replicas, bytes or znode_bytes", name)
+		}
+	}
+	return mergeLimits(l, c.Limits), nil
 }
 
 func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
@@ -74,7 +104,10 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
 	}
 
-	l := mergeLimits(d.Limits, c.Limits)
+	l, err := changeLimits(d.Limits, c)
+	if err != nil {
+		return catalog.Result{}, err
+	}
 	if l == d.Limits {
 		return catalog.Result{}, nil
 	}

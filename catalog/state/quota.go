@@ -78,13 +78,19 @@ func (s *State) LargestDatabases(include func(name string) bool) (out []Database
 func (s *State) Quota() int64 {
 	quota := s.cluster.Limits.Bytes
 	if quota == 0 {
-		for _, m := range tree.All(&s.members) {
-			if m.Quota > 0 && (quota == 0 || m.Quota < quota) {
-				quota = m.Quota
-			}
-		}
+		quota = s.defaultQuota()
 	}
 	return int64(min(quota, math.MaxInt64))
+}
+
+// defaultQuota returns the smallest quota that a member has announced, or 0 if there is none.
+func (s *State) defaultQuota() (quota uint64) {
+	for _, m := range tree.All(&s.members) {
+		if m.Quota > 0 && (quota == 0 || m.Quota < quota) {
+			quota = m.Quota
+		}
+	}
+	return quota
 }
 
 // room returns how many bytes the rows other than znodes may grow. It is negative if the quota is

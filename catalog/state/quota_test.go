@@ -202,3 +202,31 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 		t.Errorf("updating existing offsets at the quota failed: %v", res.Err())
 	}
 }
+
+func TestSetLimits_Reset(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "shop"})
+	h.must(catalog.SetLimits{Database: "shop", Limits: catalog.Limits{Buckets: 3, Bytes: 1}})
+	override := catalog.Limits{Buckets: 5, Partitions: 6, Replicas: 7, Bytes: 9, ZnodeBytes: 8}
+	h.must(catalog.SetLimits{Limits: override})
+
+	h.must(catalog.SetLimits{Database: "shop", Reset: []string{"buckets", "bytes"}})
+	if got := h.last.Limits("shop"); got != override {
+		t.Errorf("limits of the database = %+v, want the cluster's %+v", got, override)
+	}
+
+	// The znode quota is compared with the quota after the reset.
+	h.must(catalog.SetLimits{Reset: []string{"bytes"}, Limits: catalog.Limits{ZnodeBytes: 1 << 20}})
+	h.must(catalog.PutKV{Key: "fits again"})
+
+	h.must(catalog.SetLimits{Reset: []string{"buckets", "partitions", "replicas", "znode_bytes"}})
+	if got := h.last.Limits(""); got != catalog.DefaultLimits {
+		t.Errorf("limits of the cluster = %+v, want the defaults", got)
+	}
+
+	for _, invalid := range [][]string{{"quota"}, {"bytes", "bytes"}} {
+		if _, err := changeLimits(override, catalog.SetLimits{Reset: invalid}); err == nil {
+			t.Errorf("resetting %q succeeded", invalid)
+		}
+	}
+}

@@ -982,13 +982,15 @@ func (x *CancelWriteRequest) GetClient() *ClientRef {
 	return nil
 }
 
-// SetLimitsRequest sets the nonzero limits and leaves the others unchanged.
+// SetLimitsRequest sets the nonzero limits, resets the named ones, and leaves the others unchanged.
 type SetLimitsRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	// database is the database to set limits for. If it is empty, the limits apply to the cluster.
-	Database      string  `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
-	Limits        *Limits `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
+	Database string  `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	Limits   *Limits `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
+	// reset names the fields of Limits, such as "bytes", that return to their inherited or default values.
+	Reset_        []string `protobuf:"bytes,4,rep,name=reset,proto3" json:"reset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1040,6 +1042,13 @@ func (x *SetLimitsRequest) GetDatabase() string {
 func (x *SetLimitsRequest) GetLimits() *Limits {
 	if x != nil {
 		return x.Limits
+	}
+	return nil
+}
+
+func (x *SetLimitsRequest) GetReset_() []string {
+	if x != nil {
+		return x.Reset_
 	}
 	return nil
 }
@@ -1177,11 +1186,12 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x124\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x18.stave.v1.CommandOutcomeR\boutcomes\"A\n" +
 	"\x12CancelWriteRequest\x12+\n" +
-	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\"\x85\x01\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\"\x9b\x01\n" +
 	"\x10SetLimitsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12(\n" +
-	"\x06limits\x18\x03 \x01(\v2\x10.stave.v1.LimitsR\x06limits\"\xb0\x01\n" +
+	"\x06limits\x18\x03 \x01(\v2\x10.stave.v1.LimitsR\x06limits\x12\x14\n" +
+	"\x05reset\x18\x04 \x03(\tR\x05reset\"\xb0\x01\n" +
 	"\x18SetMemberSettingsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\x06voters\x18\x02 \x01(\rH\x00R\x06voters\x88\x01\x01\x12+\n" +

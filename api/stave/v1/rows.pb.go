@@ -326,7 +326,7 @@ type Limits struct {
 	// The bytes field is the storage quota of the cluster or of one database. A command must fit in
 	// both the cluster's quota and its database's quota.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// znode_bytes is the part of the cluster's quota that is set aside for znodes. If it was never
+	// znode_bytes is the part of the cluster's quota that is set aside for znodes. If it is not
 	// set, znodes may use three quarters of what other data leaves free.
 	ZnodeBytes    uint64 `protobuf:"varint,5,opt,name=znode_bytes,json=znodeBytes,proto3" json:"znode_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -20,10 +20,10 @@ func commandFromProto(req Request) (catalog.Command, error) {
 
 	switch r := req.(type) {
 	case *pb.SetLimitsRequest:
-		if r.GetLimits() == nil {
+		if r.GetLimits() == nil && len(r.GetReset_()) == 0 {
 			return nil, invalid("limits", "not set", "at least one limit")
 		}
-		return catalog.SetLimits{Database: r.GetDatabase(), Limits: limitsFromProto(r.GetLimits())}, nil
+		return catalog.SetLimits{Database: r.GetDatabase(), Limits: limitsFromProto(r.GetLimits()), Reset: r.GetReset_()}, nil
 	case *pb.SetMemberSettingsRequest:
 		return catalog.SetMemberSettings{
 			Voters: optFromProto[uint32](r.Voters), RemoveAfter: optFromProto[catalog.Millis](r.RemoveAfterMs),
@@ -209,7 +209,7 @@ func commandToProto(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
 		l := cmp.Or(limitsToProto(c.Limits), &pb.Limits{})
-		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
+		return &pb.SetLimitsRequest{Database: c.Database, Limits: l, Reset_: c.Reset}
 	case catalog.SetMemberSettings:
 		return &pb.SetMemberSettingsRequest{
 			Voters:        optToProto[uint32](c.Voters),

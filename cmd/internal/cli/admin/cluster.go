@@ -337,12 +337,13 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 	c := inv.Subcommand(&cobra.Command{
 		Use: "limits", Short: "Set limits for the cluster or a database",
 		Long: "Set limits for the cluster or for one database. Database limits override cluster limits.\nLimits that " +
-			"are not specified are left unchanged.",
-		Example: "  stave cluster limits --partitions 1000000 --database shop",
+			"are not specified are left unchanged. The value 0 resets a limit to its default.",
+		Example: "  stave cluster limits --partitions 1000000 --database shop\n  stave cluster limits --quota-bytes 0",
+		PreRun:  func(c *cobra.Command, _ []string) { r.Reset_ = limitsToReset(c) },
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		if proto.Size(r.Limits) == 0 {
+		if proto.Size(r.Limits) == 0 && len(r.Reset_) == 0 {
 			return command.Usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes or " +
-				"--znode-quota-bytes to a positive value")
+				"--znode-quota-bytes")
 		}
 		resp, err := conn.Cluster.SetLimits(ctx, &r)
 		if err != nil {
@@ -360,6 +361,22 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 		"part of the cluster's quota, in bytes, that is set aside for znodes")
 	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
+}
+
+// limitsToReset returns the API names of the limits that the command line sets to 0.
+func limitsToReset(c *cobra.Command) (names []string) {
+	for _, limit := range []struct{ flag, name string }{
+		{"buckets", "buckets"},
+		{"partitions", "partitions"},
+		{"replicas", "replicas"},
+		{"quota-bytes", "bytes"},
+		{"znode-quota-bytes", "znode_bytes"},
+	} {
+		if f := c.Flag(limit.flag); f.Changed && f.Value.String() == "0" {
+			names = append(names, limit.name)
+		}
+	}
+	return names
 }
 
 // removeAfter returns the effective value of the remove-after setting.
