@@ -178,7 +178,7 @@ func (c *conn) continueSASL(r *request) error {
 	var token []byte
 	var subject string
 	var denied error
-	configured := len(*c.server.users.Load()) > 0
+	configured := *c.server.users.Load() != nil
 	c.saslRequests++
 	switch {
 	case !configured && c.saslRequests == 1:

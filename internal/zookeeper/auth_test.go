@@ -270,3 +270,22 @@ func TestSASL_ReloadsUsers(t *testing.T) {
 		s.connect("n1").login(zk.AuthFailed, "bob", "BOB")
 	})
 }
+
+func TestSASL_RemovesLastUser(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		app := s.as("app")
+		s.writeUsers(t, "")
+		time.Sleep(3 * time.Second)
+		app.wantLost()
+		s.connect("n1").login(authRequired, "app", "APP")
+
+		s.Stop("n1")
+		s.Restart("n1")
+		time.Sleep(3 * time.Second)
+		s.connect("n1").login(authRequired, "admin", "ADMIN")
+
+		s.writeUsers(t, `user_app="APP"`)
+		time.Sleep(3 * time.Second)
+		s.as("app").must(create("/a"))
+	})
+}

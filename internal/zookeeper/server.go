@@ -41,7 +41,7 @@ type Config struct {
 	// Limits contains the node's memory and connection budgets, which the server shares with the
 	// node's other listeners.
 	Limits admission.Limits
-	// Users holds the initial passwords of the SASL users; see Server.SetUsers.
+	// Users holds the initial passwords of the SASL users; see Server.SetUsers. If it is nil, SASL is off.
 	Users map[string]string
 	// RequireAuth denies clients that have no sasl or x509 identity and are not a superuser.
 	RequireAuth bool

@@ -11,6 +11,8 @@ import (
 // ParseJAAS returns the passwords by user name from a JAAS login configuration, whose syntax is that
 // of javax.security.auth.login.Configuration. The users are the options named user_NAME in the section
 // named Server. Errors never quote the text, because it contains passwords.
+//
+// The section may have no users, but it must exist: a file that is being written can be empty.
 func ParseJAAS(text string) (map[string]string, error) {
 	passwords, err := parseOptions(
 		text,
@@ -20,8 +22,9 @@ func ParseJAAS(text string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(passwords) == 0 {
-		return nil, errors.New(`no users: want a section such as Server { MODULE required user_NAME="PASSWORD"; };`)
+	if passwords == nil {
+		return nil, errors.New(`no Server section: want Server { MODULE required user_NAME="PASSWORD"; }; ` +
+			`or, to remove all users, Server { };`)
 	}
 	return passwords, nil
 }
@@ -44,13 +47,18 @@ func ParseClientJAAS(text string) (*Login, error) {
 	return &Login{User: o["username"], Password: o["password"]}, nil
 }
 
-// parseOptions returns the options of one section. The key function selects and renames them.
+// parseOptions returns the options of one section, or nil if there is no such section. The key function
+// selects and renames them.
 func parseOptions(text, wantSection string, key func(name string) (string, bool)) (map[string]string, error) {
 	p := &parser{text: text}
 	p.advance()
-	values := map[string]string{}
+	var values map[string]string
 	for p.err == nil && p.token != "" {
 		section := p.readValue("a section name")
+		if section == wantSection && values == nil {
+			values = map[string]string{}
+		}
+
 		p.expect("{")
 		for p.err == nil && p.token != "}" {
 			p.readValue("a login module")

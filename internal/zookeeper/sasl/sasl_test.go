@@ -81,8 +81,8 @@ Client { Module required username="app" password="${ignored}"; };`)
 	}
 
 	for text, want := range map[string]string{
-		"": "no users",
-		`Client { M required user_a="hunter2"; };`:       "no users",
+		"": "no Server section",
+		`Client { M required user_a="hunter2"; };`:       "no Server section",
 		"Server {\nM required user_a=\"hunter2\"\n};":    `line 3: want an option or ";"`,
 		`Server { M required user_a="hunter2;};`:         "line 1: want a value",
 		`Server { M required user_a="hunter2";`:          "want a login module",
@@ -98,11 +98,19 @@ Client { Module required username="app" password="${ignored}"; };`)
 	}
 }
 
+func TestParseJAAS_NoUsers(t *testing.T) {
+	for _, text := range []string{`Server { };`, `Server { M required; };`, `Server { M required /* user_a="b" */; };`} {
+		if users, err := ParseJAAS(text); err != nil || len(users) > 0 {
+			t.Errorf("ParseJAAS(%q) = %v, %v; want no users", text, users, err)
+		}
+	}
+}
+
 func FuzzParse(f *testing.F) {
 	f.Add(prefix + `,username="app",response=0`)
 	f.Add("Server { M required user_a=\"b\\7\"; }; // \xff")
 	f.Fuzz(func(t *testing.T, text string) {
-		if users, err := ParseJAAS(text); (err == nil) != (len(users) > 0) {
+		if users, err := ParseJAAS(text); (err == nil) != (users != nil) {
 			t.Errorf("ParseJAAS() = %v, %v", users, err)
 		}
 		if _, _, err := Challenge("n").Verify([]byte(text), nil); err == nil {
