@@ -132,6 +132,9 @@ type Config struct {
 	// previous version no longer starts. By default, an upgrade can be rolled back until an operator runs
 	// "stave cluster finalize". Only the current leader's value is used.
 	AutoFinalize bool
+	// AllowUntestedRaft lets the node start although the program's go.mod selects versions of
+	// hashicorp/raft or raft-wal that Stave was not tested with. Such a version may lose data.
+	AllowUntestedRaft bool
 	// HeartbeatTimeout is how long a follower waits for the leader before starting an election. The
 	// node extends the timeout if disks or network links are slow. The default is 500 ms.
 	HeartbeatTimeout time.Duration
@@ -364,7 +367,8 @@ func (c Config) nodeConfig() raftnode.Config {
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
 		AutoFinalize: c.AutoFinalize, AwaitRestore: c.AwaitRestore, LookupHost: c.lookupHost(),
-		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults,
+		AllowUntestedRaft: c.AllowUntestedRaft,
+		Network:           raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults,
 		Observer: c.seams.Observer, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {

@@ -2,8 +2,9 @@ package raftnode
 
 import (
 	"cmp"
-	"log/slog"
 	"runtime/debug"
+
+	"github.com/stavedb/stave/internal/base/configerr"
 )
 
 // Build identifies the running binary, which is either stave or an application that embeds a node.
@@ -41,8 +42,8 @@ var testedModules = map[string]string{
 	"github.com/hashicorp/raft-wal": "v0.4.2",
 }
 
-// warnUntested logs a warning for each of testedModules that the binary links in another version.
-func warnUntested(log *slog.Logger, info *debug.BuildInfo) {
+// checkModules returns an error if the binary links another version of one of testedModules.
+func checkModules(info *debug.BuildInfo) error {
 	for _, m := range info.Deps {
 		tested, ok := testedModules[m.Path]
 		if !ok {
@@ -51,8 +52,10 @@ func warnUntested(log *slog.Logger, info *debug.BuildInfo) {
 
 		linked := cmp.Or(m.Replace, m)
 		if linked.Path != m.Path || linked.Version != tested {
-			log.Warn("the application links an untested version of a consensus library; pin it with a replace directive",
-				"module", m.Path, "linked", linked.Path+" "+linked.Version, "tested", tested)
+			return configerr.Errorf("the application links %s %s, which is untested and may lose data: "+
+				"add 'replace %s => %s %s' to its go.mod, or set %s",
+				linked.Path, linked.Version, m.Path, m.Path, tested, field("AllowUntestedRaft"))
 		}
 	}
+	return nil
 }

@@ -2,18 +2,17 @@ package raftnode
 
 import (
 	"bytes"
-	"log/slog"
 	"os"
 	"runtime/debug"
 	"testing"
 )
 
-func TestWarnUntested(t *testing.T) {
+func TestConfig_RejectsUntestedRaft(t *testing.T) {
 	const raft = "github.com/hashicorp/raft"
 	tested := testedModules[raft]
 	for name, tc := range map[string]struct {
-		module debug.Module
-		warn   bool
+		module   debug.Module
+		rejected bool
 	}{
 		"tested":     {debug.Module{Path: raft, Version: tested}, false},
 		"unrelated":  {debug.Module{Path: raft + "-autopilot", Version: "v9.0.0"}, false},
@@ -23,10 +22,15 @@ func TestWarnUntested(t *testing.T) {
 		"fork":       {debug.Module{Path: raft, Version: tested, Replace: &debug.Module{Path: "a.b/raft", Version: tested}}, true},
 		"directory":  {debug.Module{Path: raft, Version: tested, Replace: &debug.Module{Path: "../raft"}}, true},
 	} {
-		var log bytes.Buffer
-		warnUntested(slog.New(slog.NewTextHandler(&log, nil)), &debug.BuildInfo{Deps: []*debug.Module{&tc.module}})
-		if warned := log.Len() > 0; warned != tc.warn {
-			t.Errorf("%s: logged %q, want a warning: %t", name, &log, tc.warn)
+		cfg := Config{ID: "n1", Dir: "data", RaftAddr: "127.0.0.1:1"}
+		cfg.buildInfo = &debug.BuildInfo{Deps: []*debug.Module{&tc.module}}
+		if err := cfg.Validate(); (err != nil) != tc.rejected {
+			t.Errorf("%s: Validate() = %v, want an error: %t", name, err, tc.rejected)
+		}
+
+		cfg.AllowUntestedRaft = true
+		if err := cfg.Validate(); err != nil {
+			t.Errorf("%s: with AllowUntestedRaft, Validate() = %v", name, err)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"time"
@@ -126,6 +127,9 @@ type Config struct {
 	// and then takes the snapshot's cluster ID. It applies if any initial member sets it, and has no effect on
 	// an existing cluster.
 	AwaitRestore bool
+	// AllowUntestedRaft lets the node start with versions of hashicorp/raft and raft-wal that Stave was
+	// not tested with, which may lose data.
+	AllowUntestedRaft bool
 
 	// MemoryBytes is the amount of memory available to the node, or 0 if unknown. The node reports
 	// MEMORY_TOO_SMALL if this is not enough for the cluster's quota.
@@ -165,6 +169,8 @@ type Config struct {
 	newAddress bool
 	// featureLevel is the feature level of this build. Tests set it to simulate a different build.
 	featureLevel catalog.FeatureLevel
+	// buildInfo describes the binary, and is nil if that was built without module support. Tests replace it.
+	buildInfo *debug.BuildInfo
 	// The apply hook, if not nil, wraps the state machine's ApplyBatch method, which it receives as
 	// the machine argument. Tests use this hook to slow down or corrupt the apply step.
 	apply func(machine func([]*raft.Log) []any, logs []*raft.Log) []any
@@ -183,6 +189,9 @@ func (c Config) withDefaults() Config {
 		if c.LookupHost == nil {
 			c.LookupHost = net.DefaultResolver.LookupHost
 		}
+	}
+	if c.buildInfo == nil {
+		c.buildInfo, _ = debug.ReadBuildInfo()
 	}
 	if c.Clock == nil {
 		c.Clock = systemClock{origin: time.Now()}
@@ -274,6 +283,9 @@ func (c Config) Validate() error {
 	}
 	if d.MaxInFlight < 2<<20 {
 		fail("%s %d must be at least %d bytes", field("MaxInFlight"), d.MaxInFlight, 2<<20)
+	}
+	if d.buildInfo != nil && !c.AllowUntestedRaft {
+		errs = append(errs, checkModules(d.buildInfo))
 	}
 	return errors.Join(errs...)
 }

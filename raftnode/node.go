@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
@@ -71,9 +70,6 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	cfg, err = cfg.listen()
 	if err != nil {
 		return nil, err
-	}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		warnUntested(cfg.Logger, info)
 	}
 
 	n := newNode(cfg)
