@@ -80,7 +80,7 @@ type Config struct {
 	// certificates have access until they grant one.
 	InitialOperators []string
 	// Insecure allows a node without TLS to serve other machines. Anyone who can connect can then read,
-	// change and delete everything.
+	// change and delete everything. It does not apply to Server.Handler.
 	Insecure bool
 	// HTTPHosts lists additional host names to accept in the Host header. When TLS is off, the node
 	// checks that header to protect against DNS rebinding. IP addresses, names without a dot and

@@ -2,6 +2,8 @@ package stave_test
 
 import (
 	"context"
+	"crypto/rand"
+	"crypto/subtle"
 	"fmt"
 	"log"
 	"net"
@@ -30,6 +32,18 @@ func tempDir() (dir string, remove func()) {
 	return dir, func() { _ = os.RemoveAll(dir) }
 }
 
+// adminPassword would come from the program's configuration.
+var adminPassword = rand.Text()
+
+// adminName returns the name of the administrator who sent a request, or "" for any other caller.
+func adminName(r *http.Request) string {
+	_, password, _ := r.BasicAuth()
+	if subtle.ConstantTimeCompare([]byte(password), []byte(adminPassword)) != 1 {
+		return ""
+	}
+	return "admin"
+}
+
 // This example starts a single node that does not listen on the network. It accesses the node through
 // the in-process client and HTTP handler.
 func Example() {
@@ -49,7 +63,8 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler())) // JSON API, console, metrics
+	api := srv.Handler(stave.WithPrincipal(adminName))     // your own authentication
+	mux.Handle("/stave/", http.StripPrefix("/stave", api)) // JSON API, console, metrics
 
 	value, _, err := c.Get(ctx, "greeting")
 	if err != nil {
@@ -57,7 +72,9 @@ func Example() {
 	}
 
 	w := httptest.NewRecorder()
-	mux.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/stave/v1/kv/greeting", nil))
+	r := httptest.NewRequest("GET", "http://localhost/stave/v1/kv/greeting", nil)
+	r.SetBasicAuth("admin", adminPassword)
+	mux.ServeHTTP(w, r)
 	fmt.Println(string(value), w.Code)
 	// Output: hello 200
 }

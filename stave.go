@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
-	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -493,21 +492,6 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	return secured, nil
-}
-
-// Handler returns an HTTP handler for the JSON API, console, probes and metrics. To mount it under
-// a prefix, strip the prefix:
-//
-//	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler()))
-//
-// If Config.TLS is set, callers need a bearer token or a client certificate that is signed by the
-// cluster's CA. The handler ignores the CAs that the program's own HTTP server trusts. That server
-// must request client certificates, for example with tls.RequestClientCert.
-//
-// If Config.TLS is not set, the handler serves only requests to a loopback address, unless
-// Config.Insecure is set. In either case, it returns status 503 until the node is open.
-func (s *Server) Handler() http.Handler {
-	return s.front.Mounted(s.cfg.trustsNetwork())
 }
 
 // ID returns the ID of the node.

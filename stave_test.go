@@ -296,7 +296,7 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 	s := start(t, stave.Config{})
 	testkit.Must(s.Client().Put(t.Context(), "a//b", []byte("v")))(t)
 	for _, prefix := range []string{"/x/stave", "/x/stave/"} {
-		h := http.StripPrefix(prefix, s.Handler())
+		h := http.StripPrefix(prefix, s.Handler(stave.WithoutAuthentication()))
 		for path, want := range map[string]string{
 			"": `src="console/main.js"`, "console/api.js": "fetch", "readyz": "ok", "metrics": "stave_raft_",
 			"v1/kv/a%2F%2Fb?text=true": `"v"`,
@@ -306,12 +306,6 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 				t.Errorf("GET %s under prefix %s: unexpected status %d or body %.100s", path, prefix, code, text)
 			}
 		}
-	}
-
-	public := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)})
-	if code, text := serve(s.Handler(),
-		httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
-		t.Errorf("request to a public address without TLS: status = %d (%s), want 403", code, text)
 	}
 }
 

@@ -65,7 +65,7 @@ func putOverHTTP(s *stave.Server) putFunc {
 		req := httptest.NewRequestWithContext(ctx, http.MethodPut, "http://127.0.0.1/v1/kv/"+key, strings.NewReader("{}"))
 		req.Header.Set("Content-Type", "application/json")
 		res := httptest.NewRecorder()
-		s.Handler().ServeHTTP(res, req)
+		s.Handler(stave.WithoutAuthentication()).ServeHTTP(res, req)
 		if res.Code != http.StatusOK {
 			return errors.New(res.Body.String())
 		}

@@ -80,7 +80,7 @@ func CheckInitialOperators(names []string) *catalog.Error {
 			"%d initial operators exceed the limit of %d; grant the role to the others later", len(names), maxInitialOperators)
 	}
 	for _, name := range names {
-		if err := checkPrincipal(name); err != nil {
+		if err := CheckPrincipal(name); err != nil {
 			return err
 		}
 	}
@@ -143,7 +143,7 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 }
 
 func checkPermission(principal string, r catalog.Permission) *catalog.Error {
-	if err := checkPrincipal(principal); err != nil {
+	if err := CheckPrincipal(principal); err != nil {
 		return err
 	}
 
@@ -159,7 +159,8 @@ func checkPermission(principal string, r catalog.Permission) *catalog.Error {
 	return asError(catalog.CheckDatabaseName(r.Database))
 }
 
-func checkPrincipal(name string) *catalog.Error {
+// CheckPrincipal returns an error unless name is a valid principal name.
+func CheckPrincipal(name string) *catalog.Error {
 	if name == "" {
 		return reject(catalog.ErrInvalidArgument, "principal is empty, want a certificate's common name or a name for tokens")
 	}
@@ -170,7 +171,7 @@ func checkPrincipal(name string) *catalog.Error {
 }
 
 func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
-	if err := checkPrincipal(c.Principal); err != nil {
+	if err := CheckPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -235,7 +236,7 @@ func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
 }
 
 func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
-	if err := checkPrincipal(c.Principal); err != nil {
+	if err := CheckPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
 

@@ -137,7 +137,8 @@ func newHandler(node *stave.Server, shard *shard) http.Handler {
 	mux.HandleFunc("GET /kv/{day}/{key}", shard.forward)
 	mux.HandleFunc("PUT /kv/{day}/{key}", shard.forward)
 	mux.HandleFunc("/bucket/kv/{day}/{key}", shard.serve)
-	mux.Handle("/stave/", http.StripPrefix("/stave", node.Handler()))
+	// This example has no users. A real server passes stave.WithPrincipal instead.
+	mux.Handle("/stave/", http.StripPrefix("/stave", node.Handler(stave.WithoutAuthentication())))
 	return http.MaxBytesHandler(mux, maxRequestBytes)
 }
 

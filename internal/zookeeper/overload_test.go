@@ -50,7 +50,14 @@ func (c *cluster) frozen(host string, timeout time.Duration, requests ...zk.Requ
 func (c *cluster) wantOverloaded(consumer string) {
 	c.t.Helper()
 	status := httptest.NewRecorder()
-	c.Server("n1").Handler().ServeHTTP(status, httptest.NewRequest("GET", "http://localhost/v1/cluster", nil))
+	c.Server(
+		"n1",
+	).Handler(
+		stave.WithoutAuthentication(),
+	).ServeHTTP(
+		status,
+		httptest.NewRequest("GET", "http://localhost/v1/cluster", nil),
+	)
 	if text := status.Body.String(); !strings.Contains(text, "OVERLOADED") ||
 		!strings.Contains(text, state.ZooKeeperActor+" "+consumer) {
 		c.t.Errorf("status = %s, want the OVERLOADED condition for %s", text, consumer)

@@ -30,8 +30,8 @@ func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
 // certificate nor a token. It also rejects requests that exceed the memory budget.
 func (g *gateway) authenticate(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := g.api.NewHTTPCall(r)
-		if err := g.handlers.Authorize(r.Context(), &c.Call, nil); err != nil {
+		c, err := g.identify(r)
+		if err != nil {
 			g.handlers.Audit(&c.Call, nil, err)
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			httpError(r.Context(), nil, nil, w, r, g.handlers.StatusError(err))

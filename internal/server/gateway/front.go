@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -106,37 +105,6 @@ func setReadTimeout(w http.ResponseWriter, d time.Duration) {
 func (f *Front) setHandler(h http.Handler, rejected func()) {
 	f.handler.Store(&h)
 	f.rejected.Store(&rejected)
-}
-
-// Mounted returns a handler to mount in another HTTP server. That server may trust other CAs, so
-// the handler verifies client certificates again. If TLS is off, the handler accepts only loopback
-// connections unless the insecure argument is true.
-func (f *Front) Mounted(insecure bool) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-		loopbackOnly := f.tls == nil && !insecure
-		fromNetwork := local != nil && !local.IP.IsLoopback()
-		if loopbackOnly && fromNetwork {
-			writeError(w, http.StatusForbidden, server.Reject(catalog.ErrAuthorization,
-				"this node has no certificates and only serves loopback addresses: "+
-					"set Config.TLS, or Config.Insecure on a trusted network"))
-			return
-		}
-
-		r = r.Clone(r.Context())
-		if f.tls != nil && r.TLS != nil {
-			r.TLS = new(f.tls.Verify(*r.TLS))
-		} else {
-			r.TLS = nil
-		}
-		if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
-			r.URL.Path = "/" + r.URL.Path
-			if r.URL.RawPath != "" {
-				r.URL.RawPath = "/" + r.URL.RawPath
-			}
-		}
-		(*f.handler.Load()).ServeHTTP(w, r)
-	})
 }
 
 // Serve serves requests on l. It returns nil after Close.

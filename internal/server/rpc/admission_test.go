@@ -30,6 +30,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -420,7 +421,7 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 
 		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {
 			w := httptest.NewRecorder()
-			s.Srv.Front.Mounted(true).ServeHTTP(w,
+			s.Srv.Front.Mounted(gateway.Mount{Anonymous: true}).ServeHTTP(w,
 				httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/v1/kv", nil))
 			code = w.Code
 			if code != http.StatusOK && code != http.StatusTooManyRequests {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/server"
 )
 
 // GatewayWindow is the gateway's flow control window. It limits how much stream data the gateway
@@ -34,6 +35,11 @@ func (s *Server) DialGateway(opts ...grpc.DialOption) (*grpc.ClientConn, error) 
 // NewHTTPCall returns the call for an HTTP request, which is neither authenticated nor admitted yet.
 func (s *Server) NewHTTPCall(r *http.Request) *Call {
 	return s.newCall(newCaller(r.TLS, r.Header.Get(tokenHeader), r.RemoteAddr), r.Method+" "+r.URL.Path)
+}
+
+// NewHTTPCallAs is like NewHTTPCall, for a caller that the embedding application has authenticated.
+func (s *Server) NewHTTPCallAs(principal string, r *http.Request) *Call {
+	return s.newCall(server.Caller{Name: principal, Remote: r.RemoteAddr}, r.Method+" "+r.URL.Path)
 }
 
 // AdmitHTTP charges the principal of c for the request r and its connection, which may be nil. The

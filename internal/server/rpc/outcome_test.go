@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -56,7 +57,7 @@ func TestGateway_DisconnectedWriteIsUnknown(t *testing.T) {
 		leader, _ := testserver.SlowCluster(t)
 		time.AfterFunc(50*time.Millisecond, leader.Srv.API.CloseConnections)
 		w := httptest.NewRecorder()
-		leader.Srv.Front.Mounted(true).ServeHTTP(w,
+		leader.Srv.Front.Mounted(gateway.Mount{Anonymous: true}).ServeHTTP(w,
 			httptest.NewRequestWithContext(t.Context(), "PUT", "http://127.0.0.1/v1/kv/shutdown", strings.NewReader("{}")))
 		if !strings.Contains(w.Body.String(), `"code":"OUTCOME_UNKNOWN"`) {
 			t.Errorf("the write returned %d %s, want OUTCOME_UNKNOWN", w.Code, w.Body)
