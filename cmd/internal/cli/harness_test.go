@@ -72,6 +72,9 @@ func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) 
 			return v, ok || k == "GOGC" // keep the server from changing the GC settings of the test process
 		},
 	}
+	for name, value := range r.env {
+		inv.Environ = append(inv.Environ, name+"="+value)
+	}
 	return run(ctx, inv, args)
 }
 

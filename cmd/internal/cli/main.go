@@ -19,6 +19,8 @@ type Process struct {
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	LookupEnv      func(string) (string, bool)
+	// Environ lists the environment, as os.Environ does. It is only checked for misspelled names.
+	Environ []string
 	// Dial connects to nodes. If it is nil, TCP is used.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Start starts the node for "stave server". If it is nil, stave.Start is used. Tests set it to
@@ -34,6 +36,7 @@ func Run(ctx context.Context, p Process, args []string) int {
 		Stdout:    p.Stdout,
 		Stderr:    p.Stderr,
 		LookupEnv: p.LookupEnv,
+		Environ:   p.Environ,
 		Dial:      p.Dial,
 		Start:     p.Start,
 	}
@@ -46,5 +49,6 @@ func Main() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately
-	return Run(ctx, Process{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, LookupEnv: os.LookupEnv}, os.Args[1:])
+	p := Process{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Environ: os.Environ()}
+	return Run(ctx, p, os.Args[1:])
 }

@@ -226,6 +226,9 @@ Each setting is taken from the first of these sources that specifies it:
 3. The TOML file specified by ´--config´ or ´STAVE_CONFIG´.
 4. The default.
 
+An empty value clears a string or a list. A variable whose name resembles that of a setting is an error.
+Other ´STAVE_*´ variables, such as those that Kubernetes adds for services, are ignored.
+
 ´--id´, ´--data-dir´, ´--raft-addr´, ´--api-addr´ and ´--http-addr´ are required.
 
 ## Configuration file

@@ -34,6 +34,9 @@ func (inv *Invocation) applyGlobalFlags(c *cobra.Command, _ []string) error {
 	if err := checkGlobalFlags(c); err != nil {
 		return err
 	}
+	if err := checkEnvironment(c, inv.Environ); err != nil {
+		return err
+	}
 	if err := checkDurations(c.Flags()); err != nil {
 		return err
 	}
@@ -156,9 +159,4 @@ func (f *CertFlags) Locate() (certs.Files, bool, error) {
 		}
 	}
 	return out, true, nil
-}
-
-// EnvVar returns the name of the environment variable for a flag.
-func EnvVar(flag string) string {
-	return "STAVE_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }

@@ -31,6 +31,8 @@ type Invocation struct {
 	Stderr io.Writer
 	// LookupEnv reads the environment, as os.LookupEnv does.
 	LookupEnv func(string) (string, bool)
+	// Environ lists the environment, as os.Environ does. It is only checked for misspelled names.
+	Environ []string
 	// AtTerminal makes commands behave as if a user were at a terminal. By default, they detect that.
 	AtTerminal bool
 	// Dial connects to nodes. If it is nil, TCP is used.

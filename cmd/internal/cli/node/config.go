@@ -39,7 +39,6 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 
 	var errs []error
 	f.VisitAll(func(flag *pflag.Flag) {
-		errs = append(errs, checkFormerVariable(flag.Name, env))
 		errs = append(errs, fillFlag(f, flag, env, file))
 	})
 
@@ -49,31 +48,6 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 		}
 	}
 	return asUsageError(errors.Join(errs...))
-}
-
-// formerNames maps server flags to the names that they had in development builds.
-var formerNames = map[string]string{
-	"backup-interval":         "backup-every",
-	"backup-retention":        "backup-keep",
-	"max-in-flight-bytes":     "max-in-flight",
-	"max-requests-per-second": "max-requests",
-	"zookeeper-tls-ca":        "zookeeper-ca-file",
-	"zookeeper-tls-cert":      "zookeeper-cert-file",
-	"zookeeper-tls-key":       "zookeeper-key-file",
-}
-
-// checkFormerVariable rejects the environment variable of a flag's former name. Unknown flags and keys
-// are errors anyway, but an ignored variable could delete backups, or admit clients without a certificate.
-func checkFormerVariable(flag string, env func(string) (string, bool)) error {
-	former, renamed := formerNames[flag]
-	if !renamed {
-		return nil
-	}
-	if _, isSet := env(command.EnvVar(former)); isSet {
-		return fmt.Errorf("environment variable %s is not supported; rename it to %s",
-			command.EnvVar(former), command.EnvVar(flag))
-	}
-	return nil
 }
 
 // asUsageError converts joined errors to a single-line usage error.

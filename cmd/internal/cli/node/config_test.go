@@ -168,20 +168,28 @@ func TestDeploy_Flags(t *testing.T) {
 	}
 }
 
-func TestFillFlags_RejectsRenamedVariables(t *testing.T) {
-	for old, current := range map[string]string{
-		"STAVE_BACKUP_EVERY":        "STAVE_BACKUP_INTERVAL",
-		"STAVE_BACKUP_KEEP":         "STAVE_BACKUP_RETENTION",
-		"STAVE_MAX_IN_FLIGHT":       "STAVE_MAX_IN_FLIGHT_BYTES",
-		"STAVE_MAX_REQUESTS":        "STAVE_MAX_REQUESTS_PER_SECOND",
-		"STAVE_ZOOKEEPER_CA_FILE":   "STAVE_ZOOKEEPER_TLS_CA",
-		"STAVE_ZOOKEEPER_CERT_FILE": "STAVE_ZOOKEEPER_TLS_CERT",
-		"STAVE_ZOOKEEPER_KEY_FILE":  "STAVE_ZOOKEEPER_TLS_KEY",
-	} {
-		flags, _ := configFlags()
-		err := fillFlags(flags, func(name string) (string, bool) { return "1", name == old })
-		if err == nil || !strings.Contains(err.Error(), current) {
-			t.Errorf("with %s set, fillFlags() = %v, want an error that names %s", old, err, current)
+func TestFillFlags_StringsAndListsCanBeEmpty(t *testing.T) {
+	var f serverFlags
+	flags := pflag.NewFlagSet("server", pflag.ContinueOnError)
+	f.define(flags)
+
+	env := map[string]string{}
+	flags.VisitAll(func(flag *pflag.Flag) {
+		emptyByDefault := flag.DefValue == "" || flag.DefValue == "[]"
+		if emptyByDefault {
+			env[command.EnvVar(flag.Name)] = ""
 		}
+	})
+	env["STAVE_DATA_DIR"] = "data"
+
+	err := fillFlags(flags, func(name string) (string, bool) {
+		value, ok := env[name]
+		return value, ok
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.nodeConfig(&command.Invocation{Stderr: io.Discard}); err != nil {
+		t.Error(err)
 	}
 }

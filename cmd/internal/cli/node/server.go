@@ -11,6 +11,7 @@ import (
 	"net/http/pprof"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -231,6 +232,9 @@ func (f *serverFlags) nodeConfig(inv *command.Invocation) (stave.Config, error) 
 		if err != nil {
 			return cfg, command.Usagef("--zookeeper-tls-cert, --zookeeper-tls-key or --zookeeper-tls-ca: %v", err)
 		}
+	}
+	if slices.Equal(cfg.ZooKeeper.Superusers, []string{""}) { // an empty value is an empty list, as with the other flags
+		cfg.ZooKeeper.Superusers = nil
 	}
 	if f.pprof {
 		cfg.PProf = newProfileHandler()
