@@ -1,9 +1,12 @@
 package stave_test
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
@@ -101,4 +104,28 @@ func TestInitialOperators_ClusterWithoutAnyIsClosed(t *testing.T) {
 func TestInitialOperators_AreValidated(t *testing.T) {
 	err := stave.Config{Dir: "data", InitialOperators: []string{""}}.Validate()
 	wantError(t, err, "set Config.TLS", "principal is empty")
+}
+
+func TestStart_SecuredDirectoryRequiresTLS(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newSecuredNode(t)
+		wantRejected := func() {
+			t.Helper()
+			testkit.NoError(t, n.Close())
+			_, err := stave.Start(t.Context(), stave.Config{Dir: n.cfg.Dir, Insecure: true})
+			wantError(t, err, "set Config.TLS", "tls-required")
+		}
+
+		n.restart("ann")
+		wantRejected()
+
+		testkit.NoError(t, os.Remove(filepath.Join(n.cfg.Dir, "tls-required")))
+		plain := start(t, stave.Config{Dir: n.cfg.Dir})
+		testkit.NoError(t, plain.Close())
+
+		n.restart()
+		testkit.NoError(t, n.doAs(n.ann, catalog.CreateDatabase{Name: "shop"}))
+		time.Sleep(time.Second)
+		wantRejected()
+	})
 }

@@ -223,7 +223,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 			t.Errorf("restarting a member while its cluster is down failed: %v", err)
 		}
 
-		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir})
+		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir, TLS: bConfig.TLS})
 		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
 
 		solo := config("solo")

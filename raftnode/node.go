@@ -67,17 +67,26 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 
+	if err := cfg.checkTLSMarker(); err != nil {
+		return nil, err
+	}
+
 	cfg, err = cfg.listen()
 	if err != nil {
 		return nil, err
 	}
 
+	isNewDirectory := consensus.IsNew(cfg.Dir)
 	n := newNode(cfg)
 	if cfg.TLS != nil {
 		n.replica.Go(n.refreshCertificates)
 	}
 	if err := n.replica.Open(ctx); err != nil {
 		_ = n.Close() // the original error is more useful
+		return nil, err
+	}
+	if err := n.recordTLS(isNewDirectory); err != nil {
+		_ = n.Close() // as above
 		return nil, err
 	}
 

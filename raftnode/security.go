@@ -2,10 +2,14 @@ package raftnode
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // TLS returns Config.TLS, which is nil if TLS is disabled.
@@ -20,6 +24,56 @@ func (c Config) checkSecure(addr string) error {
 	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, "+
 		"so anyone who connects could destroy the cluster; "+
 		"set TLS, or set Insecure on a trusted network", addr)
+}
+
+// tlsMarker is the file that records that a data directory belongs to a cluster with TLS.
+const tlsMarker = "tls-required"
+
+// checkTLSMarker returns an error if the node would serve the data of a secured cluster without TLS.
+// Insecure is no exception, because it may be left over from before TLS was enabled.
+func (c Config) checkTLSMarker() error {
+	if c.TLS != nil || !c.hasTLSMarker() {
+		return nil
+	}
+	return configerr.Errorf("data directory %s belongs to a cluster with TLS, and would be open to anyone without it: "+
+		"set %s, or to turn off access control, delete the file %s from every node's directory",
+		c.Dir, field("TLS"), tlsMarker)
+}
+
+func (c Config) hasTLSMarker() bool {
+	_, err := os.Stat(filepath.Join(c.Dir, tlsMarker))
+	return err == nil // an inaccessible directory fails to open
+}
+
+func (c Config) writeTLSMarker() error {
+	file := platform.AtomicFile{Path: filepath.Join(c.Dir, tlsMarker), SoleWriter: true}
+	if err := file.Replace([]byte("While this file exists, the node does not start without TLS.\n")); err != nil {
+		return fmt.Errorf("record that the data directory requires TLS: %w", err)
+	}
+	return nil
+}
+
+// recordTLS writes the marker once it is certain that the cluster uses TLS. A node that was given
+// certificates by mistake finds no leader, and can be restarted without them.
+func (n *Node) recordTLS(isNewDirectory bool) error {
+	if n.cfg.TLS == nil || n.cfg.hasTLSMarker() {
+		return nil
+	}
+	if isNewDirectory {
+		return n.cfg.writeTLSMarker()
+	}
+
+	n.replica.Go(func() {
+		for n.Leader() == "" {
+			if !n.replica.Sleep(n.cfg.HeartbeatTimeout) {
+				return
+			}
+		}
+		if err := n.cfg.writeTLSMarker(); err != nil {
+			n.replica.Fail(err)
+		}
+	})
+	return nil
 }
 
 // operatorHealth reports the initial operators that the cluster was not created with, because the first
