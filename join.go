@@ -3,13 +3,11 @@ package stave
 import (
 	"context"
 	"log/slog"
-	"slices"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
-	"github.com/stavedb/stave/raftnode"
 )
 
 // joiner adds this node to a running cluster.
@@ -79,13 +77,7 @@ func (j *joiner) addSelf(ctx context.Context, raftAddr string) {
 func (s *Server) wantsVote() bool {
 	_, initial := s.cfg.Peers[s.cfg.ID]
 	configuredAsMember := initial || len(s.cfg.Join) > 0
-	return configuredAsMember && !s.cfg.NonVoter && !s.isVoter()
-}
-
-func (s *Server) isVoter() bool {
-	return slices.ContainsFunc(s.node.Status().Members, func(m raftnode.MemberStatus) bool {
-		return m.ID == s.cfg.ID && m.Suffrage == "voter"
-	})
+	return configuredAsMember && !s.cfg.NonVoter && !s.node.HasVoter(s.cfg.ID)
 }
 
 // keepVote promotes the node whenever it wants a vote. One check at startup is not enough: a node that was removed

@@ -265,11 +265,17 @@ func (s *Server) checkMembership(joined string) error {
 	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
 		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s",
 			s.cfg.Dir, len(st.Members), field("RaftAddr"))
-	case s.cfg.NonVoter && s.isVoter():
-		s.cfg.Logger.Warn("the configuration has no effect", "reason", "the node is configured as a non-voter, but "+
-			"is already a voter; to demote it, run 'stave cluster remove' and 'stave cluster add'")
 	}
 	return nil
+}
+
+// configIssues reports the settings that have no effect in the current state of the node.
+func (s *Server) configIssues() (issues []raftnode.HealthIssue) {
+	if s.cfg.NonVoter && s.node.HasVoter(s.cfg.ID) {
+		issues = append(issues, raftnode.HealthIssue{Code: "CONFIG", Message: "the node is configured as a non-voter, " +
+			"but is a voter; remove the setting, or run 'stave cluster remove' and 'stave cluster add'"})
+	}
+	return issues
 }
 
 // openAPI creates the gRPC and HTTP handlers, and starts the backups whose health they report.
@@ -286,7 +292,7 @@ func (s *Server) openAPI() (err error) {
 		if more := s.zooKeeperIssues.Load(); more != nil {
 			issues = append(issues, *more...)
 		}
-		return issues
+		return append(issues, s.configIssues()...)
 	}
 
 	handlers := server.Config{

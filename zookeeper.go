@@ -345,12 +345,6 @@ func (s *Server) startZooKeeper() (err error) {
 	}
 
 	s.zooKeeperUsers.Store(&cfg.Users)
-	for _, id := range cfg.Superusers {
-		if _, known := cfg.Users[id.ID]; id.Scheme == znode.SchemeSASL && !known {
-			s.cfg.Logger.Warn("a ZooKeeper superuser is not in the JAAS file", "node", s.cfg.ID, "user", id.ID)
-		}
-	}
-
 	s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
 	if err != nil {
 		return err
@@ -387,6 +381,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 			s.zooKeeperUsers.Store(&latest)
 			log.Info("SASL users reloaded", "users", len(users))
 		}
+		issues = append(issues, z.superuserIssues(users)...)
 		if z.TLS != nil {
 			if changed, _ := z.TLS.Refresh(); changed { // Problem reports the error
 				log.Info("ZooKeeper certificates reloaded", "end", z.TLS.Expiry())
@@ -408,6 +403,17 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 			return
 		}
 	}
+}
+
+// superuserIssues reports the SASL superusers who cannot log in.
+func (c *ZooKeeperConfig) superuserIssues(users map[string]string) (issues []raftnode.HealthIssue) {
+	for _, id := range c.superusers() {
+		if _, known := users[id.ID]; id.Scheme == znode.SchemeSASL && !known {
+			issues = append(issues, raftnode.HealthIssue{Code: "CONFIG", Message: fmt.Sprintf(
+				"ZooKeeper superuser %s is not in %s; add the user, or remove it from the superusers", id.ID, c.JAASFile)})
+		}
+	}
+	return issues
 }
 
 // zooKeeperIdentities lists what the ZooKeeper ports can authenticate, in the format of the status API.

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"io"
 	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -160,6 +161,22 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 				t.Errorf("the port accepted %s", name)
 			}
 		}
+	})
+}
+
+func TestZooKeeper_ReportsUnknownSuperuser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "jaas.conf")
+		testkit.NoError(t, os.WriteFile(file, []byte("Server { };"), 0o600))
+		s := startIn(onHost(t, memnet.New(), "n1"), t, stave.Config{
+			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181", JAASFile: file, Superusers: []string{"sasl:admin"}},
+		})
+		synctest.Wait()
+		wantIssue(t, s, "CONFIG", true)
+
+		testkit.NoError(t, os.WriteFile(file, []byte(`Server { M required user_admin="x"; };`), 0o600))
+		time.Sleep(3 * time.Second)
+		wantIssue(t, s, "CONFIG", false)
 	})
 }
 

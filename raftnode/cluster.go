@@ -257,6 +257,12 @@ func (n *Node) snapshot(
 	return st, nil
 }
 
+// HasVoter is like HasMember, but ignores non-voters.
+func (n *Node) HasVoter(id string) bool {
+	m, _ := n.replica.Member(id)
+	return m.Voter
+}
+
 // HasMember reports whether the given node ID is in the latest Raft configuration known to this
 // node.
 func (n *Node) HasMember(id string) bool {

@@ -217,7 +217,8 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 		}
 
 		start := time.Now()
-		_ = n.Close()
+		_ = n.Close() // the disk is full
+		delete(c.nodes, id)
 		if d := time.Since(start); d > 10*time.Second {
 			t.Errorf("Close took too long: %s", d)
 		}

@@ -47,7 +47,8 @@ type MemberStatus struct {
 // HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
 // name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
 // TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
-// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE, AWAITING_RESTORE and TOO_MANY_CLIENTS.
+// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE, TOO_MANY_CLIENTS, CONFIG,
+// AWAITING_RESTORE, DATA_DIRECTORY and INITIAL_OPERATOR.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -34,6 +35,9 @@ type addressBook struct {
 
 	changed chan struct{} // capacity 1
 	writing sync.Mutex    // held while the file is being saved
+
+	readErr  error                 // why the file was discarded at startup
+	writeErr atomic.Pointer[error] // set while the last write has failed
 
 	mu    sync.Mutex          // protects the fields below
 	known map[string]*contact // by directory ID
@@ -101,6 +105,7 @@ func openAddressBook(cfg *Config) *addressBook {
 	list, err := readAddressBook(b.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Warn("failed to read the address book; starting with an empty one", "error", err)
+		b.readErr = err
 	}
 
 	for _, c := range list {
@@ -256,8 +261,11 @@ func (b *addressBook) save(members []Member) error {
 		b.mu.Lock()
 		b.dirty = true
 		b.mu.Unlock()
+		b.writeErr.Store(&err)
 		return fmt.Errorf("write address book: %w", err)
 	}
+
+	b.writeErr.Store(nil)
 	return nil
 }
 

@@ -123,9 +123,9 @@ type directory struct {
 	path string
 	lock raftlog.LockedFile
 
-	saving sync.Mutex // held while the identity is changed and written
-	unsure bool       // true if the last write has failed, so that the file may have either identity
-	id     atomic.Pointer[identity]
+	saving   sync.Mutex            // held while the identity is changed and written
+	writeErr atomic.Pointer[error] // set if the last write has failed, so that the file may have either identity
+	id       atomic.Pointer[identity]
 }
 
 // openDirectory locks the data directory and reads its identity, creating one if the directory is
@@ -229,12 +229,12 @@ func (d *directory) change(f func(*identity)) error {
 		return nil
 	}
 
-	err = id.save(d.path)
-	d.unsure = err != nil
-	if err != nil {
+	if err := id.save(d.path); err != nil {
+		d.writeErr.Store(&err)
 		return err
 	}
 
+	d.writeErr.Store(nil)
 	d.id.Store(&id)
 	return nil
 }
@@ -271,7 +271,7 @@ func (d *directory) checkPresent() error {
 	d.saving.Lock() // the replica may be changing the identity itself
 	defer d.saving.Unlock()
 
-	if d.id.Load() == before && !d.unsure {
+	if d.id.Load() == before && d.writeErr.Load() == nil {
 		return changedFileError(path)
 	}
 	return nil

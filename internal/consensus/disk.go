@@ -3,6 +3,7 @@ package consensus
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
@@ -42,6 +43,17 @@ func (r *Replica) openStores() error {
 	r.snaps = snaps
 	snaps.onBroken = r.snapshotBroken
 	return snaps.choose(stores, r.log)
+}
+
+// closeStores closes the log of a stopped replica. A failed last write is not reported if the replica has
+// already stopped with an error, or if the directory is gone.
+func (r *Replica) closeStores() error {
+	err := r.stores.Close()
+	expected := !errors.Is(r.Err(), ErrClosed) || errors.Is(err, fs.ErrNotExist)
+	if expected && errors.Is(err, raftlog.ErrEndNotRecorded) {
+		return nil
+	}
+	return err
 }
 
 // scan calls f for each log entry that follows the newest snapshot.

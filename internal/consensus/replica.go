@@ -256,7 +256,7 @@ func (r *Replica) close() error {
 		requests.Go(func() { muxErr = r.mux.Close() })
 	}
 	if r.stores != nil { // unblocks all calls that wait for the disk, including peer requests
-		errs = append(errs, r.stores.Close())
+		errs = append(errs, r.closeStores())
 	}
 
 	requests.Wait()

@@ -5,9 +5,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // An older copy of a directory is detected no matter how many times the copy was started without
@@ -100,6 +105,41 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		c.write(l, "b", 1)
 		c.awaitConvergence()
+		if !reportsDirectory(c.replicas[id]) {
+			t.Error("the loss of the address book is not reported")
+		}
+	})
+}
+
+func reportsDirectory(r *Replica) bool {
+	return slices.ContainsFunc(r.Conditions(), func(c Condition) bool { return c.Code == "DATA_DIRECTORY" })
+}
+
+func TestReplica_ReportsUnwritableRecords(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := newCluster(t, 1, nil).leader()
+		time.Sleep(2 * time.Second)
+
+		for file, write := range map[string]func() error{
+			identityFile: func() error { return r.RequireBuild(99) },
+			addressBookFile: func() error {
+				r.addrs.learn(raftnet.Peer{Directory: "d", Addr: "n9:1"})
+				return r.addrs.save(nil)
+			},
+		} {
+			obstacle := filepath.Join(r.cfg.Dir, file+platform.TempMarker)
+			testkit.NoError(t, os.MkdirAll(filepath.Join(obstacle, "child"), 0o700))
+			err := write()
+			if !reportsDirectory(r) {
+				t.Errorf("writing %s returned %v, which is not reported", file, err)
+			}
+
+			testkit.NoError(t, os.RemoveAll(obstacle))
+			err = write()
+			if reportsDirectory(r) {
+				t.Errorf("writing %s returned %v, but a failure is still reported", file, err)
+			}
+		}
 	})
 }
 

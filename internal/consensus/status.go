@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -69,7 +70,7 @@ const (
 // Condition is a health problem, with a message for the operator.
 type Condition struct {
 	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
-	// DUPLICATE_CLUSTER, DNS, CONFIG, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
+	// DUPLICATE_CLUSTER, DNS, CONFIG, DATA_DIRECTORY, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
 
@@ -107,6 +108,15 @@ func (r *Replica) Conditions() []Condition {
 
 	if ignored := r.ignoredMembers(); ignored != "" {
 		add("CONFIG", "%s", ignored)
+	}
+
+	if err := cmp.Or(r.dir.writeErr.Load(), r.addrs.writeErr.Load()); err != nil {
+		add("DATA_DIRECTORY", "%s; a rolled-back directory or an older build may go undetected. "+
+			"Check the directory's space and permissions", *err)
+	}
+	if err := r.addrs.readErr; err != nil {
+		add("DATA_DIRECTORY", "%s was unreadable (%s), so this node cannot detect an earlier rollback of a peer. "+
+			"Check the disk, then restart the node", addressBookFile, err)
 	}
 
 	for _, path := range r.snaps.listQuarantined() {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -223,17 +222,13 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		s.Stop("c")
-		var log syncBuffer
 		cfg := s.Configs["c"]
 		cfg.Peers = nil
 		cfg.Join = []string{"a:7401"}
 		cfg.NonVoter = true
-		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		s.Configs["c"] = cfg
 		s.start("c")
-		if !strings.Contains(log.String(), "already a voter") {
-			t.Errorf("the log has no warning:\n%s", log.String())
-		}
+		s.through("c", "", command.ExitOK, "configured as a non-voter", "cluster", "status")
 
 		s.through("a", "", command.ExitOK, "", "cluster", "remove", "c") // follow the advice
 		s.through("a", "", command.ExitOK, "", "cluster", "add", "c=c:7601")

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -254,4 +255,14 @@ func FuzzScanTail(f *testing.F) {
 			t.Fatalf("scanTail() = %+v, but scanning only the valid prefix gives %+v", got, again)
 		}
 	})
+}
+
+func TestClose_ReportsUnrecordedLength(t *testing.T) {
+	f := &faults{}
+	s := mustOpen(t, Config{Dir: t.TempDir(), Faults: f})
+	mustStore(t, s, entries(1, 10, 1))
+	f.set(times(1, OpMeta, syscall.ENOSPC), nil)
+	if err := s.Close(); !errors.Is(err, ErrEndNotRecorded) {
+		t.Errorf("Close() = %v, want %v", err, ErrEndNotRecorded)
+	}
 }

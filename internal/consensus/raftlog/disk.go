@@ -30,7 +30,8 @@ type disk struct {
 	lock   LockedFile // directory lock; released after the log is closed
 	stable *stableFile
 	log    logFile
-	closed bool // whether the log is closed; used only by the writer goroutine
+	closed bool  // whether the log is closed; used only by the writer goroutine
+	endErr error // set by the writer goroutine before it exits
 	// readers is a semaphore with one token per active reader. The writer goroutine acquires all
 	// tokens before it closes the log, because raft-wal panics if it is read while it is being
 	// closed.
@@ -117,11 +118,14 @@ func (d *disk) serve() {
 	}
 }
 
+// ErrEndNotRecorded is returned by Stores.Close if its last write fails. No entry is lost.
+var ErrEndNotRecorded = errors.New("the log length was not recorded, so a rollback of the log may go undetected")
+
 // recordEnd records the number of entries in the log after the log is closed. This makes it
 // possible to detect a rollback to an older copy.
 func (d *disk) recordEnd() {
 	if err := d.flushStable(); err != nil {
-		d.cfg.Logger.Warn("failed to record the log length; a rollback of the log may go undetected", "error", err)
+		d.endErr = fmt.Errorf("%w: %w; check the disk", ErrEndNotRecorded, err)
 	}
 }
 

@@ -204,6 +204,7 @@ func (s *Stores) Close() error {
 		close(s.disk.closing)
 		select {
 		case <-s.exited:
+			s.closeErr = s.disk.endErr
 		case <-time.After(closeLimit):
 			s.closeErr = fmt.Errorf("close log stores: %w", errStillWriting)
 		}

@@ -42,17 +42,16 @@ func mustOpen(t testing.TB, c Config) *Stores {
 	if err != nil {
 		t.Fatalf("open: %v", err)
 	}
-	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			t.Errorf("close: %v", err)
-		}
-	})
+	t.Cleanup(func() { mustClose(t, s) })
 	return s
 }
 
 func mustClose(t testing.TB, s *Stores) {
 	t.Helper()
-	if err := s.Close(); err != nil {
+	err := s.Close()
+	_, hasFaults := s.cfg.Faults.(*faults)
+	injected := hasFaults && errors.Is(err, ErrEndNotRecorded)
+	if err != nil && !injected {
 		t.Fatalf("close: %v", err)
 	}
 }
