@@ -29,7 +29,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 		"has no permissions")
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	if !h.last.HasPrincipals() {
-		t.Fatal("authorization is disabled after the first grant, want it enabled")
+		t.Fatal("there are no principals after the first grant")
 	}
 
 	h.mustNotChange(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})

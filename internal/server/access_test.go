@@ -516,7 +516,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 // another principal's limit, even by sending an invalid token in that principal's name.
 func TestLimits_RequestRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.Start(t, testserver.Options{TLS: true})
+		s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{"ann", "bob"}})
 		srv := s.Nodes[0].Srv
 		srv.Handlers.SetMaxRequests(10)
 		ann := s.At(s.Nodes[0], "ann")

@@ -137,7 +137,7 @@ func TestDebug_Secrets(t *testing.T) {
 	}
 
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"),
-		"--log-level", "debug")
+		"--initial-operator", "alice", "--log-level", "debug")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice := r.withCerts(filepath.Join(dir, "alice"))
