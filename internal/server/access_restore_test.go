@@ -17,7 +17,7 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
 	backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
 
-	s := testserver.Start(t, testserver.Options{TLS: true, AwaitRestore: true})
+	s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{}, AwaitRestore: true})
 	awaiting := s.Nodes[0]
 	mallory := s.At(awaiting, "mallory")
 	node := s.At(awaiting, "n1")

@@ -189,7 +189,10 @@ func TestSnapshot(t *testing.T) {
 		inv := &command.Invocation{
 			Stdin: strings.NewReader(answer), AtTerminal: true, Stdout: io.Discard, Stderr: &errs,
 			LookupEnv: func(k string) (string, bool) {
-				return strings.Join(r.endpoints, ","), k == "STAVE_ENDPOINTS"
+				if k != "STAVE_ENDPOINTS" {
+					return "", false
+				}
+				return strings.Join(r.endpoints, ","), true
 			},
 		}
 		if code := run(t.Context(), inv, []string{"snapshot", "restore", "backup.stave"}); code != command.ExitFailure ||
