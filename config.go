@@ -67,6 +67,10 @@ type Config struct {
 	// nodes and clients reach the listeners. They default to the listeners' addresses. If the node
 	// has an entry in Peers, AdvertiseRaft defaults to that entry instead.
 	AdvertiseRaft, AdvertiseAPI, AdvertiseHTTP string
+	// MovedFrom is the previous AdvertiseRaft of a member that has moved. Without it, a member does not start
+	// at a new address, because its directory may be a copy. It has no effect after the move. Use "any" if the
+	// address changes at every start; a recent copy can then take the place of a node that is down.
+	MovedFrom string
 
 	// TLS contains the node's credentials, as returned by certs.Open. Setting it enables TLS and
 	// authentication on all ports. It also enables authentication in Server.Handler. The node
@@ -361,7 +365,7 @@ func (c Config) nodeConfig() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
 		HTTPAddr: c.AdvertiseHTTP, ZooKeeperAddr: c.ZooKeeper.Advertise,
-		InitialCluster: c.Peers, RequireExisting: c.RequireExisting,
+		InitialCluster: c.Peers, RequireExisting: c.RequireExisting, MovedFrom: c.MovedFrom,
 		TLS: c.TLS, Insecure: c.Insecure, InitialOperators: c.InitialOperators,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,

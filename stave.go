@@ -345,7 +345,15 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 
 // explainOpenError adds troubleshooting advice to an error from raftnode.Open.
 func explainOpenError(dir string, err error) error {
+	moved, hasMoved := errors.AsType[*consensus.MovedError](err)
 	switch {
+	case hasMoved && strings.HasPrefix(moved.To, inProcessHost+":"):
+		return configerr.Errorf("data directory %s belongs to the member at %s, but the node has no raft port: set %s",
+			dir, moved.From, field("RaftAddr"))
+	case hasMoved:
+		return configerr.Errorf("%w. If the directory is a copy, run 'stave recover drill' to give it its own identity. "+
+			"If the node has moved and will never run at its old address again, set %s to %s",
+			err, field("MovedFrom"), moved.From)
 	case errors.Is(err, consensus.ErrNoInitialCluster):
 		return configerr.Errorf("%w: set %s to start a cluster, or %s to join one", err, field("Peers"), field("Join"))
 	case errors.Is(err, raftnode.ErrDirInUse):

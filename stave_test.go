@@ -224,7 +224,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		}
 
 		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir, TLS: bConfig.TLS})
-		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
+		wantError(t, err, "the node has no raft port", "Config.RaftAddr")
 
 		solo := config("solo")
 		other := start(t, config("other"))

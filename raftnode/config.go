@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -67,6 +68,9 @@ type Config struct {
 	// AdvertiseRaft is the host:port that other nodes use to reach this node. The default is
 	// RaftAddr. An unspecified host such as 0.0.0.0 is rejected.
 	AdvertiseRaft string
+	// MovedFrom is the previous AdvertiseRaft of a member that has moved, or "any". Without it, Open returns
+	// ErrForeignDir at a new address, because the directory may be a copy.
+	MovedFrom string
 	// APIAddr and HTTPAddr are the advertised addresses of this node's gRPC and HTTP APIs. Clients
 	// use them to discover the nodes of the cluster. Leave them empty if the node has no server.
 	APIAddr, HTTPAddr string
@@ -265,6 +269,11 @@ func (c Config) Validate() error {
 
 	if own, ok := c.InitialCluster[c.ID]; ok && !raftnet.SameAddr(own, d.AdvertiseRaft) {
 		fail("%s: address of %s is %s, but the node advertises %s", field("InitialCluster"), c.ID, own, d.AdvertiseRaft)
+	}
+	if c.MovedFrom != "" && c.MovedFrom != consensus.AnyAddress {
+		if _, _, err := net.SplitHostPort(c.MovedFrom); err != nil {
+			fail("%s is %q, want host:port or %q", field("MovedFrom"), c.MovedFrom, consensus.AnyAddress)
+		}
 	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {
 		fail("%s %s must be between 10ms and 1m", field("HeartbeatTimeout"), v)

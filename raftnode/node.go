@@ -172,6 +172,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		Dir:             cfg.Dir,
 		Listen:          cfg.RaftAddr,
 		Advertise:       cfg.AdvertiseRaft,
+		MovedFrom:       cfg.MovedFrom,
 		NewAddress:      cfg.newAddress,
 		InitialCluster:  cfg.InitialCluster,
 		RequireExisting: cfg.RequireExisting,

@@ -153,8 +153,9 @@ await_writes
 say "moving each node to a new address, one at a time"
 for id in n1 n2 n4; do
 	stop $id
+	old=${hosts[$id]}:7601
 	host $id "127.$net.1.${id#n}"
-	start $id
+	start $id --moved-from "$old"
 	publish_endpoints
 	await ready $id
 done

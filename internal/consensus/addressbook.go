@@ -42,6 +42,8 @@ type addressBook struct {
 	mu    sync.Mutex          // protects the fields below
 	known map[string]*contact // by directory ID
 	dirty bool                // whether there are unsaved changes
+	// advanced is true if a contact's Stored field is unsaved. That is not urgent, and happens all the time.
+	advanced bool
 }
 
 // contact is the address book entry for one directory.
@@ -51,7 +53,8 @@ type contact struct {
 	// connection. Peer.Run is less reliable, because it may have been relayed by a member that
 	// mistook an older copy of the directory for the original.
 	Connected  raftnet.Run
-	useInitial bool // true if the address in Peer failed, so the InitialCluster address is tried next
+	Stored     uint64 `json:",omitempty"` // see raftnet.Witness
+	useInitial bool   // true if the address in Peer failed, so the InitialCluster address is tried next
 }
 
 // addressBookContent is the content of addressBookFile. It needs a checksum because a corrupt run
@@ -120,20 +123,39 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	defer b.mu.Unlock()
 	b.learnLocked(p)
 	if c := b.known[p.Directory]; c != nil && c.Connected.Number < p.Run.Number {
-		*c = contact{Peer: p, Connected: p.Run}
+		*c = contact{Peer: p, Connected: p.Run, Stored: c.Stored}
 		b.markChangedLocked()
 	}
 }
 
-// knownRuns returns the runs of a directory that this replica has recorded. Unless the
-// directory was rolled back, its run history contains all of them.
-func (b *addressBook) knownRuns(directory string) raftnet.KnownRuns {
+// witness returns what this replica remembers about a directory.
+func (b *addressBook) witness(directory string) raftnet.Witness {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.known[directory]; c != nil {
-		return raftnet.KnownRuns{c.Connected, c.Run}
+		return raftnet.Witness{Runs: [2]raftnet.Run{c.Connected, c.Run}, Stored: c.Stored}
 	}
-	return raftnet.KnownRuns{}
+	return raftnet.Witness{}
+}
+
+// learnStored records the indexes that a member has reported.
+func (b *addressBook) learnStored(indexes storedIndexes) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for directory, index := range indexes {
+		if c := b.known[directory]; c != nil && index > c.Stored {
+			c.Stored = index
+			b.advanced = true
+		}
+	}
+}
+
+// includeStored makes the next save write the changes of learnStored.
+func (b *addressBook) includeStored() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.dirty = b.dirty || b.advanced
+	b.advanced = false
 }
 
 func (b *addressBook) markChangedLocked() {

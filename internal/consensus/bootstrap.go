@@ -340,7 +340,8 @@ type introduction struct {
 	Members []raftnet.Peer `json:"members"`
 	Commit  uint64         `json:"commit"`
 	// Approved is true if the directory is new and may create a cluster; see ApproveCreation.
-	Approved bool `json:"approved,omitempty"`
+	Approved bool          `json:"approved,omitempty"`
+	Stored   storedIndexes `json:"stored"`
 }
 
 func (r *Replica) introduce() ([]byte, error) {
@@ -353,6 +354,7 @@ func (r *Replica) introduce() ([]byte, error) {
 		out.HasLog = r.lastIndex() > 0
 		out.HasLeader = r.Leader() != ""
 		out.Commit = i.raft.CommitIndex()
+		out.Stored = r.reportStored(i)
 		for _, m := range i.members() {
 			out.Members = append(out.Members, r.addrs.peer(m))
 		}

@@ -19,6 +19,8 @@ type Config struct {
 	// Listen is the address to listen on for peer traffic. Advertise is the address that other
 	// nodes use to reach this node.
 	Listen, Advertise string
+	// MovedFrom is optional. It allows a directory that was last used at this address to start at another one.
+	MovedFrom string
 	// NewAddress is true if the operating system has just chosen the port, so no existing cluster
 	// can be dialing this address.
 	NewAddress bool

@@ -49,6 +49,8 @@ type identity struct {
 	Cluster   string            `json:"cluster_id,omitempty"`
 	Initial   map[string]string `json:"initial_directories,omitempty"`
 	Runs      runHistory        `json:"runs"`
+	// Address is the advertised Raft address of the last run. It is empty if the system chose the port.
+	Address string `json:"address,omitempty"`
 	// Started is true if the directory has ever contained a log. If that log is lost, the directory
 	// must not be used again.
 	Started bool `json:"started,omitempty"`
@@ -151,12 +153,20 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 		return nil, err
 	}
 
+	if err := checkAddress(cfg, id); err != nil {
+		return nil, err
+	}
+
 	// Remove unfinished snapshots before writing anything, because they may have filled the disk.
 	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
 		return nil, err
 	}
 
 	id.Runs = id.Runs.extend()
+	id.Address = cfg.Advertise
+	if cfg.NewAddress {
+		id.Address = ""
+	}
 	if err := id.save(cfg.Dir); err != nil {
 		return nil, err
 	}
@@ -183,7 +193,8 @@ func loadIdentity(cfg *Config) (identity, error) {
 
 	switch {
 	case id.Node != cfg.ID:
-		return identity{}, fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrForeignDir, cfg.Dir, id.Node, cfg.ID)
+		return identity{}, fmt.Errorf("%w: %s belongs to node %s, not to %s; start each node with its own directory",
+			ErrForeignDir, cfg.Dir, id.Node, cfg.ID)
 	case id.Refused != "":
 		return identity{}, fmt.Errorf("%w: %s", ErrForgotten, id.Refused)
 	case id.Build > cfg.Build:

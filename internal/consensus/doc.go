@@ -41,7 +41,7 @@
 //	pingLeader           openRaft       with the replica          Close
 //	watchLeaderLink      openRaft       with the replica          Close
 //	timers.run           openRaft       with the replica          Close
-//	saveAddressBook      openRaft       with the replica          Close
+//	saveAddressBook      openRaft       with the replica          Close (up to 2 s)
 //	takeSnapshots        openRaft       with the replica          Close
 //	maintain             Open           with the replica          Close
 //	watchLeader          Open           with the replica          Close

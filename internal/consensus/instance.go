@@ -132,7 +132,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	opened = true
 	r.current.Store(i)
 	i.trans.SetRaft(i.raft)
-	r.Go(func() { r.saveAddressBook(i) })
+	r.Go(func() { r.runAddressBookWriter(i) })
 	r.Go(i.watchTerms)
 	r.Go(func() { i.watchOwnSpeed(stageSync) })
 	r.Go(func() { i.watchOwnSpeed(stageApply) })

@@ -95,7 +95,8 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 			return unavailable("node %s is not responding at %s: %s; start the node first, and it will wait to be added", id,
 				addr, queryErr)
 		case found.Cluster != "" && found.Cluster != r.GroupID():
-			return invalid("node %s at %s belongs to cluster %s, not to this cluster (%s)",
+			return invalid("node %s at %s belongs to cluster %s, not to this cluster (%s); "+
+				"check the address, or start the node with an empty data directory",
 				id, addr, found.Cluster, r.GroupID())
 		case known && m.Directory != found.Directory:
 			return invalid("node %s is already a member with directory %s at %s, but the node at %s has directory %s; "+

@@ -35,6 +35,8 @@ type Replica struct {
 	current atomic.Pointer[instance] // nil while Raft is not running
 	terms   terms
 	lost    atomic.Int64 // number of lost connections to the leader that handleLostConnection has yet to handle
+	// stored is the last index of the log when it was opened, or the highest index that reportStored has reported.
+	stored atomic.Uint64
 	// installs counts the snapshots received from a leader.
 	installs atomic.Int64
 	removed  atomic.Pointer[string] // why this replica is no longer a member, or nil if it is one
@@ -124,6 +126,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		return err
 	}
 
+	r.stored.Store(r.lastIndex())
 	r.registerHandlers()
 	r.mux.SetCluster(r.dir.identity().Cluster)
 	opened := make(chan error, 1)
@@ -143,6 +146,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		r.log.Warn("the configuration has no effect", "reason", ignored)
 	}
 
+	r.Broadcast(r.ctx, r.Members(), methodGreet, nil) // the handshakes reveal a rollback before the first election
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
 	go r.watchDirectory() // Close does not wait for this goroutine, which may be blocked on a hung disk
@@ -185,11 +189,14 @@ func (r *Replica) RequireBuild(level uint32) error {
 }
 
 // handleRejection is called when a peer rejects a connection. It stops this replica if the
-// cluster has reached a feature level that this build does not support. It ignores all other
-// rejections, because the next connection attempt may succeed.
-func (r *Replica) handleRejection(why *raftnet.RejectedError) {
-	if why.Code == raftnet.RejectedBuild {
+// cluster has reached a feature level that this build does not support, or if the directory is a copy. It
+// ignores all other rejections, because the next connection attempt may succeed.
+func (r *Replica) handleRejection(by raftnet.Peer, why *raftnet.RejectedError) {
+	switch {
+	case why.Code == raftnet.RejectedBuild:
 		r.Fail(fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
+	case why.Code == raftnet.RejectedCopy && r.trusts(by):
+		r.retireCopy(why)
 	}
 }
 
@@ -218,15 +225,49 @@ func (r *Replica) admitPeer(p raftnet.Peer) error {
 // write must be prompt: if a crash loses the record of a peer's run, a rollback of that peer cannot
 // be detected.
 func (r *Replica) saveAddressBook(i *instance) {
-	for r.Err() == nil {
+	storedAt := time.Now()
+	wasFailing := false
+	for isRunning := true; isRunning; {
 		select {
 		case <-r.addrs.changed:
 		case <-time.After(maintainInterval):
 		case <-r.Done():
+			isRunning = false
 		}
-		if err := r.addrs.save(i.members()); err != nil && r.Err() == nil {
+
+		isClosing := errors.Is(r.Err(), ErrClosed)
+		if isClosing || time.Since(storedAt) >= storedSaveInterval {
+			r.addrs.includeStored()
+			storedAt = time.Now()
+		}
+
+		err := r.addrs.save(i.members())
+		if err != nil && isRunning && !wasFailing {
 			r.log.Warn("failed to write to the data directory; retrying", "error", err)
 		}
+		wasFailing = err != nil
+	}
+}
+
+const (
+	// storedSaveInterval is how often the members' stored indexes are saved.
+	storedSaveInterval = 10 * time.Second
+	// lastSaveTimeout is how long Close waits for the address book on a hung disk.
+	lastSaveTimeout = 2 * time.Second
+)
+
+// runAddressBookWriter runs saveAddressBook until the replica stops.
+func (r *Replica) runAddressBookWriter(i *instance) {
+	saved := make(chan struct{})
+	go func() {
+		defer close(saved)
+		r.saveAddressBook(i)
+	}()
+
+	<-r.Done()
+	select {
+	case <-saved:
+	case <-time.After(lastSaveTimeout):
 	}
 }
 
@@ -299,7 +340,7 @@ func (r *Replica) maintain() {
 		}
 		dnsFailing = dnsErr != nil
 
-		removed := r.greet(peers, peers.toGreet(r, members))
+		removed := r.greet(i, peers, peers.toGreet(r, members))
 		if r.Leader() != "" {
 			removed = nil
 		}
@@ -324,12 +365,13 @@ func (r *Replica) maintain() {
 // It also checks whether this replica is still a member, and returns the reason if it is not. The
 // check is necessary because the leader sends the removal entry to the removed member only once,
 // and a member that misses it receives nothing further.
-func (r *Replica) greet(peers reachability, members []Member) (removed *string) {
+func (r *Replica) greet(i *instance, peers reachability, members []Member) (removed *string) {
 	ctx, cancel := context.WithTimeout(r.ctx, time.Second+r.Slack())
 	defer cancel()
 
 	self := r.self()
-	for a := range r.Broadcast(ctx, members, methodGreet, nil) {
+	req, _ := json.Marshal(r.reportStored(i)) // numbers and strings always encode
+	for a := range r.Broadcast(ctx, members, methodGreet, req) {
 		if r.ctx.Err() != nil {
 			return nil
 		}
@@ -355,6 +397,7 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 			removed = &message
 		}
 		r.addrs.learn(intro.Members...)
+		r.addrs.learnStored(intro.Stored)
 	}
 	return removed
 }

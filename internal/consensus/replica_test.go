@@ -194,6 +194,7 @@ func TestReplica_NewAddress(t *testing.T) {
 		before := c.tune
 		c.tune = func(cfg *Config) {
 			before(cfg)
+			cfg.MovedFrom = cfg.ID + ":7001"
 			cfg.Listen = "elsewhere:7001"
 			cfg.Advertise = "elsewhere:7001"
 			cfg.Network = c.net.Host("elsewhere")
@@ -231,6 +232,7 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 		c.tune = func(cfg *Config) {
 			cfg.Listen = moved[cfg.ID]
 			cfg.Advertise = moved[cfg.ID]
+			cfg.MovedFrom = cfg.ID + ":7001"
 			cfg.Network = c.net.Host("new-" + cfg.ID)
 			cfg.InitialCluster = moved // these nodes are configured with the new addresses, but n4 is not
 		}
@@ -267,6 +269,7 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 		}
 
 		c.tune = func(cfg *Config) {
+			cfg.MovedFrom = cfg.ID + ":7001"
 			host := "new-" + cfg.ID
 			cfg.Listen = host + ":7001"
 			cfg.Advertise = host + ":7001"
@@ -310,6 +313,7 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		before := c.tune
 		c.tune = func(cfg *Config) {
 			before(cfg)
+			cfg.MovedFrom = cfg.ID + ":7001"
 			cfg.Listen = "elsewhere:7001"
 			cfg.Advertise = "elsewhere:7001"
 			cfg.Network = c.net.Host("elsewhere")

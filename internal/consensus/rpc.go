@@ -15,7 +15,7 @@ const (
 	methodTerm      = 0xF0 // returns the current term as 8 bytes
 	methodPosition  = 0xF1 // returns a position
 	methodCampaign  = 0xF2 // takes a position and returns true if the sender should campaign
-	methodGreet     = 0xF3 // returns an introduction, even to non-members
+	methodGreet     = 0xF3 // takes storedIndexes and returns an introduction, even to non-members
 	methodFinished  = 0xF4 // returns a workDone
 	methodPing      = 0xF5 // ignores its request and returns true
 	methodCongested = 0xF6 // takes a position and returns true if the sender should replace a congested leader
@@ -23,7 +23,7 @@ const (
 )
 
 func (r *Replica) registerHandlers() {
-	r.mux.Handle(methodGreet, func(context.Context, raftnet.Peer, []byte) ([]byte, error) { return r.introduce() })
+	r.mux.Handle(methodGreet, r.serveGreet)
 	own := map[uint8]Handler{
 		methodTerm: r.serveTerm, methodPosition: r.servePosition, methodCampaign: r.serveCampaign,
 		methodFinished: r.serveFinished, methodPing: servePing, methodCongested: r.serveCongested,

@@ -1,8 +1,10 @@
 package consensus
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -50,24 +52,78 @@ func clearRunToken(p raftnet.Peer) raftnet.Peer {
 type runChecker Replica
 
 // Known implements raftnet.RunChecker.
-func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.addrs.knownRuns(directory) }
+func (c *runChecker) Known(directory string) raftnet.Witness { return c.addrs.witness(directory) }
 
 // Record implements raftnet.RunChecker.
 func (c *runChecker) Record(p raftnet.Peer) { c.addrs.recordPeer(p) }
 
 // Check implements raftnet.RunChecker. It stops the replica if the replica's directory was rolled
-// back. If the peer that reports the rollback is not trusted, Check only rejects the connection.
-func (c *runChecker) Check(by raftnet.Peer, known raftnet.KnownRuns) error {
+// back. If the peer that reports the rollback may itself be a copy or a former member, Check only rejects the
+// connection.
+func (c *runChecker) Check(by raftnet.Peer, known raftnet.Witness, credible bool) error {
 	r := (*Replica)(c)
-	for _, run := range known {
+	missing := r.findMissing(known)
+	if missing == "" {
+		return nil
+	}
+
+	err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: "+
+		"it has no record of %s that node %s has seen", r.cfg.ID, missing, by.Node)
+	if credible && r.trusts(by) {
+		r.retire(fmt.Sprintf("%s, and may be missing acknowledged writes; put its latest directory back, or %s",
+			err, r.replaceCommands()))
+	}
+	return err
+}
+
+// findMissing describes what a peer remembers and this directory lacks, or returns "".
+func (r *Replica) findMissing(known raftnet.Witness) string {
+	for _, run := range known.Runs {
 		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
-			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: "+
-				"it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
-			if r.trusts(by) {
-				r.retire(fmt.Sprintf("%s, and may be missing acknowledged writes; %s", err, r.replaceCommands()))
-			}
-			return err
+			return "a start"
 		}
 	}
-	return nil
+
+	stored := r.stored.Load()
+	if known.Stored > stored {
+		return fmt.Sprintf("log entries %d to %d", stored+1, known.Stored)
+	}
+	return ""
+}
+
+// storedIndexes maps directory IDs to their raftnet.Witness.Stored. Members exchange it in greetings, in
+// order to detect the copy of a running node's directory, which has all of its runs.
+type storedIndexes map[string]uint64
+
+// reportStored returns the indexes of all members.
+func (r *Replica) reportStored(i *instance) storedIndexes {
+	indexes := storedIndexes{}
+	for _, m := range i.members() {
+		indexes[m.Directory] = r.addrs.witness(m.Directory).Stored
+	}
+
+	own := i.Synced(i.raft.AppliedIndex())
+	indexes[r.DirectoryID()] = own
+	r.raiseStored(own)
+	return indexes
+}
+
+func (r *Replica) raiseStored(index uint64) {
+	for {
+		previous := r.stored.Load()
+		replaced := r.stored.CompareAndSwap(previous, max(previous, index))
+		if replaced {
+			return
+		}
+	}
+}
+
+// serveGreet also responds to former members, but does not believe them.
+func (r *Replica) serveGreet(_ context.Context, from raftnet.Peer, req []byte) ([]byte, error) {
+	var indexes storedIndexes
+	err := json.Unmarshal(req, &indexes)
+	if err == nil && hasMember(r.Members(), from.Directory) {
+		r.addrs.learnStored(indexes)
+	}
+	return r.introduce()
 }

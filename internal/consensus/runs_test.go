@@ -58,7 +58,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				later := c.replicas[id].self()
 				for other, r := range c.replicas {
 					if other != id {
-						c.until(other+" sees the start", func() bool { return r.addrs.knownRuns(later.Directory)[0] == later.Run })
+						c.until(other+" sees the start", func() bool { return r.addrs.witness(later.Directory).Runs[0] == later.Run })
 					}
 				}
 
@@ -160,7 +160,7 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.start(id, id)()
 		later := c.replicas[id].self()
 		c.until("the witness sees the start", func() bool {
-			return c.replicas[witness].addrs.knownRuns(later.Directory)[0] == later.Run
+			return c.replicas[witness].addrs.witness(later.Directory).Runs[0] == later.Run
 		})
 
 		c.stop(id)

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -45,11 +46,12 @@ func (c *cluster) roles() (leader *Replica, followers []*Replica) {
 }
 
 // forgedRuns is a RunChecker that claims to have seen a fixed set of runs for every directory.
-type forgedRuns raftnet.KnownRuns
+type forgedRuns [2]raftnet.Run
 
-func (f forgedRuns) Known(string) raftnet.KnownRuns            { return raftnet.KnownRuns(f) }
-func (forgedRuns) Check(raftnet.Peer, raftnet.KnownRuns) error { return nil }
-func (forgedRuns) Record(raftnet.Peer)                         {}
+func (f forgedRuns) Known(string) raftnet.Witness                              { return raftnet.Witness{Runs: f} }
+func (forgedRuns) Verify(context.Context, raftnet.Peer) *raftnet.RejectedError { return nil }
+func (forgedRuns) Check(raftnet.Peer, raftnet.Witness, bool) error             { return nil }
+func (forgedRuns) Record(raftnet.Peer)                                         {}
 
 func TestTrust_RemovedMember(t *testing.T) {
 	for _, attack := range []string{

@@ -80,10 +80,11 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 	reject := func(code Code, format string, args ...any) *RejectedError {
 		return rejected(h.From.Node, code, format, args...)
 	}
+	isQueryFromNamesake := h.To == "" && h.From.Directory != me.Peer.Directory // other clusters have an n1 too
 	switch {
 	case h.From.Node == "" || h.From.Directory == "":
 		return reject(RejectedMalformed, "node ID or directory ID is empty")
-	case h.From.Node == me.Peer.Node:
+	case h.From.Node == me.Peer.Node && !isQueryFromNamesake:
 		return reject(RejectedNode, "the peer claims this node's own ID %q", h.From.Node)
 	case h.To == "" && m.cfg.Identity == nil:
 		return reject(RejectedNotReady, "this node does not serve identity queries")
@@ -99,13 +100,18 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 		return reject(RejectedCluster, "cluster ID mismatch: local %q, remote %q", me.Cluster, h.Cluster)
 	}
 
-	if r := m.admit(h.From, h.Build, h.Known); r != nil {
+	if r := m.admit(h.From, h.Build); r != nil {
 		return r
 	}
 	if me.Cluster == "" { // checked after Admit, so that Admit still sees the caller
 		return reject(RejectedNotReady, "node %q does not belong to a cluster yet", me.Peer.Node)
 	}
-	return nil
+
+	if r := m.cfg.Runs.Verify(c.ctx, h.From); r != nil {
+		return r
+	}
+	hasPassedBefore := m.cfg.Runs.Known(h.From.Directory).HasSeen(h.From.Run)
+	return m.checkRollback(h.From, h.Known, hasPassedBefore)
 }
 
 // connect returns the connection of the given kind to a directory, dialing one if necessary. It
@@ -167,7 +173,7 @@ func (m *Mux) greetDirectory(c *conn, addr string, h Hello) (Welcome, error) {
 	w, err := m.greet(c, addr, h)
 	if rejection, ok := errors.AsType[*RejectedError](err); ok {
 		if m.cfg.OnRejected != nil {
-			m.cfg.OnRejected(rejection)
+			m.cfg.OnRejected(w.Peer, rejection)
 		}
 		return w, rejection
 	}
@@ -182,7 +188,11 @@ func (m *Mux) greetDirectory(c *conn, addr string, h Hello) (Welcome, error) {
 	if w.Cluster != h.Cluster {
 		return w, rejected(w.Peer.Node, RejectedCluster, "cluster ID mismatch: local %q, remote %q", h.Cluster, w.Cluster)
 	}
-	if rejection := m.admit(w.Peer, w.Build, w.Known); rejection != nil {
+	if rejection := m.admit(w.Peer, w.Build); rejection != nil {
+		return w, rejection
+	}
+	const hasPassed = true // or it would have rejected the Hello
+	if rejection := m.checkRollback(w.Peer, w.Known, hasPassed); rejection != nil {
 		return w, rejection
 	}
 	return w, nil

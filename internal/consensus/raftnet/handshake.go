@@ -1,8 +1,10 @@
 package raftnet
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/stavedb/stave/internal/base/codec"
@@ -29,6 +31,8 @@ const (
 	RejectedBuild       Code = "build level"  // the build does not support the cluster's feature level
 	RejectedNotReady    Code = "not ready"    // this node does not belong to a cluster yet
 	RejectedOldCopy     Code = "older copy"   // this node's directory was rolled back
+	RejectedCopy        Code = "copy"         // another process runs the caller's directory
+	RejectedUnverified  Code = "unverified"   // the caller does not respond at its address
 	RejectedCertificate Code = "certificate"  // the certificate does not match the claimed node ID
 )
 
@@ -46,20 +50,29 @@ type Run struct {
 	Token  uint32 // a random value, or 0 if the run has not passed the rollback check
 }
 
-// KnownRuns contains the two runs that a node remembers for a peer's directory. The first is the
-// latest run that the node has seen over a direct connection. The second is the latest run that any
-// member has reported.
-type KnownRuns [2]Run
+// Witness is what a node remembers about a peer's directory. A directory that lacks any of it was rolled back.
+type Witness struct {
+	// Runs contains the latest run that the node has seen over a direct connection, and the latest
+	// run that any member has reported.
+	Runs [2]Run
+	// Stored is a committed log index that the directory had on disk.
+	Stored uint64
+}
 
-// RunChecker detects directory rollbacks. During a handshake, each side uses it to verify that its
-// own run history contains every run that the other side remembers. Its methods are called
+// HasSeen reports whether a run is known to have passed the rollback check.
+func (w Witness) HasSeen(run Run) bool { return run.Token != 0 && slices.Contains(w.Runs[:], run) }
+
+// RunChecker detects copied and rolled-back directories. During a handshake, each side uses it to verify
+// that its own directory contains everything that the other side remembers. Its methods are called
 // concurrently.
 type RunChecker interface {
-	// Known returns the remembered runs of another directory.
-	Known(directory string) KnownRuns
-	// Check returns an error if this node's directory is missing one of the known runs. The error
-	// fails the handshake.
-	Check(by Peer, known KnownRuns) error
+	// Known returns what this node remembers about another directory.
+	Known(directory string) Witness
+	// Verify returns the reason to reject a caller that may be a copy, or nil. It may query other nodes.
+	Verify(ctx context.Context, caller Peer) *RejectedError
+	// Check returns an error, which fails the handshake, if this node's directory lacks what a peer
+	// remembers. The credible argument reports whether that peer has passed its own check.
+	Check(by Peer, known Witness, credible bool) error
 	// Record is called once a peer has passed its own rollback check, before any message from that
 	// peer is handled.
 	Record(Peer)
@@ -67,17 +80,18 @@ type RunChecker interface {
 
 type noRuns struct{}
 
-func (noRuns) Known(string) KnownRuns      { return KnownRuns{} }
-func (noRuns) Check(Peer, KnownRuns) error { return nil }
-func (noRuns) Record(Peer)                 {}
+func (noRuns) Known(string) Witness                        { return Witness{} }
+func (noRuns) Verify(context.Context, Peer) *RejectedError { return nil }
+func (noRuns) Check(Peer, Witness, bool) error             { return nil }
+func (noRuns) Record(Peer)                                 {}
 
 // Hello is the first message from the dialing side.
 type Hello struct {
 	Cluster string `limit:"255"` // empty only in an identity query
 	From    Peer
-	To      string    `limit:"255"` // ID of the target directory, or empty for an identity query
-	Build   uint32    // feature level of the dialing side's build
-	Known   KnownRuns // remembered runs of the target directory
+	To      string  `limit:"255"` // ID of the target directory, or empty for an identity query
+	Build   uint32  // feature level of the dialing side's build
+	Known   Witness // of the target directory
 }
 
 // Welcome is the response to a Hello.
@@ -87,7 +101,7 @@ type Welcome struct {
 	Cluster string `limit:"255"`
 	Peer    Peer
 	Build   uint32
-	Known   KnownRuns // remembered runs of the dialing side
+	Known   Witness // of the dialing side
 	// Identity is the response to an identity query. It is empty for any other Hello.
 	Identity []byte
 }

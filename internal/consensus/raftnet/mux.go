@@ -41,7 +41,7 @@ type MuxConfig struct {
 	// replacement has an outdated configuration, and would otherwise reject the current leader.
 	// Admit may be called concurrently and must not block.
 	Admit func(Peer) error
-	// Runs is optional. It detects directories that were rolled back.
+	// Runs is optional. It detects directories that were copied or rolled back.
 	Runs RunChecker
 	// OnMisdirected is optional. It is called when an authenticated node dials this address but
 	// expects a different directory. It must not block.
@@ -50,7 +50,7 @@ type MuxConfig struct {
 	MinBuild func() uint32
 	// OnRejected is optional. It is called with the reason when a peer rejects this node. It must
 	// not block.
-	OnRejected func(*RejectedError)
+	OnRejected func(by Peer, why *RejectedError)
 	// OnClosed is optional. It is called when a connection to a directory closes for any reason. It
 	// must not block.
 	OnClosed func(directory string)
@@ -296,11 +296,8 @@ func (m *Mux) welcome() Welcome {
 	return Welcome{Cluster: m.mu.cluster, Peer: m.cfg.Self, Build: m.cfg.Build}
 }
 
-// admit checks a peer against the Runs, MinBuild and Admit settings of MuxConfig.
-func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RejectedError {
-	if err := m.cfg.Runs.Check(p, known); err != nil {
-		return rejected(p.Node, RejectedOldCopy, "%v", err)
-	}
+// admit checks a peer against the MinBuild and Admit settings of MuxConfig.
+func (m *Mux) admit(p Peer, build uint32) *RejectedError {
 	if r := m.checkBuild(p.Node, build); r != nil {
 		return r
 	}
@@ -309,6 +306,14 @@ func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RejectedError {
 	}
 	if err := m.cfg.Admit(p); err != nil {
 		return rejected(p.Node, RejectedDirectory, "%v", err)
+	}
+	return nil
+}
+
+// checkRollback compares this node's directory with what a peer remembers about it.
+func (m *Mux) checkRollback(by Peer, known Witness, credible bool) *RejectedError {
+	if err := m.cfg.Runs.Check(by, known, credible); err != nil {
+		return rejected(by.Node, RejectedOldCopy, "%v", err)
 	}
 	return nil
 }

@@ -125,7 +125,7 @@ func TestTLS_Impersonation(t *testing.T) {
 		received := 0
 		here := newMux(t, n, "n1", func(c *MuxConfig) {
 			c.TLS = issueCredentials(t, ca, "n1", true)
-			c.OnRejected = func(r *RejectedError) {
+			c.OnRejected = func(_ Peer, r *RejectedError) {
 				if r.Code != RejectedCertificate {
 					received++
 				}

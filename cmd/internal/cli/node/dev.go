@@ -314,6 +314,7 @@ func (f DevConfig) configs(log *slog.Logger) []stave.Config {
 			ID: devID(i), Dir: filepath.Join(f.Dir, devID(i)), RaftAddr: raft, APIAddr: api, HTTPAddr: http,
 			Peers: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.Nodes)),
 			ZooKeeper: f.ZooKeeper, DisableLeaderBalancing: f.DisableLeaderBalancing, Insecure: f.insecure,
+			MovedFrom: consensus.AnyAddress, // all nodes move together if the ports change
 		}
 		out[i].ZooKeeper.Addr = addToPort(f.ZooKeeper.Addr, i)
 	}

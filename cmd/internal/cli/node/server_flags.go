@@ -38,6 +38,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"APIAddr":                      "--api-addr",
 	"HTTPAddr":                     "--http-addr",
 	"AdvertiseRaft":                "--advertise-raft",
+	"MovedFrom":                    "--moved-from",
 	"AdvertiseAPI":                 "--advertise-api",
 	"AdvertiseHTTP":                "--advertise-http",
 	"TLS":                          "--certs-dir (see 'stave cert')",
@@ -121,6 +122,8 @@ func (f *serverFlags) defineAddressFlags(s *pflag.FlagSet) {
 		"HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
 	s.StringVar(&f.node.AdvertiseRaft, "advertise-raft", "",
 		"HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
+	s.StringVar(&f.node.MovedFrom, "moved-from", "",
+		"previous --advertise-raft of a member that has moved, or \"any\" if its address changes at every start")
 	s.StringVar(&f.node.AdvertiseAPI, "advertise-api", "", "HOST:PORT to advertise to gRPC clients (default: --api-addr)")
 	s.StringVar(&f.node.AdvertiseHTTP, "advertise-http", "",
 		"HOST:PORT to advertise to HTTP clients (default: --http-addr)")
