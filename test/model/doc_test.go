@@ -1,9 +1,10 @@
 // Package model is a bounded model checker for Stave's consensus and replication rules. It explores
 // every interleaving of events within the bounds.
 //
-// There are eight small models:
+// There are nine small models:
 //
 //   - membership changes (voters_test.go)
+//   - copied and rolled-back directories (copies_test.go)
 //   - entries that are used before they are synced (disk_test.go)
 //   - linearizable reads (reads_test.go)
 //   - snapshot installation (install_test.go)

@@ -33,6 +33,18 @@ func TestVoters(t *testing.T) {
 	})
 }
 
+// Directories are copied, and the copies start next to the originals or in their place. Each start counts as a crash.
+func TestCopies(t *testing.T) {
+	check(t, copyRules.system, []bounds{{entries: 1, crashes: 3}, {entries: 2, crashes: 3}}, map[string]property{
+		"BindsAddress":        outrankedOriginal,
+		"DialsBack":           outrankedOriginal,
+		"PrefersLiveOriginal": outrankedOriginal,
+		"DoubtsNewCallers":    outrankedOriginal,
+		"ChecksRuns":          lostEntries,
+		"ChecksStored":        lostEntries,
+	})
+}
+
 // A leader sends entries while it is still syncing them, and crashes.
 func TestDisk(t *testing.T) {
 	check(t, diskRules.system, []bounds{

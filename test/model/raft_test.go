@@ -27,27 +27,29 @@ const (
 	hiddenExpiry
 	lostRow
 	neverRecovers
+	outrankedOriginal
 )
 
 func (p property) String() string {
 	return [...]string{
-		intact:         "no property is violated",
-		splitBrain:     "two leaders have acknowledged writes at the same index",
-		lostWrite:      "an acknowledged write is lost",
-		wrongMajority:  "a majority confirms a leader that lacks an acknowledged write",
-		lostApplied:    "an applied entry, already visible to clients, is lost",
-		staleRead:      "a linearizable read misses an acknowledged write",
-		lostEntries:    "a follower has lost entries that it acknowledged",
-		claimsDeleted:  "a follower's deleted entries make its log look up to date in an election",
-		neverFollows:   "a follower can never catch up",
-		neverElected:   "no leader can be elected although a majority of the voters is running",
-		neverCommitted: "a node serves a state that was never committed",
-		mixedStates:    "a node serves a partially restored state, or a mix of two restores",
-		divergedState:  "a node serves a state that does not match the log",
-		outOfOrder:     "a write is executed twice or out of order",
-		hiddenExpiry:   "a client relies on a session that has expired",
-		lostRow:        "a bucket leader lacks a committed record",
-		neverRecovers:  "a bucket never gets a leader that commits with all running replicas in its ISR",
+		intact:            "no property is violated",
+		splitBrain:        "two leaders have acknowledged writes at the same index",
+		lostWrite:         "an acknowledged write is lost",
+		wrongMajority:     "a majority confirms a leader that lacks an acknowledged write",
+		lostApplied:       "an applied entry, already visible to clients, is lost",
+		staleRead:         "a linearizable read misses an acknowledged write",
+		lostEntries:       "a follower has lost entries that it acknowledged",
+		claimsDeleted:     "a follower's deleted entries make its log look up to date in an election",
+		neverFollows:      "a follower can never catch up",
+		neverElected:      "no leader can be elected although a majority of the voters is running",
+		neverCommitted:    "a node serves a state that was never committed",
+		mixedStates:       "a node serves a partially restored state, or a mix of two restores",
+		divergedState:     "a node serves a state that does not match the log",
+		outOfOrder:        "a write is executed twice or out of order",
+		hiddenExpiry:      "a client relies on a session that has expired",
+		lostRow:           "a bucket leader lacks a committed record",
+		neverRecovers:     "a bucket never gets a leader that commits with all running replicas in its ISR",
+		outrankedOriginal: "a copy makes the cluster reject the original directory",
 	}[p]
 }
 
