@@ -126,3 +126,44 @@ func rowsOf(export string) string {
 	_, rows, _ := strings.Cut(export, "\n")
 	return rows
 }
+
+func TestRecoverDrill_CreatesSeparateCluster(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data")
+	file := filepath.Join(t.TempDir(), "backup.stave")
+	original, stop := serve(t, oneNode(t, "n1", dir))
+	original.must(t, "kv", "put", "key", "original")
+	original.must(t, "snapshot", "save", file)
+	runner{}.fails(t, command.ExitFailure, []string{"its node is running"},
+		"recover", "drill", dir, "--data-dir", t.TempDir())
+	stop()
+
+	before := fingerprint(t, dir)
+	runner{}.fails(
+		t,
+		command.ExitFailure,
+		[]string{"specify a new directory"},
+		"recover",
+		"drill",
+		file,
+		"--data-dir",
+		dir,
+	)
+	for _, source := range []string{dir, file} {
+		target := t.TempDir()
+		ids := decode[map[string]string](t, runner{}.must(t, "recover", "drill", source, "--data-dir", target, "-o", "json"))
+		if ids["cluster_id"] == ids["source_cluster_id"] {
+			t.Errorf("the copy of %s has the original's ID: %v", source, ids)
+		}
+
+		copied, stop := serve(t, oneNode(t, "n1", target))
+		if got := copied.must(t, "kv", "get", "key"); !strings.Contains(got, "original") {
+			t.Errorf("the copy of %s returned %q, want the original's value", source, got)
+		}
+		copied.must(t, "kv", "put", "key", "copy")
+		stop()
+	}
+	if fingerprint(t, dir) != before {
+		t.Error("the original directory was modified")
+	}
+}

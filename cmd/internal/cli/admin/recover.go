@@ -34,7 +34,7 @@ type recovery struct {
 
 // RecoverCommand returns 'stave recover'.
 func RecoverCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("recover", "Recover from the loss of cluster members", recoverPlan(inv))
+	return command.Group("recover", "Recover from the loss of cluster members", recoverPlan(inv), recoverDrill(inv))
 }
 
 func recoverPlan(inv *command.Invocation) *cobra.Command {
