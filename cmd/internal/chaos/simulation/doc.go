@@ -22,6 +22,10 @@
 // own tables. A trial runs all scenarios while a minority of the nodes is half alive, and does not heal
 // the fault until they have finished. Each operation must then have its usual outcome within 5 s.
 //
+// # Mistakes
+//
+// Each run also has one mistake of an operator, such as starting a copy of a directory; see mistakes.go.
+//
 // # Crashes
 //
 // A machine is killed when all of its goroutines are blocked. Its next process starts from a copy

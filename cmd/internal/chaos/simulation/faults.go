@@ -338,11 +338,7 @@ func setBack(ctx context.Context, s *simulation) error {
 		return nil
 	}
 
-	for _, m := range s.world.all() {
-		if s.world.isRetired(m) {
-			s.world.stop(m)
-		}
-	}
+	s.world.stopRetired()
 
 	m := s.world.pickVictim()
 	if ok, err := s.rollBack(ctx, m); !ok || err != nil {

@@ -30,21 +30,24 @@ import (
 // machine is a data directory and an address. A replaced node gets a new machine, and the old
 // machine may later restart with its old directory.
 type machine struct {
-	id      string // node ID
-	name    string // unique host name in the network
-	addr    string // the advertised address, which contains a DNS name
-	ip      string
-	moves   int // number of address changes
-	images  int // number of directory copies
-	dir     string
-	initial map[string]string
-	clock   *cluster.Clock
-	cert    *certs.Credentials
-	log     *recorder
-	fsync   atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
-	retired bool                    // true if the machine was replaced; its node has been or will be removed
-	lost    bool                    // true if the machine will never start again
-	current atomic.Pointer[process] // nil while stopped
+	id        string // node ID
+	name      string // unique host name in the network
+	addr      string // the advertised address, which contains a DNS name
+	movedFrom string // the address before the last change
+	ip        string
+	moves     int // number of address changes
+	images    int // number of directory copies
+	dir       string
+	initial   map[string]string
+	clock     *cluster.Clock
+	cert      *certs.Credentials
+	log       *recorder
+	fsync     atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
+	retired   bool                    // true if the machine was replaced; its node has been or will be removed
+	lost      bool                    // true if the machine will never start again
+	stranger  bool                    // true if the machine never was a member, so the workloads ignore it
+	tune      func(*stave.Config)     // if set, it changes the settings of each process
+	current   atomic.Pointer[process] // nil while stopped
 }
 
 // process is one run of a node.
@@ -168,18 +171,24 @@ func (r *recorder) Write(p []byte) (int, error) {
 
 // newMachine returns a machine with an empty directory.
 func (w *world) newMachine(id string, initial map[string]string) *machine {
+	return w.addMachine(&machine{id: id, initial: maps.Clone(initial)})
+}
+
+// addMachine gives a machine a name, a directory and a certificate, and connects it to the network.
+func (w *world) addMachine(m *machine) *machine {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	name := id
+	name := m.id
 	for n := 2; w.findMachine(name) != nil; n++ {
-		name = fmt.Sprintf("%s-%d", id, n)
+		name = fmt.Sprintf("%s-%d", m.id, n)
 	}
+	m.name = name
+	m.addr = name + ":7001"
+	m.dir = filepath.Join(w.cfg.Dir, name)
+	m.clock = cluster.NewClock()
+	m.log = &recorder{}
 
-	m := &machine{
-		id: id, name: name, addr: name + ":7001", dir: filepath.Join(w.cfg.Dir, name), initial: maps.Clone(initial),
-		clock: cluster.NewClock(), log: &recorder{},
-	}
 	cert, err := w.clients.issueNodeCert(m)
 	if err != nil {
 		w.calls.Violation("issue a certificate for %s: %v", name, err)
@@ -231,16 +240,18 @@ func (w *world) start(m *machine) {
 		machine: m, dir: m.dir, cancel: cancel, started: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
 		disk: &disk{Disk: cluster.NewDisk(), latency: w.writeLatency, fsync: &m.fsync},
 	}
-	ctx = seams.With(ctx, seams.Set{
-		Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock,
-		Observer: applyObserver{world: w, process: p},
-	})
+	hooks := seams.Set{Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock}
+	if !m.stranger {
+		hooks.Observer = applyObserver{world: w, process: p}
+	}
+	ctx = seams.With(ctx, hooks)
 	cfg := stave.Config{
 		ID:                m.id,
 		Dir:               m.dir,
 		Peers:             initial,
 		RaftAddr:          m.ip + ":7001",
 		AdvertiseRaft:     m.addr,
+		MovedFrom:         m.movedFrom,
 		APIAddr:           m.ip + apiPort,
 		AdvertiseAPI:      m.apiHost() + apiPort,
 		HTTPAddr:          m.ip + httpPort,
@@ -251,6 +262,13 @@ func (w *world) start(m *machine) {
 		SnapshotThreshold: w.threshold,
 		SnapshotInterval:  w.snapshotInterval,
 		Logger:            slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
+	}
+
+	if m.stranger {
+		cfg.ZooKeeper = stave.ZooKeeperConfig{} // the protocol has no cluster ID that its clients could check
+	}
+	if m.tune != nil {
+		m.tune(&cfg)
 	}
 
 	m.current.Store(p)
@@ -316,6 +334,15 @@ func (w *world) stop(m *machine) {
 	_ = p.disk.Set(cluster.DiskHealthy) // the mode is valid
 	p.close()
 	m.current.Store(nil)
+}
+
+// stopRetired stops all machines that are not members.
+func (w *world) stopRetired() {
+	for _, m := range w.all() {
+		if w.isRetired(m) {
+			w.stop(m)
+		}
+	}
 }
 
 // copyDir copies a directory. It keeps sparse files sparse, because the log store preallocates its

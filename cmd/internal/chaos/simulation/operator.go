@@ -162,8 +162,12 @@ func (o *operator) join(ctx context.Context, id string) {
 	m := o.world.newMachine(id, o.world.initialCluster())
 	o.world.start(m)
 	o.add(ctx, m)
-	o.retry(ctx, "promote "+id, func(ctx context.Context) error {
-		return errorOf(o.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id}))
+	o.promote(ctx, m)
+}
+
+func (o *operator) promote(ctx context.Context, m *machine) {
+	o.retry(ctx, "promote "+m.id, func(ctx context.Context) error {
+		return errorOf(o.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: m.id}))
 	})
 }
 

@@ -129,16 +129,22 @@ func (w *world) shutDown() {
 	w.background.Wait()
 }
 
-// injectFaults injects random rounds of faults, and one trial.
+// injectFaults injects random rounds of faults, one trial and one mistake.
 func (s *simulation) injectFaults(ctx context.Context) error {
 	r := s.world.rand
 	cluster.Sleep(ctx, 2*time.Second)
 
 	rounds := 3 + r.IntN(5)
 	trialRound := r.IntN(rounds)
+	mistakeRound := r.IntN(rounds)
 	for round := range rounds {
+		if round == mistakeRound {
+			if err := s.injectAlone(ctx, mistakes); err != nil {
+				return err
+			}
+		}
 		if round == trialRound {
-			if err := s.injectTrial(ctx); err != nil {
+			if err := s.injectAlone(ctx, trials); err != nil {
 				return err
 			}
 		}
@@ -149,8 +155,9 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 	return nil
 }
 
-func (s *simulation) injectTrial(ctx context.Context) error {
-	f, ok := s.choose(trials)
+// injectAlone heals the cluster, and injects one of the candidates.
+func (s *simulation) injectAlone(ctx context.Context, candidates []fault) error {
+	f, ok := s.choose(candidates)
 	if !ok {
 		return nil
 	}

@@ -167,7 +167,7 @@ func (w *world) running() []*process {
 	defer w.mu.Unlock()
 	var out []*process
 	for _, m := range w.machines {
-		if m.process().openNode() != nil {
+		if m.process().openNode() != nil && !m.stranger {
 			out = append(out, m.process())
 		}
 	}
@@ -353,6 +353,7 @@ func (w *world) move(m *machine) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m.moves++
+	m.movedFrom = m.addr
 	m.addr = fmt.Sprintf("%s.%d:7001", m.name, m.moves)
 	w.assignIP(m)
 	w.counts["address"]++
