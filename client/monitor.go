@@ -264,7 +264,7 @@ func (c *contest) record(reply statusReply) {
 
 	r := c.rivals[reply.link]
 	if r.status == nil {
-		r.notBefore = time.Now().Add(min(reply.took, contestPoll))
+		r.notBefore = time.Now().Add(contestPoll)
 	}
 	r.querying = false
 	r.status = reply.status
