@@ -74,14 +74,20 @@ func (r *Replica) handleMisdirected(h raftnet.Hello) {
 // this address expecting the given directory ID.
 func (r *Replica) checkDuplicate(other introduction, dialed string) {
 	isListed := func(m Member) bool {
+		addr := r.Address(m)
+		if m.ID == r.cfg.ID {
+			addr = r.cfg.Advertise
+		}
 		return slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool {
-			if p.Node != m.ID {
-				return false
-			}
-			return p.Directory == dialed || p.Addr == r.Address(m)
+			return p.Node == m.ID && raftnet.SameAddr(p.Addr, addr)
 		})
 	}
-	if other.Cluster == r.GroupID() || !isListed(Member{ID: r.cfg.ID}) {
+	// This is weaker evidence: a wrong InitialCluster also makes a cluster look for its own n1 here.
+	wasExpected := slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool {
+		return p.Node == r.cfg.ID && p.Directory == dialed
+	})
+	isClaimed := wasExpected || isListed(Member{ID: r.cfg.ID})
+	if other.Cluster == r.GroupID() || !isClaimed {
 		return
 	}
 
@@ -101,7 +107,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 
 	// Only the operator knows which cluster to keep.
 	message := fmt.Sprintf("node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
-		"stop one of the two clusters",
+		"correct the addresses in that cluster's settings, or stop one of the two clusters",
 		r.cfg.ID, r.GroupID(), other.Cluster, other.Node, other.Addr)
 	r.rival.Store(&rival{
 		until:     time.Now().Add(5 * bootstrapWait),

@@ -139,3 +139,23 @@ func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
 		c.until("no conditions", func() bool { return len(successor.Conditions()) == 0 })
 	})
 }
+
+// The other cluster's n1 is down, and its members were given this cluster's InitialCluster by mistake.
+func TestReplica_MisconfiguredClusterDoesNotStopNamesake(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := grownAndWiped(t, "n2", "n3")
+		c.tune = func(cfg *Config) { cfg.InitialCluster = map[string]string{"n1": "production:7001"} }
+		c.start("n1", "production")()
+		production := c.leader("production")
+
+		for _, id := range []string{"n2", "n3"} {
+			c.stop(id)
+			c.start(id, id)()
+		}
+		time.Sleep(30 * time.Second)
+		if err := production.Err(); err != nil {
+			t.Fatalf("production has stopped: %v", err)
+		}
+		c.write(production, "a", 1)
+	})
+}
