@@ -112,7 +112,7 @@ func (c *Config) validateZooKeeper() error {
 	if _, err := zookeeper.ParseWords(z.FourLetterWords); err != nil {
 		errs.addf("%s %w", field("ZooKeeper.FourLetterWords"), err)
 	}
-	if _, err := z.readUsers(); err != nil {
+	if _, err := z.readInitialUsers(); err != nil {
 		errs.addf("%s %w", field("ZooKeeper.JAASFile"), err)
 	}
 	z.checkSessionTimeouts(&errs)
@@ -257,6 +257,15 @@ func (c *ZooKeeperConfig) readUsers() (passwords map[string]string, err error) {
 	return passwords, nil
 }
 
+// readInitialUsers lets a node start with an emptied file, which reloadZooKeeper then reports.
+func (c *ZooKeeperConfig) readInitialUsers() (map[string]string, error) {
+	passwords, err := c.readUsers()
+	if errors.Is(err, sasl.ErrNoServerSection) {
+		return map[string]string{}, nil
+	}
+	return passwords, err
+}
+
 // zooKeeperTLS returns the TLS configuration of the ZooKeeper ports. Unlike the other ports, they accept
 // TLS 1.2, because Java clients before ZooKeeper 3.9 offer nothing newer by default.
 func zooKeeperTLS(c *certs.Credentials) *tls.Config {
@@ -339,7 +348,7 @@ func (s *Server) startZooKeeper() (err error) {
 	}
 
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
-	cfg.Users, err = z.readUsers()
+	cfg.Users, err = z.readInitialUsers()
 	if err != nil {
 		return err
 	}
@@ -369,13 +378,24 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 	ticker := time.NewTicker(zooKeeperReloadInterval)
 	defer ticker.Stop()
 
+	wasEmpty := false
 	for {
 		var issues []raftnode.HealthIssue
-		if latest, err := z.readUsers(); err != nil {
+		latest, err := z.readUsers()
+		isEmpty := errors.Is(err, sasl.ErrNoServerSection)
+		switch {
+		case isEmpty && wasEmpty: // a file that is being rewritten is empty only briefly
+			latest = map[string]string{}
+			issues = append(issues, raftnode.HealthIssue{Code: "JAAS_FILE", Message: "there are no SASL users: " + err.Error()})
+		case err != nil:
+			latest = users
 			issues = append(issues, raftnode.HealthIssue{
 				Code: "JAAS_FILE", Message: "cannot reload the SASL users, still using the previous ones: " + err.Error(),
 			})
-		} else if !maps.Equal(latest, users) {
+		}
+		wasEmpty = isEmpty
+
+		if !maps.Equal(latest, users) {
 			users = latest
 			s.zookeeper.SetUsers(users)
 			s.zooKeeperUsers.Store(&latest)

@@ -289,3 +289,18 @@ func TestSASL_RemovesLastUser(t *testing.T) {
 		s.as("app").must(create("/a"))
 	})
 }
+
+func TestSASL_EmptyFileRemovesUsers(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		if err := os.Truncate(s.file, 0); err != nil {
+			s.t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		s.connect("n1").login(authRequired, "app", "APP")
+
+		s.Stop("n1")
+		s.Restart("n1")
+		time.Sleep(3 * time.Second)
+		s.connect("n1").login(authRequired, "app", "APP")
+	})
+}

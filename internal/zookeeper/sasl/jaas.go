@@ -8,6 +8,10 @@ import (
 	"strings"
 )
 
+// ErrNoServerSection is returned for a file that was emptied, or that is being written.
+var ErrNoServerSection = errors.New(`no Server section: want Server { MODULE required user_NAME="PASSWORD"; }; ` +
+	`or, for no users, Server { };`)
+
 // ParseJAAS returns the passwords by user name from a JAAS login configuration, whose syntax is that
 // of javax.security.auth.login.Configuration. The users are the options named user_NAME in the section
 // named Server. Errors never quote the text, because it contains passwords.
@@ -23,8 +27,7 @@ func ParseJAAS(text string) (map[string]string, error) {
 		return nil, err
 	}
 	if passwords == nil {
-		return nil, errors.New(`no Server section: want Server { MODULE required user_NAME="PASSWORD"; }; ` +
-			`or, to remove all users, Server { };`)
+		return nil, ErrNoServerSection
 	}
 	return passwords, nil
 }
