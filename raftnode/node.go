@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/admission"
@@ -260,8 +259,8 @@ func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	if err := n.role.checkReadable(); err != nil {
 		return nil, err
 	}
-	if n.State().AwaitsRestore() {
-		return nil, state.ErrAwaitingRestore
+	if err := n.checkNotAwaiting(n.State()); err != nil {
+		return nil, err
 	}
 	return n.history.Subscribe(o)
 }

@@ -75,10 +75,24 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	if err != nil {
 		return nil, err
 	}
-	if st.AwaitsRestore() && !consistency.administrative {
-		return nil, state.ErrAwaitingRestore
+	if consistency.administrative {
+		return st, nil
+	}
+	if err := n.checkNotAwaiting(st); err != nil {
+		return nil, err
 	}
 	return st, nil
+}
+
+// checkNotAwaiting returns an error if applications must not see a state, because it may precede a restore.
+func (n *Node) checkNotAwaiting(st *state.State) error {
+	if st.AwaitsRestore() {
+		return state.ErrAwaitingRestore
+	}
+	if n.cfg.AwaitRestore && st.Incarnation().IsZero() {
+		return unavailable("node %s has no state yet, and may have to await a restore; start the other members", n.cfg.ID)
+	}
+	return nil
 }
 
 // reader serves reads, and tracks how stale this node's state may be.
