@@ -44,7 +44,8 @@ func restoreInto(t *testing.T, s *stave.Server, snapshot []byte, opts ...raftnod
 func wantProbe(t *testing.T, s *stave.Server, path string, want int) {
 	t.Helper()
 	response := httptest.NewRecorder()
-	s.Handler().ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1"+path, nil))
+	handler := s.Handler(stave.WithoutAuthentication())
+	handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1"+path, nil))
 	if response.Code != want {
 		t.Errorf("GET %s = %d %s, want %d", path, response.Code, response.Body, want)
 	}
@@ -187,6 +188,37 @@ func TestRestore_KeepsBackupsOfPredecessor(t *testing.T) {
 			if files := testkit.Must(filepath.Glob(filepath.Join(dir, pattern)))(t); len(files) == 0 {
 				t.Errorf("no backup matches %s", pattern)
 			}
+		}
+	})
+}
+
+func TestRestore_ReplacementKeepsAccessControl(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lost := newSecuredNode(t)
+		lost.restart("ann")
+		var snapshot bytes.Buffer
+		testkit.Must(lost.Node().Snapshot(t.Context(), raftnode.Linearizable, &snapshot))(t)
+
+		s := testcluster.Start(t, testcluster.Options{Size: 1}, awaitRestore).Server("n1")
+		wantError(t, restoreInto(t, s, snapshot.Bytes()), "open to anyone")
+		testkit.NoError(t, restoreInto(t, s, snapshot.Bytes(), raftnode.WithoutAccessControl()))
+	})
+}
+
+// Without a quorum, the node has not applied the command that records the wait.
+func TestAwaitRestore_HoldsBackEmptyState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := testcluster.Start(t, testcluster.Options{Size: 2}, awaitRestore)
+		c.Stop("n1")
+		c.Stop("n2")
+		c.StartNodes("n1")
+
+		node := c.Server("n1").Node()
+		if _, err := node.Read(t.Context(), raftnode.Stale); !errors.Is(err, catalog.ErrUnavailable) {
+			t.Errorf("Read() error = %v, want UNAVAILABLE", err)
+		}
+		if _, err := node.Watch(watch.Options{}); !errors.Is(err, catalog.ErrUnavailable) {
+			t.Errorf("Watch() error = %v, want UNAVAILABLE", err)
 		}
 	})
 }

@@ -48,6 +48,8 @@ type Cluster struct {
 	Group string `since:"1"`
 	// AwaitsRestore is set from the creation of a cluster that must receive a snapshot until the restore.
 	AwaitsRestore bool `since:"1"`
+	// TakeoverTime is when this Raft group took ID from a snapshot, or 0 if it created the ID.
+	TakeoverTime Millis `since:"1"`
 }
 
 // GroupID identifies the Raft group. It differs from ID once the cluster was restored into new directories.

@@ -63,6 +63,8 @@ const (
 	// ReasonCopyRequired means that this cluster cannot take the place of a snapshot's cluster, and accepts the
 	// snapshot only as a copy.
 	ReasonCopyRequired Reason = "COPY_REQUIRED"
+	// ReasonTLSRequired means that nodes without TLS would replace a cluster that has permissions.
+	ReasonTLSRequired Reason = "TLS_REQUIRED"
 	// ReasonDataLoss means that a replica may lack acknowledged rows. ElectLeaders elects it if
 	// AcceptDataLoss is set.
 	ReasonDataLoss Reason = "DATA_LOSS"

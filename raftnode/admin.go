@@ -34,6 +34,8 @@ type adminRequest struct {
 	Grace  catalog.Opt[catalog.Millis]
 	Caller Caller
 	AsCopy bool `since:"1"`
+	// WithoutAccessControl is set by the RestoreOption of that name.
+	WithoutAccessControl bool `since:"1"`
 }
 
 type adminResponse struct {

@@ -26,7 +26,7 @@ var (
 )
 
 // RestoreOption configures Node.Restore.
-type RestoreOption func(*state.CommitRestore)
+type RestoreOption func(*adminRequest)
 
 // WithGracePeriod sets the grace period to d, which must be between 0 and one hour. The grace
 // period is the time after the restore during which no locks or leases are granted. This option
@@ -34,13 +34,18 @@ type RestoreOption func(*state.CommitRestore)
 // shorter than the TTL of a holder that is still running, a lock or lease can have two holders at
 // the same time.
 func WithGracePeriod(d time.Duration) RestoreOption {
-	return func(c *state.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
+	return func(r *adminRequest) { r.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
 // AsCopy restores a snapshot of another cluster, but keeps this cluster's own ID. The result is a
 // separate cluster, which the original's clients and tablet servers reject.
 func AsCopy() RestoreOption {
-	return func(c *state.CommitRestore) { c.AsCopy = true }
+	return func(r *adminRequest) { r.AsCopy = true }
+}
+
+// WithoutAccessControl lets nodes without TLS replace a cluster that has permissions, which then have no effect.
+func WithoutAccessControl() RestoreOption {
+	return func(r *adminRequest) { r.WithoutAccessControl = true }
 }
 
 // anyAwaitsRestore reports whether any member sets Config.AwaitRestore, so that the outcome does not depend on
@@ -90,11 +95,11 @@ type restorer struct {
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
 // docs/guides/restore.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
-	var commit state.CommitRestore
+	request := adminRequest{Op: adminRestore}
 	for _, o := range opts {
-		o(&commit)
+		o(&request)
 	}
-	return n.admin.runOnLeader(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace, AsCopy: commit.AsCopy}, r)
+	return n.admin.runOnLeader(ctx, request, r)
 }
 
 func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminRequest) (catalog.Incarnation, error) {
@@ -124,7 +129,7 @@ func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminReque
 				"upgrade every member and finalize the upgrade first", need, now)}
 	}
 
-	if err := rs.checkIdentity(ctx, snap.State, request.AsCopy); err != nil {
+	if err := rs.checkIdentity(ctx, snap.State, request); err != nil {
 		return catalog.Incarnation{}, err
 	}
 
@@ -155,15 +160,22 @@ func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminReque
 }
 
 // checkIdentity rejects a snapshot that this cluster must not restore, before its rows are replicated.
-func (rs *restorer) checkIdentity(ctx context.Context, snapshot *state.State, asCopy bool) error {
+func (rs *restorer) checkIdentity(ctx context.Context, snapshot *state.State, request adminRequest) error {
 	now := rs.fsm.State()
-	if err := now.CheckRestoreSource(snapshot, asCopy); err != nil {
+	if err := now.CheckRestoreSource(snapshot, request.AsCopy); err != nil {
 		return err
 	}
 
-	id := now.IDAfterRestore(snapshot, asCopy)
+	id := now.IDAfterRestore(snapshot, request.AsCopy)
 	if id == now.Cluster().ID {
 		return nil
+	}
+
+	opensCluster := snapshot.HasPrincipals() && rs.cfg.TLS == nil
+	if opensCluster && !request.WithoutAccessControl {
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: catalog.ReasonTLSRequired, Message: fmt.Sprintf(
+			"cluster %s has permissions, but these nodes have no TLS, so it would be open to anyone; "+
+				"restart them with certificates, or restore it without access control", id)}
 	}
 
 	var addrs []string

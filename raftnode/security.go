@@ -45,8 +45,9 @@ func (c Config) hasTLSMarker() bool {
 	return err == nil // an inaccessible directory fails to open
 }
 
-func (c Config) writeTLSMarker() error {
-	file := platform.AtomicFile{Path: filepath.Join(c.Dir, tlsMarker), SoleWriter: true}
+// RequireTLS marks a data directory, so that no node opens it without Config.TLS.
+func RequireTLS(dir string) error {
+	file := platform.AtomicFile{Path: filepath.Join(dir, tlsMarker), SoleWriter: true}
 	if err := file.Replace([]byte("While this file exists, the node does not start without TLS.\n")); err != nil {
 		return fmt.Errorf("record that the data directory requires TLS: %w", err)
 	}
@@ -60,7 +61,7 @@ func (n *Node) recordTLS(isNewDirectory bool) error {
 		return nil
 	}
 	if isNewDirectory {
-		return n.cfg.writeTLSMarker()
+		return RequireTLS(n.cfg.Dir)
 	}
 
 	n.replica.Go(func() {
@@ -69,7 +70,7 @@ func (n *Node) recordTLS(isNewDirectory bool) error {
 				return
 			}
 		}
-		if err := n.cfg.writeTLSMarker(); err != nil {
+		if err := RequireTLS(n.cfg.Dir); err != nil {
 			n.replica.Fail(err)
 		}
 	})

@@ -37,8 +37,9 @@ type Config struct {
 	// that file while it runs. Store the data in Dir as well, so that the cluster notices if it is
 	// lost.
 	Dir string
-	// AdoptFrom hands the data in Dir to a copy of its cluster, which may then change and delete it. Use it on a copy
-	// of the directory. The value is the ID of the Raft group that last used the data, which the error of Start names.
+	// AdoptFrom hands the data in Dir or on shared storage to a copy of its cluster, which may then change and delete
+	// it. Use it on a copy of the data. The value is the ID of the Raft group that last used the data, which the error
+	// of Start names.
 	AdoptFrom string
 
 	// NoSync commits rows before Log.Sync is called, as Kafka does by default. Rows are then lost if

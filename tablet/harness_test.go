@@ -307,8 +307,8 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 	return err
 }
 
-func (s *store) Claim(_ context.Context, clusterID string) (string, error) {
-	return tablet.ClaimDirectory(s.dir, clusterID)
+func (s *store) Claim(_ context.Context, record string, replace bool) (string, error) {
+	return tablet.ClaimDirectory(s.dir, record, replace)
 }
 
 func (s *store) Lead(ctx context.Context, r tablet.Replica) error { return s.change(ctx, "lead", r) }

@@ -28,20 +28,29 @@ type origin struct {
 	RenewTime int64
 }
 
+// claimFormat encodes the fields of an origin for a Claimer.
+const claimFormat = "cluster %q group %q renewed %d"
+
+func (o origin) record() string { return fmt.Sprintf(claimFormat, o.Cluster, o.Group, o.RenewTime) }
+
 // Claimer records which cluster owns shared storage. A Store that embeds [SharedStore] must implement it, so that
 // no other cluster can make the store overwrite or delete data.
 type Claimer interface {
-	// Claim returns the cluster ID that is stored with the data. If there is none, it first stores clusterID,
-	// atomically and durably. Start calls it before any method of Store.
-	Claim(ctx context.Context, clusterID string) (owner string, err error)
+	// Claim returns the record, a line of text, that is stored with the data. If there is none, or if replace is true,
+	// it first stores the given one, atomically and durably. Each server calls it before any method of Store, and then
+	// once a minute. Calls may be concurrent.
+	Claim(ctx context.Context, record string, replace bool) (stored string, err error)
 }
 
 // ClaimDirectory implements [Claimer] for a shared file system, with the file "cluster-id" in dir.
-// To hand the data to another cluster, write that cluster's ID to the file.
-func ClaimDirectory(dir, clusterID string) (owner string, err error) {
+func ClaimDirectory(dir, record string, replace bool) (stored string, err error) {
 	path := filepath.Join(dir, "cluster-id")
+	if replace {
+		return record, platform.AtomicFile{Path: path}.Replace([]byte(record + "\n"))
+	}
+
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		if err := createOnce(path, clusterID+"\n"); err != nil {
+		if err := createOnce(path, record+"\n"); err != nil {
 			return "", err
 		}
 	}
@@ -110,19 +119,31 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 		return nil, err
 	}
 
-	claimer, ok := s.cfg.Store.(Claimer)
-	if !ok {
-		return found, nil
-	}
-	owner, err := claimer.Claim(ctx, found.GetClusterId())
-	if err != nil {
-		return nil, fmt.Errorf("claim the storage: %w", err)
-	}
-	if owner != found.GetClusterId() {
-		return nil, wrongCluster("the storage belongs to cluster %q, but the client is connected to cluster %s; "+
-			"correct the endpoints, or replace the stored ID to hand the data to that cluster", owner, found.GetClusterId())
+	if err := s.checkClaim(ctx, found); err != nil {
+		return nil, err
 	}
 	return found, nil
+}
+
+// checkClaim returns an error unless the store's data may be used with the cluster. It claims unused storage.
+func (s *Server) checkClaim(ctx context.Context, c *pb.ClusterState) error {
+	claimer, ok := s.cfg.Store.(Claimer)
+	if !ok {
+		return nil
+	}
+
+	first := origin{Cluster: c.GetClusterId(), Group: c.GetGroupId(), RenewTime: time.Now().UnixMilli()}
+	stored, err := claimer.Claim(ctx, first.record(), false)
+	if err != nil {
+		return fmt.Errorf("claim the storage: %w", err)
+	}
+
+	var owner origin
+	if _, err := fmt.Sscanf(stored, claimFormat, &owner.Cluster, &owner.Group, &owner.RenewTime); err != nil {
+		return wrongCluster("the storage has the invalid record %q; delete it to hand the data to cluster %s",
+			stored, first.Cluster)
+	}
+	return owner.check(c, s.cfg.AdoptFrom)
 }
 
 // check returns an error unless data with this origin may be used with the cluster.
@@ -137,12 +158,11 @@ func (o origin) check(c *pb.ClusterState, adoptFrom string) error {
 			o.Cluster, c.GetClusterId(), advice)
 	}
 
-	// A replacement starts after its predecessor has stopped. A group that ran alongside it is a copy.
-	started := time.UnixMilli(int64(c.GetIncarnation().GetNumber()))
-	if overlap := time.UnixMilli(o.RenewTime).Sub(started); overlap > originTolerance {
+	// A replacement takes over after its predecessor has stopped. A group that ran alongside it is a copy.
+	overlap := time.UnixMilli(o.RenewTime).Sub(time.UnixMilli(c.GetTakeoverTimeMs()))
+	if overlap > originTolerance {
 		return wrongCluster("cluster %s exists twice: the client is connected to Raft group %s, "+
-			"but group %s still used the data %s after that one started; %s",
-			o.Cluster, c.GetGroupId(), o.Group, overlap.Round(time.Second), advice)
+			"but group %s has used the data since that one started; %s", o.Cluster, c.GetGroupId(), o.Group, advice)
 	}
 	return nil
 }
@@ -166,18 +186,40 @@ func (s *Server) putOrigin(tx *bolt.Tx) error {
 	return put(tx, identityTable, originKey, new(s.origin()))
 }
 
-// saveRenewTime keeps the stored origin.RenewTime current until the server stops.
-func (s *Server) saveRenewTime() {
-	saved := s.origin()
-	for platform.Sleep(s.ctx, originTolerance) == nil {
-		current := s.origin()
-		if current == saved {
-			continue
-		}
-		if err := s.dir.db.Update(s.putOrigin); err != nil {
-			s.cfg.Logger.Warn("writing a checkpoint failed", "error", err)
-			continue
-		}
-		saved = current
+// keepOriginSaved keeps the stored origin current until the server stops.
+func (s *Server) keepOriginSaved() {
+	select {
+	case <-s.ready:
+	case <-s.ctx.Done():
+		return
 	}
+
+	var saved origin
+	if s.dir != nil { // the registration has saved it
+		saved = s.origin()
+	}
+	for {
+		if current := s.origin(); current != saved {
+			if err := s.saveOrigin(); err != nil {
+				s.cfg.Logger.Warn("writing a checkpoint failed", "error", err)
+			} else {
+				saved = current
+			}
+		}
+		if platform.Sleep(s.ctx, originTolerance) != nil {
+			return
+		}
+	}
+}
+
+func (s *Server) saveOrigin() error {
+	if claimer, ok := s.cfg.Store.(Claimer); ok {
+		if _, err := claimer.Claim(s.ctx, s.origin().record(), true); err != nil {
+			return err
+		}
+	}
+	if s.dir == nil {
+		return nil
+	}
+	return s.dir.db.Update(s.putOrigin)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -65,6 +66,12 @@ func TestStart_RejectsStagingCluster(t *testing.T) {
 			twin := restoredCluster(g.t, g.backup())
 			time.Sleep(130 * time.Second)
 			return twin
+		},
+		"took the ID, and has just restored its own backup": func(g *group) *stavetest.Cluster {
+			g.connect(restoredCluster(g.t, g.backup()))
+			time.Sleep(130 * time.Second)
+			g.restore(g.backup(), false)
+			return g.Cluster
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -148,5 +155,46 @@ func TestStart_RejectsForeignSharedStorage(t *testing.T) {
 		if unclaimed.Validate() == nil {
 			t.Error("Validate() accepts a shared store without a Claim method")
 		}
+	})
+}
+
+func TestStart_SharedStorageAcceptsOnlySuccessor(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		server := f.setUp(1, 1, 1)[0]
+		backup := (&group{fixture: f}).backup()
+		twin := restoredCluster(t, backup)
+		time.Sleep(130 * time.Second)
+		testkit.NoError(t, server.Close())
+
+		f.connect(twin)
+		if err := f.launch(f.newProcess(0), tablet.Config{}); !errors.Is(err, catalog.ErrInvalidArgument) {
+			t.Fatalf("Start() in a twin = %v, want INVALID_ARGUMENT", err)
+		}
+
+		f.connect(restoredCluster(t, backup, raftnode.WithGracePeriod(0)))
+		f.start(0)
+		f.awaitServed(time.Second)
+	})
+}
+
+// A twin that is created while the servers are stopped looks exactly like a replacement.
+func TestStart_ReturnsFromReplacement(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		production := g.Cluster
+		g.stop(0, 1, 2)
+		g.connect(restoredCluster(t, g.backup()))
+		g.boot(0, 1, 2)
+		g.wantRecovered(0, 1, 2)
+		g.stop(0, 1, 2)
+
+		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID
+		g.connect(production)
+		if err := g.tryBoot(0); err == nil || !strings.Contains(err.Error(), "save a snapshot of this cluster") {
+			t.Errorf("Start() = %v, want the next step", err)
+		}
+
+		g.restore(g.backup(), false)
+		g.boot(0, 1, 2)
+		g.wantRecovered(0, 1, 2)
 	})
 }

@@ -111,9 +111,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	if cfg.Logs != nil {
 		s.wg.Go(s.checkpoint)
 	}
-	if s.dir != nil {
-		s.wg.Go(s.saveRenewTime)
-	}
+	s.wg.Go(s.keepOriginSaved)
 
 	var lastErr error // must only be read after s.done is closed
 	s.wg.Go(func() { s.stopWith(s.run(&lastErr)) })

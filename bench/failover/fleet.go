@@ -109,7 +109,7 @@ type store struct {
 }
 
 // Claim accepts any cluster, because the store has no data.
-func (store) Claim(_ context.Context, clusterID string) (string, error) { return clusterID, nil }
+func (store) Claim(_ context.Context, record string, _ bool) (string, error) { return record, nil }
 
 func (s store) Lead(_ context.Context, r tablet.Replica) error {
 	s.fleet.recordElection(r.LeaderEpoch)

@@ -285,6 +285,11 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	if cl.ID != now.GroupID() {
 		cl.Group = now.GroupID()
 	}
+	cl.TakeoverTime = now.TakeoverTime
+	if cl.ID != now.ID {
+		cl.TakeoverTime = catalog.Millis(c.Incarnation.Number)
+	}
+
 	cl.Incarnation = c.Incarnation
 	cl.Level = now.Level
 	cl.MemberSettings = now.MemberSettings

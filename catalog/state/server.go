@@ -132,6 +132,11 @@ func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
 	if cl.Restored() && isOwnData {
 		return nil
 	}
+	if c.ClusterID != "" {
+		return reject(catalog.ErrInvalidArgument,
+			"directory %s of tablet server %d was last used by a replacement or a later state of this cluster; "+
+				"to take it back, save a snapshot of this cluster and restore it, which raises the epochs", c.DirectoryID, c.ID)
+	}
 	return reject(catalog.ErrInvalidArgument,
 		"directory %s of tablet server %d belongs to another cluster; "+
 			"restore that cluster's snapshot, or use an empty directory", c.DirectoryID, c.ID)

@@ -156,6 +156,9 @@ func (s *service) SnapshotRestore(
 	if last.GracePeriodMs != nil {
 		opts = append(opts, raftnode.WithGracePeriod(time.Duration(last.GetGracePeriodMs())*time.Millisecond))
 	}
+	if last.GetWithoutAccessControl() {
+		opts = append(opts, raftnode.WithoutAccessControl())
+	}
 	if last.GetAsCopy() {
 		opts = append(opts, raftnode.AsCopy())
 	}

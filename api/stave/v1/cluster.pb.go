@@ -1870,9 +1870,12 @@ type SnapshotRestoreRequest struct {
 	// the period is too short, two clients can hold the same lock.
 	GracePeriodMs *uint32 `protobuf:"varint,3,opt,name=grace_period_ms,json=gracePeriodMs,proto3,oneof" json:"grace_period_ms,omitempty"`
 	// as_copy accepts a snapshot of another cluster, and keeps this cluster's own ID. Set this field in the final chunk.
-	AsCopy        bool `protobuf:"varint,4,opt,name=as_copy,json=asCopy,proto3" json:"as_copy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AsCopy bool `protobuf:"varint,4,opt,name=as_copy,json=asCopy,proto3" json:"as_copy,omitempty"`
+	// without_access_control lets nodes without TLS replace a cluster that has permissions. Set this field in the
+	// final chunk.
+	WithoutAccessControl bool `protobuf:"varint,5,opt,name=without_access_control,json=withoutAccessControl,proto3" json:"without_access_control,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *SnapshotRestoreRequest) Reset() {
@@ -1929,6 +1932,13 @@ func (x *SnapshotRestoreRequest) GetGracePeriodMs() uint32 {
 func (x *SnapshotRestoreRequest) GetAsCopy() bool {
 	if x != nil {
 		return x.AsCopy
+	}
+	return false
+}
+
+func (x *SnapshotRestoreRequest) GetWithoutAccessControl() bool {
+	if x != nil {
+		return x.WithoutAccessControl
 	}
 	return false
 }
@@ -2149,12 +2159,13 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\bR\x04last\"\x9a\x01\n" +
+	"\x04last\x18\x04 \x01(\bR\x04last\"\xd0\x01\n" +
 	"\x16SnapshotRestoreRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\x12+\n" +
 	"\x0fgrace_period_ms\x18\x03 \x01(\rH\x00R\rgracePeriodMs\x88\x01\x01\x12\x17\n" +
-	"\aas_copy\x18\x04 \x01(\bR\x06asCopyB\x12\n" +
+	"\aas_copy\x18\x04 \x01(\bR\x06asCopy\x124\n" +
+	"\x16without_access_control\x18\x05 \x01(\bR\x14withoutAccessControlB\x12\n" +
 	"\x10_grace_period_ms\"\x9d\x01\n" +
 	"\x17SnapshotRestoreResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +

@@ -495,8 +495,10 @@ type ClusterState struct {
 	GroupId string `protobuf:"bytes,20,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
 	// awaits_restore is true while the cluster serves no application, because it was created to receive a snapshot.
 	AwaitsRestore bool `protobuf:"varint,21,opt,name=awaits_restore,json=awaitsRestore,proto3" json:"awaits_restore,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// takeover_time_ms is when this Raft group took cluster_id from a snapshot, or 0 if it created the ID.
+	TakeoverTimeMs int64 `protobuf:"varint,22,opt,name=takeover_time_ms,json=takeoverTimeMs,proto3" json:"takeover_time_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ClusterState) Reset() {
@@ -674,6 +676,13 @@ func (x *ClusterState) GetAwaitsRestore() bool {
 		return x.AwaitsRestore
 	}
 	return false
+}
+
+func (x *ClusterState) GetTakeoverTimeMs() int64 {
+	if x != nil {
+		return x.TakeoverTimeMs
+	}
+	return 0
 }
 
 // GracePeriod is the state of the grace period that follows a restore, for one kind of lease.
@@ -3000,7 +3009,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"znodeBytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xf9\x06\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xa3\a\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -3025,7 +3034,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fserver_grace\x18\x12 \x01(\v2\x15.stave.v1.GracePeriodR\vserverGrace\x121\n" +
 	"\x15restore_hold_until_ms\x18\x13 \x01(\x03R\x12restoreHoldUntilMs\x12\x19\n" +
 	"\bgroup_id\x18\x14 \x01(\tR\agroupId\x12%\n" +
-	"\x0eawaits_restore\x18\x15 \x01(\bR\rawaitsRestore\"Y\n" +
+	"\x0eawaits_restore\x18\x15 \x01(\bR\rawaitsRestore\x12(\n" +
+	"\x10takeover_time_ms\x18\x16 \x01(\x03R\x0etakeoverTimeMs\"Y\n" +
 	"\vGracePeriod\x12$\n" +
 	"\x0eexpire_time_ms\x18\x01 \x01(\x03R\fexpireTimeMs\x12$\n" +
 	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xfd\x02\n" +

@@ -128,8 +128,8 @@ type files struct {
 }
 
 // Claim keeps other clusters, which use the same table IDs, away from the files.
-func (fs *files) Claim(_ context.Context, clusterID string) (string, error) {
-	return tablet.ClaimDirectory(fs.dir, clusterID)
+func (fs *files) Claim(_ context.Context, record string, replace bool) (string, error) {
+	return tablet.ClaimDirectory(fs.dir, record, replace)
 }
 
 // Lead opens the file of a bucket. It fails while the previous leader still holds the file lock, in

@@ -16,7 +16,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
 		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace),
 		ServerGrace: graceToProto(c.ServerGrace), RestoreHoldUntilMs: int64(c.RestoreHold),
-		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore,
+		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore, TakeoverTimeMs: int64(c.TakeoverTime),
 		MemberSettings: &pb.MemberSettings{
 			Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter),
 		},
@@ -40,6 +40,7 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 		RestoreHold: catalog.Millis(p.GetRestoreHoldUntilMs()), Group: p.GetGroupId(), AwaitsRestore: p.GetAwaitsRestore(),
+		TakeoverTime: catalog.Millis(p.GetTakeoverTimeMs()),
 	}
 }
 

@@ -53,8 +53,8 @@ type sharedRecord struct {
 }
 
 // Claim implements tablet.Claimer.
-func (s *sharedStore) Claim(_ context.Context, clusterID string) (string, error) {
-	return tablet.ClaimDirectory(s.dir, clusterID)
+func (s *sharedStore) Claim(_ context.Context, record string, replace bool) (string, error) {
+	return tablet.ClaimDirectory(s.dir, record, replace)
 }
 
 // Lead implements tablet.Store. It fails, and is retried, while the previous leader has the lock.

@@ -115,6 +115,12 @@ func createCopy(ctx context.Context, source *state.State, node stave.Config) (_ 
 	}
 	defer func() { err = errors.Join(err, srv.Close()) }()
 
+	if source.HasPrincipals() {
+		if err := raftnode.RequireTLS(node.Dir); err != nil {
+			return "", err
+		}
+	}
+
 	// No holder of the original's locks and leases can reach the copy, so it needs no grace period.
 	_, err = srv.Node().Restore(ctx, &snapshot, raftnode.AsCopy(), raftnode.WithGracePeriod(0))
 	if err != nil {

@@ -68,8 +68,9 @@ func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
 
 // restoreOptions holds the flags of 'stave snapshot restore'.
 type restoreOptions struct {
-	yes, asCopy, dryRun bool
-	graceMs             *uint32
+	yes, asCopy, dryRun  bool
+	withoutAccessControl bool
+	graceMs              *uint32
 }
 
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
@@ -113,6 +114,8 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 
 	c.Flags().BoolVar(&opts.asCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
 	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "only show what the restore would discard")
+	c.Flags().BoolVar(&opts.withoutAccessControl, "without-access-control", false,
+		"let nodes without TLS replace a cluster that has permissions")
 	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
 	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
@@ -256,9 +259,10 @@ func sendSnapshot(
 			return nil, command.Localf("read %s: %w", path, err)
 		}
 
-		err = stream.Send(
-			&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy},
-		)
+		err = stream.Send(&pb.SnapshotRestoreRequest{
+			Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy,
+			WithoutAccessControl: opts.withoutAccessControl,
+		})
 		closedByServer := errors.Is(err, io.EOF)
 		sentAll := last && err == nil
 		if closedByServer || sentAll {

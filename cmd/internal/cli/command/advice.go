@@ -34,6 +34,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonPermissionRequired: "use 'stave access grant PRINCIPAL ROLE DATABASE'",
 	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
 	catalog.ReasonCopyRequired:       "a recovery needs nodes that were created with --await-restore, and a copy needs --as-copy",
+	catalog.ReasonTLSRequired:        "start the nodes with --certs-dir, or add --without-access-control",
 	catalog.ReasonDataLoss:           "to elect it anyway and lose those rows, add --accept-data-loss",
 	catalog.ReasonLakeNotRescaled:    "after rescaling the lake table, rerun this command with --no-propagate",
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
