@@ -275,6 +275,10 @@ func (c Config) Validate() error {
 			fail("%s is %q, want host:port or %q", field("MovedFrom"), c.MovedFrom, consensus.AnyAddress)
 		}
 	}
+	if c.MovedFrom != "" && raftnet.SameAddr(c.MovedFrom, d.AdvertiseRaft) {
+		fail("%s is %s, which the node still advertises: put its new address in %s and %s",
+			field("MovedFrom"), c.MovedFrom, field("AdvertiseRaft"), field("InitialCluster"))
+	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {
 		fail("%s %s must be between 10ms and 1m", field("HeartbeatTimeout"), v)
 	}

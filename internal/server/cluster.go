@@ -57,7 +57,7 @@ func (s *Server) queryBackups(ctx context.Context) *pb.BackupStatus {
 		return nil
 	}
 	if !CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
-		return &pb.BackupStatus{Error: "listing them requires the operator role or this node's certificate"}
+		return &pb.BackupStatus{Error: "listing them requires this node's certificate, or an operator whom a leader confirms"}
 	}
 
 	ctx, cancel := beforeDeadline(ctx)

@@ -223,6 +223,7 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 		s.start("a", "b", "c")
 		s.Stop("c")
 		cfg := s.Configs["c"]
+		cfg.AdvertiseRaft = cfg.Peers["c"]
 		cfg.Peers = nil
 		cfg.Join = []string{"a:7401"}
 		cfg.NonVoter = true

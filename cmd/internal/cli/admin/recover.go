@@ -137,12 +137,16 @@ func planRecovery(st *pb.StatusResponse) recovery {
 	p.Best = best.GetMember().GetNodeId()
 	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
 	source, advice := p.chooseSource(st, best)
+	if p.Backup != "" {
+		source += " --or-newer left.stave"
+	}
 	p.Steps = append(p.Steps, advice...)
 	p.Steps = append(p.Steps,
 		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
 		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: "+
 			"stave snapshot save left.stave --data-dir DIR", p.Best),
 		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
+		"     With --require-existing, also run on one of its nodes: stave cluster create DIR",
 		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore "+source+" --yes")
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
 		p.Steps = append(p.Steps,
@@ -168,8 +172,7 @@ func (p *recovery) chooseSource(st *pb.StatusResponse, best *pb.MemberStatus) (f
 		fmt.Sprintf("%s the backup %s. It has revision %d, but %s has only applied revision %d. "+
 			"It lacks the writes after %s.", lead, p.Backup, backup.GetRevision(), p.Best, best.GetAppliedRevision(),
 			timeText(backup.GetCreateTimeMs())),
-		fmt.Sprintf("Restore left.stave instead if step 2 prints a higher revision than the backup's, "+
-			"and %s was still in contact with a quorum at that time.", p.Best),
+		fmt.Sprintf("The log of %s may contain more than it has applied, so step 4 restores the more recent of the two.", p.Best),
 	}
 }
 

@@ -33,7 +33,7 @@ tablet servers reject it. Start it with 'stave server', and add nodes with --joi
 
 SOURCE is a snapshot, a backup file, or the data directory of any one node, which must be a
 copy or belong to a stopped node. SOURCE is not modified.`,
-		Example: "  stave recover drill /mnt/copy-of-n1 --data-dir drill\n  stave server --id n1 --data-dir drill",
+		Example: "  stave recover drill /mnt/copy-of-n1 --data-dir drill",
 		RunE: func(c *cobra.Command, args []string) error {
 			return runDrill(c.Context(), inv, args[0], node)
 		},
@@ -69,11 +69,12 @@ func runDrill(ctx context.Context, inv *command.Invocation, path string, node st
 	}
 
 	out := drill{ClusterID: id, SourceClusterID: source.Cluster().ID, SourceRevision: uint64(source.Revision())}
-	start := "stave server --id " + node.ID + " --data-dir " + node.Dir
+	start := "stave server --id " + node.ID + " --data-dir " + node.Dir +
+		" --raft-addr 127.0.0.1:8601 --api-addr 127.0.0.1:8401 --http-addr 127.0.0.1:8501"
 	if source.HasPrincipals() {
 		start += " --certs-dir DIR"
 	}
-	inv.Notice("start the copy, on ports that the original does not use, with: %s", start)
+	inv.Notice("start the copy, for example with: %s", start)
 
 	g := command.NewGrid("CLUSTER", "COPY OF", "AT REVISION")
 	g.Add(out.ClusterID, out.SourceClusterID, out.SourceRevision)

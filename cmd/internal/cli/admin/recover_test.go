@@ -110,7 +110,7 @@ func TestPlanRecovery_NewerBackup(t *testing.T) {
 			request := &pb.StatusRequest{QueryMembers: true, QueryBackups: true}
 			plan := planRecovery(testkit.Must(pb.NewClusterClient(c.Client()).Status(t.Context(), request))(t))
 			path := filepath.Join(dir, plan.Backup)
-			if steps := strings.Join(plan.Steps, "\n"); !strings.Contains(steps, "stave snapshot restore "+path) {
+			if steps := strings.Join(plan.Steps, "\n"); !strings.Contains(steps, "restore "+path+" --or-newer left.stave") {
 				t.Fatalf("the plan of a %s survivor does not restore a backup:\n%s", survivor, steps)
 			}
 

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -76,6 +77,7 @@ type restoreOptions struct {
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
 	var opts restoreOptions
 	var grace *time.Duration
+	var alternative string
 	c := &cobra.Command{
 		Use: "restore FILE", Short: "Replace the cluster state with a snapshot",
 		Long: `Replace the state of the entire cluster with a snapshot. The restore starts a new
@@ -107,6 +109,9 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 			}
 
 			return withSnapshot(c.Context(), inv, args[0], func(path string) error {
+				if alternative != "" {
+					return restoreNewer(c.Context(), inv, args[0], path, alternative, opts)
+				}
 				return restoreFile(c.Context(), inv, args[0], path, opts)
 			})
 		},
@@ -117,23 +122,71 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 	c.Flags().BoolVar(&opts.withoutAccessControl, "without-access-control", false,
 		"let nodes without TLS replace a cluster that has permissions")
 	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
+	c.Flags().StringVar(&alternative, "or-newer", "", "local snapshot file to restore instead if it is more recent than FILE")
 	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
 	return c
 }
 
-// restoreFile verifies and restores the snapshot file at path. The name argument identifies the
-// snapshot in the confirmation prompt.
-func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, opts restoreOptions) error {
-	var snapshot *state.State
-	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
+func loadSnapshotFile(path string) (st *state.State, header snapshots.Header, err error) {
+	header, err = checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
 		s, err := snapshots.Read(r, state.CurrentLevel)
 		if err != nil {
 			return snapshots.Header{}, err
 		}
-		snapshot = s.State
+		st = s.State
 		return s.Header, nil
 	})
+	return st, header, err
+}
+
+// restoreNewer restores the more recent of two snapshots. As in an election, the term counts first, because a
+// deposed leader's log can be longer and still lack acknowledged writes.
+func restoreNewer(
+	ctx context.Context, inv *command.Invocation, name, path, alternative string, opts restoreOptions,
+) error {
+	first, _, err := loadSnapshotFile(path)
+	if err != nil {
+		return err
+	}
+	second, _, err := loadSnapshotFile(alternative)
+	if err != nil {
+		return err
+	}
+
+	a := first.Cluster()
+	b := second.Cluster()
+	if a.GroupID() != b.GroupID() {
+		return command.Usagef("%s is from Raft group %s, but --or-newer %s is from group %s: restore one of them",
+			name, a.GroupID(), alternative, b.GroupID())
+	}
+
+	if cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(first.Revision(), second.Revision())) < 0 {
+		name = alternative
+		path = alternative
+	}
+	if !inv.WantsJSON() {
+		inv.Notice("%s is the more recent snapshot", name)
+	}
+	return restoreFile(ctx, inv, name, path, opts)
+}
+
+// noteSettings names the settings of a snapshot that a restore does not apply, because they depend on the nodes.
+func noteSettings(inv *command.Invocation, snapshot catalog.Cluster) {
+	const lead = "this cluster keeps its own %s; to apply the snapshot's, run 'stave cluster %s'"
+	if s := snapshot.MemberSettings; s.Voters > 0 {
+		after := command.Millis(int64(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)))
+		inv.Notice(lead, "member settings", fmt.Sprintf("settings --voters %d --remove-after %s", s.Voters, after))
+	}
+	if quota := snapshot.Limits.Bytes; quota > 0 {
+		inv.Notice(lead, "quota", fmt.Sprintf("limits --quota-bytes %d", quota))
+	}
+}
+
+// restoreFile verifies and restores the snapshot file at path. The name argument identifies the
+// snapshot in the confirmation prompt.
+func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, opts restoreOptions) error {
+	snapshot, source, err := loadSnapshotFile(path)
 	if err != nil {
 		return err
 	}
@@ -153,6 +206,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		for _, line := range preview.lines() {
 			inv.Notice("%s", line)
 		}
+		noteSettings(inv, snapshot.Cluster())
 	}
 
 	hasPrincipals := snapshot.HasPrincipals()

@@ -77,7 +77,7 @@ func (inv *Invocation) withEndpointHint(err error) error {
 		return Advise(plain, "set --certs-dir or STAVE_CERTS_DIR")
 	}
 	if !noNode.DialFailed() {
-		return plain
+		return Advise(plain, "if the node is still starting, its log and /readyz say what it is waiting for")
 	}
 
 	return Advise(plain,

@@ -27,7 +27,7 @@ const (
 func (f *backupFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.to, "backup-to", "",
 		"directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
-	s.DurationVar(&f.interval, "backup-interval", defaultBackupInterval, "interval between backups")
+	s.DurationVar(&f.interval, "backup-interval", defaultBackupInterval, "interval between backups, at least 1m")
 	s.DurationVar(&f.retention, "backup-retention", defaultBackupRetention,
 		"minimum age at which a backup is deleted (0 keeps all)")
 }

@@ -121,7 +121,7 @@ func (f *serverFlags) defineAddressFlags(s *pflag.FlagSet) {
 	s.StringVar(&f.node.HTTPAddr, "http-addr", "",
 		"HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
 	s.StringVar(&f.node.AdvertiseRaft, "advertise-raft", "",
-		"HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
+		"HOST:PORT to advertise to the rest of the cluster (default: the node's entry in --initial-cluster, or --raft-addr)")
 	s.StringVar(&f.node.MovedFrom, "moved-from", "",
 		"previous --advertise-raft of a member that has moved, or \"any\" if its address changes at every start")
 	s.StringVar(&f.node.AdvertiseAPI, "advertise-api", "", "HOST:PORT to advertise to gRPC clients (default: --api-addr)")
