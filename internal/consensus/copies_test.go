@@ -29,6 +29,16 @@ func (c *cluster) openCopy(id string, tune func(*Config)) (*Replica, error) {
 	return r, r.Open(c.t.Context())
 }
 
+// openCopyInPlace opens the result of copyNode on the original's host. The replica may have stopped already.
+func (c *cluster) openCopyInPlace(id string) *Replica {
+	r, _ := c.openCopy(id, func(cfg *Config) {
+		dir := cfg.Dir
+		*cfg = c.config(id, id)
+		cfg.Dir = dir
+	})
+	return r
+}
+
 // checkUnharmed checks that all three nodes replicate, also after a restart.
 func (c *cluster) checkUnharmed() {
 	c.t.Helper()
@@ -140,12 +150,7 @@ func TestCopy_OfRunningNodeIsRejectedInItsPlace(t *testing.T) {
 
 				var copies []*Replica
 				for _, id := range tt.rolledBack {
-					r, _ := c.openCopy(id, func(cfg *Config) { // it may stop before Open returns
-						dir := cfg.Dir
-						*cfg = c.config(id, id)
-						cfg.Dir = dir
-					})
-					copies = append(copies, r)
+					copies = append(copies, c.openCopyInPlace(id))
 				}
 				for _, r := range copies {
 					c.until("the copy stops", func() bool { return errors.Is(r.Err(), ErrForgotten) })
@@ -155,4 +160,29 @@ func TestCopy_OfRunningNodeIsRejectedInItsPlace(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A member that was down cannot tell that a copy is old. It must not hold the copy's short run against the original.
+func TestCopy_BriefContactDoesNotDisqualifyOriginal(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newSettledCluster(t)
+		leader := c.leader()
+		followers := c.followers(leader)
+		id, uninformed := followers[0], followers[1]
+		c.copyNode(id)
+		c.stop(uninformed)
+		c.write(leader, "late", 3)
+		time.Sleep(2 * time.Second)
+		c.stop(id)
+
+		c.net.CutBoth(uninformed, leader.cfg.ID)
+		c.net.Delay(leader.cfg.ID, id, 20*time.Millisecond)
+		c.start(uninformed, uninformed)()
+		r := c.openCopyInPlace(id)
+		c.until("the copy stops", func() bool { return errors.Is(r.Err(), ErrForgotten) })
+		_ = r.Close()
+
+		c.net.HealAll()
+		c.checkUnharmed()
+	})
 }

@@ -57,6 +57,13 @@ func (c *runChecker) Known(directory string) raftnet.Witness { return c.addrs.wi
 // Record implements raftnet.RunChecker.
 func (c *runChecker) Record(p raftnet.Peer) { c.addrs.recordPeer(p) }
 
+// RecordAddress implements raftnet.RunChecker.
+func (c *runChecker) RecordAddress(p raftnet.Peer) {
+	if known := c.addrs.peer(Member{Directory: p.Directory}); known.Addr != p.Addr {
+		c.addrs.learn(clearRunToken(p))
+	}
+}
+
 // Check implements raftnet.RunChecker. It stops the replica if the replica's directory was rolled
 // back. If the peer that reports the rollback may itself be a copy or a former member, Check only rejects the
 // connection.

@@ -51,6 +51,7 @@ type forgedRuns [2]raftnet.Run
 func (f forgedRuns) Known(string) raftnet.Witness                              { return raftnet.Witness{Runs: f} }
 func (forgedRuns) Verify(context.Context, raftnet.Peer) *raftnet.RejectedError { return nil }
 func (forgedRuns) Check(raftnet.Peer, raftnet.Witness, bool) error             { return nil }
+func (forgedRuns) RecordAddress(raftnet.Peer)                                  {}
 func (forgedRuns) Record(raftnet.Peer)                                         {}
 
 func TestTrust_RemovedMember(t *testing.T) {

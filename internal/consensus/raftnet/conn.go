@@ -38,6 +38,8 @@ type conn struct {
 	// peer is the other node. On the dialing side, only peer.Directory is set. On the accepting
 	// side, peer is set after the handshake. Mux.mu must be held to write this field.
 	peer Peer
+	// unrecorded is the peer from the handshake, until recordPeer has recorded its run. Only the reader uses it.
+	unrecorded *Peer
 
 	ctx    context.Context // canceled when the connection closes, with the close reason as the cause
 	cancel context.CancelCauseFunc
@@ -126,14 +128,14 @@ func (c *conn) run() error {
 	}
 
 	close(c.ready)
-	for first := true; ; first = false {
+	for {
 		c.wire.partial = false
 		f, err := readFrame(c.reader, maxMessage)
 		if err != nil {
 			return err
 		}
-		if first && c.accepted { // the peer has passed its rollback check
-			c.mux.cfg.Runs.Record(c.peer)
+		if c.unrecorded != nil {
+			c.recordPeer(&f)
 		}
 
 		// A ping does not count as progress, because pings arrive even if the link is down in the
@@ -160,6 +162,23 @@ func (c *conn) run() error {
 			return fmt.Errorf("unexpected frame type %d: %w", f.typ, errMalformed)
 		}
 	}
+}
+
+// probation is how long a connection without Raft messages must last before the peer's run is recorded.
+const probation = pingInterval / 2
+
+// recordPeer is called before a frame is handled. Any frame shows that the peer has passed its rollback check
+// with this node. But another member may know more and stop it, and a record of its run would then disqualify
+// the original directory. The run therefore counts only once it takes part in Raft, or has lasted.
+func (c *conn) recordPeer(f *frame) {
+	isRaftRequest := f.typ == frameRequest && f.method >= methodAppend
+	hasLasted := time.Since(c.started) >= probation
+	if c.kind >= connRaft || isRaftRequest || hasLasted {
+		c.mux.cfg.Runs.Record(*c.unrecorded)
+		c.unrecorded = nil
+		return
+	}
+	c.mux.cfg.Runs.RecordAddress(*c.unrecorded)
 }
 
 // deliver passes a response or an error to the call that waits for it.

@@ -66,6 +66,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	defer m.mu.Unlock()
 
 	c.peer = h.From
+	c.unrecorded = &h.From
 	c.link.Store(m.link(h.From.Directory))
 	return nil
 }
@@ -163,7 +164,7 @@ func (m *Mux) dial(c *conn) error {
 		return fmt.Errorf("dial %s: %w", addr, err)
 	}
 
-	m.cfg.Runs.Record(w.Peer)
+	c.unrecorded = &w.Peer
 	return nil
 }
 

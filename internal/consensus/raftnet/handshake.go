@@ -73,9 +73,10 @@ type RunChecker interface {
 	// Check returns an error, which fails the handshake, if this node's directory lacks what a peer
 	// remembers. The credible argument reports whether that peer has passed its own check.
 	Check(by Peer, known Witness, credible bool) error
-	// Record is called once a peer has passed its own rollback check, before any message from that
-	// peer is handled.
+	// Record is called once a peer has passed its own rollback check, before any Raft message from that
+	// peer is handled. Until then, RecordAddress is called before any other message.
 	Record(Peer)
+	RecordAddress(Peer)
 }
 
 type noRuns struct{}
@@ -83,6 +84,7 @@ type noRuns struct{}
 func (noRuns) Known(string) Witness                        { return Witness{} }
 func (noRuns) Verify(context.Context, Peer) *RejectedError { return nil }
 func (noRuns) Check(Peer, Witness, bool) error             { return nil }
+func (noRuns) RecordAddress(Peer)                          {}
 func (noRuns) Record(Peer)                                 {}
 
 // Hello is the first message from the dialing side.
