@@ -222,3 +222,21 @@ func TestAwaitRestore_HoldsBackEmptyState(t *testing.T) {
 		}
 	})
 }
+
+// The runbook is repeated on other machines after the first replacement has taken over the original's address.
+func TestRestore_RejectsSecondReplacement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, snapshot := startOriginal(t)
+		c.Stop("n1")
+		replacement := c.Configs["n1"]
+		replacement.Dir = t.TempDir()
+		replacement.AwaitRestore = true
+		c.Configs["n1"] = replacement
+		c.Restart("n1")
+		testkit.NoError(t, restoreInto(t, c.Server("n1"), snapshot))
+
+		c.Configs["second"] = stave.Config{ID: "second", Dir: t.TempDir(), RaftAddr: "second:0", AwaitRestore: true}
+		c.StartNodes("second")
+		wantError(t, restoreInto(t, c.Server("second"), snapshot), "is still running")
+	})
+}

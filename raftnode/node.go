@@ -187,6 +187,7 @@ func (n *Node) replicaConfig() consensus.Config {
 
 		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, forwarded: &n.dispatcher.forwarded, applyHook: cfg.apply},
 		Verify:    fsm.VerifyEntry,
+		ClusterID: func() string { return n.State().Cluster().ID },
 		Snapshots: n.snapshotPolicy(),
 		Lead:      n.duties.lead,
 		OnAppend:  n.metrics.appends.observe,

@@ -186,8 +186,7 @@ func (rs *restorer) checkIdentity(ctx context.Context, snapshot *state.State, re
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rs.replica.Slack())
 	defer cancel()
 
-	original := snapshot.Cluster()
-	if addr := rs.replica.FindRunning(ctx, original.GroupID(), addrs); addr != "" {
+	if addr := rs.replica.FindRunning(ctx, id, addrs); addr != "" {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: catalog.ReasonCopyRequired, Message: fmt.Sprintf(
 			"cluster %s is still running: its node at %s has a leader; "+
 				"stop that cluster to replace it, or restore the snapshot as a copy", id, addr)}

@@ -339,6 +339,8 @@ type introduction struct {
 	// its commit index. A replica with a higher commit index may know of later changes.
 	Members []raftnet.Peer `json:"members"`
 	Commit  uint64         `json:"commit"`
+	// PermanentID is the result of Config.ClusterID, whereas Cluster is the group ID.
+	PermanentID string `json:"permanent_id,omitempty"`
 	// Approved is true if the directory is new and may create a cluster; see ApproveCreation.
 	Approved bool          `json:"approved,omitempty"`
 	Stored   storedIndexes `json:"stored"`
@@ -355,6 +357,9 @@ func (r *Replica) introduce() ([]byte, error) {
 		out.HasLeader = r.Leader() != ""
 		out.Commit = i.raft.CommitIndex()
 		out.Stored = r.reportStored(i)
+		if r.cfg.ClusterID != nil {
+			out.PermanentID = r.cfg.ClusterID()
+		}
 		for _, m := range i.members() {
 			out.Members = append(out.Members, r.addrs.peer(m))
 		}

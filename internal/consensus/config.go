@@ -39,6 +39,8 @@ type Config struct {
 	// Handlers maps each method number to the handler for requests from other members; see
 	// Replica.Broadcast. Methods 0xF0 and above are reserved for this package.
 	Handlers map[uint8]Handler
+	// ClusterID is optional. It returns the ID in the state, which a replica reports to Replica.FindRunning.
+	ClusterID func() string
 	// MayBeSuccessor is optional. It reports whether this cluster may have been created to replace
 	// another one. If it returns true, the replica is never stopped for belonging to a duplicate
 	// cluster.
