@@ -73,6 +73,7 @@ func (c *cluster) drill() {
 	c.checkMembers()
 
 	clone.runbook("salvage", "SURVIVORS=(stave-0)")
+	clone.sh("helm uninstall stave --wait --cascade foreground") // three releases request more than two CPUs
 	clone.runbook("drill", "SOURCE=$(echo salvage.*/stave-0.stave)")
 	const inCopy = "kubectl exec drill-stave-0 -- /stave "
 	clone.await(inCopy + "kv get drill | grep original")
