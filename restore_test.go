@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/fsm/watch"
@@ -238,5 +239,22 @@ func TestRestore_RejectsSecondReplacement(t *testing.T) {
 		c.Configs["second"] = stave.Config{ID: "second", Dir: t.TempDir(), RaftAddr: "second:0", AwaitRestore: true}
 		c.StartNodes("second")
 		wantError(t, restoreInto(t, c.Server("second"), snapshot), "is still running")
+	})
+}
+
+// The Helm chart sets the members before the restore, which starts with a linearizable status.
+func TestAwaitRestore_CanBeManaged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := testcluster.Start(t, testcluster.Options{Size: 1}, awaitRestore)
+		time.Sleep(2 * time.Minute) // until the leader's periodic tasks are due
+
+		linearizable := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
+		cluster := pb.NewClusterClient(c.Server("n1").Client())
+		status := testkit.Must(cluster.Status(t.Context(), &pb.StatusRequest{Consistency: linearizable}))(t)
+		for _, condition := range status.GetConditions() {
+			if strings.Contains(condition.GetMessage(), "expire:") {
+				t.Errorf("a leader task fails: %v", condition)
+			}
+		}
 	})
 }

@@ -64,7 +64,7 @@ func (d *leaderDuties) runTask(ctx context.Context, l *leadership, t leaderTask)
 		if ctx.Err() != nil {
 			return
 		}
-		if errors.Is(err, ErrBusy) { // the command waits for a restore
+		if errors.Is(err, ErrBusy) || errors.Is(err, state.ErrAwaitingRestore) { // the command waits for a restore
 			err = nil
 		}
 		if err == nil {

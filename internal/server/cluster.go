@@ -104,9 +104,13 @@ func (s *Server) redactConditions(ctx context.Context, node string, conditions [
 // statusView is like Server.read, except that a stale read succeeds even if the node is unhealthy.
 func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, error) {
 	c, err := wire.ConsistencyFromProto(want)
-	if err != nil || c.Level != wire.Stale {
-		return s.read(ctx, want)
+	if err != nil {
+		return view{}, err
 	}
+	if c.Level != wire.Stale {
+		return s.readView(ctx, c, nodeConsistency(c).Administrative())
+	}
+
 	age := s.age(ctx, c.MaxAge)
 	st := s.node.State()
 	if !c.Incarnation.IsZero() && c.Incarnation != st.Incarnation() {

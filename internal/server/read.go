@@ -29,7 +29,11 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	if err != nil {
 		return view{}, err
 	}
+	return s.readView(ctx, c, nodeConsistency(c))
+}
 
+// readView serves a request for consistency c with the given read of the node.
+func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode.Consistency) (_ view, err error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 
@@ -47,7 +51,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		age = s.age(ctx, c.MaxAge)
 	}
 
-	st, err := s.readState(ctx, nodeConsistency(c))
+	st, err := s.readState(ctx, read)
 	if err != nil {
 		return view{}, err
 	}
