@@ -228,8 +228,9 @@ func TestAwaitRestore_HoldsBackEmptyState(t *testing.T) {
 func TestRestore_RejectsSecondReplacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, snapshot := startOriginal(t)
-		c.Stop("n1")
 		replacement := c.Configs["n1"]
+		replacement.RaftAddr = c.Server("n1").RaftAddr()
+		c.Stop("n1")
 		replacement.Dir = t.TempDir()
 		replacement.AwaitRestore = true
 		c.Configs["n1"] = replacement
