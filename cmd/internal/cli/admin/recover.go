@@ -172,7 +172,8 @@ func (p *recovery) chooseSource(st *pb.StatusResponse, best *pb.MemberStatus) (f
 		fmt.Sprintf("%s the backup %s. It has revision %d, but %s has only applied revision %d. "+
 			"It lacks the writes after %s.", lead, p.Backup, backup.GetRevision(), p.Best, best.GetAppliedRevision(),
 			timeText(backup.GetCreateTimeMs())),
-		fmt.Sprintf("The log of %s may contain more than it has applied, so step 4 restores the more recent of the two.", p.Best),
+		fmt.Sprintf("The log of %s may contain more than it has applied, so step 4 restores the more recent of the two.",
+			p.Best),
 	}
 }
 

@@ -122,7 +122,8 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 	c.Flags().BoolVar(&opts.withoutAccessControl, "without-access-control", false,
 		"let nodes without TLS replace a cluster that has permissions")
 	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
-	c.Flags().StringVar(&alternative, "or-newer", "", "local snapshot file to restore instead if it is more recent than FILE")
+	c.Flags().StringVar(&alternative, "or-newer", "",
+		"local snapshot file to restore instead if it is more recent than FILE")
 	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
 	return c

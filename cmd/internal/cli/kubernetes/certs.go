@@ -105,7 +105,7 @@ func (i issuer) renew(ctx context.Context, api *apiClient) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }() // the pod's file system is deleted anyway
 
 	if err := i.loadOrCreateCA(ctx, api, dir); err != nil {
 		return err
