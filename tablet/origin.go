@@ -115,6 +115,9 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 	}
 
 	found := status.GetCluster()
+	if found.GetAwaitsRestore() { // its ID is not final
+		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster is waiting for a restore"}
+	}
 	if err := s.origin().check(found, s.cfg.AdoptFrom); err != nil {
 		return nil, err
 	}
