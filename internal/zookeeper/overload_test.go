@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave"
@@ -49,15 +50,11 @@ func (c *cluster) frozen(host string, timeout time.Duration, requests ...zk.Requ
 
 func (c *cluster) wantOverloaded(consumer string) {
 	c.t.Helper()
+	synctest.Wait() // the server releases a response's memory after the client has received it
+
 	status := httptest.NewRecorder()
-	c.Server(
-		"n1",
-	).Handler(
-		stave.WithoutAuthentication(),
-	).ServeHTTP(
-		status,
-		httptest.NewRequest("GET", "http://localhost/v1/cluster", nil),
-	)
+	handler := c.Server("n1").Handler(stave.WithoutAuthentication())
+	handler.ServeHTTP(status, httptest.NewRequest("GET", "http://localhost/v1/cluster", nil))
 	if text := status.Body.String(); !strings.Contains(text, "OVERLOADED") ||
 		!strings.Contains(text, state.ZooKeeperActor+" "+consumer) {
 		c.t.Errorf("status = %s, want the OVERLOADED condition for %s", text, consumer)
