@@ -23,6 +23,10 @@ var repository = flag.String("repository", "", "absolute path of the repository;
 // restoreSkip is how far revisions skip ahead in a restore, at least.
 const restoreSkip = 1_000_000_000
 
+// uninstall removes the release and waits for its servers. 'helm uninstall --wait' sometimes fails at once with
+// "still exists".
+const uninstall = "kubectl delete statefulset stave --cascade=foreground; helm uninstall stave\n"
+
 // cluster is a release in its own namespace. It reports failures to the current step.
 type cluster struct {
 	*testing.T

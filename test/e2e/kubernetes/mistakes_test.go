@@ -28,7 +28,6 @@ func (c *cluster) allVolumesLost() {
 	c.checkWaiting()
 
 	const release = "stave deploy/helm/stave --set 'tls.clients={app}'"
-	const uninstall = "helm uninstall stave --wait --cascade foreground\n"
 	for _, deploy := range []string{
 		"helm upgrade " + release + "; helm rollback stave 1; kubectl delete pod stave-0",
 		uninstall + "helm install " + release,
@@ -73,7 +72,7 @@ func (c *cluster) drill() {
 	c.checkMembers()
 
 	clone.runbook("salvage", "SURVIVORS=(stave-0)")
-	clone.sh("helm uninstall stave --wait --cascade foreground") // three releases request more than two CPUs
+	clone.sh(uninstall) // three releases request more than two CPUs
 	clone.runbook("drill", "SOURCE=$(echo salvage.*/stave-0.stave)")
 	const inCopy = "kubectl exec drill-stave-0 -- /stave "
 	clone.await(inCopy + "kv get drill | grep original")

@@ -242,9 +242,9 @@ func (c *cluster) firstPodsLost() {
 func (c *cluster) releaseLost() {
 	c.sh("change --set backup.interval=1m")
 	url, revision := c.lastBackup()
-	c.sh(`helm get values stave -o yaml >values.yaml
-		helm uninstall stave --wait --cascade foreground
-		kubectl delete pvc -l app.kubernetes.io/instance=stave
+	c.sh("helm get values stave -o yaml >values.yaml")
+	c.sh(uninstall)
+	c.sh(`kubectl delete pvc -l app.kubernetes.io/instance=stave
 		kubectl delete configmap,secret -l app.kubernetes.io/part-of=stave`)
 	c.runbook("reinstall")
 	c.runbook("salvage", "SURVIVORS=()")
@@ -276,7 +276,7 @@ func (c *cluster) upgrade() {
 }
 
 func (c *cluster) reinstall() {
-	c.sh(`helm get values stave -o yaml >values.yaml
-		helm uninstall stave --wait --cascade foreground
-		helm install stave deploy/helm/stave -f values.yaml --wait --wait-for-jobs`)
+	c.sh("helm get values stave -o yaml >values.yaml")
+	c.sh(uninstall)
+	c.sh(`helm install stave deploy/helm/stave -f values.yaml --wait --wait-for-jobs`)
 }
