@@ -276,17 +276,9 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 			t.Error(err)
 		}
 
-		if _, err := at(
-			1,
-		).Restore(
-			t.Context(),
-			bytes.NewReader(saved.Bytes()),
-			AsCopy(),
-		); !isCode(
-			err,
-			catalog.ErrUnsupportedVersion,
-		) {
-			t.Errorf("Restore with members at feature level 1 = %v, want %v", err, catalog.ErrUnsupportedVersion)
+		_, restoreErr := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes()), AsCopy())
+		if !isCode(restoreErr, catalog.ErrUnsupportedVersion) {
+			t.Errorf("Restore with members at feature level 1 = %v, want %v", restoreErr, catalog.ErrUnsupportedVersion)
 		}
 	})
 }
