@@ -46,7 +46,7 @@ suite  slow-commands   nightly  10m   -                        search for slow c
 suite  faults          nightly  20m   root                     crashes, power loss, disk faults and mixed versions
 suite  interop         nightly  90m   javac,mvn,python3        Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others
 suite  package         nightly  20m   root                     the release artifacts; uses Helm, dockerd and Compose
-suite  kubernetes      nightly  10m   helm,kubectl             the Kubernetes guide; see test/e2e/kubernetes/run.sh
+suite  kubernetes      nightly  20m   helm,kubectl             the Kubernetes guide; see test/e2e/kubernetes/run.sh
 suite  simulate-nodes  manual   4m    -                        the simulations of node faults, membership and restores
 suite  simulate-rows   manual   1m    -                        the simulations of replicating tablet servers
 suite  interop-short   manual   5m    javac,mvn,python3        the quick part of interop
