@@ -163,7 +163,7 @@ func Unmarshal(data []byte, v any) error {
 
 // Version returns the oldest format version that can represent v. This is the highest "since" tag
 // among the nonzero fields of v, including nested fields. If none of these fields has the tag, the
-// version is 1. Version is cheap for a type that has no "since" tags.
+// version is 1. Version is cheap for a type that has no "since" tag above 1.
 func Version(v any) uint32 {
 	if s, err := schemaOf(v); err != nil || !s.versioned {
 		return 1

@@ -39,7 +39,7 @@ type schema struct {
 	required int
 	// optional is true if the record's last field has the "presence" tag.
 	optional bool
-	// versioned is true if any field, including a nested field, has a "since" tag.
+	// versioned is true if any field, including a nested field, has a "since" tag above 1.
 	versioned bool
 }
 
@@ -149,7 +149,7 @@ func (s *schema) addField(f reflect.StructField) error {
 	}
 
 	_, s.optional = f.Tag.Lookup("presence")
-	s.versioned = s.versioned || field.versioned || since > 0
+	s.versioned = s.versioned || field.versioned || since > 1
 	s.fields = append(s.fields, field)
 	return nil
 }
