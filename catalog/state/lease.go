@@ -21,6 +21,10 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 		if !ok || !old.Live || old.Incarnation != l.Incarnation {
 			continue
 		}
+		if old.RenewRevision == tx.rev { // the lease is listed twice
+			continue
+		}
+
 		v := *old
 		v.RenewTime = tx.state.cluster.Lease
 		v.RenewRevision = tx.rev
