@@ -37,10 +37,12 @@ func TestDirect(t *testing.T) {
 	}
 }
 
+func (c *cluster) isDirect() bool { return strings.HasPrefix(c.t.Name(), "TestDirect/") }
+
 // dialer returns the dialer for a host. Within TestDirect, its connections have a direct path.
 func (c *cluster) dialer(host string) func(context.Context, string) (net.Conn, error) {
 	dial := c.net.Host(host).Dial
-	if !strings.HasPrefix(c.t.Name(), "TestDirect/") {
+	if !c.isDirect() {
 		return dial
 	}
 
