@@ -71,7 +71,8 @@ func (c *caller) timeEvents(ctx context.Context) {
 
 	var seen catalog.Revision
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, 250*time.Millisecond) {
-		op := c.write("", catalog.PutKV{Key: key})
+		unique := []byte(c.load.History.now().String()) // checkOutcomes identifies a write by its value
+		op := c.write("", catalog.PutKV{Key: key, Value: unique})
 		if op.Outcome != Acked || op.Result.Err() != nil {
 			continue
 		}
