@@ -136,6 +136,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	r.Go(i.watchTerms)
 	r.Go(func() { i.watchOwnSpeed(stageSync) })
 	r.Go(func() { i.watchOwnSpeed(stageApply) })
+	r.Go(i.shareStored)
 	r.Go(i.pingLeader)
 	r.Go(i.watchLeaderLink)
 	timeouts := &timers{instance: i, overdue: time.Since(begin) > r.cfg.Timeout}

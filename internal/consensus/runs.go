@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"sync"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -113,6 +114,44 @@ func (r *Replica) reportStored(i *instance) storedIndexes {
 	indexes[r.DirectoryID()] = own
 	r.raiseStored(own)
 	return indexes
+}
+
+// shareStored exchanges the indexes with each follower while this replica leads. Ordinary greetings are not
+// enough: their connection can hang while a follower replicates, and it would then accept a rolled-back directory.
+func (i *instance) shareStored() {
+	r := i.replica
+	var inFlight sync.Map // the directories that have yet to respond
+	for r.Sleep(maintainInterval) {
+		if !r.terms.leads() {
+			continue
+		}
+
+		req, _ := json.Marshal(r.reportStored(i)) // numbers and strings always encode
+		for _, m := range i.members() {
+			if m.ID == r.cfg.ID {
+				continue
+			}
+			_, isBusy := inFlight.LoadOrStore(m.Directory, nil)
+			if isBusy {
+				continue
+			}
+			r.Go(func() {
+				defer inFlight.Delete(m.Directory)
+				r.exchangeStored(m, req)
+			})
+		}
+	}
+}
+
+func (r *Replica) exchangeStored(m Member, req []byte) {
+	data, err := r.mux.CallWithAppends(r.ctx, m.Directory, methodGreet, req)
+	if err != nil {
+		return // Replica.greet reports unreachable members
+	}
+	var intro introduction
+	if err := json.Unmarshal(data, &intro); err == nil {
+		r.addrs.learnStored(intro.Stored)
+	}
 }
 
 func (r *Replica) raiseStored(index uint64) {

@@ -1,12 +1,15 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -171,4 +174,48 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.net.HealAll()
 		c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
 	})
+}
+
+// lossyNetwork never completes one of its dials, like a name that resolves to a dead address once.
+type lossyNetwork struct {
+	raftnet.Network
+	countdown *atomic.Int64
+}
+
+func (n lossyNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	remaining := n.countdown.Add(-1)
+	if remaining == 0 {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return n.Network.Dial(ctx, addr)
+}
+
+// A follower can detect a rollback, whichever of the leader's connections to it hangs.
+func TestReplica_FollowerKnowsStoredIndexes(t *testing.T) {
+	for lost := range int64(3) {
+		t.Run(fmt.Sprint("dial ", lost), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				countdowns := map[string]*atomic.Int64{"n1": {}, "n2": {}, "n3": {}}
+				c := newCluster(t, 3, func(cfg *Config) { cfg.Network = lossyNetwork{cfg.Network, countdowns[cfg.ID]} })
+				l := c.leader()
+				witness := c.replicas[c.followers(l)[0]]
+				time.Sleep(2 * time.Second)
+
+				countdowns[l.cfg.ID].Store(lost + 1)
+				c.net.Reset(l.cfg.ID, witness.cfg.ID)
+				time.Sleep(100 * time.Millisecond)
+				c.write(l, "a", 1)
+				c.awaitConvergence()
+				time.Sleep(3 * maintainInterval)
+
+				for _, r := range c.replicas {
+					got := witness.addrs.witness(r.DirectoryID()).Stored
+					if r != witness && got != r.lastIndex() {
+						t.Errorf("the stored index of %s is %d, want %d", r.cfg.ID, got, r.lastIndex())
+					}
+				}
+			})
+		})
+	}
 }

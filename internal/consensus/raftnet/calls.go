@@ -42,10 +42,20 @@ func (m *Mux) Handle(method uint8, h Handler) { m.handlers[method].Store(&h) }
 // whether the request may have been sent. If the request may have been sent, req may still be in
 // use after Call returns and must not be modified.
 func (m *Mux) Call(ctx context.Context, directory string, method uint8, req []byte) ([]byte, error) {
+	return m.callOn(ctx, connCalls, directory, method, req)
+}
+
+// CallWithAppends is like Call, but waits behind this node's log entries on their connection. It therefore reaches
+// every node that they reach, even while other connections hang.
+func (m *Mux) CallWithAppends(ctx context.Context, directory string, method uint8, req []byte) ([]byte, error) {
+	return m.callOn(ctx, connAppends, directory, method, req)
+}
+
+func (m *Mux) callOn(ctx context.Context, kind connKind, directory string, method uint8, req []byte) ([]byte, error) {
 	if len(req) > MaxPayload {
 		return nil, fmt.Errorf("request of %d bytes exceeds the limit of %d: %w", len(req), MaxPayload, errTooLarge)
 	}
-	c, err := m.connect(ctx, directory, connCalls)
+	c, err := m.connect(ctx, directory, kind)
 	if err != nil {
 		return nil, err
 	}
