@@ -42,16 +42,17 @@ func servePing(context.Context, Member, []byte) ([]byte, error) { return []byte(
 // pingLeader maintains i.congestion.
 func (i *instance) pingLeader() {
 	r := i.replica
-	var replacedAt time.Time // when a congested leader was last replaced
+	var replaced string // the ID of the last congested leader that was replaced
+	var replacedAt time.Time
 	for r.Sleep(r.cfg.Timeout / 4) {
 		leader, ok := r.RemoteLeader()
 		if !ok {
 			continue
 		}
 
-		// If the next leader is congested too, the cause is probably the load, which would follow any leader.
+		// If another leader is congested too, the cause is probably the load, which would follow any leader.
 		tolerance := func() time.Duration {
-			if time.Since(replacedAt) < reliefPeriod {
+			if leader.ID != replaced && time.Since(replacedAt) < reliefPeriod {
 				return congestionPeriod * r.cfg.Timeout
 			}
 			return r.cfg.Timeout / 4
@@ -59,6 +60,7 @@ func (i *instance) pingLeader() {
 		i.pingDuringTerm(leader, tolerance)
 
 		if i.lastingCongestion() != nil && i.comparedTerm.Load() == leader.Term {
+			replaced = leader.ID
 			replacedAt = time.Now()
 		}
 		i.congestion.Store(nil)
@@ -123,6 +125,8 @@ func (i *instance) watchLeaderLink() {
 	backoff := r.cfg.Timeout
 	var nextSample time.Time
 	for r.Sleep(r.cfg.Timeout / 4) {
+		i.repeatFailedElection()
+
 		c := i.lastingCongestion()
 		if c == nil || time.Now().Before(nextSample) {
 			continue
@@ -161,6 +165,46 @@ func (r *Replica) isReplacingCongestedLeader() bool {
 	}
 	_, term, leader := i.view()
 	return leader == "" && term <= compared+1
+}
+
+// repeatFailedElection campaigns if another follower has tried to replace a congested leader, and this replica's
+// log was too long to vote for it. After the usual timeout, that leader could win again: it has the longest log.
+func (i *instance) repeatFailedElection() {
+	r := i.replica
+	if !r.isReplacingCongestedLeader() {
+		return
+	}
+	own := i.position()
+	voters := Voters(i.members())
+	if !own.Follows || own.Term != i.comparedTerm.Load()+1 || !hasMember(voters, r.DirectoryID()) {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/4)
+	defer cancel()
+
+	supporters := 1
+	hasWorseCandidate := false
+	for response := range r.Broadcast(ctx, voters, methodPosition, nil) {
+		other, ok := decodePosition(response)
+		if !ok || other.Term != own.Term || other.hasNewerLog(own) {
+			continue
+		}
+		isBehind := own.hasNewerLog(other)
+		winsTie := !isBehind && other.Follows && response.Member.ID < r.cfg.ID
+		if winsTie {
+			return
+		}
+
+		supporters++
+		if isBehind && !other.Follows {
+			hasWorseCandidate = true
+		}
+	}
+
+	if hasWorseCandidate && supporters > len(voters)/2 {
+		i.trans.Campaign("", own.Term) // it has no effect if the election has succeeded after all
+	}
 }
 
 // hasSupport reports whether a quorum would vote for this replica because of congestion.

@@ -39,12 +39,13 @@ type dispatcher struct {
 
 // message is an RPC that is waiting to be passed to Raft.
 type message struct {
-	rpc     raft.RPC        // the RPC's response channel delivers the response to the sender
-	from    string          // directory ID
-	gone    <-chan struct{} // if not nil, closed when the sender stops waiting
-	offered bool            // whether the offer method has already rewritten the message
-	term    uint64          // the term in which a TimeoutNow request is valid, or 0 for any term
-	until   time.Time       // when a delayed request is released
+	rpc      raft.RPC        // the RPC's response channel delivers the response to the sender
+	from     string          // directory ID
+	gone     <-chan struct{} // if not nil, closed when the sender stops waiting
+	offered  bool            // whether the offer method has already rewritten the message
+	term     uint64          // the term in which a TimeoutNow request is valid, or 0 for any term
+	until    time.Time       // when a delayed request is released
+	transfer *conn           // the connection of a snapshot, or nil for other messages
 }
 
 // heartbeat returns the request if the message is a heartbeat, and nil otherwise.
@@ -129,6 +130,32 @@ func (d *dispatcher) receive(m *message) {
 		d.waiting = append(d.waiting, m)
 	}
 	d.respondToHeartbeats()
+
+	if d.current != nil && m.interrupts(d.current) {
+		d.current.transfer.close(errSuperseded)
+	}
+}
+
+// interrupts reports whether m shows that the sender of an incoming snapshot is being replaced. Raft handles no
+// other message until the snapshot has arrived, which can take minutes from a leader with a narrow link.
+func (m *message) interrupts(current *message) bool {
+	snapshot, ok := current.rpc.Command.(*raft.InstallSnapshotRequest)
+	if !ok || current.transfer == nil {
+		return false
+	}
+
+	switch req := m.rpc.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		return req.Term > snapshot.Term
+	case *raft.RequestVoteRequest:
+		return req.Term > snapshot.Term
+	case *raft.TimeoutNowRequest:
+		return m.term == snapshot.Term // from Transport.Campaign
+	case *raft.RequestPreVoteRequest:
+		c := current.transfer
+		return !c.progress.isWithin(raftStallAfter + stallRoundTrips*c.link.Load().rtt())
+	}
+	return false
 }
 
 // next returns the first waiting message if Raft can receive it now, and nil otherwise.

@@ -156,6 +156,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	if is, ok := m.rpc.Command.(*raft.InstallSnapshotRequest); ok {
 		c.snapshot = &snapshotBody{conn: c, parts: make(chan []byte), gone: ctx.Done()}
 		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
+		m.transfer = c
 	}
 
 	acknowledges := acknowledgedBy(m.rpc.Command) // the dispatcher may rewrite the message
