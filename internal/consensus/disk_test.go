@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // newDiskCluster gives every replica a disk that can hang.
@@ -220,4 +221,21 @@ func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReplica_ReportsRepairedStableStore(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		c.write(c.leader(), "a", 1)
+		c.stop("n1")
+		testkit.NoError(t, os.WriteFile(filepath.Join(c.dir, "n1", logDir, raftlog.StableFiles[0]), []byte("garbage"), 0o600))
+
+		for _, want := range []bool{true, false} {
+			c.start("n1", "n1")()
+			if got := reportsDirectory(c.leader()); got != want {
+				t.Errorf("the directory is reported: %t, want %t", got, want)
+			}
+			c.stop("n1")
+		}
+	})
 }

@@ -119,6 +119,11 @@ func (r *Replica) Conditions() []Condition {
 			"Check the disk, then restart the node", addressBookFile, err)
 	}
 
+	if err := r.stores.Repaired(); err != nil {
+		add("DATA_DIRECTORY", "a copy of the stable store was corrupt (%s), and was repaired from the other one. "+
+			"Check the disk, then restart the node", err)
+	}
+
 	for _, path := range r.snaps.listQuarantined() {
 		add("SNAPSHOT_DAMAGED",
 			"%s is a corrupt snapshot and was quarantined; "+

@@ -32,9 +32,10 @@ var StableFiles = [2]string{"stable-1.db", "stable-2.db"}
 // one copy is corrupted. Each write to a copy is atomic, so both copies can be written in parallel.
 // A change therefore takes only as long as the two sequential fsyncs of one bbolt commit.
 type stableFile struct {
-	writing sync.Mutex // protects copies
-	copies  [2]boltFile
-	monitor fileMonitor // also covers the segments
+	writing  sync.Mutex // protects copies
+	copies   [2]boltFile
+	monitor  fileMonitor // also covers the segments
+	repaired error       // the corruption of one copy when the store was opened, or nil
 
 	mu     sync.Mutex // protects the fields below; never held during I/O
 	state  stableState
@@ -96,6 +97,7 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 			return nil, fmt.Errorf("no intact copy of the stable store: %w", corruption)
 		}
 		log.Warn("repairing a corrupt copy of the stable store", "error", corruption)
+		s.repaired = corruption
 	}
 
 	s.synced = s.state.Segments.Synced

@@ -110,6 +110,9 @@ func Open(c Config) (_ *Stores, err error) {
 	return s, nil
 }
 
+// Repaired returns the corruption that Open repaired from the other copy of the stable store, or nil.
+func (s *Stores) Repaired() error { return s.disk.stable.repaired }
+
 // Stable returns the stable store. Like log writes, its writes block after a failure instead of
 // returning an error.
 func (s *Stores) Stable() raft.StableStore { return &s.stable }
