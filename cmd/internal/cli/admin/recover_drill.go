@@ -91,15 +91,8 @@ func readDrillSource(ctx context.Context, path string) (*state.State, error) {
 		return st, err
 	}
 
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	snapshot, err := snapshots.Read(bytes.NewReader(data), state.CurrentLevel)
-	if err != nil {
-		return nil, err
-	}
-	return snapshot.State, nil
+	st, _, err := loadSnapshotFile(path)
+	return st, err
 }
 
 // createCopy restores a state into a new node that has no ports, and returns the new cluster's ID.
