@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
@@ -39,8 +40,8 @@ type adminRequest struct {
 }
 
 type adminResponse struct {
-	Result      catalog.Result
-	Incarnation catalog.Incarnation
+	Result  catalog.Result
+	Restore RestoreOutcome
 }
 
 // admin passes an operator's requests to the leader, and executes them there.
@@ -54,8 +55,11 @@ type admin struct {
 	uploads sync.Map // of *upload, by ID
 }
 
+// localEffectTimeout is how long a follower delays the result of an operation until its own state shows it.
+const localEffectTimeout = 2 * time.Second
+
 // runOnLeader executes an operation on the leader. The snapshot is only used by a restore.
-func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Reader) (catalog.Incarnation, error) {
+func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Reader) (RestoreOutcome, error) {
 	leader, remote := a.replica.RemoteLeader()
 	if !remote || a.replica.Err() != nil {
 		return a.executeAdmin(ctx, r, snapshot)
@@ -71,7 +75,7 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	r.Caller = callerOf(ctx)
 	req, err := codec.Marshal(&r)
 	if err != nil {
-		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
+		return RestoreOutcome{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
 
 	call := leader.CallAcrossTransfer
@@ -82,45 +86,45 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	removesSelf := r.Op == adminRemove && r.ID == a.cfg.ID
 	if removesSelf && errors.Is(err, consensus.ErrOutcomeUnknown) {
 		if a.awaitRemoval(ctx) {
-			return catalog.Incarnation{}, nil
+			return RestoreOutcome{}, nil
 		}
 	}
 	if errors.Is(err, consensus.ErrUnavailable) { // nothing was executed, and callers wait for the next leader
-		return catalog.Incarnation{}, a.notLeader()
+		return RestoreOutcome{}, a.notLeader()
 	}
 	if err != nil {
-		return catalog.Incarnation{}, a.callError(err)
+		return RestoreOutcome{}, a.callError(err)
 	}
 
-	incarnation, err := a.decodeResponse(leader.ID, data)
+	outcome, err := a.decodeResponse(leader.ID, data)
 	if err != nil {
-		return incarnation, err
+		return outcome, err
 	}
 
-	if r.Op != adminRestore && r.Op != adminConfirm && !removesSelf {
-		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	if r.Op != adminConfirm && !removesSelf {
+		ctx, cancel := context.WithTimeout(ctx, localEffectTimeout)
 		defer cancel()
 		ctx, release := a.serving.bindContext(ctx)
 		defer release()
 		_, _ = a.reader.read(ctx, Linearizable) // best effort, so that this node's status shows the change
 	}
-	return incarnation, nil
+	return outcome, nil
 }
 
 // decodeResponse returns the outcome that an encoded adminResponse reports.
-func (a *admin) decodeResponse(leaderID string, data []byte) (catalog.Incarnation, error) {
+func (a *admin) decodeResponse(leaderID string, data []byte) (RestoreOutcome, error) {
 	var out adminResponse
 	if err := codec.Unmarshal(data, &out); err != nil {
-		return out.Incarnation, outcomeUnknown("response from "+leaderID, err)
+		return out.Restore, outcomeUnknown("response from "+leaderID, err)
 	}
 
 	switch out.Result.Rejection.Code {
 	case catalog.ErrNotLeader:
-		return out.Incarnation, a.notLeader()
+		return out.Restore, a.notLeader()
 	case catalog.ErrOutcomeUnknown:
-		return out.Incarnation, outcomeUnknown("on "+leaderID, errors.New(out.Result.Rejection.Message))
+		return out.Restore, outcomeUnknown("on "+leaderID, errors.New(out.Result.Rejection.Message))
 	default:
-		return out.Incarnation, out.Result.Err()
+		return out.Restore, out.Result.Err()
 	}
 }
 
@@ -140,7 +144,7 @@ func (a *admin) executeAdmin(
 	ctx context.Context,
 	r adminRequest,
 	snapshot io.Reader,
-) (none catalog.Incarnation, _ error) {
+) (none RestoreOutcome, _ error) {
 	if err := a.reader.checkCaller(ctx); err != nil {
 		return none, err
 	}
@@ -159,7 +163,11 @@ func (a *admin) executeAdmin(
 	case adminFinalize:
 		return none, a.membership.finalizeUpgrade(ctx)
 	case adminRestore:
-		return a.restorer.restore(ctx, snapshot, r)
+		incarnation, err := a.restorer.restore(ctx, snapshot, r)
+		if err != nil {
+			return none, err
+		}
+		return describeRestore(incarnation, a.fsm.State()), nil
 	}
 	return none, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unknown operation %d", r.Op)}
 }
@@ -172,8 +180,8 @@ func (a *admin) serveAdmin(ctx context.Context, from consensus.Member, req []byt
 	}
 
 	snapshot := &download{fetch: func() ([]byte, error) { return a.fetchPart(ctx, from, r.Upload) }}
-	incarnation, err := a.executeAdmin(WithCaller(ctx, r.Caller), r, snapshot)
-	out := adminResponse{Incarnation: incarnation}
+	outcome, err := a.executeAdmin(WithCaller(ctx, r.Caller), r, snapshot)
+	out := adminResponse{Restore: outcome}
 	if err == nil {
 		return codec.Marshal(&out)
 	}

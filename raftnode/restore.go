@@ -95,6 +95,29 @@ type restorer struct {
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
 // docs/guides/restore.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
+	outcome, err := n.RestoreWithOutcome(ctx, r, opts...)
+	return outcome.Incarnation, err
+}
+
+// RestoreOutcome describes the leader's state just after a restore.
+type RestoreOutcome struct {
+	Incarnation catalog.Incarnation
+	Revision    catalog.Revision
+	// SessionGrace and ServerGrace are how long session keys and tablet server registrations are still rejected.
+	SessionGrace, ServerGrace catalog.Millis
+}
+
+func describeRestore(incarnation catalog.Incarnation, st *state.State) RestoreOutcome {
+	c := st.Cluster()
+	return RestoreOutcome{
+		Incarnation: incarnation, Revision: st.Revision(),
+		SessionGrace: c.SessionGrace.Remaining(c.Lease), ServerGrace: c.ServerGrace.Remaining(c.Lease),
+	}
+}
+
+// RestoreWithOutcome is like Restore, but also returns the grace periods. A slow follower could not tell them from its
+// own state yet.
+func (n *Node) RestoreWithOutcome(ctx context.Context, r io.Reader, opts ...RestoreOption) (RestoreOutcome, error) {
 	request := adminRequest{Op: adminRestore}
 	for _, o := range opts {
 		o(&request)

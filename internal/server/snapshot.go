@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -168,24 +167,16 @@ func (s *service) SnapshotRestore(
 
 	CallOf(in.Context()).writing.Store(true)
 	caller := CallOf(in.Context()).basis()
-	inc, err := s.node.Restore(raftnode.WithCaller(in.Context(), caller), f, opts...)
+	outcome, err := s.node.RestoreWithOutcome(raftnode.WithCaller(in.Context(), caller), f, opts...)
 	if err != nil {
 		CallOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
 
-	ctx, cancel := s.withRequestTimeout(in.Context())
-	defer cancel()
-
-	st, err := s.node.Read(ctx, raftnode.Linearizable.In(inc))
-	if err != nil {
-		return fmt.Errorf("snapshot was restored as incarnation %s, but reading the new state failed: %w", inc, err)
-	}
-
-	cl := st.Cluster()
+	header := wire.Header(outcome.Incarnation, outcome.Revision) // a slow node may not have that state yet
+	header.Leader = s.header(s.node.State()).GetLeader()
 	return in.SendAndClose(&pb.SnapshotRestoreResponse{
-		Header: s.header(st), SessionGraceMs: int64(cl.SessionGrace.Remaining(cl.Lease)),
-		ServerGraceMs: int64(cl.ServerGrace.Remaining(cl.Lease)),
+		Header: header, SessionGraceMs: int64(outcome.SessionGrace), ServerGraceMs: int64(outcome.ServerGrace),
 	})
 }
 

@@ -2,6 +2,7 @@
 package unhealthy_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -15,12 +16,14 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // guarantee is the time after the start of a fault within which every operation must make progress.
@@ -347,4 +350,21 @@ func TestCacheNeverReturnsOldValues(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRestoreDoesNotWaitForSlowFollower(t *testing.T) {
+	t.Parallel()
+	run(t, "through that follower", func(t *testing.T, c *cluster) {
+		id := c.Followers()[0]
+		var snapshot bytes.Buffer
+		testkit.Must(c.Server(id).Node().Snapshot(t.Context(), raftnode.Linearizable, &snapshot))(t)
+		stream := testkit.Must(pb.NewClusterClient(c.Server(id).Client()).SnapshotRestore(c.timeout(guarantee)))(t)
+
+		c.slowDisk(id, 6*time.Second)
+		grace := uint32(60_000)
+		testkit.NoError(t, stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot.Bytes(), Last: true, GracePeriodMs: &grace}))
+		if got := testkit.Must(stream.CloseAndRecv())(t).GetServerGraceMs(); got != int64(grace) {
+			t.Errorf("the grace period is %d ms, want %d", got, grace)
+		}
+	})
 }
