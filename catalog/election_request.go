@@ -30,5 +30,6 @@ type ElectLeaders struct {
 	Server  Opt[ServerID]
 	// AcceptDataLoss allows ElectReplica to elect a replica that is not known to be complete, if
 	// the bucket has no leader. All other replicas then discard the rows that this replica lacks.
+	// If the replica already leads, it lets them discard such rows.
 	AcceptDataLoss bool
 }

@@ -19,7 +19,21 @@ type ISRChange struct {
 	// Resign passes leadership to the preferred replica, which must be in ISR. The leader must have
 	// stopped serving the bucket.
 	Resign bool
+	// Stall, if set, passes leadership to another complete replica. If there is none, ISR is applied instead.
+	Stall Stall `since:"1"`
 }
+
+// Stall is the reason why the leader of a bucket cannot commit.
+type Stall uint8
+
+// Reasons for a stall.
+const (
+	NoStall Stall = iota
+	// StallFollowers means that too few followers make progress. The leader's own network may be the cause.
+	StallFollowers
+	// StallStorage means that the leader's own storage does not respond.
+	StallStorage
+)
 
 // AdjustISR changes the in-sync replicas of buckets and advances the running rebalance. Each change
 // is accepted or rejected separately; see Result.Buckets. If the changes span many large partitions,

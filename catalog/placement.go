@@ -1,6 +1,9 @@
 package catalog
 
-import "cmp"
+import (
+	"cmp"
+	"slices"
+)
 
 // BucketState is the leader and in-sync replica set (ISR) of one bucket. A replica is complete if it
 // has every committed record. docs/internals/replication.md describes the protocol.
@@ -18,10 +21,16 @@ type BucketState struct {
 	Standby []ServerID
 	// MinISR is the smallest ISR with which the leader may commit records. See PropMinISR.
 	MinISR int32
-	// AssignmentEpoch is the bucket epoch at which the replica list last changed, or 0.
+	// AssignmentEpoch is the bucket epoch at which the replica list last changed or a replica was damaged, or 0.
 	AssignmentEpoch BucketEpoch
 	// Yield requests that the leader stop serving and then resign; see ISRChange.Resign.
 	Yield bool
+	// Degraded is set if records may have been committed without the replicas outside the ISR. The leader sets
+	// it with an ISR change before it commits any.
+	Degraded bool
+	// LossEpoch is the leader epoch in which an operator last accepted a loss of rows, or 0. A replica may only
+	// discard committed records of earlier epochs.
+	LossEpoch LeaderEpoch
 
 	// The remaining fields are only set while the ISR is smaller than MinISR.
 
@@ -33,6 +42,17 @@ type BucketState struct {
 	Recovery Recovery
 	// Logs lists the logs that live replicas have reported since the bucket lost its leader.
 	Logs []LogEnd
+}
+
+// CanRebuild reports whether enough other replicas are in sync to discard the given one and copy it again.
+//
+// Unstable: only Stave's own packages may use this method.
+func (b *Bucket) CanRebuild(id ServerID) bool {
+	others := len(b.ISR)
+	if slices.Contains(b.ISR, id) {
+		others--
+	}
+	return others > 0 && others >= min(int(b.MinISR), len(b.Replicas)-1)
 }
 
 // BucketRef identifies a bucket by table, partition and bucket ID.

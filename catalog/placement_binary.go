@@ -38,7 +38,8 @@ const (
 	flagMoved  // AssignmentEpoch is not 0
 	flagYield
 	flagRecovery // Eligible, Suspect, Recovery or Logs is set
-	flagsEnd
+	flagDegraded
+	flagLoss // LossEpoch is not 0
 )
 
 const (
@@ -259,11 +260,15 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	b.Standby, space = r.readServers(space)
 	b.MinISR = int32(majority(len(b.Replicas)))
 	b.Yield = flags&flagYield != 0
+	b.Degraded = flags&flagDegraded != 0
 	if flags&flagOwnMin != 0 {
 		b.MinISR = int32(r.readNumber())
 	}
 	if flags&flagMoved != 0 {
 		b.AssignmentEpoch = BucketEpoch(r.readNumber())
+	}
+	if flags&flagLoss != 0 {
+		b.LossEpoch = LeaderEpoch(r.readNumber())
 	}
 	if flags&flagRecovery != 0 {
 		b.Eligible, space = r.readServers(space)
@@ -294,6 +299,12 @@ func (b *Bucket) packedFlags() (flags byte) {
 	if b.AssignmentEpoch != 0 {
 		flags |= flagMoved
 	}
+	if b.Degraded {
+		flags |= flagDegraded
+	}
+	if b.LossEpoch != 0 {
+		flags |= flagLoss
+	}
 	if b.Yield {
 		flags |= flagYield
 	}
@@ -322,6 +333,9 @@ func (b *Bucket) appendBinary(buf []byte) []byte {
 	}
 	if flags&flagMoved != 0 {
 		buf = binary.AppendVarint(buf, int64(b.AssignmentEpoch))
+	}
+	if flags&flagLoss != 0 {
+		buf = binary.AppendVarint(buf, int64(b.LossEpoch))
 	}
 	if flags&flagRecovery != 0 {
 		buf = appendServers(buf, b.Eligible)
@@ -415,7 +429,7 @@ type validator struct {
 
 // skipBucket skips a bucket and returns its number of replicas.
 func (v *validator) skipBucket() int {
-	if v.offset == len(v.data) || v.data[v.offset] >= flagsEnd {
+	if v.offset == len(v.data) {
 		v.failed = true
 		return 0
 	}
@@ -449,9 +463,12 @@ func (v *validator) skipOptionalFields(flags byte, replicas int) bool {
 			return false
 		}
 	}
-	if flags&flagMoved != 0 {
-		assignmentEpoch := v.readNumber(math.MinInt32, math.MaxInt32)
-		if assignmentEpoch == 0 {
+	for _, flag := range [...]byte{flagMoved, flagLoss} {
+		if flags&flag == 0 {
+			continue
+		}
+		epoch := v.readNumber(math.MinInt32, math.MaxInt32)
+		if epoch == 0 {
 			return false
 		}
 	}

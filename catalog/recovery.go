@@ -7,7 +7,8 @@ type Recovery uint8
 // Recovery conditions.
 const (
 	// RecoverQuorum waits for reports from MinISR replicas, including a suspect. It applies if all
-	// suspects synced their writes before acknowledging them.
+	// suspects synced their writes before acknowledging them. If the bucket is degraded, replicas that
+	// were out of sync do not count.
 	RecoverQuorum Recovery = iota
 	// RecoverAll waits for reports from all replicas, because a suspect may have lost writes.
 	RecoverAll
@@ -37,6 +38,9 @@ type LogReport struct {
 	// After a restore, the list shows where the bucket was moved since the snapshot.
 	AssignmentEpoch BucketEpoch
 	Replicas        []ServerID
+	// Damaged reports that the replica has failed, and removes it from the ISR. The bucket may have a leader.
+	// Of the other fields, only Bucket and AssignmentEpoch are used, which must be the bucket's current one.
+	Damaged bool `since:"1"`
 }
 
 // ReportLogs reports logs of buckets that have no leader. Each report is accepted or rejected
@@ -50,4 +54,8 @@ type ReportLogs struct {
 	// each table or partition that the server stores without an assignment, up to MaxBucketChanges.
 	Inventory  bool        `since:"1"`
 	Unassigned []BucketRef `since:"1"`
+	// If Status is set, the command has no Logs, and replaces Server.Warnings and Server.Checkpoint.
+	Status     bool     `since:"1"`
+	Warnings   []string `since:"1"`
+	Checkpoint uint64   `since:"1"`
 }

@@ -29,11 +29,24 @@ type Server struct {
 	// Orphans has one replica of each table or partition that the server stores, but that the cluster does not know,
 	// for example after the restore of an older snapshot. It lists at most MaxOrphans.
 	Orphans []BucketRef `since:"1"`
+	// Warnings describes the problems that this incarnation has reported, with the steps to take.
+	Warnings []string `since:"1"`
+	// Checkpoint is the last checkpoint number that this incarnation has reported. A directory with a lower number
+	// is an old copy.
+	Checkpoint uint64 `since:"1"`
+	// Stalls counts the recent periods in which the server could not commit, and StallTime is the lease clock time
+	// of the last one. Each period doubles the time until leadership returns to the server.
+	Stalls    uint32 `since:"1"`
+	StallTime Millis `since:"1"`
 	hashed
 }
 
-// MaxOrphans limits Server.Orphans.
-const MaxOrphans = 16
+// Limits of Server.Orphans and Server.Warnings.
+const (
+	MaxOrphans      = 16
+	MaxWarnings     = 8
+	MaxWarningBytes = 512
+)
 
 // Storage describes where a tablet server keeps its replicas. Either all servers of a cluster use
 // StorageShared, or none does.

@@ -156,6 +156,7 @@ func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) cata
 		b.Suspect = filter(b.Replicas, e.isRegistered)
 		b.Recovery = catalog.RecoverQuorum
 		b.Ready = len(b.Suspect) > 0
+		b.LossEpoch = old.LeaderEpoch + 1
 	}
 	return b
 }
@@ -180,8 +181,12 @@ func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
 		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) serverStatus { return draining })
 	}
 
-	// First choice: a member of the ISR.
-	if leader, standby, ok := chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isAlive); ok {
+	// First choice: a member of the ISR, if possible one that has not stalled recently.
+	leader, standby, ok := chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isDependable)
+	if !ok {
+		leader, standby, ok = chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isAlive)
+	}
+	if ok {
 		b.Leader = leader
 		b.Standby = standby
 		return b, true
@@ -321,7 +326,7 @@ func clearRecovery(s *catalog.BucketState) {
 func sameMembers(s *catalog.BucketState, o *catalog.BucketState) bool {
 	return slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Standby, o.Standby) && slices.Equal(s.Eligible, o.Eligible) &&
 		slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Logs, o.Logs) && s.Recovery == o.Recovery &&
-		s.Yield == o.Yield && s.MinISR == o.MinISR
+		s.Yield == o.Yield && s.MinISR == o.MinISR && s.LossEpoch == o.LossEpoch
 }
 
 // isComplete reports whether a replica is known to have every committed record.

@@ -111,9 +111,16 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 
 	edits := tx.editBuckets()
 	_, _ = edits.bucket(ref) // it settles the row, and cannot fail for the first bucket
-	if b.Leader != id {
+	isElected := b.Leader != id
+	if isElected {
 		promote(&b.BucketState, id)
 		b.LeaderEpoch++
+	}
+	isNewLoss := c.AcceptDataLoss && len(b.ISR) < len(b.Replicas) && b.LossEpoch != b.LeaderEpoch
+	if isNewLoss {
+		b.LossEpoch = b.LeaderEpoch
+	}
+	if isElected || isNewLoss {
 		edits.set(ref, b)
 	}
 
@@ -165,7 +172,7 @@ const (
 var maxBalanced = knob.New("state.maxBalanced", 4*catalog.MaxBucketChanges, 1)
 
 // Next returns the next buckets for an ElectBalance election at the given wall clock time. It skips
-// servers that are tagged or have just registered, and returns nothing during a failover.
+// servers that are tagged, have just registered or have stalled, and returns nothing during a failover.
 func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.BucketRef) {
 	if tree.Len(&s.failing) > 0 {
 		return nil
@@ -177,7 +184,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 		h := s.hostedBy(id)
 		age := now - v.RegisterTime
 		justRegistered := age >= 0 && age < balanceDelay
-		if h.displaced == 0 || !isAssignable(v) || justRegistered {
+		if h.displaced == 0 || !isAssignable(v) || justRegistered || s.isBackingOff(v) {
 			continue
 		}
 

@@ -20,6 +20,7 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Changes))}
 	edits := tx.editBuckets()
+	hasStalled := false
 	for i := range c.Changes {
 		ch := &c.Changes[i]
 		b, code := edits.bucket(ch.Bucket)
@@ -27,10 +28,21 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 			code = tx.checkISR(c.Server, ch, &b)
 		}
 		r.Buckets[i] = code
-		if code == catalog.Done {
-			changeISR(&b, ch)
-			edits.set(ch.Bucket, b)
+		if code != catalog.Done {
+			continue
 		}
+
+		if successor, ok := tx.state.chooseSuccessor(&b, ch.Stall); ok {
+			handOver(&b, successor)
+			hasStalled = true
+		} else {
+			changeISR(&b, ch)
+		}
+		edits.set(ch.Bucket, b)
+	}
+
+	if hasStalled {
+		tx.recordStall(c.Server)
 	}
 
 	tx.finishMoves(edits.write())
@@ -50,6 +62,10 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 		b.Yield = false // the preferred replica can no longer take over
 	}
 
+	if len(b.ISR) >= int(b.MinISR) {
+		b.Degraded = len(b.ISR) < len(b.Replicas)
+	}
+
 	normalize(&b.BucketState)
 	if c.Resign {
 		promote(&b.BucketState, b.Replicas[0])
@@ -62,6 +78,8 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 // the ISR and take over from that leader.
 func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalog.Bucket) catalog.Code {
 	switch {
+	case c.Stall > catalog.StallStorage:
+		return catalog.ErrInvalidArgument
 	case c.LeaderEpoch > b.LeaderEpoch || c.BucketEpoch > b.BucketEpoch || c.Coordinator > tx.state.cluster.Coordinator:
 		return catalog.ErrInvalidCoordinator
 	case c.LeaderEpoch < b.LeaderEpoch:

@@ -93,6 +93,9 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	}
 
 	next.Yield = false
+	if len(next.ISR) == len(to) {
+		next.Degraded = false
+	}
 	normalize(&next.BucketState)
 	losesLeader := b.Leader != catalog.NoServer && next.Leader == catalog.NoServer
 	return next, !losesLeader
@@ -110,6 +113,10 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if b.Recovery == catalog.RecoverRestored { // a replica that is not a holder would count as a lost directory
 		b.Suspect = slices.Concat(b.Suspect,
 			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
+	}
+
+	if len(addedReplicas(m)) > 0 && !e.shared {
+		b.Degraded = true
 	}
 
 	b.Replicas = unionReplicas(m)

@@ -45,7 +45,12 @@ func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
 
 	// A suspect that synced its writes is still complete, unless its disk lied. Other logs can make up for
 	// that. Waiting for MinISR of them costs nothing, because fewer replicas could not commit anyway.
-	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) {
+	//
+	// In a degraded bucket, only other holders can make up for it. Otherwise, an old copy of one directory would win
+	// against a replica that was behind.
+	witnesses := len(filter(b.Suspect, hasReported))
+	hasWitnesses := !b.Degraded || witnesses >= min(int(b.MinISR), countHolders(&b.BucketState))
+	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) && hasWitnesses {
 		return true
 	}
 
@@ -69,6 +74,9 @@ func mostRecentLog(b *catalog.Bucket) catalog.LogEnd {
 
 // reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
+	if c.Status {
+		return tx.reportStatus(c)
+	}
 	if c.Inventory {
 		return tx.reportUnassigned(c)
 	}
@@ -94,6 +102,10 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		}
 
 		e := tx.state.elector(l.Bucket.Table)
+		if l.Damaged {
+			edits.set(l.Bucket, e.afterDamage(b, c.Server))
+			continue
+		}
 		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
 			e.adoptReplicas(&b, &l)
 			adopted = append(adopted, l.Bucket)
@@ -130,7 +142,7 @@ func validateReports(reports []catalog.LogReport) *catalog.Error {
 			return reject(catalog.ErrInvalidArgument,
 				"the log of %s has last epoch %d and end offset %d, want at least -1 and 0", l.Bucket, l.LastEpoch, l.End)
 		}
-		if l.AssignmentEpoch > 0 && !isValidReplicaList(l.Replicas) {
+		if l.AssignmentEpoch > 0 && !l.Damaged && !isValidReplicaList(l.Replicas) {
 			return reject(catalog.ErrInvalidArgument,
 				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
 				2*maxReplication)
@@ -151,8 +163,12 @@ func isValidReplicaList(ids []catalog.ServerID) bool {
 // adoptReplicas handles a report which shows that a bucket was moved after the snapshot that was restored.
 // Recovery starts again with the reported replicas, any of which may have been in sync.
 func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
-	b.Replicas = report.Replicas
 	b.AssignmentEpoch = report.AssignmentEpoch
+	if slices.Equal(b.Replicas, report.Replicas) {
+		return // a replica was damaged, not moved, and lost directories must still count as lost
+	}
+
+	b.Replicas = report.Replicas
 	b.MinISR = e.minISR(len(report.Replicas))
 
 	b.Suspect = report.Replicas
@@ -165,6 +181,12 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *cat
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
+	case l.Damaged && (tx.state.sharedStorage() || !b.Ready || awaitsRestore(&b.BucketState)):
+		return catalog.ErrIneligibleReplica
+	case l.Damaged && l.AssignmentEpoch != b.AssignmentEpoch:
+		return catalog.ErrInvalidUpdateVersion // the replica may have been repaired since
+	case l.Damaged:
+		return catalog.Done
 	case l.LeaderEpoch < b.LeaderEpoch || b.Leader != catalog.NoServer:
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:

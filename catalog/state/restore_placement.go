@@ -41,6 +41,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 			row.Live = false
 			row.ShuttingDown = false
 			row.Orphans = nil
+			row.Warnings = nil
 			row.Failover = catalog.Failover{}
 			row.Revision = tx.rev
 			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served

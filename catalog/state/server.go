@@ -48,6 +48,11 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxServers, uint64(n+1),
 			"the cluster has reached its limit of %d tablet servers; unregister those that are gone", maxServers)
 	}
+	if old == nil && tx.actor != "" { // without authentication, there is nobody to share with
+		if err := tx.state.checkShare(catalog.ErrTooLarge, serverCountPool, tx.actor, 1); err != nil {
+			return catalog.Result{}, err
+		}
+	}
 	if err := tx.checkStorage(c, old); err != nil {
 		return catalog.Result{}, err
 	}

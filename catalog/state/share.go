@@ -27,8 +27,7 @@ const (
 	// These pools count the clients that own keys, and the ZooKeeper sessions.
 	sessionPool
 	zooKeeperSessionPool
-	// serverCountPool counts the tablet servers. It has no shares, because one principal usually owns
-	// all of them.
+	// serverCountPool counts the tablet servers. Its accounts are their owners.
 	serverCountPool
 	// These pools hold the bytes of the rows that can use a reserve when their quota is full: tablet
 	// servers, session keys and ephemeral znodes.

@@ -225,16 +225,25 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 
 func TestShortages_ReportTabletServerLimit(t *testing.T) {
 	b := newBulkState(t, 160<<20)
-	for id := range catalog.ServerID(maxServers) {
+	register := func(id catalog.ServerID, principal string) catalog.Code {
 		cmd := leaseFor(1_000)
 		cmd.ID = id
 		cmd.DirectoryID = fmt.Sprint("d", id)
-		if res, _ := b.Apply(b.state.revision+1, Envelope{Actor: "hog"}, cmd); res.Rejection.Code != catalog.Done {
-			t.Fatal(res.Err())
-		}
+		res, _ := b.Apply(b.state.revision+1, Envelope{Actor: principal}, cmd)
+		return res.Rejection.Code
 	}
-	if got := b.state.Shortages(); len(got) != 1 || !strings.Contains(got[0], "20000 of them by hog") {
+
+	for id := range catalog.ServerID(maxServers) {
+		register(id, "hog")
+	}
+	if got := b.state.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
 		t.Errorf("shortages = %q, want one that names the principal", got)
+	}
+	if code := register(maxServers, "other"); code != catalog.Done {
+		t.Errorf("another principal's registration failed with %s", code)
+	}
+	if code := register(0, "hog"); code != catalog.Done {
+		t.Errorf("the restart of a known server failed with %s", code)
 	}
 }
 

@@ -83,7 +83,8 @@ func databaseSize(r *catalog.Database) int64 {
 }
 
 func serverSize(r *catalog.Server) int64 {
-	return int64(296 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + stringsSize(r.Listeners) + 32*len(r.Orphans))
+	lists := stringsSize(r.Listeners) + stringsSize(r.Warnings) + 32*len(r.Orphans)
+	return int64(344 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + lists)
 }
 
 func keyValueSize(r *catalog.KeyValue) int64  { return pairSize(r.Key, r.Value) }

@@ -36,6 +36,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 	if r.GetQueryMembers() { // plain liveness probes must not scan all databases
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
+		out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}

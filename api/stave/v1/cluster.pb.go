@@ -339,8 +339,10 @@ type StateCounts struct {
 	FailingOverServers uint64 `protobuf:"varint,14,opt,name=failing_over_servers,json=failingOverServers,proto3" json:"failing_over_servers,omitempty"`
 	// servers_with_orphans is the number of tablet servers with Server.orphans. It is included if query_members is set.
 	ServersWithOrphans uint64 `protobuf:"varint,15,opt,name=servers_with_orphans,json=serversWithOrphans,proto3" json:"servers_with_orphans,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// servers_with_warnings is the number of tablet servers with Server.warnings. It is included if query_members is set.
+	ServersWithWarnings uint64 `protobuf:"varint,16,opt,name=servers_with_warnings,json=serversWithWarnings,proto3" json:"servers_with_warnings,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *StateCounts) Reset() {
@@ -474,6 +476,13 @@ func (x *StateCounts) GetFailingOverServers() uint64 {
 func (x *StateCounts) GetServersWithOrphans() uint64 {
 	if x != nil {
 		return x.ServersWithOrphans
+	}
+	return 0
+}
+
+func (x *StateCounts) GetServersWithWarnings() uint64 {
+	if x != nil {
+		return x.ServersWithWarnings
 	}
 	return 0
 }
@@ -2037,7 +2046,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x10_last_contact_msB\v\n" +
 	"\t_log_termB\f\n" +
 	"\n" +
-	"_log_index\"\xbb\x04\n" +
+	"_log_index\"\xef\x04\n" +
 	"\vStateCounts\x12\x1c\n" +
 	"\tdatabases\x18\x01 \x01(\x04R\tdatabases\x12\x16\n" +
 	"\x06tables\x18\x02 \x01(\x04R\x06tables\x12\x1e\n" +
@@ -2058,7 +2067,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
 	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\x120\n" +
-	"\x14servers_with_orphans\x18\x0f \x01(\x04R\x12serversWithOrphans\"\xe6\x06\n" +
+	"\x14servers_with_orphans\x18\x0f \x01(\x04R\x12serversWithOrphans\x122\n" +
+	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\"\xe6\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +

@@ -22,6 +22,56 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Stall is the reason why the leader of a bucket cannot commit.
+type Stall int32
+
+const (
+	Stall_STALL_UNSPECIFIED Stall = 0
+	Stall_STALL_FOLLOWERS   Stall = 1 // too few followers make progress
+	Stall_STALL_STORAGE     Stall = 2 // the leader's own storage does not respond
+)
+
+// Enum value maps for Stall.
+var (
+	Stall_name = map[int32]string{
+		0: "STALL_UNSPECIFIED",
+		1: "STALL_FOLLOWERS",
+		2: "STALL_STORAGE",
+	}
+	Stall_value = map[string]int32{
+		"STALL_UNSPECIFIED": 0,
+		"STALL_FOLLOWERS":   1,
+		"STALL_STORAGE":     2,
+	}
+)
+
+func (x Stall) Enum() *Stall {
+	p := new(Stall)
+	*p = x
+	return p
+}
+
+func (x Stall) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Stall) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_placement_proto_enumTypes[0].Descriptor()
+}
+
+func (Stall) Type() protoreflect.EnumType {
+	return &file_stave_v1_placement_proto_enumTypes[0]
+}
+
+func (x Stall) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Stall.Descriptor instead.
+func (Stall) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{0}
+}
+
 // ElectionReason indicates why leaders are elected.
 type ElectionReason int32
 
@@ -62,11 +112,11 @@ func (x ElectionReason) String() string {
 }
 
 func (ElectionReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_placement_proto_enumTypes[0].Descriptor()
+	return file_stave_v1_placement_proto_enumTypes[1].Descriptor()
 }
 
 func (ElectionReason) Type() protoreflect.EnumType {
-	return &file_stave_v1_placement_proto_enumTypes[0]
+	return &file_stave_v1_placement_proto_enumTypes[1]
 }
 
 func (x ElectionReason) Number() protoreflect.EnumNumber {
@@ -75,7 +125,7 @@ func (x ElectionReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ElectionReason.Descriptor instead.
 func (ElectionReason) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{0}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{1}
 }
 
 // MovePhase is the progress of a move.
@@ -122,11 +172,11 @@ func (x MovePhase) String() string {
 }
 
 func (MovePhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_placement_proto_enumTypes[1].Descriptor()
+	return file_stave_v1_placement_proto_enumTypes[2].Descriptor()
 }
 
 func (MovePhase) Type() protoreflect.EnumType {
-	return &file_stave_v1_placement_proto_enumTypes[1]
+	return &file_stave_v1_placement_proto_enumTypes[2]
 }
 
 func (x MovePhase) Number() protoreflect.EnumNumber {
@@ -135,7 +185,7 @@ func (x MovePhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MovePhase.Descriptor instead.
 func (MovePhase) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{1}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
 // BucketHealth classifies a bucket. An ISR is full if it contains all replicas of the bucket, or if
@@ -183,11 +233,11 @@ func (x BucketHealth) String() string {
 }
 
 func (BucketHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_placement_proto_enumTypes[2].Descriptor()
+	return file_stave_v1_placement_proto_enumTypes[3].Descriptor()
 }
 
 func (BucketHealth) Type() protoreflect.EnumType {
-	return &file_stave_v1_placement_proto_enumTypes[2]
+	return &file_stave_v1_placement_proto_enumTypes[3]
 }
 
 func (x BucketHealth) Number() protoreflect.EnumNumber {
@@ -196,7 +246,7 @@ func (x BucketHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BucketHealth.Descriptor instead.
 func (BucketHealth) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{2}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{3}
 }
 
 // TagServersRequest specifies servers and a tag to set or remove.
@@ -282,7 +332,9 @@ type ISRChange struct {
 	// rejected if one of these servers has registered again.
 	Added []*Lease `protobuf:"bytes,7,rep,name=added,proto3" json:"added,omitempty"`
 	// resign passes leadership to the preferred replica, which must be in the ISR.
-	Resign        bool `protobuf:"varint,8,opt,name=resign,proto3" json:"resign,omitempty"`
+	Resign bool `protobuf:"varint,8,opt,name=resign,proto3" json:"resign,omitempty"`
+	// stall, if set, passes leadership to another complete replica. If there is none, isr is applied instead.
+	Stall         Stall `protobuf:"varint,9,opt,name=stall,proto3,enum=stave.v1.Stall" json:"stall,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,6 +425,13 @@ func (x *ISRChange) GetResign() bool {
 	return false
 }
 
+func (x *ISRChange) GetStall() Stall {
+	if x != nil {
+		return x.Stall
+	}
+	return Stall_STALL_UNSPECIFIED
+}
+
 // LogReport describes a server's replica of a bucket that has no leader.
 type LogReport struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -385,8 +444,11 @@ type LogReport struct {
 	// assignment_epoch and replicas are the latest replica list that the server has stored, if any.
 	AssignmentEpoch int32   `protobuf:"varint,5,opt,name=assignment_epoch,json=assignmentEpoch,proto3" json:"assignment_epoch,omitempty"`
 	Replicas        []int32 `protobuf:"varint,6,rep,packed,name=replicas,proto3" json:"replicas,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If damaged is true, the replica has failed, and leaves the ISR. The bucket may have a leader. Of the other
+	// fields, only bucket and assignment_epoch are used, which must be the bucket's current one.
+	Damaged       bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LogReport) Reset() {
@@ -461,6 +523,13 @@ func (x *LogReport) GetReplicas() []int32 {
 	return nil
 }
 
+func (x *LogReport) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
 // ReportLogsRequest contains the logs that one tablet server reports.
 type ReportLogsRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -470,8 +539,12 @@ type ReportLogsRequest struct {
 	Logs        []*LogReport           `protobuf:"bytes,4,rep,name=logs,proto3" json:"logs,omitempty"`
 	// If inventory is true, the request has no logs, and replaces Server.orphans. unassigned then has one replica of
 	// each table or partition that the server stores without an assignment, up to 256.
-	Inventory     bool         `protobuf:"varint,5,opt,name=inventory,proto3" json:"inventory,omitempty"`
-	Unassigned    []*BucketRef `protobuf:"bytes,6,rep,name=unassigned,proto3" json:"unassigned,omitempty"`
+	Inventory  bool         `protobuf:"varint,5,opt,name=inventory,proto3" json:"inventory,omitempty"`
+	Unassigned []*BucketRef `protobuf:"bytes,6,rep,name=unassigned,proto3" json:"unassigned,omitempty"`
+	// If status is true, the request has no logs, and replaces Server.warnings and Server.checkpoint.
+	Status        bool     `protobuf:"varint,7,opt,name=status,proto3" json:"status,omitempty"`
+	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Checkpoint    uint64   `protobuf:"varint,9,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -546,6 +619,27 @@ func (x *ReportLogsRequest) GetUnassigned() []*BucketRef {
 		return x.Unassigned
 	}
 	return nil
+}
+
+func (x *ReportLogsRequest) GetStatus() bool {
+	if x != nil {
+		return x.Status
+	}
+	return false
+}
+
+func (x *ReportLogsRequest) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ReportLogsRequest) GetCheckpoint() uint64 {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return 0
 }
 
 // AdjustISRRequest contains the changes that one tablet server requests.
@@ -2775,7 +2869,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"server_ids\x18\x02 \x03(\x05R\tserverIds\x12%\n" +
 	"\x03tag\x18\x03 \x01(\x0e2\x13.stave.v1.ServerTagR\x03tag\x12\x16\n" +
-	"\x06remove\x18\x04 \x01(\bR\x06remove\"\x96\x02\n" +
+	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xbd\x02\n" +
 	"\tISRChange\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12!\n" +
@@ -2784,7 +2878,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x03isr\x18\x05 \x03(\x05R\x03isr\x12\x18\n" +
 	"\astandby\x18\x06 \x03(\x05R\astandby\x12%\n" +
 	"\x05added\x18\a \x03(\v2\x0f.stave.v1.LeaseR\x05added\x12\x16\n" +
-	"\x06resign\x18\b \x01(\bR\x06resign\"\xe0\x01\n" +
+	"\x06resign\x18\b \x01(\bR\x06resign\x12%\n" +
+	"\x05stall\x18\t \x01(\x0e2\x0f.stave.v1.StallR\x05stall\"\xfa\x01\n" +
 	"\tLogReport\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12\x1d\n" +
@@ -2793,7 +2888,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\x04 \x01(\x03R\tendOffset\x12)\n" +
 	"\x10assignment_epoch\x18\x05 \x01(\x05R\x0fassignmentEpoch\x12\x1a\n" +
-	"\breplicas\x18\x06 \x03(\x05R\breplicas\"\xfb\x01\n" +
+	"\breplicas\x18\x06 \x03(\x05R\breplicas\x12\x18\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\"\xcf\x02\n" +
 	"\x11ReportLogsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -2802,7 +2898,12 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tinventory\x18\x05 \x01(\bR\tinventory\x123\n" +
 	"\n" +
 	"unassigned\x18\x06 \x03(\v2\x13.stave.v1.BucketRefR\n" +
-	"unassigned\"\xad\x01\n" +
+	"unassigned\x12\x16\n" +
+	"\x06status\x18\a \x01(\bR\x06status\x12\x1a\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\x12\x1e\n" +
+	"\n" +
+	"checkpoint\x18\t \x01(\x04R\n" +
+	"checkpoint\"\xad\x01\n" +
 	"\x10AdjustISRRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -2973,7 +3074,11 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x04next\x18\x03 \x01(\tR\x04next\"f\n" +
 	"\x14AssignPendingRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12!\n" +
-	"\fmax_replicas\x18\x02 \x01(\rR\vmaxReplicas*\xb3\x01\n" +
+	"\fmax_replicas\x18\x02 \x01(\rR\vmaxReplicas*F\n" +
+	"\x05Stall\x12\x15\n" +
+	"\x11STALL_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fSTALL_FOLLOWERS\x10\x01\x12\x11\n" +
+	"\rSTALL_STORAGE\x10\x02*\xb3\x01\n" +
 	"\x0eElectionReason\x12\x1f\n" +
 	"\x1bELECTION_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19ELECTION_REASON_PREFERRED\x10\x01\x12'\n" +
@@ -3026,163 +3131,165 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 	return file_stave_v1_placement_proto_rawDescData
 }
 
-var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_stave_v1_placement_proto_goTypes = []any{
-	(ElectionReason)(0),             // 0: stave.v1.ElectionReason
-	(MovePhase)(0),                  // 1: stave.v1.MovePhase
-	(BucketHealth)(0),               // 2: stave.v1.BucketHealth
-	(*TagServersRequest)(nil),       // 3: stave.v1.TagServersRequest
-	(*ISRChange)(nil),               // 4: stave.v1.ISRChange
-	(*LogReport)(nil),               // 5: stave.v1.LogReport
-	(*ReportLogsRequest)(nil),       // 6: stave.v1.ReportLogsRequest
-	(*AdjustISRRequest)(nil),        // 7: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 8: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 9: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 10: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 11: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 12: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 13: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 14: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 15: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 16: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 17: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 18: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 19: stave.v1.FeedRequest
-	(*Activation)(nil),              // 20: stave.v1.Activation
-	(*TableEpoch)(nil),              // 21: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 22: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 23: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 24: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 25: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 26: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 27: stave.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),       // 28: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 29: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 30: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 31: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 32: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 33: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 34: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 35: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 36: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 37: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 38: stave.v1.ClientRef
-	(ServerTag)(0),                  // 39: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 40: stave.v1.BucketRef
-	(*Move)(nil),                    // 41: stave.v1.Move
-	(*Consistency)(nil),             // 42: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 43: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 44: stave.v1.Result
-	(*Rebalance)(nil),               // 45: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 46: stave.v1.Incarnation
-	(*BucketState)(nil),             // 47: stave.v1.BucketState
-	(*PastPartition)(nil),           // 48: stave.v1.PastPartition
-	(ServerStorage)(0),              // 49: stave.v1.ServerStorage
-	(*Server)(nil),                  // 50: stave.v1.Server
-	(*WriteResponse)(nil),           // 51: stave.v1.WriteResponse
+	(Stall)(0),                      // 0: stave.v1.Stall
+	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
+	(MovePhase)(0),                  // 2: stave.v1.MovePhase
+	(BucketHealth)(0),               // 3: stave.v1.BucketHealth
+	(*TagServersRequest)(nil),       // 4: stave.v1.TagServersRequest
+	(*ISRChange)(nil),               // 5: stave.v1.ISRChange
+	(*LogReport)(nil),               // 6: stave.v1.LogReport
+	(*ReportLogsRequest)(nil),       // 7: stave.v1.ReportLogsRequest
+	(*AdjustISRRequest)(nil),        // 8: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 9: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 10: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 11: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 12: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 13: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 14: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 15: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 16: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 17: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 18: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 19: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 20: stave.v1.FeedRequest
+	(*Activation)(nil),              // 21: stave.v1.Activation
+	(*TableEpoch)(nil),              // 22: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 23: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 24: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 25: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 26: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 27: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 28: stave.v1.KeepAliveRequest
+	(*KeepAliveResponse)(nil),       // 29: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 30: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 31: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 32: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 33: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 34: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 35: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 36: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 37: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 38: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 39: stave.v1.ClientRef
+	(ServerTag)(0),                  // 40: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 41: stave.v1.BucketRef
+	(*Move)(nil),                    // 42: stave.v1.Move
+	(*Consistency)(nil),             // 43: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 44: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 45: stave.v1.Result
+	(*Rebalance)(nil),               // 46: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 47: stave.v1.Incarnation
+	(*BucketState)(nil),             // 48: stave.v1.BucketState
+	(*PastPartition)(nil),           // 49: stave.v1.PastPartition
+	(ServerStorage)(0),              // 50: stave.v1.ServerStorage
+	(*Server)(nil),                  // 51: stave.v1.Server
+	(*WriteResponse)(nil),           // 52: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	38, // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	39, // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	40, // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	26, // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
-	40, // 4: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	38, // 5: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
-	5,  // 6: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	40, // 7: stave.v1.ReportLogsRequest.unassigned:type_name -> stave.v1.BucketRef
-	38, // 8: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	4,  // 9: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	38, // 10: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	0,  // 11: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	40, // 12: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	38, // 13: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	41, // 14: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	42, // 15: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	43, // 16: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	41, // 17: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	11, // 18: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	40, // 19: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	38, // 20: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	41, // 21: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	42, // 22: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	38, // 23: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	43, // 24: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	44, // 25: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	45, // 26: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	1,  // 27: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	38, // 28: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	17, // 29: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	46, // 30: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	40, // 31: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	47, // 32: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	43, // 33: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	21, // 34: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	20, // 35: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	22, // 36: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	40, // 37: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	48, // 38: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	38, // 39: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	49, // 40: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	43, // 41: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	44, // 42: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	50, // 43: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	26, // 44: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	43, // 45: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	26, // 46: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	38, // 47: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	42, // 48: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	42, // 49: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	43, // 50: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	50, // 51: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	32, // 52: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	42, // 53: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	2,  // 54: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	47, // 55: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	43, // 56: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 57: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	38, // 58: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	24, // 59: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	27, // 60: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	29, // 61: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	30, // 62: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	31, // 63: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	34, // 64: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	37, // 65: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	3,  // 66: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	7,  // 67: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	6,  // 68: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	8,  // 69: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	9,  // 70: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	10, // 71: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	13, // 72: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	14, // 73: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	15, // 74: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	18, // 75: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	19, // 76: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	25, // 77: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	28, // 78: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	51, // 79: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	25, // 80: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	33, // 81: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	36, // 82: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	51, // 83: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	51, // 84: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	51, // 85: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	51, // 86: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	51, // 87: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	16, // 88: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	12, // 89: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	16, // 90: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	16, // 91: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	16, // 92: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	51, // 93: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	23, // 94: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	77, // [77:95] is the sub-list for method output_type
-	59, // [59:77] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	39, // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	40, // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	41, // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	27, // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	0,  // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
+	41, // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	39, // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	6,  // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
+	41, // 8: stave.v1.ReportLogsRequest.unassigned:type_name -> stave.v1.BucketRef
+	39, // 9: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,  // 10: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	39, // 11: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,  // 12: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	41, // 13: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	39, // 14: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	42, // 15: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	43, // 16: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	44, // 17: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	42, // 18: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	12, // 19: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	41, // 20: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	39, // 21: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	42, // 22: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	43, // 23: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	39, // 24: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	44, // 25: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	45, // 26: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	46, // 27: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,  // 28: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	39, // 29: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	18, // 30: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	47, // 31: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	41, // 32: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	48, // 33: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	44, // 34: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	22, // 35: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	21, // 36: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	23, // 37: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	41, // 38: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	49, // 39: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	39, // 40: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	50, // 41: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	44, // 42: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	45, // 43: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	51, // 44: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	27, // 45: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	44, // 46: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	27, // 47: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	39, // 48: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	43, // 49: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	43, // 50: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	44, // 51: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	51, // 52: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	33, // 53: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	43, // 54: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,  // 55: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	48, // 56: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	44, // 57: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	36, // 58: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	39, // 59: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	25, // 60: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	28, // 61: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	30, // 62: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	31, // 63: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	32, // 64: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	35, // 65: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	38, // 66: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,  // 67: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	8,  // 68: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,  // 69: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,  // 70: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	10, // 71: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	11, // 72: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	14, // 73: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	15, // 74: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	16, // 75: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	19, // 76: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	20, // 77: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	26, // 78: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	29, // 79: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	52, // 80: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	26, // 81: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	34, // 82: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	37, // 83: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	52, // 84: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	52, // 85: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	52, // 86: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	52, // 87: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	52, // 88: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	17, // 89: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	13, // 90: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	17, // 91: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	17, // 92: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	17, // 93: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	52, // 94: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	24, // 95: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	78, // [78:96] is the sub-list for method output_type
+	60, // [60:78] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -3204,7 +3311,7 @@ func file_stave_v1_placement_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -1119,7 +1119,12 @@ type BucketState struct {
 	Suspect  []int32  `protobuf:"varint,13,rep,packed,name=suspect,proto3" json:"suspect,omitempty"`
 	Recovery Recovery `protobuf:"varint,14,opt,name=recovery,proto3,enum=stave.v1.Recovery" json:"recovery,omitempty"`
 	// logs lists the logs that live replicas have reported since the bucket lost its leader.
-	Logs          []*LogEnd `protobuf:"bytes,15,rep,name=logs,proto3" json:"logs,omitempty"`
+	Logs []*LogEnd `protobuf:"bytes,15,rep,name=logs,proto3" json:"logs,omitempty"`
+	// degraded is true if records may have been committed without the replicas outside the ISR.
+	Degraded bool `protobuf:"varint,16,opt,name=degraded,proto3" json:"degraded,omitempty"`
+	// loss_epoch is the leader epoch in which an operator last accepted a loss of rows, or 0. A replica may only
+	// discard committed records of earlier epochs.
+	LossEpoch     int32 `protobuf:"varint,17,opt,name=loss_epoch,json=lossEpoch,proto3" json:"loss_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1257,6 +1262,20 @@ func (x *BucketState) GetLogs() []*LogEnd {
 		return x.Logs
 	}
 	return nil
+}
+
+func (x *BucketState) GetDegraded() bool {
+	if x != nil {
+		return x.Degraded
+	}
+	return false
+}
+
+func (x *BucketState) GetLossEpoch() int32 {
+	if x != nil {
+		return x.LossEpoch
+	}
+	return 0
 }
 
 // LogEnd is the end of one replica's log.
@@ -1838,7 +1857,16 @@ type Server struct {
 	Storage ServerStorage `protobuf:"varint,15,opt,name=storage,proto3,enum=stave.v1.ServerStorage" json:"storage,omitempty"`
 	// orphans has one replica of each table or partition that the server stores, but that the cluster does not
 	// know, for example after the restore of an older snapshot. It lists at most 16.
-	Orphans       []*BucketRef `protobuf:"bytes,16,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	Orphans []*BucketRef `protobuf:"bytes,16,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	// warnings describes the problems that this incarnation has reported, with the steps to take.
+	Warnings []string `protobuf:"bytes,17,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// checkpoint is the last checkpoint number that this incarnation has reported. A directory with a lower number
+	// is an old copy.
+	Checkpoint uint64 `protobuf:"varint,18,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	// stalls counts the recent periods in which the server could not commit, and stall_time_ms is the lease clock
+	// time of the last one. Each period doubles the time until leadership returns to the server.
+	Stalls        uint32 `protobuf:"varint,19,opt,name=stalls,proto3" json:"stalls,omitempty"`
+	StallTimeMs   int64  `protobuf:"varint,20,opt,name=stall_time_ms,json=stallTimeMs,proto3" json:"stall_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1983,6 +2011,34 @@ func (x *Server) GetOrphans() []*BucketRef {
 		return x.Orphans
 	}
 	return nil
+}
+
+func (x *Server) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *Server) GetCheckpoint() uint64 {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return 0
+}
+
+func (x *Server) GetStalls() uint32 {
+	if x != nil {
+		return x.Stalls
+	}
+	return 0
+}
+
+func (x *Server) GetStallTimeMs() int64 {
+	if x != nil {
+		return x.StallTimeMs
+	}
+	return 0
 }
 
 // Member contains the information that a node most recently announced about itself.
@@ -3068,7 +3124,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\"_\n" +
 	"\bImportID\x127\n" +
 	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xec\x03\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xa7\x04\n" +
 	"\vBucketState\x12\x1a\n" +
 	"\breplicas\x18\x01 \x03(\x05R\breplicas\x12\x1b\n" +
 	"\x06leader\x18\x02 \x01(\x05H\x00R\x06leader\x88\x01\x01\x12!\n" +
@@ -3085,7 +3141,10 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\beligible\x18\f \x03(\x05R\beligible\x12\x18\n" +
 	"\asuspect\x18\r \x03(\x05R\asuspect\x12.\n" +
 	"\brecovery\x18\x0e \x01(\x0e2\x12.stave.v1.RecoveryR\brecovery\x12$\n" +
-	"\x04logs\x18\x0f \x03(\v2\x10.stave.v1.LogEndR\x04logsB\t\n" +
+	"\x04logs\x18\x0f \x03(\v2\x10.stave.v1.LogEndR\x04logs\x12\x1a\n" +
+	"\bdegraded\x18\x10 \x01(\bR\bdegraded\x12\x1d\n" +
+	"\n" +
+	"loss_epoch\x18\x11 \x01(\x05R\tlossEpochB\t\n" +
 	"\a_leader\"S\n" +
 	"\x06LogEnd\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x14\n" +
@@ -3155,7 +3214,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xa3\x04\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\x9b\x05\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -3173,7 +3232,13 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\r \x01(\x04R\vmodRevision\x12\x14\n" +
 	"\x05owner\x18\x0e \x01(\tR\x05owner\x121\n" +
 	"\astorage\x18\x0f \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\x12-\n" +
-	"\aorphans\x18\x10 \x03(\v2\x13.stave.v1.BucketRefR\aorphans\"\xd7\x02\n" +
+	"\aorphans\x18\x10 \x03(\v2\x13.stave.v1.BucketRefR\aorphans\x12\x1a\n" +
+	"\bwarnings\x18\x11 \x03(\tR\bwarnings\x12\x1e\n" +
+	"\n" +
+	"checkpoint\x18\x12 \x01(\x04R\n" +
+	"checkpoint\x12\x16\n" +
+	"\x06stalls\x18\x13 \x01(\rR\x06stalls\x12\"\n" +
+	"\rstall_time_ms\x18\x14 \x01(\x03R\vstallTimeMs\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +

@@ -136,6 +136,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Logs:      convertEach(r.GetLogs(), logReportFromProto),
 			Inventory: r.GetInventory(), Unassigned: convertEach(r.GetUnassigned(), BucketRefFromProto),
+			Status: r.GetStatus(), Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(),
 		}, nil
 	case *pb.ElectLeadersRequest:
 		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_BALANCE {
@@ -298,6 +299,7 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.ReportLogsRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: convertEach(c.Logs, logReportToProto),
 			Inventory: c.Inventory, Unassigned: convertEach(c.Unassigned, BucketRefToProto),
+			Status: c.Status, Warnings: c.Warnings, Checkpoint: c.Checkpoint,
 		}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{

@@ -1,6 +1,8 @@
 package wire
 
 import (
+	"math"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -11,6 +13,7 @@ func isrChangeFromProto(c *pb.ISRChange) catalog.ISRChange {
 		BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
 		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: convertInts[catalog.ServerID](c.GetIsr()),
 		Standby: convertInts[catalog.ServerID](c.GetStandby()), Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
+		Stall: catalog.Stall(min(uint32(c.GetStall()), math.MaxUint8)), // the catalog rejects unknown values
 	}
 }
 
@@ -18,7 +21,7 @@ func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
 	return &pb.ISRChange{
 		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), BucketEpoch: int32(c.BucketEpoch),
 		CoordinatorEpoch: int64(c.Coordinator), Isr: convertInts[int32](c.ISR), Standby: convertInts[int32](c.Standby),
-		Added: LeasesToProto(c.Added), Resign: c.Resign,
+		Added: LeasesToProto(c.Added), Resign: c.Resign, Stall: pb.Stall(c.Stall),
 	}
 }
 
@@ -30,6 +33,7 @@ func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 		End:             catalog.LogOffset(l.GetEndOffset()),
 		AssignmentEpoch: catalog.BucketEpoch(l.GetAssignmentEpoch()),
 		Replicas:        convertInts[catalog.ServerID](l.GetReplicas()),
+		Damaged:         l.GetDamaged(),
 	}
 }
 
@@ -37,6 +41,7 @@ func logReportToProto(l catalog.LogReport) *pb.LogReport {
 	return &pb.LogReport{
 		Bucket: BucketRefToProto(l.Bucket), LeaderEpoch: int32(l.LeaderEpoch), LastEpoch: int32(l.LastEpoch),
 		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: convertInts[int32](l.Replicas),
+		Damaged: l.Damaged,
 	}
 }
 

@@ -120,6 +120,7 @@ func BucketStateToProto(s catalog.Bucket) *pb.BucketState {
 		CoordinatorEpoch: int64(s.CoordinatorEpoch), Ready: s.Ready,
 		Isr: convertInts[int32](s.ISR), Standby: convertInts[int32](s.Standby),
 		MinIsr: s.MinISR, AssignmentEpoch: int32(s.AssignmentEpoch), Yield: s.Yield,
+		Degraded: s.Degraded, LossEpoch: int32(s.LossEpoch),
 		Eligible: convertInts[int32](s.Eligible), Suspect: convertInts[int32](s.Suspect), Recovery: pb.Recovery(s.Recovery),
 		Logs: convertEach(s.Logs, func(l catalog.LogEnd) *pb.LogEnd {
 			return &pb.LogEnd{ServerId: int32(l.Server), Epoch: int32(l.Epoch), Offset: int64(l.Offset)}
@@ -139,6 +140,7 @@ func BucketStateFromProto(b *pb.BucketState) catalog.Bucket {
 		CoordinatorEpoch: catalog.CoordinatorEpoch(b.GetCoordinatorEpoch()), Ready: b.GetReady(),
 		ISR: convertInts[catalog.ServerID](b.GetIsr()), Standby: convertInts[catalog.ServerID](b.GetStandby()),
 		MinISR: b.GetMinIsr(), AssignmentEpoch: catalog.BucketEpoch(b.GetAssignmentEpoch()), Yield: b.GetYield(),
+		Degraded: b.GetDegraded(), LossEpoch: catalog.LeaderEpoch(b.GetLossEpoch()),
 		Eligible: convertInts[catalog.ServerID](b.GetEligible()), Suspect: convertInts[catalog.ServerID](b.GetSuspect()),
 		Recovery: catalog.Recovery(b.GetRecovery()),
 		Logs: convertEach(b.GetLogs(), func(l *pb.LogEnd) catalog.LogEnd {
@@ -244,7 +246,8 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		ShuttingDown: v.ShuttingDown,
 		Tag:          pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner,
 		ModRevision: uint64(v.Revision), Storage: pb.ServerStorage(v.Storage),
-		Orphans: convertEach(v.Orphans, BucketRefToProto),
+		Orphans: convertEach(v.Orphans, BucketRefToProto), Warnings: v.Warnings, Checkpoint: v.Checkpoint,
+		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime),
 	}
 }
 
@@ -263,7 +266,8 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Tag:          catalog.ServerTag(p.GetTag()),
 		RegisterTime: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(),
 		Revision: catalog.Revision(p.GetModRevision()), Storage: catalog.Storage(p.GetStorage()),
-		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto),
+		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto), Warnings: p.GetWarnings(), Checkpoint: p.GetCheckpoint(),
+		Stalls: p.GetStalls(), StallTime: catalog.Millis(p.GetStallTimeMs()),
 	}, nil
 }
 

@@ -209,6 +209,7 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
 	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
 		"with buckets that are still being updated after a failure or restart, and are not counted above")
+	add("TABLET_WARNINGS", n.GetServersWithWarnings(), "tablet server", "with warnings; run 'stave tablet list'")
 	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
 		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+
 			"restore a snapshot that has them, or delete them with tablet.Server.DeleteOrphans")

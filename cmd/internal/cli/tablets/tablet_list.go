@@ -47,6 +47,9 @@ STATE is the first of these that applies: expired, draining, the server's tag, o
 		for _, v := range list.GetServers() {
 			n := counts[v.GetServerId()]
 			addServer(g, v, n.GetLeaders(), n.GetReplicas(), command.Millis(list.GetLeaseClockMs()-v.GetRenewTimeMs()))
+			for _, warning := range v.GetWarnings() {
+				inv.Warn("tablet server %d: %s", v.GetServerId(), command.OneLine(warning))
+			}
 		}
 		return inv.Show(list, g)
 	})
