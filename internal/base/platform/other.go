@@ -26,3 +26,6 @@ func FileLimit() int64 { return defaultFileLimit }
 
 // ShutDown does nothing.
 func ShutDown(uintptr) {}
+
+// LockID returns "".
+func LockID(string) string { return "" }

@@ -3,7 +3,9 @@
 package platform
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"syscall"
 )
@@ -44,4 +46,19 @@ func FileLimit() int64 {
 // for a listening socket.
 func ShutDown(fd uintptr) {
 	_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) // best effort
+}
+
+// LockID identifies the lock on a file: two processes that get the same ID cannot both hold an exclusive lock on it.
+// A copy of the file has another ID, and so has the file itself on another machine or after a reboot. LockID returns
+// "" if it cannot tell, which it only can on Linux.
+func LockID(path string) string {
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return ""
+	}
+	var file syscall.Stat_t
+	if err := syscall.Stat(path, &file); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("%s %d %d", bytes.TrimSpace(boot), file.Dev, file.Ino)
 }
