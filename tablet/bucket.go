@@ -82,14 +82,11 @@ func (s *Server) assign(step *feed.Step) {
 
 		b.latest = a
 		b.assigned = true
-		if s.cfg.Logs != nil {
-			s.ensureLog(id).observe(a)
-		}
 
 		for _, key := range deletionsCovering(id) {
 			if d := s.mu.deletions[key]; d != nil {
 				d.withdraw()
-				d.blocksBucket = true
+				d.blocksBucket = s.cfg.Logs == nil
 			}
 		}
 
@@ -107,7 +104,7 @@ func (s *Server) assign(step *feed.Step) {
 	if step.Snapshot {
 		s.reconcileAll()
 	}
-	s.startDeletions(step.Deletions)
+	s.startDeletions(s.withholdInherited(step))
 }
 
 // forgetAssignments stops all buckets and cancels all deletions. They resume when the feed delivers
@@ -136,6 +133,10 @@ func (s *Server) reconcile(b *bucket) {
 	}
 
 	b.want = want
+	if s.cfg.Logs != nil { // a log changes its role without I/O
+		s.ensureLog(b.id).observe(&b.latest, want)
+		b.have = want
+	}
 	if b.idle != nil {
 		return // converge is running, and will see the new role
 	}
@@ -152,7 +153,8 @@ func (s *Server) reconcile(b *bucket) {
 // roleFor returns the role that a bucket should have. The caller must hold s.mu.
 func (s *Server) roleFor(b *bucket) role {
 	state := &b.latest.State
-	mayRun := s.mu.active && b.assigned && !s.isDeleting(b.id)
+	awaitsDeletion := s.cfg.Logs == nil && s.isDeleting(b.id) // a log is offline instead
+	mayRun := s.mu.active && b.assigned && !awaitsDeletion
 	switch {
 	case !mayRun || state.Leader == catalog.NoServer:
 		return role{kind: stopped}

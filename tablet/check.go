@@ -1,6 +1,7 @@
 package tablet
 
 import (
+	"errors"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -42,7 +43,7 @@ var (
 //	catalog.ErrUnknownTableOrBucket   the bucket is not on this server
 //	catalog.ErrNotLeaderOrFollower    another server leads the bucket, or this one is closing
 //	*routing.StaleError               req was routed with the wrong bucket count
-//	catalog.ErrLeaderNotAvailable     Store.Lead has not succeeded yet
+//	catalog.ErrLeaderNotAvailable     Store.Lead has not succeeded yet, or the log is offline
 //
 // Check reads the monotonic clock on every call, so it also detects a lease that expired while the
 // process was paused. The package documentation describes what Check cannot guarantee.
@@ -58,7 +59,18 @@ func (s *Server) Check(req routing.Request) error {
 func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.check(req)
+	epoch, err := s.check(req)
+	if err != nil {
+		s.countRejection(err)
+	}
+	return epoch, err
+}
+
+func (s *Server) countRejection(err error) {
+	s.counters.rejectedRoutes.Add(1)
+	if errors.Is(err, catalog.ErrStaleMetadata) {
+		s.counters.staleRoutes.Add(1)
+	}
 }
 
 // CheckHistorical is like Check, but validates a lookup in a dropped partition. Such a lookup is
@@ -69,9 +81,11 @@ func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) e
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if _, err := s.check(req); err != nil {
+		s.countRejection(err)
 		return err
 	}
 	if code := s.mu.reg.guard.CheckHistorical(req, past); code != catalog.Done {
+		s.countRejection(code)
 		return code
 	}
 	return nil
@@ -96,6 +110,9 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 
 	b := s.mu.buckets[req.Bucket]
 	if b == nil || !b.isServing() {
+		return 0, errNotReady
+	}
+	if l := s.mu.logs.get(req.Bucket); l != nil && !l.holds(l.isLeading) {
 		return 0, errNotReady
 	}
 	return b.have.epoch, nil

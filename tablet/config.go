@@ -16,6 +16,7 @@ const (
 	maxTTL              = time.Duration(catalog.MaxServerTTL) * time.Millisecond
 	minMaxLag           = 100 * time.Millisecond
 	defaultDrainTimeout = 5 * time.Second
+	defaultMaxTrimDelay = 10 * time.Minute
 )
 
 // Config configures a tablet server. Addr and exactly one of Logs and Store are required. Dir is
@@ -27,7 +28,8 @@ type Config struct {
 	// "host:port" or "NAME://host:port". It is included in routes. This package does not listen on it.
 	Addr string
 
-	// Logs stores a log for each bucket on this server's disk. The Server replicates the logs.
+	// Logs stores a log for each bucket on this server's disk. The Server directs their replication, and the
+	// application carries it out; see the package documentation.
 	Logs LogStore
 	// Store holds data that the Server does not replicate: data on shared storage, or local data of
 	// tables with a replication factor of 1.
@@ -47,9 +49,12 @@ type Config struct {
 	// leader until all of its replicas are back.
 	NoSync bool
 	// MaxLag is how long a follower may be behind before it is removed from the ISR. Writes wait for
-	// that long if a follower stalls but keeps its lease. It is 100 ms to 10 min, and defaults to
-	// the TTL.
+	// that long if a server stalls but keeps its lease. A disk operation that takes three quarters as long counts as
+	// hung. It is 100 ms to 10 min, and defaults to half of the TTL.
 	MaxLag time.Duration
+	// MaxTrimDelay is how long a follower that is catching up or copying state may hold back [Server.Trim]. It should
+	// exceed the time to rebuild a replica. The default is 10 min.
+	MaxTrimDelay time.Duration
 
 	// Rack is the server's failure domain. If every server has a rack, the replicas of a bucket are
 	// spread across racks.
@@ -97,6 +102,9 @@ func (c Config) Validate() error {
 	if c.TTL != 0 && (c.TTL < minTTL || c.TTL > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.TTL is %s, want %s to %s", c.TTL, minTTL, maxTTL))
 	}
+	if c.MaxTrimDelay < 0 {
+		errs = append(errs, fmt.Errorf("tablet: Config.MaxTrimDelay is %s, want 0 or more", c.MaxTrimDelay))
+	}
 	if c.DrainTimeout < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.DrainTimeout is %s, want 0 or more", c.DrainTimeout))
 	}
@@ -131,7 +139,8 @@ func (c Config) storage() catalog.Storage {
 
 func (c Config) withDefaults() Config {
 	c.TTL = cmp.Or(c.TTL, defaultTTL).Truncate(time.Millisecond)
-	c.MaxLag = cmp.Or(c.MaxLag, c.TTL)
+	c.MaxLag = cmp.Or(c.MaxLag, c.TTL/2)
+	c.MaxTrimDelay = cmp.Or(c.MaxTrimDelay, defaultMaxTrimDelay)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, defaultDrainTimeout)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("tablet_server", c.ID)
 	return c

@@ -19,6 +19,9 @@ type deletion struct {
 	// wanted reports whether the deletion should still run. It is cleared if the bucket
 	// was moved back to this server, or if a restore may have undone the drop.
 	wanted bool
+	// irrevocable is set once local data may be partly deleted. The deletion then finishes even if it is not wanted,
+	// because the remainder would pass for a complete replica.
+	irrevocable bool
 	// blocksBucket is set if an affected bucket was assigned to this server again and is
 	// waiting for Store.Delete to return.
 	blocksBucket bool
@@ -28,7 +31,7 @@ type deletion struct {
 
 func (d *deletion) withdraw() {
 	d.wanted = false
-	if d.cancel != nil {
+	if d.cancel != nil && !d.irrevocable {
 		d.cancel()
 	}
 }
@@ -88,8 +91,47 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 		}
 		d := &deletion{wanted: true}
 		s.mu.deletions[id] = d
-		s.wg.Go(func() { s.runDeletion(id, d, idle) })
+		s.deleters.Go(func() { s.runDeletion(id, d, idle) })
 	}
+}
+
+// forceDeletion starts a deletion that the cluster has not requested. No Store may be serving its buckets. The caller
+// must hold s.mu.
+func (s *Server) forceDeletion(id Deletion) {
+	d := s.mu.deletions[id]
+	if d == nil {
+		d = &deletion{}
+		s.mu.deletions[id] = d
+		s.deleters.Go(func() { s.runDeletion(id, d, nil) })
+	}
+	s.commitToDeletion(id, d)
+}
+
+// commitToDeletion makes a deletion of local data irrevocable. The caller must hold s.mu.
+func (s *Server) commitToDeletion(id Deletion, d *deletion) {
+	d.irrevocable = s.dir != nil
+	for _, l := range s.mu.logs.coveredBy(id) {
+		l.update(func() { l.setPhase(deleting) })
+	}
+}
+
+// deleteData deletes data under a tombstone, which makes a restarted server finish the deletion.
+func (s *Server) deleteData(ctx context.Context, d Deletion) error {
+	if s.dir == nil {
+		return s.store.Delete(ctx, d)
+	}
+
+	remove := s.deleteLogs
+	if s.cfg.Logs == nil {
+		remove = s.store.Delete
+	}
+	if err := s.dir.putTombstone(d); err != nil {
+		return err
+	}
+	if err := remove(ctx, d); err != nil {
+		return err
+	}
+	return s.dir.removeTombstone(d)
 }
 
 // runDeletion waits for the affected buckets to stop, and then calls Store.Delete until the call
@@ -103,12 +145,18 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	for failures := 0; d.wanted && s.ctx.Err() == nil; failures++ {
+	if d.wanted {
+		s.commitToDeletion(id, d)
+	}
+	for failures := 0; d.wanted || d.irrevocable; failures++ {
+		if s.ctx.Err() != nil {
+			return
+		}
 		ctx, cancel := context.WithCancel(s.ctx)
 		d.cancel = cancel
 		s.mu.Unlock()
 
-		err := s.store.Delete(ctx, id)
+		err := s.deleteData(ctx, id)
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("store call failed, retrying", "method", "Delete", "deletion", id, "error", err)
 			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation
@@ -117,18 +165,16 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 		cancel()
 
 		s.mu.Lock()
-		if err == nil && d.wanted {
-			reg := s.mu.reg // reg is not nil, because losing the registration withdraws all deletions
-			reg.pendingAcks = append(
-				reg.pendingAcks,
-				catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket},
-			)
-			wake(reg.wakeAck)
+		if err == nil {
 			break
 		}
 	}
 
+	if d.wanted {
+		s.mu.reg.queueAck(id) // reg is not nil, because losing the registration withdraws all deletions
+	}
 	delete(s.mu.deletions, id)
+	s.replaceDeletedLogs(id)
 	if d.blocksBucket {
 		for _, b := range s.mu.buckets {
 			s.reconcile(b)
@@ -137,9 +183,16 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	}
 }
 
-// acknowledge reports completed deletions to the cluster until ctx is done. If a deletion remains
+// queueAck queues the acknowledgment of a deletion. The caller must hold Server.mu.
+func (reg *registration) queueAck(d Deletion) {
+	ack := catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket}
+	reg.pendingAcks = append(reg.pendingAcks, ack)
+	wake(reg.wakeAck)
+}
+
+// acknowledgeDeletions reports completed deletions to the cluster until ctx is done. If a deletion remains
 // unacknowledged, the cluster requests it again after the server's next registration.
-func (s *Server) acknowledge(ctx context.Context, reg *registration) {
+func (s *Server) acknowledgeDeletions(ctx context.Context, reg *registration) {
 	failures := 0
 	limit := maxAcks
 	for ctx.Err() == nil {

@@ -2,12 +2,10 @@ package tablet
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,9 +24,10 @@ import (
 // directoryFile is the name of the package's file in Config.Dir.
 const directoryFile = "tablet.db"
 
-// The file has three tables. The last two are keyed by bucketKey.
+// The file's tables. Offsets and assignments are keyed by bucketKey.
 var (
-	identityTable    = []byte("identity") // one identity with the same key, and one origin
+	tombstonesTable  = []byte("tombstones") // its keys are the deletions that have started
+	identityTable    = []byte("identity")   // one identity with the same key, one origin, and the checkpoint number
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
 )
@@ -45,6 +44,9 @@ type identity struct {
 	// Clean is the clean-shutdown marker. In the file, it is false while a server is running. In
 	// memory, it reports whether the data of Incarnation is known to be intact.
 	Clean bool
+	// Holder is the last incarnation that locked the file, and Lock is the platform.LockID that the file had then.
+	Holder catalog.ServerIncarnation `since:"1"`
+	Lock   string                    `since:"1"`
 }
 
 // offsets is the checkpoint of a log. End is only valid after a clean shutdown.
@@ -61,6 +63,17 @@ type directory struct {
 	db *bolt.DB
 	// The identity is used by Server.run, and before and after it by its owner.
 	identity
+	lock string // the current platform.LockID
+
+	// These fields describe the file when it was opened.
+	checkpoint uint64
+	tombstones []Deletion
+}
+
+// hasOutlived reports whether the process of an incarnation has provably stopped using the directory: it held the
+// lock that this process now holds. A copy of the directory has another lock.
+func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
+	return d != nil && d.lock != "" && d.Lock == d.lock && d.Holder == incarnation
 }
 
 // openDirectory locks a directory, creating it if necessary, and reads its origin into from.
@@ -81,6 +94,7 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 	}
 
 	d := &directory{db: db, identity: identity{DirectoryID: rand.Text(), Server: server}}
+	d.lock = platform.LockID(db.Path())
 	err = db.View(func(tx *bolt.Tx) error {
 		if tx.Bucket(identityTable) == nil {
 			return nil
@@ -93,6 +107,10 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 		if d.Server != server {
 			return fmt.Errorf("it belongs to tablet server %d, but Config.ID is %d", d.Server, server)
 		}
+		d.checkpoint = tx.Bucket(identityTable).Sequence()
+		if err := d.readTombstones(tx); err != nil {
+			return err
+		}
 		return get(tx, identityTable, originKey, from)
 	})
 	if err != nil {
@@ -104,7 +122,7 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 // markRunning initializes a new directory, and removes the clean-shutdown marker.
 func (d *directory) markRunning() error {
 	err := d.db.Update(func(tx *bolt.Tx) error {
-		for _, name := range [][]byte{identityTable, offsetsTable, assignmentsTable} {
+		for _, name := range [][]byte{identityTable, offsetsTable, assignmentsTable, tombstonesTable} {
 			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return err
 			}
@@ -151,15 +169,29 @@ func (d *directory) putIdentity(tx *bolt.Tx, clean bool) error {
 	return put(tx, identityTable, identityTable, &id)
 }
 
-// setIncarnation records a registration, or with 0 that data has disappeared.
+// distrustDirectory records that data has disappeared, so that the next registration reports it.
+func (s *Server) distrustDirectory() error {
+	d := s.dir
+	d.Incarnation = 0
+	d.Clean = false
+	return d.db.Update(func(tx *bolt.Tx) error { return d.putIdentity(tx, false) })
+}
+
+// setIncarnation records a registration.
 func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
 	d := s.dir
 	if d == nil {
 		return nil
 	}
 	d.Incarnation = incarnation
-	d.Clean = incarnation != 0
+	d.Clean = true
+	d.Holder = incarnation
+	d.Lock = d.lock
 	return d.db.Update(func(tx *bolt.Tx) error {
+		table := tx.Bucket(identityTable)
+		if err := table.SetSequence(max(table.Sequence(), s.lastCheckpoint.Load())); err != nil {
+			return err
+		}
 		if err := s.putOrigin(tx); err != nil {
 			return err
 		}
@@ -244,9 +276,13 @@ func (d *directory) remember(b routing.TableBucket) error {
 	return d.db.Batch(func(tx *bolt.Tx) error { return put(tx, offsetsTable, bucketKey(b), &offsets{}) })
 }
 
-// forget removes the entries that a deletion covers. It keeps the assignment of a moved bucket,
-// which leads to the bucket's data if an older snapshot of the cluster is restored.
-func (d *directory) forget(del Deletion) error {
+// putTombstone records that a deletion has started, and removes the entries that it covers. It keeps the assignment
+// of a moved bucket, which leads to the bucket's data if an older snapshot of the cluster is restored.
+func (d *directory) putTombstone(del Deletion) error {
+	tombstone, err := codec.Marshal(&del)
+	if err != nil {
+		return err
+	}
 	prefix := bucketKey(routing.TableBucket{
 		Table: del.Table, Partition: del.Partition.Or(routing.NoPartition), Bucket: int32(del.Bucket.V),
 	})
@@ -269,120 +305,27 @@ func (d *directory) forget(del Deletion) error {
 				}
 			}
 		}
-		return nil
+		return tx.Bucket(tombstonesTable).Put(tombstone, nil)
 	})
 }
 
-// recoverLogs opens the logs that have checkpoints. If one is shorter than its checkpoint, the
-// server registers as one that may have lost acknowledged writes.
-func (s *Server) recoverLogs(ctx context.Context) error {
-	checkpoints, err := s.dir.offsets()
-	if err != nil || s.cfg.Logs == nil {
+func (d *directory) removeTombstone(del Deletion) error {
+	tombstone, err := codec.Marshal(&del)
+	if err != nil {
 		return err
 	}
-
-	clean := s.dir.Clean
-	short := false
-	for id, o := range checkpoints {
-		s.mu.Lock()
-		l := s.ensureLog(id)
-		s.mu.Unlock()
-		if !clean {
-			o.End = o.Committed
-		}
-
-		err := l.withLog(ctx, func() error {
-			if l.end < o.End {
-				s.cfg.Logger.Error("log has lost records", "bucket", id.String(), "end", l.end, "expected", o.End)
-				short = true
-			}
-			l.update(func() {
-				l.committed = min(o.Committed, l.end)
-				l.saved = o.Committed
-			})
-			if clean && l.end == o.End {
-				l.update(func() { l.synced = l.end })
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-
-	if short {
-		return s.setIncarnation(0)
-	}
-	return nil
+	return d.db.Batch(func(tx *bolt.Tx) error { return tx.Bucket(tombstonesTable).Delete(tombstone) })
 }
 
-func (s *Server) allLogs() (logs []*replicaLog) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for _, buckets := range s.mu.logs {
-		logs = slices.AppendSeq(logs, maps.Values(buckets))
-	}
-	return logs
-}
-
-// checkpoint stores the high watermarks that have changed, once per TTL until the server stops.
-func (s *Server) checkpoint() {
-	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
-		changed := slices.DeleteFunc(s.allLogs(), func(l *replicaLog) bool {
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			return l.committed == l.saved
-		})
-		if len(changed) == 0 {
-			continue
-		}
-		if err := s.dir.db.Update(func(tx *bolt.Tx) error { return putOffsets(tx, changed) }); err != nil {
-			s.cfg.Logger.Warn("writing a checkpoint failed", "error", err)
-		}
-	}
-}
-
-// putOffsets writes the checkpoints of logs. It checks inside the transaction that a log has not
-// been deleted, so that it cannot undo directory.forget.
-func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
-	for _, l := range logs {
-		l.mu.Lock()
-		o := offsets{Committed: l.committed, End: l.end}
-		deleted := errors.Is(l.closed, errDeleted)
-		unused := l.end == 0 && l.saved == 0
-		l.saved = l.committed
-		l.mu.Unlock()
-		if deleted || unused {
-			continue
-		}
-		if err := put(tx, offsetsTable, bucketKey(l.id), &o); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// closeDirectory syncs and closes the logs. If the server has lost nothing since it registered, it
-// then writes the clean-shutdown marker. No other goroutine may use the directory.
-func (s *Server) closeDirectory() (err error) {
-	d := s.dir
-	if d == nil {
+func (d *directory) readTombstones(tx *bolt.Tx) error {
+	table := tx.Bucket(tombstonesTable)
+	if table == nil {
 		return nil
 	}
-
-	logs := s.allLogs()
-	for _, l := range logs {
-		err = errors.Join(err, l.close(errClosing, true))
-	}
-
-	intact := err == nil && d.Clean && !s.logFailed.Load()
-	if intact {
-		err = d.db.Update(func(tx *bolt.Tx) error {
-			if err := putOffsets(tx, logs); err != nil {
-				return err
-			}
-			return d.putIdentity(tx, true)
-		})
-	}
-	return errors.Join(err, d.db.Close())
+	return table.ForEach(func(key, _ []byte) error {
+		var del Deletion
+		err := codec.Unmarshal(key, &del)
+		d.tombstones = append(d.tombstones, del)
+		return err
+	})
 }

@@ -6,22 +6,37 @@
 //
 // # Replicated logs on local disks
 //
-// Implement [LogStore] and [Log], which only store and carry bytes, and pass other servers' requests
-// to [Server.ServeFetch]:
+// The Server decides, and the application stores and ships the bytes, in its own formats. Implement [LogStore] and
+// [Log], which expose only offsets and leader epochs, and write and read in callbacks:
 //
 //	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: addr, Dir: dir, Logs: myLogs})
 //	defer ts.Close()
 //
-//	offset, err := ts.Append(ctx, req, row) // returns when the row is committed
-//	next, err := ts.Read(ctx, req, 0, func(offset catalog.LogOffset, row []byte) bool { ... })
+//	offset, err := ts.Append(ctx, req, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+//		return log.(*myLog).add(epoch, row)
+//	}) // returns when the row is committed
 //
-// The Server copies each bucket's log from its leader, truncates records that were not committed,
-// maintains the in-sync replica set (ISR), and tracks which rows are committed. To build other
-// state, such as a key-value map, apply the rows that Read returns.
+// Replication is one exchange, for each bucket and follower that [Server.Changes] reports as due:
+//
+//  1. The leader calls [Server.Prepare], and sends the [Instruction] with any records that it has read.
+//  2. The follower calls [Server.Apply], and returns the [Position].
+//  3. The leader calls [Server.Acknowledge].
+//
+// The leader may push or the follower may pull, and one message may carry many buckets. A slow follower or bucket
+// must not delay the others, and each message needs a time limit. Start replicating when Start has returned, and
+// continue until Close has. Package [github.com/stavedb/stave/tablet/replog] is a complete implementation.
+//
+// The Server syncs the logs, truncates records that were not committed, maintains the in-sync replica set (ISR), and
+// tracks which rows are committed. To build other state, such as a key-value map, apply the rows that
+// [Server.Read] and [Server.ReadReplica] return.
 //
 // A bucket is only led by a replica that has every committed row, unless an operator accepts a loss.
 // By default, that holds through any number of crashes and power failures, and a row survives as
 // long as one of the disks that stored it does. docs/guides/placement.md has the exact conditions.
+//
+// A server whose disk hangs or whose peers cannot reach it loses its buckets after about Config.MaxLag, although it
+// keeps its lease. A log that returns an error goes offline alone, and is opened again or rebuilt. [Server.Metrics]
+// and "stave health" report both.
 //
 // # Shared storage
 //
@@ -47,7 +62,7 @@
 //   - The old leader was closed.
 //   - On shared storage, leadership returned automatically to the preferred replica.
 //   - The old leader was replaced by a process with the same ID. Start waits until the earlier
-//     lease has expired, unless the earlier process was closed or drained.
+//     lease has expired, unless the earlier process was closed or drained, or has provably exited.
 //   - The cluster was restored from a snapshot, within the limits in docs/guides/restore.md.
 //
 // # Fencing with the leader epoch
@@ -55,7 +70,8 @@
 // In the following cases, the cluster moves leadership without waiting for the old leader to stop:
 //
 //   - An operator requests a preferred leader election, a reassignment, a rebalance or a drain.
-//   - With replicated logs, leadership returns automatically to the preferred replica.
+//   - With replicated logs, leadership returns automatically to the preferred replica, or leaves a
+//     server that cannot commit.
 //   - The server ID is registered again before the earlier lease has expired. This can happen if
 //     another tool registers the ID, or if two processes start at the same moment.
 //

@@ -4,245 +4,277 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
-// fetchRequest reports a follower's log to the leader, and requests the records that follow it.
-type fetchRequest struct {
-	Bucket     routing.TableBucket
-	Leader     catalog.ServerID
-	Epoch      catalog.LeaderEpoch
-	Follower   catalog.Lease
-	Assignment catalog.BucketEpoch
-	LastEpoch  catalog.LeaderEpoch
-	End        catalog.LogOffset
-	// The leader responds when it has new records or a high watermark above Committed, or after
-	// Wait.
-	Committed catalog.LogOffset
-	Wait      catalog.Millis
+var errNotFollowing error = &catalog.Error{
+	Code: catalog.ErrNotLeaderOrFollower, Message: "this server does not follow the bucket in that leader epoch",
 }
 
-// fetchAction is what a follower must do with its log.
-type fetchAction uint8
-
-const (
-	fetchAppend   fetchAction = iota // the log matches; append Records
-	fetchTruncate                    // the log diverges, at the latest where Epoch ends
-	fetchReset                       // the leader has trimmed the follower's next record
-)
-
-type fetchResponse struct {
-	Action    fetchAction
-	Records   []Record
-	Committed catalog.LogOffset
-	// Epoch is the leader's highest epoch that is not above fetchRequest.LastEpoch.
-	Epoch catalog.LeaderEpoch
-	// EpochEnd is the offset at which that epoch ends.
-	EpochEnd catalog.LogOffset
-	// Start is the first offset of the leader's log.
-	Start catalog.LogOffset
-}
-
-// quietFetchFailures is the number of consecutive failures that are not logged. They are normal, because a
-// leader may learn of its election later than its followers.
-const quietFetchFailures = 7
-
-// follow starts copying the log from a leader.
-func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) {
-	ctx, cancel := context.WithCancel(l.server.ctx)
-	done := make(chan struct{})
-	l.stopFetching = func() {
-		cancel()
-		<-done
-	}
-
-	l.server.wg.Go(func() {
-		defer close(done)
-		fresh := time.Now() // the leader may have registered with a new address just before
-		for failures := 0; ctx.Err() == nil; {
-			err := l.fetch(ctx, leader, epoch, fresh, failures)
-			if err == nil {
-				failures = 0
-				continue
-			}
-
-			delay := min(backoff(failures), l.server.maintenanceInterval())
-			if platform.Sleep(ctx, delay) != nil {
-				return
-			}
-
-			failures++
-			if failures > quietFetchFailures {
-				l.server.peers.warn(l.server.cfg, leader, err)
-			}
-			fresh = time.Now().Add(-l.server.maintenanceInterval())
-		}
-	})
-}
-
-// unfollow stops copying the log, and waits until the fetcher has exited.
-func (l *replicaLog) unfollow() {
-	if l.stopFetching != nil {
-		l.stopFetching()
-		l.stopFetching = nil
-	}
-}
-
-// fetch sends one request to the leader and applies the response. The leader's address must have
-// been read at or after the given time.
-func (l *replicaLog) fetch(
-	ctx context.Context, leader catalog.ServerID, epoch catalog.LeaderEpoch, fresh time.Time, failures int,
-) error {
-	s := l.server
-	servers, err := s.peers.list(ctx, s.client, fresh)
+// Apply executes a leader's instruction on this follower, syncs the log, and returns the position to send back.
+//
+// If the action is ActionAppend and the instruction is not outdated, Apply calls write, which must append the records
+// that came with the instruction, with their original epochs. Decode them first, because an error from write takes
+// the replica offline. Apply handles all other actions itself, and runs [Trimmer.Reset] in the background.
+//
+// Errors are normal while leadership changes, and need no handling beyond not responding. The sender can change the
+// log, so the transport must admit only the cluster's tablet servers.
+func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) error) (Position, error) {
+	l, err := s.findLog(in.Bucket)
 	if err != nil {
-		return err
+		return Position{}, err
 	}
 
-	lease, registered := s.Lease()
-	if v := servers[leader]; v == nil || len(v.Listeners) == 0 || !registered {
-		return fmt.Errorf("server %d or this server is not registered", leader)
+	check := func() error {
+		if l.role != (role{kind: following, epoch: in.Epoch}) {
+			return errNotFollowing
+		}
+		return l.checkResponsive()
+	}
+	err = l.withLog(ctx, writeAccess, check, func() error { return l.apply(&in, write) })
+	if err != nil && !errors.Is(err, errOffline) {
+		return Position{}, err
+	}
+	return s.Position(in.Bucket)
+}
+
+// Position returns how far this follower has stored a bucket's log. It does no I/O. It returns an error if the
+// server does not follow the bucket, or is opening or syncing its log.
+func (s *Server) Position(id routing.TableBucket) (Position, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	l := s.mu.logs.get(id)
+	if l == nil || s.mu.reg == nil {
+		return Position{}, errNotFollowing
 	}
 
-	addr := servers[leader].Listeners[0]
-	if _, rest, named := strings.Cut(addr, "://"); named {
-		addr = rest
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	pos := Position{Bucket: id, Epoch: l.role.epoch, Follower: s.mu.reg.lease, Assignment: l.latest.State.AssignmentEpoch}
+	switch {
+	case l.role.kind != following:
+		return Position{}, errNotFollowing
+	case l.isOffline():
+		pos.Offline = true
+		return pos, nil
+	case l.phase == unopened || l.storedEnd() != l.end:
+		return Position{}, errNotReady
 	}
 
-	req := fetchRequest{
-		Bucket: l.id, Leader: leader, Epoch: epoch, Follower: lease, Wait: catalog.Millis(s.cfg.MaxLag.Milliseconds() / 2),
+	pos.End = l.end
+	pos.LastEpoch = l.lastEpoch
+	pos.Committed = l.committed
+	return pos, nil
+}
+
+// isOffline reports whether the replica cannot be expected to take records soon. The caller must hold l.mu.
+func (l *replicaLog) isOffline() bool {
+	isUsable := l.phase == online || l.phase == unopened
+	return !isUsable || l.server.disk.isHung(l.id)
+}
+
+// apply changes the log as an instruction demands. The caller must have exclusive access.
+func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
+	isOutdated := in.From != l.end || in.LastEpoch != l.lastEpoch
+	if isOutdated || in.Action == ActionNone || in.Action == ActionProbe {
+		return l.syncIfRequired()
 	}
-	err = l.withLog(ctx, func() error {
-		// The leader counts the reported offset toward commits, so the records must be durable first.
-		if err := l.syncIfRequired(); err != nil {
+
+	switch in.Action {
+	case ActionAppend:
+		if err := l.write(write, max(l.lastEpoch, 0), in.Epoch); err != nil {
 			return err
 		}
-
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		req.Assignment = l.latest.State.AssignmentEpoch
-		req.LastEpoch = l.lastEpoch
-		req.End = l.end
-		req.Committed = l.committed
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	data, err := codec.Marshal(&req)
-	if err != nil {
-		return err
-	}
-
-	call, cancel := context.WithTimeout(ctx, s.cfg.MaxLag<<min(failures, 3))
-	defer cancel()
-
-	data, err = s.cfg.Logs.Fetch(call, addr, data)
-	if err != nil {
-		return err
-	}
-
-	var res fetchResponse
-	if err := codec.Unmarshal(data, &res); err != nil {
-		return fmt.Errorf("invalid fetch response from %s: %w", addr, err)
-	}
-	return l.withLog(ctx, func() error { return l.apply(ctx, addr, &res) })
-}
-
-// apply changes the log as the leader's response demands. The caller must hold l.access.
-func (l *replicaLog) apply(ctx context.Context, addr string, res *fetchResponse) error {
-	switch res.Action {
-	case fetchAppend:
-		if len(res.Records) > 0 {
-			if err := l.write(res.Records); err != nil {
-				return err
-			}
+		if l.end > in.End {
+			return l.fail("append to", fmt.Errorf("the log ends at %d, but the leader's ends at %d", l.end, in.End))
 		}
-		if err := l.syncIfRequired(); err != nil {
+		return l.commit(in.Committed)
+	case ActionCommit:
+		return l.commit(in.Committed)
+	case ActionTruncate:
+		return l.discardDivergent(in)
+	case ActionReset:
+		if _, err := l.checkDiscard(in.End); err != nil {
 			return err
 		}
-		l.update(func() { l.committed = max(l.committed, min(res.Committed, l.end)) })
-		return nil
-	case fetchTruncate:
-		return l.discardDivergent(ctx, addr, res)
-	case fetchReset:
-		return l.reset(ctx, addr, res.Start)
+		return l.startReset(in)
+	default:
+		return &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf("unknown action %d", in.Action)}
 	}
-	return fmt.Errorf("invalid fetch response from %s: unknown action %d", addr, res.Action)
+}
+
+// commit adopts the leader's high watermark. The caller must have exclusive access.
+func (l *replicaLog) commit(committed catalog.LogOffset) error {
+	if err := l.syncIfRequired(); err != nil {
+		return err
+	}
+	l.update(func() { l.raiseCommitted(min(committed, l.end)) })
+	return nil
 }
 
 // discardDivergent removes the records after the last epoch that both logs may share (KIP-279). The caller
-// must hold l.access.
-func (l *replicaLog) discardDivergent(ctx context.Context, addr string, res *fetchResponse) error {
-	_, ownEnd, err := l.endOfEpoch(res.Epoch)
+// must have exclusive access.
+func (l *replicaLog) discardDivergent(in *Instruction) error {
+	end := in.CommonEnd
+	leaderHasTrimmed := in.CommonEpoch == noEpoch && in.Start > 0
+	if !leaderHasTrimmed {
+		_, ownEnd, err := l.endOfEpoch(in.CommonEpoch)
+		if err != nil {
+			return err
+		}
+		end = min(end, ownEnd)
+	}
+	if end < 0 || end >= l.end {
+		return &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf(
+			"truncation to offset %d of a log that ends at %d", end, l.end)}
+	}
+
+	losesRows, err := l.checkDiscard(end)
 	if err != nil {
 		return err
 	}
 
-	end := min(ownEnd, res.EpochEnd)
-	if l.start != 0 && end <= l.start {
-		return l.reset(ctx, addr, res.Start) // the logs may diverge in records that were trimmed
+	// The logs may diverge in records that were trimmed, or that were applied to derived state.
+	_, isTrimmable := l.log.(TrimmableLog)
+	hasTrimmed := l.start > 0 && end <= l.start
+	mayHaveApplied := losesRows && isTrimmable
+	if leaderHasTrimmed || hasTrimmed || mayHaveApplied {
+		return l.startReset(in)
 	}
 
 	err = l.truncate(end)
-	if errors.Is(err, ErrStateAhead) {
-		return l.reset(ctx, addr, res.Start) // the logs diverge in records that were applied
+	if !errors.Is(err, ErrStateAhead) {
+		return err
 	}
-	return err
+	if err := l.requireAcceptedLoss(end); err != nil {
+		return err
+	}
+	return l.startReset(in)
 }
 
-// truncate removes the records that the leader does not have. It returns ErrStateAhead if the log
-// must be reset instead. The caller must hold l.access.
-func (l *replicaLog) truncate(end catalog.LogOffset) error {
-	if end < 0 || end >= l.end {
-		return fmt.Errorf("invalid fetch response: truncation to offset %d of a log that ends at %d", end, l.end)
+// checkDiscard returns an error unless the records from the given offset on may be discarded. The caller must have
+// exclusive access.
+func (l *replicaLog) checkDiscard(from catalog.LogOffset) (losesRows bool, err error) {
+	l.mu.Lock()
+	committed := l.committed
+	l.mu.Unlock()
+	if committed <= from {
+		return false, nil
 	}
+	return true, l.requireAcceptedLoss(committed - 1)
+}
 
-	_, resettable := l.log.(TrimmableLog)
-	var lost catalog.LogOffset
-	l.update(func() {
-		lost = l.committed - end
-		l.interruptions++
-	})
-
-	if lost > 0 {
-		l.server.cfg.Logger.Error("discarding committed records that the leader lacks",
-			"bucket", l.id.String(), "records", lost)
-		if resettable {
-			return ErrStateAhead
+// requireAcceptedLoss takes the replica offline unless an operator has accepted the loss of the committed record at
+// an offset. The caller must have exclusive access.
+func (l *replicaLog) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
+	var epoch catalog.LeaderEpoch
+	if offset >= l.start {
+		epoch, err = l.epochAt(offset)
+		if err != nil {
+			return err
 		}
 	}
 
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if epoch < l.latest.State.LossEpoch {
+		l.server.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", l.id.String())
+		return nil
+	}
+
+	l.setPhase(conflicting)
+	l.warn(fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
+		"server with 'stave tablet elect --accept-data-loss'. To discard the leader's newer rows instead, "+
+		"stop the other replicas and elect this one", l.latest.Table, l.latest.State.Leader))
+	return errOffline
+}
+
+// truncate removes the end of the log. It returns ErrStateAhead if the log must be reset instead. The caller must
+// have exclusive access.
+func (l *replicaLog) truncate(end catalog.LogOffset) error {
+	l.update(func() { l.truncations++ })
 	err := l.log.Truncate(end)
-	if resettable && errors.Is(err, ErrStateAhead) {
+	if errors.Is(err, ErrStateAhead) {
 		return err
+	}
+	if err != nil {
+		return l.fail("truncate", err)
 	}
 
 	// Without the sync, a crash could bring the old records back, behind newer ones.
-	syncErr := l.log.Sync()
-	if err := errors.Join(err, syncErr); err != nil {
-		return l.fail("truncate", err)
+	if err := l.log.Sync(); err != nil {
+		return l.fail("sync", err)
 	}
-	return l.reload()
+	return l.reloadSynced()
 }
 
-// reset empties the log, so that it continues at the leader's first record. The caller must hold
-// l.access.
-func (l *replicaLog) reset(ctx context.Context, addr string, start catalog.LogOffset) error {
+// reloadSynced reads the bounds of a log that was durably truncated or reset. The caller must have exclusive access.
+func (l *replicaLog) reloadSynced() error {
+	if err := l.reload(); err != nil {
+		return err
+	}
+	l.update(func() { l.synced = l.end })
+	return l.lowerCheckpoint()
+}
+
+// startReset empties the log in the background, so that it continues at the leader's first record. The caller must
+// have exclusive access.
+func (l *replicaLog) startReset(in *Instruction) error {
 	log, ok := l.log.(TrimmableLog)
 	if !ok {
-		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a TrimmableLog", start, l.log)
+		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a TrimmableLog", in.Start, l.log)
 	}
-	l.update(func() { l.interruptions++ })
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.phase != online || l.role != (role{kind: following, epoch: in.Epoch}) {
+		return errNotFollowing
+	}
+
+	l.setPhase(resetting)
+	l.truncations++
+	ctx, cancel := context.WithCancel(l.server.ctx)
+	l.cancelReset = cancel
+	leader := l.latest.State.Leader
+	l.server.resets.Go(func() {
+		err := l.reset(ctx, log, leader, in.Start)
+		if err != nil && ctx.Err() == nil {
+			l.warn(fmt.Sprintf("copying the state from server %d failed, and is retried: %s", leader, err))
+			_ = platform.Sleep(ctx, l.server.maintenanceInterval()) // a new leader needs no backoff
+		}
+
+		l.update(func() {
+			if l.phase == resetting {
+				l.setPhase(online)
+			}
+		})
+	})
+	return nil
+}
+
+func (l *replicaLog) reset(
+	ctx context.Context, log TrimmableLog, leader catalog.ServerID, start catalog.LogOffset,
+) error {
+	addr, err := l.server.PeerAddr(ctx, leader)
+	if err != nil {
+		return err
+	}
+
+	unlock := l.lockExclusive()
+	defer unlock()
+
+	if ctx.Err() != nil { // the log may be closed
+		return ctx.Err()
+	}
 	if err := log.Reset(ctx, addr, start); err != nil {
-		return fmt.Errorf("reset the log of %s: %w", l.id, err)
+		reloadErr := l.reload() // it may have taken effect
+		return errors.Join(err, reloadErr)
 	}
-	return l.reload()
+	return l.reloadSynced()
 }

@@ -44,9 +44,12 @@ type registration struct {
 	// pendingAcks lists the completed deletions that have not been acknowledged.
 	pendingAcks []catalog.DeletionAck
 
+	// stallTime is when the followers last caused a stall. Only Server.maintainISRs uses it.
+	stallTime time.Time
+
 	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
 	wakeExpiry chan struct{}
-	// wakeAck has a capacity of one, and wakes Server.acknowledge.
+	// wakeAck has a capacity of one, and wakes Server.acknowledgeDeletions.
 	wakeAck chan struct{}
 }
 
@@ -79,6 +82,7 @@ func (s *Server) run(lastErr *error) error {
 				return fmt.Errorf("write directory %s: %w", s.cfg.Dir, err)
 			}
 			failures = 0
+			s.counters.registrations.Add(1)
 			err = s.serve(lease, first)
 		}
 
@@ -143,7 +147,7 @@ func (s *Server) dataIdentity() identity {
 
 // register makes one attempt to obtain a lease.
 func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
-	cluster, err := s.checkCluster(ctx)
+	cluster, owner, err := s.checkCluster(ctx)
 	if err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
@@ -179,7 +183,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.origin = origin{Cluster: cluster.GetClusterId(), Group: cluster.GetGroupId(), RenewTime: sent.UnixMilli()}
+	s.mu.origin = owner.handTo(cluster, s.cfg.AdoptFrom, sent)
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
@@ -224,8 +228,8 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
 		drainedHere := old.ShuttingDown && old.DirectoryID == s.dataIdentity().DirectoryID
 		switch {
-		case !old.Live || drainedHere:
-			return nil
+		case !old.Live || drainedHere || s.dir.hasOutlived(old.Incarnation):
+			return s.checkDirectoryAge(old)
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old
 			*lastErr = errors.New("the lease of the previous registration has not expired")
@@ -276,8 +280,11 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sendTime)) })
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
-	wg.Go(func() { s.acknowledge(ctx, reg) })
-	s.wg.Go(func() { s.maintain(ctx, reg) }) // use s.wg, so that a slow disk cannot delay the next registration
+	wg.Go(func() { s.acknowledgeDeletions(ctx, reg) })
+	wg.Go(func() { s.reportStatus(ctx, reg) })
+	wg.Go(func() { s.maintain(ctx, reg, s.pending, s.maintainISRs) })
+	// These use s.wg, so that a slow disk cannot delay the next registration.
+	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingWrites, s.maintainStored) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 
@@ -305,6 +312,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 		lapsed := wasActive && !s.mu.active
 		s.mu.Unlock()
 		if lapsed {
+			s.counters.leaseLapses.Add(1)
 			s.cfg.Logger.Warn("lease was not renewed in time, serving is suspended")
 		}
 

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // group is a set of replicating servers, and a table with one bucket that is first led by server 0.
@@ -46,40 +47,79 @@ func (l *lockedText) String() string {
 	return l.text.String()
 }
 
-// machine is one run of a replicating server, and its disk. It implements tablet.LogStore.
+// machine is one run of a replicating server, and its disk. It implements replog.Store.
 type machine struct {
 	g    *group
 	id   catalog.ServerID
 	dir  string
 	conn *conn
-	ts   atomic.Pointer[tablet.Server]
+	ts   atomic.Pointer[replog.Server]
 	// If the cut field is set, the machine exchanges no fetches.
 	cut atomic.Bool
+	// If the firewalled field is set, other servers' calls to the machine hang.
+	firewalled atomic.Bool
+	// hook, if set, runs before each operation of the machine's store and logs, and can delay or fail it.
+	hook     atomic.Pointer[hook]
+	received atomic.Int64 // the bytes of all responses
 
 	mu   sync.Mutex
 	logs map[routing.TableBucket]*memLog
 }
 
-// memLog is a tablet.TrimmableLog that knows which records are synced. machine.mu protects it.
+type hook func(op string, bucket routing.TableBucket) error
+
+func (m *machine) intercept(h hook) { m.hook.Store(&h) }
+
+func (m *machine) before(op string, bucket routing.TableBucket) error {
+	if h := m.hook.Load(); h != nil {
+		return (*h)(op, bucket)
+	}
+	return nil
+}
+
+// hang blocks the given operations until the result is called or the test ends.
+func (m *machine) hang(ops ...string) (resume func()) {
+	ctx, resume := context.WithCancel(m.g.t.Context())
+	m.intercept(func(op string, _ routing.TableBucket) error {
+		if slices.Contains(ops, op) {
+			<-ctx.Done()
+		}
+		return nil
+	})
+	return resume
+}
+
+// memLog is a trimmable replog.Log that knows which records are synced. machine.mu protects it.
 type memLog struct {
-	mu            *sync.Mutex
+	machine       *machine
+	id            routing.TableBucket
 	start, synced catalog.LogOffset
-	records       []tablet.Record
+	records       []replog.Record
 	applied       catalog.LogOffset // the end of the rows in the derived state
 	syncs, resets int
-	broken        bool
+	unreadable    bool // whether the first record is corrupt
 }
 
 func runGroup(t *testing.T, cfg tablet.Config, test func(*testing.T, *group), properties ...catalog.Property) {
+	runBuckets(t, 1, cfg, test, properties...)
+}
+
+// runBuckets is like runGroup, with any number of buckets.
+func runBuckets(
+	t *testing.T, buckets int32, cfg tablet.Config, test func(*testing.T, *group), properties ...catalog.Property,
+) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f, cfg: cfg}
 		t.Cleanup(func() {
 			if t.Failed() {
 				t.Log(g.output.String())
+				if last, ok := g.Server("n1").Node().State().Table(table); ok {
+					t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
+				}
 			}
 		})
 		g.boot(0, 1, 2)
-		f.createTable(1, 3, properties...)
+		f.createTable(buckets, 3, properties...)
 		g.awaitISR(0, 1, 2)
 		g.write(3)
 		test(t, g)
@@ -88,7 +128,7 @@ func runGroup(t *testing.T, cfg tablet.Config, test func(*testing.T, *group), pr
 
 func (g *group) machine(id catalog.ServerID) *machine { return g.machines[id].Load() }
 
-func (g *group) server(id catalog.ServerID) *tablet.Server { return g.machine(id).ts.Load() }
+func (g *group) server(id catalog.ServerID) *replog.Server { return g.machine(id).ts.Load() }
 
 // tryBoot starts a server on its previous disk, if any.
 func (g *group) tryBoot(id catalog.ServerID) error {
@@ -102,10 +142,11 @@ func (g *group) tryBoot(id catalog.ServerID) error {
 	cfg.ID = id
 	cfg.Addr = fmt.Sprintf("PEER://s:%d", id+1)
 	cfg.Dir = m.dir
-	cfg.Logs = m
+	cfg.Logs = replog.Adapt(m)
 	cfg.Logger = slog.New(slog.NewTextHandler(&g.output, nil))
-	ts, err := tablet.StartWith(g.t.Context(), m.conn, cfg)
+	started, err := tablet.StartWith(g.t.Context(), m.conn, cfg)
 	if err == nil {
+		ts := replog.Attach(started)
 		g.t.Cleanup(func() { _ = ts.Close() })
 		m.ts.Store(ts)
 		g.machines[id].Store(m)
@@ -141,7 +182,7 @@ func (m *machine) image() *machine {
 	defer m.mu.Unlock()
 	for id, l := range m.logs {
 		records := slices.Clone(l.records[:l.synced-l.start])
-		c.logs[id] = &memLog{mu: &c.mu, start: l.start, synced: l.synced, applied: l.applied, records: records}
+		c.logs[id] = &memLog{machine: c, id: id, start: l.start, synced: l.synced, applied: l.applied, records: records}
 	}
 	return c
 }
@@ -172,9 +213,11 @@ func (g *group) edit(id catalog.ServerID, f func(*memLog)) {
 }
 
 // leading returns the server that passes Check for the bucket, or nil.
-func (g *group) leading() *tablet.Server {
+func (g *group) leading() *replog.Server { return g.leaderOf(g.requests[0]) }
+
+func (g *group) leaderOf(req routing.Request) *replog.Server {
 	for i := range g.machines {
-		if m := g.machines[i].Load(); m != nil && m.ts.Load() != nil && m.ts.Load().Check(g.requests[0]) == nil {
+		if m := g.machines[i].Load(); m != nil && m.ts.Load() != nil && m.ts.Load().Check(req) == nil {
 			return m.ts.Load()
 		}
 	}
@@ -241,16 +284,23 @@ func (g *group) wantRecovered(ids ...catalog.ServerID) {
 	}
 }
 
-func (m *machine) Open(b routing.TableBucket) (tablet.Log, error) {
+func (m *machine) Open(b routing.TableBucket) (replog.Log, error) {
+	if err := m.before("open", b); err != nil {
+		return nil, err
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.logs[b] == nil {
-		m.logs[b] = &memLog{mu: &m.mu}
+		m.logs[b] = &memLog{machine: m, id: b}
 	}
 	return m.logs[b], nil
 }
 
 func (m *machine) Delete(_ context.Context, d tablet.Deletion) error {
+	if err := m.before("delete", routing.TableBucket{}); err != nil {
+		return err
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	maps.DeleteFunc(m.logs, func(b routing.TableBucket, _ *memLog) bool { return d.Covers(b) })
@@ -270,19 +320,31 @@ func (m *machine) Fetch(ctx context.Context, addr string, request []byte) ([]byt
 		return nil, unreachable
 	}
 
+	if err := m.before("fetch", routing.TableBucket{}); err != nil {
+		return nil, err
+	}
+	if peer.firewalled.Load() {
+		<-ctx.Done()
+		return nil, unreachable
+	}
+
 	response, err := peer.ts.Load().ServeFetch(ctx, request)
+	if len(response) > replog.MaxMessageBytes {
+		m.g.t.Errorf("a response has %d bytes, limit %d", len(response), replog.MaxMessageBytes)
+	}
+	m.received.Add(int64(len(response)))
 	if peer.cut.Load() || m.cut.Load() {
 		return nil, unreachable
 	}
 	return response, err
 }
 
-func (l *memLog) locked(f func()) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.broken {
-		return errDisk
+func (l *memLog) locked(op string, f func()) error {
+	if err := l.machine.before(op, l.id); err != nil {
+		return err
 	}
+	l.machine.mu.Lock()
+	defer l.machine.mu.Unlock()
 	f()
 	return nil
 }
@@ -290,32 +352,39 @@ func (l *memLog) locked(f func()) error {
 func (l *memLog) end() catalog.LogOffset { return l.start + catalog.LogOffset(len(l.records)) }
 
 func (l *memLog) Start() catalog.LogOffset {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.machine.mu.Lock()
+	defer l.machine.mu.Unlock()
 	return l.start
 }
 
 func (l *memLog) End() catalog.LogOffset {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.machine.mu.Lock()
+	defer l.machine.mu.Unlock()
 	return l.end()
 }
 
-// Read returns at most two records, so that catching up takes several fetches.
-func (l *memLog) Read(from catalog.LogOffset, _ int) (out []tablet.Record, err error) {
-	err = l.locked(func() { out = slices.Clone(l.records[from-l.start : min(from+2, l.end())-l.start]) })
+// Read returns at most two records, however many would fit.
+func (l *memLog) Read(from catalog.LogOffset, _ int) (out []replog.Record, err error) {
+	var isCorrupt bool
+	err = l.locked("read", func() {
+		isCorrupt = l.unreadable && from == l.start
+		out = slices.Clone(l.records[from-l.start : min(from+2, l.end())-l.start])
+	})
+	if isCorrupt {
+		return nil, errDisk
+	}
 	return out, err
 }
 
-func (l *memLog) Append(records []tablet.Record) error {
-	return l.locked(func() { l.records = append(l.records, records...) })
+func (l *memLog) Append(records []replog.Record) error {
+	return l.locked("append", func() { l.records = append(l.records, records...) })
 }
 
 func (l *memLog) Truncate(end catalog.LogOffset) error {
 	if end < l.applied {
 		return tablet.ErrStateAhead
 	}
-	return l.locked(func() {
+	return l.locked("truncate", func() {
 		l.records = l.records[:end-l.start]
 		l.synced = min(l.synced, end)
 	})
@@ -323,21 +392,21 @@ func (l *memLog) Truncate(end catalog.LogOffset) error {
 
 func (l *memLog) Sync() error {
 	time.Sleep(time.Millisecond)
-	return l.locked(func() {
+	return l.locked("sync", func() {
 		l.synced = l.end()
 		l.syncs++
 	})
 }
 
 func (l *memLog) Trim(start catalog.LogOffset) error {
-	return l.locked(func() {
+	return l.locked("trim", func() {
 		l.records = l.records[start-l.start:]
 		l.start = start
 	})
 }
 
 func (l *memLog) Reset(_ context.Context, _ string, start catalog.LogOffset) error {
-	return l.locked(func() {
+	return l.locked("reset", func() {
 		l.records = nil
 		l.start = start
 		l.synced = start

@@ -15,6 +15,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/feed"
 )
 
 // originTolerance is how far clocks may differ, and how far the stored origin.RenewTime may be behind.
@@ -26,12 +27,73 @@ type origin struct {
 	Cluster, Group string
 	// RenewTime is when that group last granted or renewed a lease, in Unix milliseconds.
 	RenewTime int64
+	// InheritTime is when that group took the data from another one without Config.AdoptFrom, or 0.
+	InheritTime int64 `since:"1"`
+}
+
+// probation is how long Server.withholdInherited applies. It lets all servers on shared storage join.
+const probation = 10 * time.Minute
+
+// handTo returns the origin after a registration with a cluster that has passed the check.
+func (o origin) handTo(c *pb.ClusterState, adoptFrom string, now time.Time) origin {
+	next := origin{Cluster: c.GetClusterId(), Group: c.GetGroupId(), RenewTime: now.UnixMilli()}
+	if o.Group == next.Group {
+		next.InheritTime = o.InheritTime
+	} else if o.isInheritedBy(c, adoptFrom) {
+		next.InheritTime = next.RenewTime
+	}
+	return next
+}
+
+func (o origin) isInheritedBy(c *pb.ClusterState, adoptFrom string) bool {
+	return o.Group != "" && o.Group != c.GetGroupId() && o.Group != adoptFrom
+}
+
+// withholdInherited returns the deletions of a feed update that may run. A test cluster that was restored out of the
+// original's reach looks like its replacement, and may have dropped tables that the original still has. The server
+// therefore acknowledges the deletions that it finds on arrival, but keeps the data. The caller must hold s.mu.
+func (s *Server) withholdInherited(step *feed.Step) []feed.Deletion {
+	o := &s.mu.origin
+	isOnProbation := o.InheritTime != 0 && o.RenewTime-o.InheritTime < probation.Milliseconds()
+	if !isOnProbation || !step.Snapshot || len(step.Deletions) == 0 {
+		return step.Deletions
+	}
+
+	for _, d := range step.Deletions {
+		s.mu.reg.queueAck(Deletion(d))
+	}
+	s.warn(topicKeptData, fmt.Sprintf("Raft group %s dropped or moved data before this server had joined it, and that "+
+		"data was kept. If the group is the right one, delete the data, for example with DeleteOrphans", o.Group))
+	return nil
+}
+
+// checkInheritance rejects a group that has inherited this server's ID, but has used it with another directory. It
+// would treat this one as empty.
+func (s *Server) checkInheritance(ctx context.Context, c *pb.ClusterState, owner origin) error {
+	if s.dir == nil || !owner.isInheritedBy(c, s.cfg.AdoptFrom) {
+		return nil
+	}
+
+	record, err := s.readRegistration(ctx)
+	if errors.Is(err, catalog.ErrServerNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if record.DirectoryID != s.dir.DirectoryID && int64(record.RegisterTime) >= c.GetTakeoverTimeMs() {
+		return wrongCluster("Raft group %s has its own tablet server %d; correct the endpoints, "+
+			"or set Config.AdoptFrom to %q to hand the data over", c.GetGroupId(), s.cfg.ID, owner.Group)
+	}
+	return nil
 }
 
 // claimFormat encodes the fields of an origin for a Claimer.
-const claimFormat = "cluster %q group %q renewed %d"
+const claimFormat = "cluster %q group %q renewed %d inherited %d"
 
-func (o origin) record() string { return fmt.Sprintf(claimFormat, o.Cluster, o.Group, o.RenewTime) }
+func (o origin) record() string {
+	return fmt.Sprintf(claimFormat, o.Cluster, o.Group, o.RenewTime, o.InheritTime)
+}
 
 // Claimer records which cluster owns shared storage. A Store that embeds [SharedStore] must implement it, so that
 // no other cluster can make the store overwrite or delete data.
@@ -92,7 +154,7 @@ func (s *Server) origin() origin {
 // awaitCluster retries checkCluster while the cluster is unavailable.
 func (s *Server) awaitCluster(ctx context.Context) error {
 	for failures := 0; ; failures++ {
-		_, err := s.checkCluster(ctx)
+		_, _, err := s.checkCluster(ctx)
 		if err == nil || !isTransient(err) {
 			return err
 		}
@@ -104,49 +166,52 @@ func (s *Server) awaitCluster(ctx context.Context) error {
 	}
 }
 
-// checkCluster returns the client's cluster, provided that it may use the server's data. It writes nothing to the
-// cluster, and fails with a transient error while that awaits a restore.
-func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
+// checkCluster returns the client's cluster, provided that it may use the server's data, and the origin of that data.
+// It writes nothing to the cluster, and fails with a transient error while that awaits a restore.
+func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, origin, error) {
 	status, err := pb.NewClusterClient(s.client).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})
 	if err != nil {
-		return nil, fmt.Errorf("identify the cluster: %w", err)
+		return nil, origin{}, fmt.Errorf("identify the cluster: %w", err)
 	}
 
 	found := status.GetCluster()
 	if found.GetAwaitsRestore() { // its ID is not final
-		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster is waiting for a restore"}
+		return nil, origin{}, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster is waiting for a restore"}
 	}
 	if err := s.origin().check(found, s.cfg.AdoptFrom); err != nil {
-		return nil, err
+		return nil, origin{}, err
 	}
 
-	if err := s.checkClaim(ctx, found); err != nil {
-		return nil, err
+	owner, err := s.checkClaim(ctx, found)
+	if err != nil {
+		return nil, origin{}, err
 	}
-	return found, nil
+	return found, owner, s.checkInheritance(ctx, found, owner)
 }
 
-// checkClaim returns an error unless the store's data may be used with the cluster. It claims unused storage.
-func (s *Server) checkClaim(ctx context.Context, c *pb.ClusterState) error {
+// checkClaim returns the origin of the store's data, provided that it may be used with the cluster. It claims unused
+// storage.
+func (s *Server) checkClaim(ctx context.Context, c *pb.ClusterState) (origin, error) {
 	claimer, ok := s.cfg.Store.(Claimer)
 	if !ok {
-		return nil
+		return s.origin(), nil
 	}
 
 	first := origin{Cluster: c.GetClusterId(), Group: c.GetGroupId(), RenewTime: time.Now().UnixMilli()}
 	stored, err := claimer.Claim(ctx, first.record(), false)
 	if err != nil {
-		return fmt.Errorf("claim the storage: %w", err)
+		return origin{}, fmt.Errorf("claim the storage: %w", err)
 	}
 
 	var owner origin
-	if _, err := fmt.Sscanf(stored, claimFormat, &owner.Cluster, &owner.Group, &owner.RenewTime); err != nil {
-		return wrongCluster("the storage has the invalid record %q; delete it to hand the data to cluster %s",
+	_, err = fmt.Sscanf(stored, claimFormat, &owner.Cluster, &owner.Group, &owner.RenewTime, &owner.InheritTime)
+	if err != nil {
+		return origin{}, wrongCluster("the storage has the invalid record %q; delete it to hand the data to cluster %s",
 			stored, first.Cluster)
 	}
-	return owner.check(c, s.cfg.AdoptFrom)
+	return owner, owner.check(c, s.cfg.AdoptFrom)
 }
 
 // check returns an error unless data with this origin may be used with the cluster.
@@ -203,9 +268,9 @@ func (s *Server) keepOriginSaved() {
 	}
 	for {
 		if current := s.origin(); current != saved {
-			if err := s.saveOrigin(); err != nil {
-				s.cfg.Logger.Warn("writing a checkpoint failed", "error", err)
-			} else {
+			err := s.saveOrigin()
+			s.warnOf(topicOrigin, "a copy of the cluster could take the data; check the storage: failed to record its use", err)
+			if err == nil {
 				saved = current
 			}
 		}

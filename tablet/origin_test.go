@@ -198,3 +198,56 @@ func TestStart_ReturnsFromReplacement(t *testing.T) {
 		g.wantRecovered(0, 1, 2)
 	})
 }
+
+// Such a twin must not destroy what the original still has.
+func TestStart_ReplacementDeletesNothingOnArrival(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		production := g.Cluster
+		g.stop(0, 1, 2)
+		g.connect(restoredCluster(t, g.backup()))
+		g.do(catalog.DropTable{Table: table})
+		g.boot(0, 1, 2)
+		g.awaitOrphans(3)
+		g.awaitWarning(0, "was kept")
+		time.Sleep(15 * time.Minute)
+		g.stop(0, 1, 2)
+
+		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID
+		g.connect(production)
+		g.restore(g.backup(), false)
+		g.boot(0, 1, 2)
+		g.wantRecovered(0, 1, 2)
+	})
+}
+
+func TestStart_RejectsReplacementWithItsOwnServer(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(0, 1, 2)
+		original := g.machine(0)
+		g.connect(restoredCluster(t, g.backup()))
+		g.wipe(0)
+		g.boot(0)
+		g.stop(0)
+
+		g.machines[0].Store(original)
+		g.wantRejected(0)
+	})
+}
+
+func TestStart_ReplacementDeletesNoSharedDataOnArrival(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		for _, p := range f.setUp(2, 1, 2) {
+			testkit.NoError(t, p.Close())
+		}
+		f.connect(restoredCluster(t, (&group{fixture: f}).backup()))
+		f.do(catalog.DropTable{Table: table})
+
+		for id := range catalog.ServerID(2) {
+			p := f.start(id)
+			time.Sleep(ttl)
+			if calls := p.store.history(); len(calls) > 0 {
+				t.Errorf("server %d made the calls %v, want none", id, calls)
+			}
+		}
+	})
+}

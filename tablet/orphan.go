@@ -35,6 +35,7 @@ func (s *Server) DeleteOrphans(ctx context.Context) error {
 			return fmt.Errorf("list orphans: %w", err)
 		}
 		if len(orphans) == 0 {
+			s.warnings.clear(topicKeptData)
 			return nil
 		}
 		if err := s.deleteAndWait(ctx, reg, orphans); err != nil {

@@ -3,13 +3,14 @@ package tablet
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
 
-// peers caches the records of the cluster's tablet servers.
+// peers is what this server knows about the other ones. Its lock is acquired after all others.
 type peers struct {
 	// loading has a capacity of one. Its holder reads the records, and other callers share the result.
 	loading chan struct{}
@@ -17,7 +18,73 @@ type peers struct {
 	mu      sync.Mutex
 	servers map[catalog.ServerID]*catalog.Server // replaced, never modified
 	asOf    time.Time
-	warned  map[catalog.ServerID]time.Time
+	// progressTimes says when each server last stored more of any log that this one leads.
+	progressTimes map[catalog.ServerID]time.Time
+	stalled       map[catalog.ServerID]bool
+}
+
+// PeerAddr returns the Config.Addr of a tablet server, without its NAME:// prefix. It may query the cluster, so keep
+// the result until a call to that address fails. It returns catalog.ErrServerNotExist for an unknown ID.
+func (s *Server) PeerAddr(ctx context.Context, id catalog.ServerID) (string, error) {
+	now := time.Now()
+	servers, err := s.peers.list(ctx, s.client, now.Add(-s.maintenanceInterval()))
+	if err == nil && servers[id] == nil {
+		servers, err = s.peers.list(ctx, s.client, now)
+	}
+	if err != nil {
+		return "", err
+	}
+
+	peer := servers[id]
+	if peer == nil || len(peer.Listeners) == 0 {
+		return "", &catalog.Error{
+			Code: catalog.ErrServerNotExist, Message: fmt.Sprintf("tablet server %d is not registered", id),
+		}
+	}
+	if _, addr, named := strings.Cut(peer.Listeners[0], "://"); named {
+		return addr, nil
+	}
+	return peer.Listeners[0], nil
+}
+
+func (p *peers) recordProgress(id catalog.ServerID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.progressTimes[id] = time.Now()
+	delete(p.stalled, id)
+}
+
+// judge marks as stalled those overdue followers that have made no progress in any other bucket either. They
+// leave all ISRs at once, so that each bucket need not find out for itself. It returns those that are newly stalled.
+func (p *peers) judge(overdue map[catalog.ServerID]bool, limit time.Duration) (added []catalog.ServerID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	before := p.stalled
+	p.stalled = map[catalog.ServerID]bool{}
+	for id := range overdue {
+		if time.Since(p.progressTimes[id]) <= limit {
+			continue
+		}
+		p.stalled[id] = true
+		if !before[id] {
+			added = append(added, id)
+		}
+	}
+	return added
+}
+
+func (p *peers) isStalled(id catalog.ServerID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.stalled[id]
+}
+
+// mayBeAlive reports whether a server was alive when the records were last read, if they ever were.
+func (p *peers) mayBeAlive(id catalog.ServerID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.servers == nil || isAlive(p.servers[id])
 }
 
 // list returns the records as of the given time or later.
@@ -63,19 +130,6 @@ func (p *peers) cached(since time.Time) map[catalog.ServerID]*catalog.Server {
 		return nil
 	}
 	return p.servers
-}
-
-// warn logs that fetching from a leader fails, at most once per TTL for all of its buckets.
-func (p *peers) warn(cfg Config, leader catalog.ServerID, err error) {
-	p.mu.Lock()
-	due := time.Since(p.warned[leader]) >= cfg.TTL
-	if due {
-		p.warned[leader] = time.Now()
-	}
-	p.mu.Unlock()
-	if due {
-		cfg.Logger.Warn("fetching from a leader failed, retrying", "leader", leader, "error", err)
-	}
 }
 
 // isAlive reports whether a server can be a leader or an ISR member. Its record is nil if it is not registered.

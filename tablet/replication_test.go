@@ -17,9 +17,9 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // bothModes runs a test with and without Config.NoSync.
@@ -296,6 +296,14 @@ func TestReplication_ShrinksAndExpandsISR(t *testing.T) {
 		}
 
 		g.awaitISR(0, 1)
+		g.machine(2).cut.Store(false)
+		g.wantRecovered(0, 1, 2)
+	})
+}
+
+// The leader reaches one of two followers, so it is not at fault.
+func TestReplication_RejectsWritesBelowMinISR(t *testing.T) {
+	runGroup(t, tablet.Config{MaxLag: time.Second}, func(t *testing.T, g *group) {
 		g.machine(1).cut.Store(true)
 		if _, err := g.leading().Append(t.Context(), g.requests[0], []byte("x")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("Append() while the ISR shrinks = %v, want OUTCOME_UNKNOWN", err)
@@ -309,9 +317,8 @@ func TestReplication_ShrinksAndExpandsISR(t *testing.T) {
 		g.wantRows()
 		g.acked = append(g.acked, "x")
 		g.machine(1).cut.Store(false)
-		g.machine(2).cut.Store(false)
 		g.wantRecovered(0, 1, 2)
-	})
+	}, catalog.Property{Key: catalog.PropMinISR, Value: "3"})
 }
 
 // Writers never pause. A follower must still join, and a rolling restart must end with the
@@ -364,20 +371,6 @@ func TestReplication_ConcurrentAppendsShareSyncs(t *testing.T) {
 				t.Errorf("100 concurrent appends took %d syncs", l.syncs)
 			}
 		})
-	})
-}
-
-func TestReplication_BrokenLogStopsServer(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.edit(0, func(l *memLog) { l.broken = true })
-		if _, err := g.server(0).Append(t.Context(), g.requests[0], []byte("x")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
-			t.Errorf("Append() = %v, want OUTCOME_UNKNOWN", err)
-		}
-		<-g.server(0).Done()
-		if !errors.Is(g.server(0).Err(), catalog.ErrStorage) || !errors.Is(g.server(0).Err(), errDisk) {
-			t.Errorf("Err() = %v, want the storage error", g.server(0).Err())
-		}
-		g.wantRecovered(1, 2)
 	})
 }
 
@@ -505,7 +498,7 @@ func TestStart_ChecksDirectory(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		start := func(id catalog.ServerID) error {
 			_, err := tablet.Start(t.Context(), g.Client(), tablet.Config{
-				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: g.machine(0), Logger: g.logger(),
+				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: replog.Adapt(g.machine(0)), Logger: g.logger(),
 			})
 			return err
 		}
@@ -590,7 +583,7 @@ func TestReplication_InterruptedStartLosesNothing(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if _, err := tablet.StartWith(ctx, interrupted{&conn{Client: g.Client()}, cancel}, tablet.Config{
-			ID: 1, Addr: "s:2", Dir: g.machine(1).dir, Logs: g.machine(1), Logger: g.logger(),
+			ID: 1, Addr: "s:2", Dir: g.machine(1).dir, Logs: replog.Adapt(g.machine(1)), Logger: g.logger(),
 		}); err == nil {
 			t.Fatal("Start succeeded")
 		}
@@ -610,30 +603,14 @@ func (d distant) Fetch(ctx context.Context, addr string, request []byte) ([]byte
 	return d.machine.Fetch(ctx, addr, request)
 }
 
-func (d distant) Open(b routing.TableBucket) (tablet.Log, error) {
-	l, err := d.machine.Open(b)
-	return wholeLog{l.(*memLog)}, err
-}
-
-// wholeLog is a log whose Read returns all remaining records, so that bandwidth is no limit.
-type wholeLog struct{ *memLog }
-
-func (l wholeLog) Read(from catalog.LogOffset, maxBytes int) (out []tablet.Record, err error) {
-	err = l.locked(func() {
-		out = slices.Clone(l.records[from-l.start : min(from+catalog.LogOffset(maxBytes), l.end())-l.start])
-	})
-	return out, err
-}
-
 // A follower in another zone is always one round trip behind the high watermark.
 func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2, 1, 0)
 		boot := func(id catalog.ServerID, delay time.Duration) {
 			m := g.machine(id)
-			ts, err := tablet.Start(t.Context(), g.Client(), tablet.Config{
-				ID: id, Addr: fmt.Sprint("s:", id+1), Dir: m.dir, Logs: distant{m, delay}, Logger: g.logger(),
-			})
+			cfg := tablet.Config{ID: id, Addr: fmt.Sprint("s:", id+1), Dir: m.dir, Logger: g.logger()}
+			ts, err := replog.Start(t.Context(), g.Client(), cfg, distant{m, delay})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -1,70 +1,83 @@
 package tablet
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 )
 
-// Append adds rows to the log of the requested bucket, and waits until they are committed: stored
-// by every in-sync replica, of which there are at least the table's minimum. The rows get
-// consecutive offsets, and Append returns the first. It requires Config.Logs, and at least one row.
-// Rows must not be empty. Append copies them.
+// Append checks a request, calls write to add one or more records with the given epoch to the bucket's log, and waits
+// until they are committed: synced by every in-sync replica, of which there are at least the table's minimum. It
+// returns the offset of the first record. It requires Config.Logs.
 //
-// If the error is catalog.ErrOutcomeUnknown, the rows or a prefix of them may still be committed.
-// After any other error, nothing was written. Those are the errors of [Server.Check], the error of
-// ctx, catalog.ErrNotEnoughReplicas if the ISR is below its minimum, catalog.ErrInvalidArgument and
-// catalog.ErrStorage.
-func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
+// Validate the rows first, because an error from write takes the replica offline. Do not sync in write: the Server
+// syncs while the followers do, once for all concurrent calls.
+//
+// If the error is catalog.ErrOutcomeUnknown, the records or a prefix of them may still be committed. After any other
+// error, they never will be, even if write was called. Those are the errors of [Server.Check], the error of ctx,
+// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrInvalidArgument if write added nothing.
+func (s *Server) Append(
+	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
+) (catalog.LogOffset, error) {
 	l, epoch, err := s.findLeaderLog(req)
 	if err != nil {
 		return 0, err
 	}
-	if len(rows) == 0 {
-		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "Append has 0 rows, want at least 1"}
-	}
 
-	records := make([]Record, len(rows))
-	for i, row := range rows {
-		if len(row) == 0 {
-			return 0, &catalog.Error{
-				Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("row %d is empty, want at least 1 byte", i),
-			}
-		}
-		records[i] = Record{Epoch: epoch, Data: bytes.Clone(row)}
-	}
-
-	var first catalog.LogOffset
-	var interruptions int
-	started := false
-	err = l.withLog(ctx, func() error {
-		l.mu.Lock()
-		err := l.checkWritable(epoch)
-		first = l.end
-		interruptions = l.interruptions
-		l.mu.Unlock()
-		if err != nil {
-			return err
-		}
-
-		started = true
-		return l.write(records)
-	})
-	if !started {
+	batch, err := l.append(ctx, epoch, write)
+	if err != nil {
 		return 0, err
 	}
-	if err != nil {
-		return 0, outcomeUnknownError(l.id, err)
+	l.queueSync()
+	if err := l.awaitCommit(ctx, &batch); err != nil {
+		return 0, err
+	}
+	return batch.first, nil
+}
+
+// batch identifies the records of one Append call.
+type batch struct {
+	epoch       catalog.LeaderEpoch
+	first, end  catalog.LogOffset
+	truncations int // replicaLog.truncations at the time
+	writeTime   time.Time
+}
+
+var errPaused = errors.New("appends are paused")
+
+// append writes a batch.
+func (l *replicaLog) append(
+	ctx context.Context, epoch catalog.LeaderEpoch, write func(Log, catalog.LeaderEpoch) error,
+) (batch, error) {
+	b := batch{epoch: epoch}
+	check := func() error {
+		b.truncations = l.truncations
+		return l.checkWritable(epoch)
+	}
+	writeBatch := func() error {
+		b.first = l.end
+		err := l.appendInEpoch(epoch, write)
+		b.end = l.end
+		b.writeTime = time.Now()
+		if errors.Is(err, catalog.ErrStorage) {
+			return outcomeUnknownError(l.id, err)
+		}
+		return err
 	}
 
-	end := first + catalog.LogOffset(len(records))
-	if err := l.awaitCommit(ctx, end, interruptions); err != nil {
-		return 0, outcomeUnknownError(l.id, err)
+	for {
+		err := l.withLog(ctx, writeAccess, check, writeBatch)
+		if !errors.Is(err, errPaused) {
+			return b, err
+		}
+		if err := l.await(ctx, func() bool { return !errors.Is(check(), errPaused) }); err != nil {
+			return b, err
+		}
 	}
-	return first, nil
 }
 
 // outcomeUnknownError returns the error for rows that may be in the log. It does not wrap the cause, which
@@ -75,53 +88,93 @@ func outcomeUnknownError(id routing.TableBucket, cause error) error {
 	}
 }
 
-// awaitCommit waits until the records before the given offset are committed. A leader that becomes a
-// follower keeps waiting, because its successor usually commits them.
-func (l *replicaLog) awaitCommit(ctx context.Context, end catalog.LogOffset, interruptions int) (failure error) {
-	// Concurrent callers queue for the log in the meantime, and share the next sync.
-	err := l.withLog(ctx, func() error {
-		if l.synced >= end {
-			return nil
-		}
-		return l.syncIfRequired()
-	})
-	if err != nil {
-		return err
-	}
-
-	err = l.await(ctx, func() bool {
-		// This comes first, because other records may be committed at the same offsets after a truncation.
-		if l.interruptions != interruptions {
-			failure = errDeposed
-			return true
-		}
-		if l.committed >= end {
-			return true
-		}
-		failure = l.checkISR()
-		return failure != nil
-	})
-	if err != nil {
-		return err
-	}
-	return failure
+// isCommitted reports whether a batch is committed and was never truncated. The caller must hold l.mu.
+func (l *replicaLog) isCommitted(b *batch) bool {
+	return l.truncations == b.truncations && l.committed >= b.end
 }
 
-// Read calls f for each committed row of the requested bucket, starting at the given offset, until
-// f returns false. It includes every row whose Append had returned on this server or an earlier
-// leader. It returns the offset at which to continue. Offsets increase, but can have gaps. The
-// function f runs without any lock of the Server, and must not modify a row.
+// awaitCommit waits for the outcome of a batch.
+func (l *replicaLog) awaitCommit(ctx context.Context, b *batch) error {
+	var obstacle error
+	err := l.await(ctx, func() bool {
+		if l.isCommitted(b) {
+			return true
+		}
+		obstacle = l.checkCommits(b.epoch)
+		return obstacle != nil
+	})
+	if err != nil {
+		return outcomeUnknownError(l.id, err)
+	}
+	if obstacle == nil {
+		return nil
+	}
+
+	// A follower may be about to join, or the next leader may decide.
+	ctx, cancel := context.WithDeadline(ctx, b.writeTime.Add(l.server.cfg.MaxLag))
+	defer cancel()
+
+	committed, isKnown := l.awaitDecision(ctx, b)
+	switch {
+	case isKnown && committed >= b.end:
+		return nil
+	case isKnown && committed <= b.first:
+		return errDeposed
+	}
+	return outcomeUnknownError(l.id, obstacle)
+}
+
+// awaitDecision returns the end of the committed records of a batch's epoch, once that includes the batch or is final.
+// It is final when a record of a later epoch is committed.
+func (l *replicaLog) awaitDecision(ctx context.Context, b *batch) (end catalog.LogOffset, isKnown bool) {
+	for examined := unknownOffset; !isKnown; {
+		var isCommitted, isStopped bool
+		var committed catalog.LogOffset
+		err := l.await(ctx, func() bool {
+			isCommitted = l.isCommitted(b)
+			isStopped = l.role.kind == stopped || l.phase != online
+			committed = l.committed
+			mayBeReplaced := l.truncations != b.truncations && committed > examined
+			return isCommitted || isStopped || mayBeReplaced
+		})
+		if isCommitted {
+			return b.end, true
+		}
+		if err != nil || isStopped {
+			return 0, false
+		}
+
+		examined = committed
+		err = l.withLog(ctx, readAccess, inAnyRole, func() error {
+			epoch, epochEnd, err := l.endOfEpoch(b.epoch)
+			isTrimmed := epoch == noEpoch && l.start > b.first
+			end = 0
+			if epoch == b.epoch {
+				end = min(epochEnd, committed)
+			}
+			isFinal := committed > epochEnd && !isTrimmed
+			isKnown = end >= b.end || isFinal
+			return err
+		})
+		if err != nil {
+			return 0, false
+		}
+	}
+	return end, true
+}
+
+// Read checks a request, and calls read for the bucket's committed records from the given offset on, unless there are
+// none. They include every record whose Append had returned on this server or an earlier leader. Appends to the
+// bucket wait for read, so read a long range in several calls.
 //
 // It requires Config.Logs. The errors are those of [Server.Check], the error of ctx,
-// catalog.ErrLogOffsetOutOfRange if the offset is beyond the committed rows or was trimmed,
-// catalog.ErrStorage, and catalog.ErrNotEnoughReplicas if a new leader cannot find out which rows
+// catalog.ErrLogOffsetOutOfRange if the offset is beyond the committed records or was trimmed,
+// catalog.ErrStorage, and catalog.ErrNotEnoughReplicas if a new leader cannot find out which records
 // are committed because the ISR is below its minimum.
-func (s *Server) Read(
-	ctx context.Context, req routing.Request, from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-) (next catalog.LogOffset, err error) {
+func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.LogOffset, read ReadFunc) error {
 	l, epoch, err := s.findLeaderLog(req)
 	if err != nil {
-		return from, err
+		return err
 	}
 
 	var end catalog.LogOffset
@@ -132,88 +185,70 @@ func (s *Server) Read(
 		if l.leads(epoch) && end >= l.term.start {
 			return true
 		}
-		failure = l.checkWritable(epoch)
+		failure = l.checkCommits(epoch)
 		return failure != nil
 	})
 	if err != nil {
-		return from, err
+		return err
 	}
 	if failure != nil {
-		return from, failure
+		return failure
 	}
 	if from > end {
-		return from, &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
+		return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
 			"offset %d of %s is beyond the end of the committed rows, %d", from, l.id, end)}
 	}
-	return l.scan(ctx, from, end, f)
+	return l.readCommitted(ctx, from, func() error { return l.checkLeads(epoch) }, read)
 }
 
 // ReadReplica is like Read, but reads this server's replica whether or not the server leads the
-// bucket. It may omit the latest committed rows. Use it to keep derived state up to date on
-// followers. It returns catalog.ErrUnknownTableOrBucket if the server has no such replica.
-func (s *Server) ReadReplica(
-	ctx context.Context, id routing.TableBucket, from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-) (next catalog.LogOffset, err error) {
+// bucket. It may omit the latest committed records. Use it to keep derived state up to date on
+// followers. It returns catalog.ErrUnknownTableOrBucket if the server has no such replica, and
+// catalog.ErrLeaderNotAvailable while the replica is being opened, reset or repaired.
+func (s *Server) ReadReplica(ctx context.Context, id routing.TableBucket, from catalog.LogOffset, read ReadFunc) error {
 	l, err := s.findLog(id)
 	if err != nil {
-		return from, err
+		return err
 	}
-	l.mu.Lock()
-	end := l.committed
-	l.mu.Unlock()
-	return l.scan(ctx, from, end, f)
+	return l.readCommitted(ctx, from, inAnyRole, read)
 }
 
-// scan calls f for the rows in a range of committed records. It does not hold the log during f.
-func (l *replicaLog) scan(
-	ctx context.Context, from, end catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-) (catalog.LogOffset, error) {
-	for from < end {
-		var records []Record
-		err := l.withLog(ctx, func() (err error) {
-			if from < l.start || end > l.end {
-				return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
-					"offset %d of %s is not in the log, which has offsets %d to %d", from, l.id, l.start, l.end)}
-			}
-			records, err = l.read(from, batchBytes)
-			return err
-		})
-		if err != nil {
-			return from, err
+func (l *replicaLog) readCommitted(
+	ctx context.Context, from catalog.LogOffset, check func() error, read ReadFunc,
+) error {
+	return l.withLog(ctx, readAccess, check, func() error {
+		l.mu.Lock()
+		end := l.committed
+		l.mu.Unlock()
+		if from >= end {
+			return nil
 		}
-
-		for _, r := range records[:min(catalog.LogOffset(len(records)), end-from)] {
-			offset := from
-			from++
-			if len(r.Data) == 0 {
-				continue // a new leader's empty record is not a row
-			}
-			if !f(offset, r.Data) {
-				return from, nil
-			}
+		if from < l.start {
+			return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
+				"offset %d of %s is not in the log, which has offsets %d to %d", from, l.id, l.start, l.end)}
 		}
-	}
-	return from, nil
+		return l.read(ctx, read, from, end)
+	})
 }
 
-// Trim removes the records before the given offset from this server's replica of a bucket, which
-// must be a [TrimmableLog]. It keeps the last committed record and all later ones. Each replica is
-// trimmed separately. It returns catalog.ErrUnknownTableOrBucket if the server has no such replica.
+// Trim removes the records before the given offset from this server's replica of a bucket, which must be a
+// [TrimmableLog]. Each replica is trimmed separately. The errors are those of [Server.ReadReplica].
+//
+// It keeps the last committed record and all later ones. On a leader, it also keeps what a follower needs that is
+// catching up or copying state, for up to Config.MaxTrimDelay. A later call removes those records.
 func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogOffset) error {
 	l, err := s.findLog(id)
 	if err != nil {
 		return err
 	}
 
-	return l.withLog(ctx, func() error {
+	return l.withLog(ctx, exclusiveAccess, inAnyRole, func() error {
 		log, ok := l.log.(TrimmableLog)
 		if !ok {
 			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.log)
 		}
 
-		l.mu.Lock()
-		before = min(before, l.committed-1) // elections and followers need the epoch of that record
-		l.mu.Unlock()
+		before = min(before, l.firstNeeded())
 		if before <= l.start {
 			return nil
 		}
@@ -226,6 +261,26 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 		}
 		return l.reload()
 	})
+}
+
+// firstNeeded returns the offset of the first record that must not be trimmed.
+func (l *replicaLog) firstNeeded() catalog.LogOffset {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	first := l.committed - 1 // elections and followers need the epoch of that record
+	if !l.isLeading() {
+		return first
+	}
+
+	cfg := &l.server.cfg
+	for _, p := range l.term.followers {
+		isResponsive := time.Since(p.contactTime) < 2*cfg.MaxLag
+		if isResponsive && time.Since(p.catchUpTime) < cfg.MaxTrimDelay {
+			first = min(first, p.firstNeeded)
+		}
+	}
+	return first
 }
 
 // findLeaderLog checks a request, and returns the log of its bucket and the leader epoch.

@@ -12,11 +12,18 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/workpool"
 	"github.com/stavedb/stave/routing"
 )
 
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
+
+// These constants limit how many logs are opened, and how many copy state, at a time.
+const (
+	maxConcurrentSteps  = 32
+	maxConcurrentResets = 8
+)
 
 // cluster is the part of client.Client that a Server uses. Tests wrap a client to fail individual calls.
 type cluster interface {
@@ -28,14 +35,25 @@ type cluster interface {
 
 // Server is a running tablet server. Its methods are safe for concurrent use.
 type Server struct {
-	cfg     Config
-	client  cluster
-	store   Store
-	dir     *directory // nil on shared storage
-	peers   peers
-	pending pendingBuckets
-	// logFailed is set after an error from a log. The shutdown is then not clean.
-	logFailed atomic.Bool
+	cfg      Config
+	client   cluster
+	store    Store      // nil with Config.Logs
+	dir      *directory // nil on shared storage
+	peers    peers
+	disk     diskMonitor
+	warnings warnings
+	counters counters
+	// lastCheckpoint is the number of the directory's latest checkpoint.
+	lastCheckpoint atomic.Uint64
+	// isDraining is set once Close has stopped admitting appends.
+	isDraining atomic.Bool
+
+	changed       *bucketSet // for Changes
+	pending       *bucketSet // for the maintenance that must continue while the disk hangs
+	pendingWrites *bucketSet // for the maintenance that needs the disk
+
+	// These pools run the disk operations that no caller waits for.
+	steps, syncs, resets, deleters workpool.Pool
 
 	// ctx is the parent context of all background work. It is canceled after the drain.
 	ctx    context.Context // the lifetime of the server
@@ -75,8 +93,8 @@ type Server struct {
 //
 // ctx limits only the startup. Start retries while the cluster is unavailable or awaits a restore. After a
 // restore, it waits for the grace period to end. If an earlier process with the same ID was not closed, Start
-// also waits for that process's lease to expire. After a crash, this takes up to 1.5 times the
-// earlier process's TTL.
+// also waits for that process's lease to expire, which takes up to 1.5 times its TTL. On Linux, it does not wait if
+// that process used the same Dir since the machine booted, because the lock on Dir then proves that it has exited.
 //
 // Start returns catalog.ErrServerIDInUse if a running server has the same ID or Dir. It returns the
 // same error if Dir is new, and the previous directory of this server ID has a bucket's only copy.
@@ -93,23 +111,15 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 		return nil, err
 	}
 
-	s := &Server{
-		cfg: cfg.withDefaults(), client: c,
-		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
-	}
-	s.mu.buckets = map[routing.TableBucket]*bucket{}
-	s.mu.deletions = map[Deletion]*deletion{}
-	s.mu.logs = logSet{}
-	s.pending.urgent = make(chan struct{}, 1)
-	s.peers.loading = make(chan struct{}, 1)
-	s.peers.warned = map[catalog.ServerID]time.Time{}
+	s := newServer(ctx, c, cfg)
 	if err := s.openStorage(ctx); err != nil {
+		s.cancel()
 		return nil, fmt.Errorf("start tablet server %d: open directory %s: %w", cfg.ID, cfg.Dir, err)
 	}
 
-	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	if cfg.Logs != nil {
-		s.wg.Go(s.checkpoint)
+		s.wg.Go(s.keepCheckpointing)
+		s.wg.Go(s.watchDisk)
 	}
 	s.wg.Go(s.keepOriginSaved)
 
@@ -131,15 +141,33 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	return nil, fmt.Errorf("start tablet server %d: %w", cfg.ID, s.cause)
 }
 
+func newServer(ctx context.Context, c cluster, cfg Config) *Server {
+	s := &Server{
+		cfg: cfg.withDefaults(), client: c,
+		changed: newBucketSet(), pending: newBucketSet(), pendingWrites: newBucketSet(),
+		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
+	}
+	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	s.mu.buckets = map[routing.TableBucket]*bucket{}
+	s.mu.deletions = map[Deletion]*deletion{}
+	s.mu.logs = logSet{}
+	s.peers.loading = make(chan struct{}, 1)
+	s.peers.progressTimes = map[catalog.ServerID]time.Time{}
+	s.disk.running = map[*diskOperation]bool{}
+	s.warnings.wake = make(chan struct{}, 1)
+	s.warnings.texts = map[any]string{}
+	s.steps.Limit = maxConcurrentSteps
+	s.resets.Limit = maxConcurrentResets
+	return s
+}
+
 // openStorage chooses the store, and opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) (err error) {
 	switch {
 	case s.cfg.isShared():
 		s.store = s.cfg.Store
 		return nil
-	case s.cfg.Logs != nil:
-		s.store = logStore{s}
-	default:
+	case s.cfg.Logs == nil:
 		s.store = localStore{Store: s.cfg.Store, server: s}
 	}
 
@@ -154,14 +182,21 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 		return errors.Join(err, s.dir.db.Close())
 	}
 	if err := s.recoverLogs(ctx); err != nil {
-		s.logFailed.Store(true) // the remaining logs have not been checked
+		s.dir.Clean = false // the remaining logs have not been checked
 		return errors.Join(err, s.closeDirectory())
+	}
+	s.lastCheckpoint.Store(s.dir.checkpoint)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, d := range s.dir.tombstones {
+		s.forceDeletion(d)
 	}
 	return nil
 }
 
-// Close performs a controlled shutdown. For buckets with no other in-sync replica, it first lets
-// live followers join the ISR. It then stops serving, calls Store.Follow for every bucket, and
+// Close performs a controlled shutdown. It first lets live followers join the ISRs that need them, and
+// finishes the appends in flight, so replication must continue until it returns. It then stops serving, calls Store.Follow for every bucket, and
 // requests that the cluster elect other leaders. Buckets that still have no other complete replica
 // are unavailable until the server restarts. Finally, Close syncs and closes the logs, and marks the
 // shutdown as clean. A Store with local data must have synced it when Follow returns.
@@ -184,7 +219,6 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 //
 //   - ErrClosed after Close.
 //   - catalog.ErrServerIDInUse if another process took over the server ID.
-//   - catalog.ErrStorage if a Log or LogStore.Open returned an error.
 //   - client.ErrClosed if the client was closed.
 //   - catalog.ErrRestored if the client's cluster was replaced by a different cluster.
 func (s *Server) Err() error {
@@ -195,6 +229,9 @@ func (s *Server) Err() error {
 		return nil
 	}
 }
+
+// Config returns the server's configuration, with the defaults filled in.
+func (s *Server) Config() Config { return s.cfg }
 
 // Lease returns the current registration. Use it in commands that are sent on the server's behalf,
 // such as catalog.CommitSnapshots. It returns false while the server is not registered.
@@ -234,58 +271,13 @@ func (s *Server) shutDown() {
 	}
 	s.cancel()
 	s.wg.Wait()
+	for _, pool := range []*workpool.Pool{&s.steps, &s.syncs, &s.resets, &s.deleters} {
+		pool.Close()
+	}
 	if err := s.closeDirectory(); err != nil {
 		s.drainErr = errors.Join(s.drainErr, fmt.Errorf("close directory %s: %w", s.cfg.Dir, err))
 	}
 	close(s.done)
-}
-
-// drain stops serving and then transfers leadership. If the steps ran in the opposite order, two
-// servers would pass Check until the feed reported the election. The lease is renewed throughout
-// the drain.
-func (s *Server) drain() error {
-	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)
-	defer cancel()
-
-	s.awaitSuccessors(ctx)
-	for _, idle := range s.stopServing() {
-		select {
-		case <-idle:
-		case <-ctx.Done():
-			return fmt.Errorf("wait for Store.Follow: %w", ctx.Err())
-		}
-	}
-
-	s.mu.RLock()
-	reg := s.mu.reg
-	valid := s.hasValidLease()
-	s.mu.RUnlock()
-	if reg == nil {
-		return nil
-	}
-	if !valid { // the drain command has no incarnation, so it could affect a newer process with the same ID
-		return ErrLeaseExpired
-	}
-
-	_, err := s.client.Do(ctx, catalog.ElectLeaders{
-		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID),
-	})
-	return err
-}
-
-// stopServing makes Check fail permanently. The returned channels are closed when the store has
-// stopped all buckets.
-func (s *Server) stopServing() (idle []chan struct{}) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.closing = true
-	s.updateActive()
-	for _, b := range s.mu.buckets {
-		if b.idle != nil {
-			idle = append(idle, b.idle)
-		}
-	}
-	return idle
 }
 
 // backoff returns the delay after the given number of consecutive failures.

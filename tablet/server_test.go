@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 func TestConfig_ReportsAllProblems(t *testing.T) {
@@ -28,7 +29,7 @@ func TestConfig_ReportsAllProblems(t *testing.T) {
 
 func TestConfig_RequiresDirUnlessStorageIsShared(t *testing.T) {
 	for name, cfg := range map[string]tablet.Config{
-		"logs":         {Logs: new(machine)},
+		"logs":         {Logs: replog.Adapt(new(machine))},
 		"local store":  {Store: localStore{}},
 		"shared store": {Store: tablet.SharedStore{}, Dir: "data"},
 	} {

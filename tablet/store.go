@@ -84,14 +84,6 @@ func (s localStore) Lead(ctx context.Context, r Replica) error {
 	return s.Store.Lead(ctx, r)
 }
 
-// Delete implements Store.
-func (s localStore) Delete(ctx context.Context, d Deletion) error {
-	if err := s.Store.Delete(ctx, d); err != nil {
-		return err
-	}
-	return s.server.dir.forget(d)
-}
-
 // Replica is a point-in-time view of one bucket that is assigned to this server. Its slices are
 // shared and must not be modified.
 type Replica struct {

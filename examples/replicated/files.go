@@ -14,12 +14,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // logNameFormat names a log file after its table, partition and bucket.
 const logNameFormat = "%d_%d_%d.log"
 
-// fileStore is a tablet.LogStore that keeps one file per bucket in a directory.
+// fileStore is a replog.Store that keeps one file per bucket in a directory.
 type fileStore struct {
 	dir string
 }
@@ -45,7 +46,7 @@ func (s fileStore) Delete(_ context.Context, deletion tablet.Deletion) error {
 			return err
 		}
 	}
-	return nil
+	return syncDir(s.dir)
 }
 
 func parseLogName(name string) (bucket routing.TableBucket, ok bool) {
@@ -54,7 +55,7 @@ func parseLogName(name string) (bucket routing.TableBucket, ok bool) {
 }
 
 // Open loads or creates the log of a bucket.
-func (s fileStore) Open(bucket routing.TableBucket) (tablet.Log, error) {
+func (s fileStore) Open(bucket routing.TableBucket) (replog.Log, error) {
 	name := fmt.Sprintf(logNameFormat, bucket.Table, bucket.Partition, bucket.Bucket)
 	file, err := os.OpenFile(filepath.Join(s.dir, name), os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -83,10 +84,10 @@ func syncDir(path string) error {
 	return errors.Join(err, dir.Close())
 }
 
-// fileLog is a tablet.Log that also keeps its records in memory.
+// fileLog is a replog.Log that also keeps its records in memory.
 type fileLog struct {
 	file    *os.File
-	records []tablet.Record
+	records []replog.Record
 }
 
 // load reads the records, and removes a last record that a crash left incomplete.
@@ -108,8 +109,8 @@ func (l *fileLog) load() error {
 
 func (l *fileLog) End() catalog.LogOffset { return catalog.LogOffset(len(l.records)) }
 
-func (l *fileLog) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, error) {
-	var records []tablet.Record
+func (l *fileLog) Read(from catalog.LogOffset, maxBytes int) ([]replog.Record, error) {
+	var records []replog.Record
 	size := 0
 	for offset := from; offset < l.End() && size < maxBytes; offset++ {
 		records = append(records, l.records[offset])
@@ -118,7 +119,7 @@ func (l *fileLog) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, e
 	return records, nil
 }
 
-func (l *fileLog) Append(records []tablet.Record) error {
+func (l *fileLog) Append(records []replog.Record) error {
 	var data []byte
 	for _, record := range records {
 		data = append(data, encodeRecord(record)...)
@@ -158,9 +159,9 @@ const (
 	headerSize   = 12
 )
 
-func encodedSize(record tablet.Record) int { return headerSize + len(record.Data) }
+func encodedSize(record replog.Record) int { return headerSize + len(record.Data) }
 
-func encodeRecord(record tablet.Record) []byte {
+func encodeRecord(record replog.Record) []byte {
 	data := make([]byte, encodedSize(record))
 	binary.BigEndian.PutUint32(data[lengthOffset:], uint32(len(record.Data)))
 	binary.BigEndian.PutUint32(data[epochOffset:], uint32(record.Epoch))
@@ -171,9 +172,9 @@ func encodeRecord(record tablet.Record) []byte {
 }
 
 // decodeRecord returns the first record in data, or false if it is incomplete or corrupt.
-func decodeRecord(data []byte) (tablet.Record, bool) {
+func decodeRecord(data []byte) (replog.Record, bool) {
 	if len(data) < headerSize {
-		return tablet.Record{}, false
+		return replog.Record{}, false
 	}
 
 	checksum := binary.BigEndian.Uint32(data)
@@ -182,7 +183,7 @@ func decodeRecord(data []byte) (tablet.Record, bool) {
 
 	end := headerSize + int64(length)
 	if end > int64(len(data)) || crc32.ChecksumIEEE(data[lengthOffset:end]) != checksum {
-		return tablet.Record{}, false
+		return replog.Record{}, false
 	}
-	return tablet.Record{Epoch: catalog.LeaderEpoch(epoch), Data: data[headerSize:end]}, true
+	return replog.Record{Epoch: catalog.LeaderEpoch(epoch), Data: data[headerSize:end]}, true
 }

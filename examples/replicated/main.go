@@ -24,6 +24,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 const (
@@ -99,12 +100,8 @@ func run(ctx context.Context, opts options) (err error) {
 	}
 	defer func() { err = errors.Join(err, router.Close()) }()
 
-	ts, err := tablet.Start(ctx, c, tablet.Config{
-		ID:   opts.id,
-		Addr: opts.addr,
-		Dir:  opts.dir,
-		Logs: fileStore{dir: opts.dir},
-	})
+	cfg := tablet.Config{ID: opts.id, Addr: opts.addr, Dir: opts.dir}
+	ts, err := replog.Start(ctx, c, cfg, fileStore{dir: opts.dir})
 	if err != nil {
 		return err
 	}
@@ -141,11 +138,11 @@ func shutDown(server *http.Server) error {
 
 // service implements the HTTP API.
 type service struct {
-	tablet *tablet.Server
+	tablet *replog.Server
 	router *client.Router
 }
 
-func newHandler(ts *tablet.Server, router *client.Router) http.Handler {
+func newHandler(ts *replog.Server, router *client.Router) http.Handler {
 	s := &service{tablet: ts, router: router}
 	mux := http.NewServeMux()
 

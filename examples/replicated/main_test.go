@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // network delivers HTTP requests to handlers by host, so that the test can run in virtual time.
@@ -54,8 +55,8 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 		run := func(method, row string) string {
 			for _, id := range []catalog.ServerID{2, 1, 0} { // they stop in the opposite order
 				addr := fmt.Sprintf("s%d:80", id)
-				cfg := tablet.Config{ID: id, Addr: addr, Dir: dirs[id], Logs: fileStore{dir: dirs[id]}}
-				ts := testkit.Must(tablet.Start(ctx, c, cfg))(t)
+				cfg := tablet.Config{ID: id, Addr: addr, Dir: dirs[id]}
+				ts := testkit.Must(replog.Start(ctx, c, cfg, fileStore{dir: dirs[id]}))(t)
 				defer ts.Close()
 				hosts.Store(addr, newHandler(ts, testkit.Must(c.OpenRouter(ctx, "logs.events"))(t)))
 			}
@@ -75,9 +76,9 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 func TestOpen_RemovesIncompleteRecord(t *testing.T) {
 	store := fileStore{dir: t.TempDir()}
 	bucket := routing.TableBucket{Table: 1, Partition: routing.NoPartition}
-	want := []tablet.Record{{Epoch: 1, Data: []byte("a")}, {Epoch: 2, Data: []byte{}}, {Epoch: 2, Data: []byte("c")}}
+	want := []replog.Record{{Epoch: 1, Data: []byte("a")}, {Epoch: 2, Data: []byte{}}, {Epoch: 2, Data: []byte("c")}}
 	l := testkit.Must(store.Open(bucket))(t)
-	testkit.NoError(t, l.Append([]tablet.Record{want[0], want[1], {Epoch: 2, Data: []byte("torn")}}))
+	testkit.NoError(t, l.Append([]replog.Record{want[0], want[1], {Epoch: 2, Data: []byte("torn")}}))
 	testkit.NoError(t, l.Close())
 	path := testkit.Must(filepath.Glob(store.dir + "/*.log"))(t)[0]
 	testkit.NoError(t, os.Truncate(path, testkit.Must(os.Stat(path))(t).Size()-1))

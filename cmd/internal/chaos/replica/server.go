@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // Subcommand is the first command-line argument of a server process. The second argument is its
@@ -88,7 +89,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		settings.Store = h.shared
 	} else {
 		settings.Dir = filepath.Join(cfg.Dir, "tablet")
-		settings.Logs = &store{dir: cfg.Dir, peers: peers}
+		settings.Logs = replog.Adapt(&store{dir: cfg.Dir, peers: peers})
 		settings.NoSync = cfg.NoSync
 	}
 
@@ -100,14 +101,21 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		return err
 	}
 
+	closeServer := s.Close
+	if settings.Logs != nil {
+		h.logs = replog.Attach(s)
+		closeServer = h.logs.Close
+	}
+
 	h.server.Store(s)
 	select {
 	case <-s.Done():
+		_ = closeServer() // the cause is more useful
 		return s.Err()
 	case <-ctx.Done():
 	}
 
-	if err := s.Close(); err != nil {
+	if err := closeServer(); err != nil {
 		log.Warn("shutdown is incomplete", "error", err) // normal while the cluster is unreachable
 	}
 	return nil
@@ -117,6 +125,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 type handler struct {
 	server atomic.Pointer[tablet.Server] // nil until the server has started
 	shared *sharedStore                  // set before server, if the storage is shared
+	logs   *replog.Server                // set before server otherwise
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -143,7 +152,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	case "/started":
 		return nil, nil
 	case "/fetch":
-		return s.ServeFetch(r.Context(), body)
+		return h.logs.ServeFetch(r.Context(), body)
 	}
 
 	req, err := routing.ParseRequest(r.Header.Get(bucketHeader))
@@ -157,7 +166,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	}
 	switch r.URL.Path {
 	case "/append":
-		offset, err := s.Append(r.Context(), req, body)
+		offset, err := h.logs.Append(r.Context(), req, body)
 		if err != nil {
 			return nil, err
 		}
@@ -202,7 +211,7 @@ func (h *handler) read(
 		return nil, err
 	}
 
-	scan.Next, err = h.server.Load().Read(ctx, req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
+	scan.Next, err = h.logs.Read(ctx, req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
 		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
 		return true
 	})

@@ -16,13 +16,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // maxLatency limits the random duration of a sync, and the random delay of a fetch request and of
 // its response. Without them, replication takes no virtual time, and no fault can interrupt it.
 const maxLatency = 20 * time.Millisecond
 
-// store implements tablet.LogStore with one journal per bucket.
+// store implements replog.Store with one journal per bucket.
 type store struct {
 	dir   string
 	peers Client
@@ -32,8 +33,8 @@ func (s *store) path(table catalog.TableID, bucket string) string {
 	return filepath.Join(s.dir, fmt.Sprintf("%d-%s.journal", table, bucket))
 }
 
-// Open implements tablet.LogStore. The table must be unpartitioned.
-func (s *store) Open(b routing.TableBucket) (tablet.Log, error) {
+// Open implements replog.Store. The table must be unpartitioned.
+func (s *store) Open(b routing.TableBucket) (replog.Log, error) {
 	f, err := os.OpenFile(s.path(b.Table, fmt.Sprint(b.Bucket)), os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o644)
 	if err != nil {
 		return nil, err
@@ -45,7 +46,7 @@ func (s *store) Open(b routing.TableBucket) (tablet.Log, error) {
 	return j, nil
 }
 
-// Delete implements tablet.LogStore.
+// Delete implements replog.Store.
 func (s *store) Delete(_ context.Context, d tablet.Deletion) error {
 	bucket := "*"
 	if d.Moved() {
@@ -58,14 +59,14 @@ func (s *store) Delete(_ context.Context, d tablet.Deletion) error {
 	return err
 }
 
-// Fetch implements tablet.LogStore.
+// Fetch implements replog.Store.
 func (s *store) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
 	time.Sleep(rand.N(maxLatency))
 	defer time.Sleep(rand.N(maxLatency))
 	return s.peers.post(ctx, addr+"/fetch", "", request)
 }
 
-// journal implements tablet.Log. Its file has one line for each operation:
+// journal implements replog.Log. Its file has one line for each operation:
 //
 //	append EPOCH DATA
 //	truncate END
@@ -75,7 +76,7 @@ func (s *store) Fetch(ctx context.Context, addr string, request []byte) ([]byte,
 // DropUnsynced removes those after the last sync.
 type journal struct {
 	file    *os.File
-	records []tablet.Record
+	records []replog.Record
 }
 
 const syncLine = "sync\n"
@@ -102,7 +103,7 @@ func (j *journal) apply(lines string) error {
 		number, data, _ := strings.Cut(rest, " ")
 		switch n, err := strconv.Atoi(number); {
 		case err == nil && op == "append":
-			j.records = append(j.records, tablet.Record{Epoch: catalog.LeaderEpoch(n), Data: []byte(data)})
+			j.records = append(j.records, replog.Record{Epoch: catalog.LeaderEpoch(n), Data: []byte(data)})
 		case err == nil && op == "truncate" && n <= len(j.records):
 			j.records = j.records[:n]
 		default:
@@ -122,7 +123,7 @@ func (j *journal) write(lines string) error {
 func (j *journal) End() catalog.LogOffset { return catalog.LogOffset(len(j.records)) }
 
 // Read returns a random number of records, so that followers catch up in several steps.
-func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, error) {
+func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]replog.Record, error) {
 	if from < 0 || from >= j.End() {
 		return nil, fmt.Errorf("read offset %d of %s: the log ends at %d", from, j.file.Name(), j.End())
 	}
@@ -140,7 +141,7 @@ func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, e
 	return slices.Clone(rest[:n]), nil
 }
 
-func (j *journal) Append(records []tablet.Record) error {
+func (j *journal) Append(records []replog.Record) error {
 	var lines []byte
 	for _, r := range records {
 		lines = fmt.Appendf(lines, "append %d %s\n", r.Epoch, r.Data)

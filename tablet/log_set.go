@@ -10,9 +10,6 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// logStore is the Store of a server that replicates logs.
-type logStore struct{ server *Server }
-
 // logSet contains a server's logs, grouped by the deletion of their table or partition.
 type logSet map[Deletion]map[int32]*replicaLog
 
@@ -56,7 +53,13 @@ func (s *Server) ensureLog(id routing.TableBucket) *replicaLog {
 	}
 	l := s.mu.logs.get(id)
 	if l == nil {
-		l = &replicaLog{server: s, id: id, access: make(chan struct{}, 1), lastEpoch: noEpoch}
+		l = &replicaLog{
+			server: s, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
+			lastEpoch: noEpoch, synced: unknownOffset,
+		}
+		if s.isDeleting(id) {
+			l.phase = deleting
+		}
 		s.mu.logs[object][id.Bucket] = l
 	}
 	return l
@@ -75,63 +78,41 @@ func (s *Server) findLog(id routing.TableBucket) (*replicaLog, error) {
 	return nil, guardErrors[catalog.ErrUnknownTableOrBucket]
 }
 
-// Lead implements Store.
-func (ls logStore) Lead(ctx context.Context, r Replica) error {
-	l, err := ls.server.findLog(r.Bucket)
-	if err != nil {
-		return err
+func (s *Server) allLogs() (logs []*replicaLog) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, buckets := range s.mu.logs {
+		logs = slices.AppendSeq(logs, maps.Values(buckets))
 	}
-	l.unfollow()
-	return l.lead(ctx, r.LeaderEpoch)
+	return logs
 }
 
-// Follow implements Store.
-func (ls logStore) Follow(ctx context.Context, r Replica) error {
-	l, err := ls.server.findLog(r.Bucket)
-	if err != nil {
-		return err
-	}
-	l.unfollow()
-	l.stepDown(ctx, r.Leader)
-	if r.Leader != catalog.NoServer {
-		l.follow(r.Leader, r.LeaderEpoch)
-	}
-	return nil
-}
-
-// Delete implements Store. The buckets that d covers are stopped until it returns, but the feed may
-// assign one of them again. Such a bucket starts with a new state.
-func (ls logStore) Delete(ctx context.Context, d Deletion) error {
-	s := ls.server
+// deleteLogs closes and deletes the logs that d covers, which are in the deleting phase.
+func (s *Server) deleteLogs(ctx context.Context, d Deletion) error {
 	s.mu.RLock()
 	covered := s.mu.logs.coveredBy(d)
 	s.mu.RUnlock()
 
 	for _, l := range covered {
-		if err := l.close(errDeleted, false); err != nil {
+		if _, err := l.close(); err != nil {
 			s.cfg.Logger.Warn("closing a deleted log failed", "bucket", l.id.String(), "error", err)
 		}
 	}
-
-	err := ls.deleteData(ctx, d)
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	for _, l := range covered {
-		s.mu.logs.remove(l.id)
-		if b := s.mu.buckets[l.id]; b != nil && b.assigned {
-			s.ensureLog(l.id).observe(b.latest)
-		}
-	}
-	return err
+	return s.cfg.Logs.Delete(ctx, d)
 }
 
-// deleteData removes the checkpoints and then the logs. A crash in the opposite order would leave a
-// checkpoint without its log, which looks like data loss.
-func (ls logStore) deleteData(ctx context.Context, d Deletion) error {
-	if err := ls.server.dir.forget(d); err != nil {
-		return err
+// replaceDeletedLogs gives the buckets that have been assigned again a new state. The caller must hold s.mu.
+func (s *Server) replaceDeletedLogs(d Deletion) {
+	for _, l := range s.mu.logs.coveredBy(d) {
+		if s.isDeleting(l.id) || !l.holds(func() bool { return l.phase == deleting }) {
+			continue
+		}
+
+		s.mu.logs.remove(l.id)
+		s.warnings.clear(l.id)
+		if b := s.mu.buckets[l.id]; b != nil {
+			s.reconcile(b)
+			s.maybeQueueMaintenance(b)
+		}
 	}
-	return ls.server.cfg.Logs.Delete(ctx, d)
 }

@@ -1,0 +1,197 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
+)
+
+// recoverLogs opens the logs that have checkpoints. If one is shorter than its checkpoint, the
+// server registers as one that may have lost acknowledged writes.
+func (s *Server) recoverLogs(ctx context.Context) error {
+	checkpoints, err := s.dir.offsets()
+	if err != nil || s.cfg.Logs == nil {
+		return err
+	}
+
+	var short []routing.TableBucket
+	for id, o := range checkpoints {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		s.mu.Lock()
+		l := s.ensureLog(id)
+		s.mu.Unlock()
+
+		hasLostRecords := l.recover(o, s.dir.Clean)
+		if hasLostRecords {
+			short = append(short, id)
+		}
+	}
+	if len(short) == 0 {
+		return nil
+	}
+
+	isExpected := s.cfg.NoSync && !s.dir.Clean // a power failure does that
+	if !isExpected {
+		s.warn(topicLostData, fmt.Sprintf("%d logs, such as that of %s, had lost records when the server started. %s",
+			len(short), short[0], lostDataAdvice))
+	}
+	return s.distrustDirectory()
+}
+
+const lostDataAdvice = "They are copied from other replicas, if there are any. Check the disk, then restart the server"
+
+// recover loads a log, and reports whether it is shorter than its checkpoint.
+func (l *replicaLog) recover(o offsets, clean bool) (isShort bool) {
+	unlock := l.lockExclusive()
+	defer unlock()
+
+	l.update(func() {
+		l.committed = o.Committed
+		l.saved = o.Committed
+	})
+	if l.load() != nil {
+		return false // the cluster is told that this replica is damaged
+	}
+	if !clean {
+		return l.end < o.Committed
+	}
+
+	if l.end == o.End {
+		l.update(func() { l.synced = l.end })
+	}
+	return l.end < max(o.End, o.Committed)
+}
+
+// checkDirectoryAge compares the directory with the cluster's record of its last use.
+func (s *Server) checkDirectoryAge(record *catalog.Server) error {
+	if s.dir == nil || record.DirectoryID != s.dir.DirectoryID || record.Checkpoint <= s.lastCheckpoint.Load() {
+		return nil
+	}
+	s.warn(topicLostData, fmt.Sprintf("directory %s is an old copy, and may lack rows. %s", s.cfg.Dir, lostDataAdvice))
+	if err := s.distrustDirectory(); err != nil {
+		return err
+	}
+	s.lastCheckpoint.Store(record.Checkpoint)
+	return nil
+}
+
+// keepCheckpointing stores the high watermarks that have changed, once per TTL until the server stops.
+func (s *Server) keepCheckpointing() {
+	select {
+	case <-s.ready: // an old copy must not catch up with the checkpoint numbers before it is recognized
+	case <-s.ctx.Done():
+	}
+
+	var err error
+	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
+		logs := s.allLogs()
+		if err == nil {
+			logs = slices.DeleteFunc(logs, func(l *replicaLog) bool {
+				return l.holds(func() bool { return l.committed == l.saved })
+			})
+		}
+		if err == nil && len(logs) == 0 {
+			continue
+		}
+
+		err = s.checkpoint(logs)
+		s.warnOf(topicCheckpoint, "a loss of rows may go undetected; check the disk: failed to write a checkpoint", err)
+	}
+}
+
+// checkpoint stores the offsets of logs under a new checkpoint number, which the server then reports to the cluster.
+func (s *Server) checkpoint(logs []*replicaLog) error {
+	var number uint64
+	err := s.dir.db.Update(func(tx *bolt.Tx) error {
+		table := tx.Bucket(identityTable)
+		number = max(table.Sequence(), s.lastCheckpoint.Load()) + 1
+		if err := table.SetSequence(number); err != nil {
+			return err
+		}
+		return putOffsets(tx, logs)
+	})
+	if err != nil {
+		return err
+	}
+
+	s.lastCheckpoint.Store(number)
+	wake(s.warnings.wake)
+	return nil
+}
+
+// lowerCheckpoint stores a high watermark that has moved back. After a crash, the old one would make new records look
+// committed. The caller must have exclusive access.
+func (l *replicaLog) lowerCheckpoint() error {
+	l.mu.Lock()
+	saved := l.saved
+	isLower := l.committed < saved
+	l.mu.Unlock()
+	if !isLower {
+		return nil
+	}
+
+	err := l.server.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
+	if err != nil {
+		l.update(func() { l.saved = saved })
+		return l.fail("write a checkpoint of", err)
+	}
+	return nil
+}
+
+// putOffsets writes the checkpoints of logs. It checks inside the transaction that a log is not
+// being deleted, so that it cannot undo directory.putTombstone.
+func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
+	for _, l := range logs {
+		l.mu.Lock()
+		o := offsets{Committed: l.committed, End: l.end}
+		isDeleted := l.phase == deleting
+		l.saved = l.committed
+		l.mu.Unlock()
+
+		key := bucketKey(l.id)
+		isUnused := o == offsets{} && tx.Bucket(offsetsTable).Get(key) == nil
+		if isDeleted || isUnused {
+			continue
+		}
+		if err := put(tx, offsetsTable, key, &o); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// closeDirectory syncs and closes the logs. If the server has lost nothing since it registered, it
+// then writes the clean-shutdown marker. No other goroutine may use the directory.
+func (s *Server) closeDirectory() (err error) {
+	d := s.dir
+	if d == nil {
+		return nil
+	}
+
+	logs := s.allLogs()
+	isClean := d.Clean
+	for _, l := range logs {
+		intact, closeErr := l.close()
+		err = errors.Join(err, closeErr)
+		isClean = isClean && intact
+	}
+
+	if err == nil && isClean {
+		err = d.db.Update(func(tx *bolt.Tx) error {
+			if err := putOffsets(tx, logs); err != nil {
+				return err
+			}
+			return d.putIdentity(tx, true)
+		})
+	}
+	return errors.Join(err, d.db.Close())
+}

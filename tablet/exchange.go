@@ -1,0 +1,167 @@
+package tablet
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+)
+
+// Instruction tells a follower what to do with its log. It comes from [Server.Prepare] on the leader, and goes to
+// [Server.Apply] on the follower. Send all fields, in any encoding. It may be lost, repeated or delayed.
+type Instruction struct {
+	Bucket routing.TableBucket
+	// Epoch is the sender's leader epoch.
+	Epoch  catalog.LeaderEpoch
+	Action Action
+	// From and LastEpoch are the end of the follower's log as the leader knows it. A follower whose log ends
+	// elsewhere ignores the action.
+	From      catalog.LogOffset
+	LastEpoch catalog.LeaderEpoch
+	// Start, End and Committed are the bounds and the high watermark of the leader's log.
+	Start, End, Committed catalog.LogOffset
+	// For ActionTruncate, CommonEpoch is the leader's highest epoch that is not above LastEpoch, or -1, and
+	// CommonEnd is the offset at which it ends (Kafka's KIP-279).
+	CommonEpoch catalog.LeaderEpoch
+	CommonEnd   catalog.LogOffset
+}
+
+// Action is the kind of an [Instruction]. Only ActionAppend comes with records.
+type Action uint8
+
+// The actions.
+const (
+	ActionNone     Action = iota // there is nothing to send
+	ActionProbe                  // the leader needs the follower's Position
+	ActionAppend                 // the follower lacks records
+	ActionCommit                 // only the high watermark has advanced, and the leader needs no response
+	ActionTruncate               // the follower has records that the leader lacks
+	ActionReset                  // the leader has trimmed the follower's next record
+)
+
+// Position says how far a follower has durably stored a log. It comes from [Server.Apply] or [Server.Position] on the
+// follower, and goes to [Server.Acknowledge] on the leader. Send all fields, in any encoding. It may be lost, repeated
+// or delayed.
+type Position struct {
+	Bucket routing.TableBucket
+	// Epoch is the leader epoch that the sender follows.
+	Epoch catalog.LeaderEpoch
+	// Follower and Assignment identify the replica. After a change of either, it may have lost records.
+	Follower   catalog.Lease
+	Assignment catalog.BucketEpoch
+	// Offline is set while the replica cannot take records. The remaining fields are then zero.
+	Offline bool
+	// End is the offset of the next record. LastEpoch is the epoch of the record before it, or -1 if there is none.
+	End       catalog.LogOffset
+	LastEpoch catalog.LeaderEpoch
+	// Committed is the high watermark as far as the follower knows.
+	Committed catalog.LogOffset
+}
+
+// Change is the current state of a replica that needs the application's attention.
+type Change struct {
+	Bucket routing.TableBucket
+	// Leader is this server, the server that it follows, or catalog.NoServer if the replica is stopped or deleted.
+	Leader catalog.ServerID
+	// Committed is the end of the rows that [Server.ReadReplica] returns.
+	Committed catalog.LogOffset
+	// Due lists the followers for which [Server.Prepare] has an instruction. It is empty unless this server leads.
+	Due []catalog.ServerID
+	// Awaited lists those among Due that commits wait for. Serve them before followers that are catching up.
+	Awaited []catalog.ServerID
+	// NewPosition is set if this server follows, and its [Server.Position] has changed without an instruction.
+	// Sending it is optional, and saves the wait for the leader's next probe.
+	NewPosition bool
+}
+
+// Changes waits until replicas have changed, and returns each of them once. Call it in a loop on one goroutine,
+// which must not wait for a peer or a disk. A replica is returned again, about ten times per Config.MaxLag, for as
+// long as a follower is behind, so a failed exchange needs no retry. An idle replica is never returned.
+//
+// It fails only if ctx is done, or with the result of [Server.Err] once the server has stopped.
+func (s *Server) Changes(ctx context.Context) ([]Change, error) {
+	for {
+		var changes []Change
+		for id := range s.changed.take() {
+			change := Change{Bucket: id, Leader: catalog.NoServer}
+			if l, err := s.findLog(id); err == nil {
+				l.describeChange(&change)
+			}
+			changes = append(changes, change)
+		}
+		if len(changes) > 0 {
+			return changes, nil
+		}
+
+		select {
+		case <-s.changed.wake:
+		case <-s.done:
+			return nil, s.cause
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+func (l *replicaLog) describeChange(c *Change) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	c.Committed = l.committed
+	if l.role.kind != stopped {
+		c.Leader = l.latest.State.Leader
+	}
+	c.NewPosition = l.hasNewPosition && l.role.kind == following
+	l.hasNewPosition = false
+	if !l.isLeading() {
+		return
+	}
+
+	for id, p := range l.term.followers {
+		if !l.isDue(id, p) {
+			continue
+		}
+		c.Due = append(c.Due, id)
+		if l.commitsWaitFor(id, p) {
+			c.Awaited = append(c.Awaited, id)
+		}
+	}
+	slices.Sort(c.Due)
+}
+
+// publish queues the replica for Server.Changes.
+func (l *replicaLog) publish() { l.server.changed.addUrgent(l.id) }
+
+// bucketSet collects the buckets that one goroutine has to examine. Its lock is acquired after all others.
+type bucketSet struct {
+	wake chan struct{} // has a capacity of one
+	mu   sync.Mutex
+	ids  map[routing.TableBucket]bool
+}
+
+func newBucketSet() *bucketSet { return &bucketSet{wake: make(chan struct{}, 1)} }
+
+func (set *bucketSet) add(id routing.TableBucket) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if set.ids == nil {
+		set.ids = map[routing.TableBucket]bool{}
+	}
+	set.ids[id] = true
+}
+
+// addUrgent is like add, but also wakes the goroutine.
+func (set *bucketSet) addUrgent(id routing.TableBucket) {
+	set.add(id)
+	wake(set.wake)
+}
+
+func (set *bucketSet) take() map[routing.TableBucket]bool {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	ids := set.ids
+	set.ids = nil
+	return ids
+}

@@ -1,0 +1,344 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/routing"
+)
+
+// minISRPoll is the minimum interval between two rounds of maintenance, which lets changes collect
+// into one command.
+const minISRPoll = 20 * time.Millisecond
+
+// maintenanceInterval returns the longest time between two rounds of maintenance.
+func (s *Server) maintenanceInterval() time.Duration { return min(s.cfg.TTL, s.cfg.MaxLag) / 10 }
+
+// maybeQueueMaintenance queues a bucket for maintenance if its state or role may call for a command. The caller
+// must hold s.mu.
+func (s *Server) maybeQueueMaintenance(b *bucket) {
+	if !b.assigned {
+		return
+	}
+
+	state := &b.latest.State
+	leads := state.Leader == s.cfg.ID
+	mustResign := leads && state.Yield
+	if mustResign || s.cfg.Logs != nil {
+		s.pending.addUrgent(b.id)
+	}
+
+	mustSaveAssignment := s.dir != nil && state.AssignmentEpoch > 0
+	if mustSaveAssignment || s.mustReportLog(state) {
+		s.pendingWrites.addUrgent(b.id)
+	}
+}
+
+// mustReportLog reports whether the cluster or an operator may need this server's log to elect a leader.
+func (s *Server) mustReportLog(state *catalog.BucketState) bool {
+	if state.Leader != catalog.NoServer {
+		return false
+	}
+
+	clusterNeedsLog := len(state.Suspect) > 0
+	operatorMayNeedLog := state.Ready && s.cfg.Logs != nil
+	reported := slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == s.cfg.ID })
+	return (clusterNeedsLog || operatorMayNeedLog) && !reported
+}
+
+// maintain calls a round for the buckets in a set, until ctx is done.
+func (s *Server) maintain(
+	ctx context.Context, reg *registration, set *bucketSet,
+	round func(context.Context, *registration, []maintainedBucket) error,
+) {
+	for platform.Sleep(ctx, minISRPoll) == nil {
+		ids := set.take()
+		list, err := s.collectAssigned(reg, ids)
+		if err == nil {
+			err = round(ctx, reg, list)
+		}
+		if err != nil {
+			for id := range ids {
+				set.add(id)
+			}
+			if ctx.Err() == nil {
+				s.cfg.Logger.Warn("updating buckets failed, retrying", "error", err)
+			}
+			_ = platform.Sleep(ctx, s.maintenanceInterval()) // the loop handles cancellation
+			continue
+		}
+
+		select {
+		case <-time.After(s.maintenanceInterval()):
+		case <-set.wake:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// watchDisk makes hung replicas leave their ISRs, and rejoin them afterward, until the server stops. Its limit is
+// below Config.MaxLag, so that a leader finds its own fault before it blames its followers.
+func (s *Server) watchDisk() {
+	limit := s.cfg.MaxLag * 3 / 4
+	var before map[routing.TableBucket]bool
+	var wasDiskHung bool
+	for platform.Sleep(s.ctx, s.maintenanceInterval()) == nil {
+		hung, isDiskHung := s.disk.inspect(limit)
+		if isDiskHung == wasDiskHung && maps.Equal(hung, before) {
+			continue
+		}
+
+		for _, l := range s.allLogs() {
+			if isDiskHung != wasDiskHung || hung[l.id] != before[l.id] {
+				l.update(l.interrupt)
+			}
+		}
+		if len(hung) > 0 {
+			s.warn(topicHungDisk, fmt.Sprintf("a log operation has not returned for over %s; check the disk", limit))
+		} else {
+			s.warnings.clear(topicHungDisk)
+		}
+		before = hung
+		wasDiskHung = isDiskHung
+	}
+}
+
+// maintainedBucket is a bucket in one round of maintenance.
+type maintainedBucket struct {
+	feed.Activation
+	log *replicaLog // nil without Config.Logs
+	// stopped is set if the store neither leads nor follows the bucket.
+	stopped bool
+}
+
+// maintainISRs changes ISRs, passes on leaderships and reports damaged replicas. It does not use the disk.
+func (s *Server) maintainISRs(ctx context.Context, reg *registration, list []maintainedBucket) error {
+	needs, hasNewStall := s.surveyPeers(list)
+	if hasNewStall {
+		return nil // the next round has all buckets, and the evidence must still be among them
+	}
+
+	var servers map[catalog.ServerID]*catalog.Server
+	if needs.records {
+		var err error
+		servers, err = s.peers.list(ctx, s.client, time.Now())
+		if err != nil {
+			return err
+		}
+	}
+
+	var changes []catalog.ISRChange
+	var damaged []catalog.LogReport
+	for _, m := range list {
+		if m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
+			change := newISRChange(m.Activation)
+			change.Resign = true
+			changes = append(changes, change)
+		}
+		if m.log == nil {
+			continue
+		}
+		if change, ok := m.log.proposeISR(servers); ok {
+			changes = append(changes, change)
+		}
+		if report, ok := m.log.tendDamage(); ok {
+			damaged = append(damaged, report)
+		}
+	}
+
+	// The two commands concern different buckets, so one's failure must not delay the other.
+	changeErr := s.changeISRs(ctx, reg, changes)
+	reportErr := s.reportLogs(ctx, reg, damaged)
+	if time.Since(reg.stallTime) > s.cfg.TTL {
+		s.warnings.clear(topicStall)
+	}
+	return errors.Join(changeErr, reportErr)
+}
+
+// surveyPeers judges the followers. If one has stalled, it queues all buckets.
+func (s *Server) surveyPeers(list []maintainedBucket) (needs peerNeeds, hasNewStall bool) {
+	needs.overdue = map[catalog.ServerID]bool{}
+	for _, m := range list {
+		if m.log != nil {
+			m.log.survey(&needs)
+		}
+	}
+
+	stalled := s.peers.judge(needs.overdue, s.cfg.MaxLag)
+	if len(stalled) == 0 {
+		return needs, false
+	}
+
+	s.cfg.Logger.Warn("followers make no progress", "servers", stalled)
+	for _, l := range s.allLogs() {
+		s.pending.addUrgent(l.id)
+	}
+	return needs, true
+}
+
+// maintainStored stores assignments, and reports the logs of buckets that have no leader.
+func (s *Server) maintainStored(ctx context.Context, reg *registration, list []maintainedBucket) error {
+	var moved []feed.Activation
+	for _, m := range list {
+		if m.State.AssignmentEpoch > 0 {
+			moved = append(moved, m.Activation)
+		}
+	}
+	if err := s.dir.saveAssignments(moved); err != nil {
+		return err
+	}
+
+	var reports []catalog.LogReport
+	for _, m := range list {
+		if m.log != nil {
+			m.log.update(func() { m.log.savedAssignment = m.State.AssignmentEpoch })
+		}
+		if !m.stopped || !s.mustReportLog(&m.State) { // a log may only be reported once it has stopped changing
+			continue
+		}
+
+		report, err := s.logReport(ctx, &m)
+		if err != nil {
+			s.pendingWrites.add(feed.TableBucket(m.Bucket)) // it is offline, which must not delay the others
+			continue
+		}
+		reports = append(reports, report)
+	}
+	return s.reportLogs(ctx, reg, reports)
+}
+
+// collectAssigned returns the state of those of the given buckets that are assigned.
+func (s *Server) collectAssigned(
+	reg *registration,
+	ids map[routing.TableBucket]bool,
+) (list []maintainedBucket, err error) {
+	for id := range ids {
+		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
+		current := s.mu.reg == reg
+		if b := s.mu.buckets[id]; b != nil && b.assigned {
+			isStopped := b.have == role{} && b.want == role{} && !s.isDeleting(id)
+			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
+		}
+		s.mu.RUnlock()
+		if !current {
+			return nil, ErrLeaseExpired
+		}
+	}
+	return list, nil
+}
+
+// newISRChange returns an ISR change that is initialized with the activation's current state. The
+// caller may modify the slices in the result.
+func newISRChange(a feed.Activation) catalog.ISRChange {
+	return catalog.ISRChange{
+		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
+		Coordinator: a.State.CoordinatorEpoch,
+		ISR:         slices.Clone(a.State.ISR), Standby: slices.Clone(a.State.Standby),
+	}
+}
+
+// changeISRs sends ISR changes. A bucket whose change is rejected is examined again.
+func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []catalog.ISRChange) error {
+	// A command rewrites each partition that it touches.
+	slices.SortFunc(changes, func(a, b catalog.ISRChange) int { return a.Bucket.Compare(b.Bucket) })
+	for len(changes) > 0 {
+		batch := changes[:min(len(changes), catalog.MaxBucketChanges)]
+		changes = changes[len(batch):]
+		cmd := catalog.AdjustISR{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: batch}
+		r, err := s.client.Do(ctx, cmd)
+		if err != nil {
+			return err
+		}
+
+		for i, code := range r.Buckets {
+			c := &batch[i]
+			id := feed.TableBucket(c.Bucket)
+			switch code {
+			case catalog.Done:
+				if l, err := s.findLog(id); err == nil {
+					l.recordAcceptedChange(c)
+				}
+				s.recordStall(reg, c.Stall)
+			case catalog.ErrBusy: // the first change of a command never is
+				changes = append(changes, *c)
+			default:
+				s.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
+					"leader_epoch", c.LeaderEpoch, "bucket_epoch", c.BucketEpoch, "code", code.String())
+				s.pending.add(id)
+			}
+		}
+	}
+	return nil
+}
+
+// reportLogs sends log reports. If a bucket without a leader gets one in the meantime, its log may change, but the
+// cluster then rejects the report.
+func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []catalog.LogReport) error {
+	for batch := range slices.Chunk(reports, catalog.MaxBucketChanges) {
+		r, err := s.client.Do(ctx, catalog.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Logs: batch})
+		if err != nil {
+			return err
+		}
+
+		for i, code := range r.Buckets {
+			report := &batch[i]
+			id := feed.TableBucket(report.Bucket)
+			switch {
+			case report.Damaged:
+				if l, err := s.findLog(id); err == nil {
+					l.recordDamageReport(report, code)
+				}
+			case code == catalog.ErrBusy:
+				s.pendingWrites.add(id)
+			case code == catalog.Done, code == catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
+			default:
+				s.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
+			}
+		}
+	}
+	return nil
+}
+
+func (s *Server) recordStall(reg *registration, stall catalog.Stall) {
+	if stall != catalog.NoStall {
+		s.counters.stalls.Add(1)
+	}
+	if stall == catalog.StallFollowers {
+		reg.stallTime = time.Now()
+		s.warn(topicStall, "it could not commit because its followers made no progress; check that they reach "+s.cfg.Addr)
+	}
+}
+
+func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.LogReport, error) {
+	a, err := s.dir.assignment(feed.TableBucket(m.Bucket))
+	if err != nil {
+		return catalog.LogReport{}, err
+	}
+
+	report := catalog.LogReport{
+		Bucket:          m.Bucket,
+		LeaderEpoch:     m.State.LeaderEpoch,
+		LastEpoch:       noEpoch,
+		AssignmentEpoch: a.Epoch,
+		Replicas:        a.Replicas,
+	}
+
+	l := m.log
+	if l == nil {
+		return report, nil
+	}
+
+	err = l.withLog(ctx, syncAccess, l.checkResponsive, func() error {
+		report.LastEpoch = l.lastEpoch
+		report.End = l.end
+		return l.sync() // the report may make this replica the only complete one
+	})
+	return report, err
+}

@@ -1,0 +1,346 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/routing"
+)
+
+// phase is the condition of a replica's log, whatever its role. Only an online log leads, follows or is read.
+//
+//	unopened -> online <-> resetting, conflicting
+//	unopened, online -> failed -> fenced -> unopened, deleting
+//	any -> deleting, closed
+type phase uint8
+
+const (
+	unopened phase = iota
+	online
+	resetting   // it is copying the leader's state
+	conflicting // it has committed records that the leader lacks
+	failed      // it has returned an error, and the cluster does not know yet
+	fenced      // the cluster knows of the failure, so it can be repaired
+	deleting    // a new replicaLog replaces it afterward, if the bucket is still assigned
+	closed
+)
+
+var errOffline error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the replica is offline"}
+
+// replicaLog is the replication state of one bucket. It exists until the replica is deleted, so it
+// outlasts registrations and role changes. It has no goroutine or timer.
+type replicaLog struct {
+	server *Server
+	id     routing.TableBucket
+
+	// These semaphores protect the log; see access.
+	writing, reading chan struct{}
+	log              Log // nil unless it is open
+
+	// mu protects the following fields. It is acquired after Server.mu, and is not held during I/O.
+	mu sync.Mutex
+
+	// The writer of this group has exclusive access as well as mu, so either is enough to read it.
+	start     catalog.LogOffset   // offset of the first record
+	end       catalog.LogOffset   // offset of the next record
+	lastEpoch catalog.LeaderEpoch // epoch of the last record, or noEpoch
+
+	// synced is the end of the records that survive a power failure, or unknownOffset. Its writer holds writing.
+	synced catalog.LogOffset
+	// committed is the high watermark as far as this replica knows: the records before it are committed.
+	committed catalog.LogOffset
+	// truncations counts the events after which an offset may refer to another record.
+	truncations int
+	// saved and savedAssignment are the high watermark and the assignment epoch in the directory.
+	saved           catalog.LogOffset
+	savedAssignment catalog.BucketEpoch
+
+	phase  phase
+	role   role
+	damage damage
+	// latest is the bucket's most recent state from the feed.
+	latest feed.Activation
+	// term is the latest epoch in which this server led the bucket, or nil.
+	term *term
+	// nextStallTime is the earliest time at which this server may report another stall of the bucket.
+	nextStallTime time.Time
+
+	hasNewPosition bool // see Change.NewPosition
+	isSyncQueued   bool
+	isStepQueued   bool
+	// cancelReset, if not nil, interrupts the current reset.
+	cancelReset context.CancelFunc
+
+	// changed, if not nil, is closed at the next change to these fields.
+	changed chan struct{}
+	// interrupted, if not nil, is closed at the next change of the role or phase.
+	interrupted chan struct{}
+}
+
+const (
+	// noEpoch is the last epoch of a log without records.
+	noEpoch catalog.LeaderEpoch = -1
+	// unknownOffset is lower than all offsets.
+	unknownOffset catalog.LogOffset = -1
+)
+
+// notify wakes the callers of await. The caller must hold l.mu.
+func (l *replicaLog) notify() {
+	if l.changed != nil {
+		close(l.changed)
+		l.changed = nil
+	}
+}
+
+// await calls done with l.mu held, after each change, until it returns true or ctx is done.
+func (l *replicaLog) await(ctx context.Context, done func() bool) error {
+	for {
+		l.mu.Lock()
+		if done() {
+			l.mu.Unlock()
+			return nil
+		}
+		if l.changed == nil {
+			l.changed = make(chan struct{})
+		}
+
+		changed := l.changed
+		l.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// update calls f with l.mu held, and wakes the callers of await.
+func (l *replicaLog) update(f func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f()
+	l.notify()
+}
+
+// holds evaluates a condition with l.mu held.
+func (l *replicaLog) holds(condition func() bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return condition()
+}
+
+// setPhase changes the phase, unless it is final. The caller must hold l.mu.
+func (l *replicaLog) setPhase(p phase) {
+	if l.phase == deleting || l.phase == closed {
+		return
+	}
+	l.phase = p
+	l.interrupt()
+	l.reviewDamage()
+}
+
+// interrupt makes everything that depends on the role or phase examine them again. The caller must hold l.mu.
+func (l *replicaLog) interrupt() {
+	if l.interrupted != nil {
+		close(l.interrupted)
+		l.interrupted = nil
+	}
+	if l.cancelReset != nil {
+		l.cancelReset()
+		l.cancelReset = nil
+	}
+
+	l.hasNewPosition = true
+	l.notify()
+	l.publish()
+	l.queueStep()
+	l.server.pending.addUrgent(l.id)
+}
+
+// observe records the bucket's latest state from the feed, and the role that follows from it.
+func (l *replicaLog) observe(a *feed.Activation, r role) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	old := l.latest.State
+	if a.State.BucketEpoch >= old.BucketEpoch {
+		l.latest = *a
+	}
+	now := &l.latest.State
+	if l.term != nil && now.BucketEpoch > old.BucketEpoch {
+		l.term.resolveProposals(&old, a, &l.server.counters)
+	}
+	if now.AssignmentEpoch != old.AssignmentEpoch {
+		l.hasNewPosition = true
+	}
+
+	mayBeResolved := now.LeaderEpoch != old.LeaderEpoch || now.LossEpoch != old.LossEpoch
+	if l.phase == conflicting && mayBeResolved {
+		l.setPhase(online)
+	}
+	if r != l.role {
+		l.role = r
+		if l.isLeading() { // the lease was renewed late, which is not the followers' fault
+			l.term.restartTimers()
+		}
+		l.interrupt()
+	}
+
+	l.reviewDamage()
+	l.advance()
+	l.notify()
+	l.publish()
+	l.queueStep()
+}
+
+// isInISR reports whether a server is in the ISR. The caller must hold l.mu.
+func (l *replicaLog) isInISR(id catalog.ServerID) bool {
+	return slices.Contains(l.latest.State.ISR, id)
+}
+
+// nextStep returns the disk operation that the role and phase call for, or nil. The caller must hold l.mu.
+func (l *replicaLog) nextStep() func() error {
+	switch {
+	case l.phase == unopened:
+		return l.open
+	case l.phase == fenced && l.mayRepair():
+		return l.repair
+	case l.phase != online || l.role.kind != leading:
+		return nil
+	case !l.isLeading():
+		return l.startTerm
+	case l.term.needsMarker && l.end == l.term.start:
+		return l.appendMarker
+	}
+	return nil
+}
+
+// queueStep runs the pending steps in the background. The caller must hold l.mu.
+func (l *replicaLog) queueStep() {
+	if !l.isStepQueued && l.nextStep() != nil {
+		l.isStepQueued = true
+		l.server.steps.Go(l.runSteps)
+	}
+}
+
+func (l *replicaLog) runSteps() {
+	unlock := l.lockExclusive()
+	defer unlock()
+	finish := l.server.disk.begin(l.id, exclusiveAccess)
+	defer finish()
+
+	for {
+		l.mu.Lock()
+		step := l.nextStep()
+		l.isStepQueued = step != nil
+		l.mu.Unlock()
+		if step == nil {
+			return
+		}
+		_ = step() // a step that fails has changed the phase, and reported why
+	}
+}
+
+// open brings the log online. The caller must have exclusive access.
+func (l *replicaLog) open() error {
+	if l.log == nil {
+		if err := l.load(); err != nil {
+			return err
+		}
+	}
+	if err := l.discardUnsynced(); err != nil {
+		return err
+	}
+	if err := l.syncIfRequired(); err != nil {
+		return err
+	}
+	if err := l.lowerCheckpoint(); err != nil {
+		return err
+	}
+
+	l.update(func() { l.setPhase(online) })
+	l.server.pendingWrites.addUrgent(l.id) // an election may be waiting for this log
+	return nil
+}
+
+// load opens the log and reads its bounds. The caller must have exclusive access.
+func (l *replicaLog) load() error {
+	log, err := l.server.cfg.Logs.Open(l.id)
+	if err != nil {
+		return l.fail("open", err)
+	}
+	l.log = log
+	return l.reload()
+}
+
+// startTerm starts leading. The caller must have exclusive access.
+func (l *replicaLog) startTerm() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if l.role.kind != leading {
+		return errDeposed
+	}
+	if l.lastEpoch > l.role.epoch {
+		l.setPhase(conflicting)
+		l.warn(fmt.Sprintf("its log has leader epoch %d, but the bucket is at %d, so it was written under another "+
+			"cluster; put this server's own directory back", l.lastEpoch, l.role.epoch))
+		return errOffline
+	}
+
+	// A marker lets the inherited records commit without a new row; see rule 3 of advance.
+	l.term = &term{
+		epoch: l.role.epoch, start: l.end, needsMarker: l.committed < l.end, followers: map[catalog.ServerID]*progress{},
+	}
+	l.advance()
+	l.notify()
+	l.publish()
+	return nil
+}
+
+// appendMarker appends the first record of a term. The caller must have exclusive access.
+func (l *replicaLog) appendMarker() error {
+	l.mu.Lock()
+	epoch := l.term.epoch
+	l.mu.Unlock()
+
+	if err := l.appendInEpoch(epoch, Log.AppendMarker); err != nil {
+		return l.fail("append a marker to", err)
+	}
+	return l.syncIfRequired()
+}
+
+// closeLog closes the log if it is open. The caller must have exclusive access.
+func (l *replicaLog) closeLog() error {
+	log := l.log
+	if log == nil {
+		return nil
+	}
+	l.log = nil
+	return log.Close()
+}
+
+// close syncs and closes the log for good. It reports whether the log is known to have lost nothing.
+func (l *replicaLog) close() (intact bool, err error) {
+	unlock := l.lockExclusive()
+	defer unlock()
+
+	var last phase
+	l.update(func() {
+		last = l.phase
+		l.setPhase(closed)
+	})
+
+	var syncErr error
+	if l.log != nil && last != failed && last != fenced && last != deleting {
+		syncErr = l.sync()
+	}
+	closeErr := l.closeLog()
+	return last != failed, errors.Join(syncErr, closeErr)
+}

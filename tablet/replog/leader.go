@@ -1,0 +1,222 @@
+package replog
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// ServeFetch serves a request that another server passed to [Store.Fetch], and returns the
+// response. It waits for new records until ctx is done or the follower's time limit is reached.
+//
+// The caller can read all rows and influence commits, so the transport must admit only the
+// cluster's tablet servers.
+func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
+	var req request
+	if err := codec.Unmarshal(data, &req); err != nil {
+		return nil, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: "invalid fetch request: " + err.Error()}
+	}
+	if id := s.Config().ID; req.Leader != id {
+		return nil, fmt.Errorf("the request is for tablet server %d, but this is server %d", req.Leader, id)
+	}
+
+	o := s.outbox(req.Follower)
+	var res response
+	if len(req.Replies) == 0 {
+		res = s.servePoll(ctx, o, &req)
+	}
+	for _, r := range req.Replies {
+		if r.Position.Set {
+			_ = s.Acknowledge(ctx, r.Position.V) // a server that has yet to lead will probe the follower
+		}
+		if r.Finished {
+			o.finish(r.Bucket)
+		}
+	}
+
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	return codec.Marshal(&res)
+}
+
+// servePoll waits until there are instructions for a follower.
+func (s *Server) servePoll(ctx context.Context, o *outbox, req *request) response {
+	wake := o.startPoll(req.Session)
+	timeout := time.After(time.Duration(min(req.Wait, catalog.MaxServerTTL)) * time.Millisecond)
+	for {
+		res := s.collect(ctx, o, req)
+		if len(res.Shipments) > 0 {
+			return res
+		}
+
+		select {
+		case <-wake:
+			continue
+		case <-timeout:
+		case <-s.Done():
+		case <-ctx.Done():
+		}
+		return response{}
+	}
+}
+
+// collect prepares instructions until there are no more, or the response is full or overdue.
+func (s *Server) collect(ctx context.Context, o *outbox, req *request) (res response) {
+	deadline := time.Now().Add(s.Config().MaxLag / 10) // thousands of reads can take longer than a poll may
+	room := min(int(req.MaxBytes), MaxMessageBytes) - headerBytes
+	for room > itemBytes && ctx.Err() == nil {
+		id, ok := o.take(req.Session)
+		if !ok {
+			break
+		}
+
+		var sh shipment
+		var err error
+		sh.Instruction, err = s.Prepare(ctx, id, o.follower, func(log tablet.Log, from, end catalog.LogOffset) (err error) {
+			sh.Records, err = unwrap(log).read(from, end, room-itemBytes)
+			return err
+		})
+		if err != nil || sh.Instruction.Action == tablet.ActionNone {
+			o.finish(id)
+			continue
+		}
+
+		room -= sh.size()
+		if room < 0 && len(res.Shipments) > 0 {
+			o.putBack(id)
+			break
+		}
+		res.Shipments = append(res.Shipments, sh)
+		if !sh.needsReply() {
+			o.finish(id)
+		}
+		if time.Now().After(deadline) {
+			break
+		}
+	}
+	return res
+}
+
+// outbox tracks the buckets that have instructions for one follower. Each bucket has at most one in flight.
+type outbox struct {
+	follower catalog.ServerID
+
+	mu      sync.Mutex
+	session uint64
+	wake    chan struct{} // wakes the latest poll
+	// due has the buckets that need another instruction, and says whether commits wait for it.
+	due      map[routing.TableBucket]bool
+	inFlight map[routing.TableBucket]bool
+	// Each bucket that is due and not in flight is in one of these queues. The urgent one goes first, so that a
+	// follower that is catching up stays in the ISRs that it has joined.
+	urgent, bulk []routing.TableBucket
+}
+
+func (s *Server) outbox(follower catalog.ServerID) *outbox {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o := s.outboxes[follower]
+	if o == nil {
+		o = &outbox{follower: follower, due: map[routing.TableBucket]bool{}, inFlight: map[routing.TableBucket]bool{}}
+		s.outboxes[follower] = o
+	}
+	return o
+}
+
+func (o *outbox) add(c *tablet.Change) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	isUrgent := slices.Contains(c.Awaited, o.follower)
+	wasUrgent, wasDue := o.due[c.Bucket]
+	o.due[c.Bucket] = isUrgent
+	if !wasDue || isUrgent != wasUrgent {
+		o.enqueue(c.Bucket)
+	}
+}
+
+// enqueue queues a bucket if it is due and not in flight. The caller must hold o.mu.
+func (o *outbox) enqueue(id routing.TableBucket) {
+	isUrgent, isDue := o.due[id]
+	switch {
+	case !isDue || o.inFlight[id]:
+		return
+	case isUrgent:
+		o.urgent = append(o.urgent, id)
+	default:
+		o.bulk = append(o.bulk, id)
+	}
+	signal(o.wake)
+}
+
+// startPoll returns the channel that wakes a poll.
+func (o *outbox) startPoll(session uint64) <-chan struct{} {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	if session != o.session {
+		o.session = session
+		for id := range o.inFlight {
+			delete(o.inFlight, id)
+			o.enqueue(id) // if it is not due, tablet.Server.Changes repeats it
+		}
+	}
+	o.wake = make(chan struct{}, 1)
+	return o.wake
+}
+
+// take marks the next bucket as in flight. A poll that its follower has abandoned gets none.
+func (o *outbox) take(session uint64) (routing.TableBucket, bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	for _, queue := range []*[]routing.TableBucket{&o.urgent, &o.bulk} {
+		for len(*queue) > 0 && session == o.session {
+			id := (*queue)[0]
+			*queue = (*queue)[1:]
+
+			// A bucket whose urgency has changed is in both queues.
+			isUrgent, isDue := o.due[id]
+			isOwnQueue := isUrgent == (queue == &o.urgent)
+			if isDue && isOwnQueue && !o.inFlight[id] {
+				delete(o.due, id)
+				o.inFlight[id] = true
+				return id, true
+			}
+		}
+	}
+	return routing.TableBucket{}, false
+}
+
+// finish allows the next instruction for a bucket.
+func (o *outbox) finish(id routing.TableBucket) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.inFlight, id)
+	o.enqueue(id)
+}
+
+// putBack makes a bucket the first of the next response, which has room for any record.
+func (o *outbox) putBack(id routing.TableBucket) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.inFlight, id)
+	o.due[id] = true
+	o.urgent = slices.Insert(o.urgent, 0, id)
+}
+
+// signal wakes the receiver of a channel with a capacity of one, which may be nil.
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

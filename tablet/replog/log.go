@@ -1,0 +1,130 @@
+package replog
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// Store keeps the logs of a server's buckets on its own disk, and carries messages to other servers. The methods must
+// be safe for concurrent use.
+type Store interface {
+	// Open and Delete are like the methods of [tablet.LogStore].
+	Open(routing.TableBucket) (Log, error)
+	Delete(ctx context.Context, d tablet.Deletion) error
+
+	// Fetch passes the request to [Server.ServeFetch] on the server whose Config.Addr is addr, and returns the
+	// response. Any transport works that allows two concurrent calls, and errors need not keep their type. Fetch must
+	// return when ctx is done. A call waits for up to half of Config.MaxLag if there are no new records.
+	Fetch(ctx context.Context, addr string, request []byte) (response []byte, err error)
+}
+
+// Log is one replica of a bucket. The rules of [tablet.Log] apply: Sync may overlap with Read and End, and no other
+// calls overlap. To remove old records, also implement [tablet.Trimmer].
+type Log interface {
+	// Read returns consecutive records, starting at an offset below End. It returns at least one
+	// record, and should stop when their data reaches maxBytes. The caller does not modify them, and
+	// keeps their Data after later calls, so it must not be in a buffer that is reused.
+	Read(from catalog.LogOffset, maxBytes int) ([]Record, error)
+	// Append adds records at the end. The log may keep their Data.
+	Append([]Record) error
+
+	// These are the methods of tablet.Log.
+	End() catalog.LogOffset
+	Truncate(end catalog.LogOffset) error
+	Sync() error
+	Close() error
+}
+
+// Record is an entry of a log. The log must store both fields.
+type Record struct {
+	// Epoch is the leader epoch in which the record was appended.
+	Epoch catalog.LeaderEpoch
+	// Data is a row that was passed to Server.Append. It is empty in a new leader's marker.
+	Data []byte
+}
+
+// Adapt returns the tablet.Config.Logs for a store; see [Attach].
+func Adapt(store Store) tablet.LogStore { return adaptedStore{store} }
+
+type adaptedStore struct{ Store }
+
+func (s adaptedStore) Open(id routing.TableBucket) (tablet.Log, error) {
+	log, err := s.Store.Open(id)
+	if err != nil {
+		return nil, err
+	}
+	if trimmer, ok := log.(tablet.Trimmer); ok {
+		return trimmableLog{adaptedLog{log}, trimmer}, nil
+	}
+	return adaptedLog{log}, nil
+}
+
+// adaptedLog implements tablet.Log.
+type adaptedLog struct{ Log }
+
+type trimmableLog struct {
+	adaptedLog
+	tablet.Trimmer
+}
+
+func unwrap(log tablet.Log) adaptedLog {
+	if t, ok := log.(trimmableLog); ok {
+		return t.adaptedLog
+	}
+	return log.(adaptedLog) // the only other result of adaptedStore.Open
+}
+
+func (l adaptedLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) {
+	records, err := l.read(offset, offset+1, 1)
+	if err != nil {
+		return 0, err
+	}
+	return records[0].Epoch, nil
+}
+
+func (l adaptedLog) AppendMarker(epoch catalog.LeaderEpoch) error {
+	return l.append([]Record{{Epoch: epoch}})
+}
+
+func (l adaptedLog) append(records []Record) error {
+	if len(records) == 0 {
+		return nil
+	}
+
+	before := l.End()
+	if err := l.Append(records); err != nil {
+		return err
+	}
+	if got := l.End(); got != before+catalog.LogOffset(len(records)) {
+		return fmt.Errorf("Log.End is %d after appending %d records at offset %d", got, len(records), before)
+	}
+	return nil
+}
+
+// read returns as many records of a range as fit in maxBytes of a message, but at least one.
+func (l adaptedLog) read(from, end catalog.LogOffset, maxBytes int) (records []Record, err error) {
+	for from < end && maxBytes > 0 {
+		batch, err := l.Read(from, maxBytes)
+		if err != nil {
+			return nil, err
+		}
+		if len(batch) == 0 {
+			return nil, fmt.Errorf("Log.Read returned no record at offset %d, although End is %d", from, l.End())
+		}
+
+		for _, r := range batch {
+			maxBytes -= recordBytes + len(r.Data)
+			isFull := maxBytes < 0 && len(records) > 0
+			if isFull || from == end {
+				return records, nil
+			}
+			records = append(records, r)
+			from++
+		}
+	}
+	return records, nil
+}

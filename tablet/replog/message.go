@@ -1,0 +1,55 @@
+package replog
+
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// MaxMessageBytes limits the size of a request or response. The only exception is a response with a single
+// record, which is at most 256 bytes larger than its row.
+const MaxMessageBytes = 1 << 20
+
+// These constants are upper limits of the encoded sizes, without the rows.
+const (
+	headerBytes = 64
+	itemBytes   = 128 // a reply, or a shipment without its records
+	recordBytes = 12
+)
+
+// request is a follower's message. If it has no replies, it is a poll.
+type request struct {
+	Leader, Follower catalog.ServerID
+	// Session changes whenever a message may have been lost. The leader then stops waiting for replies.
+	Session uint64
+	// Wait is how long a poll may wait for instructions.
+	Wait catalog.Millis
+	// MaxBytes limits the response. It is lowered after timeouts, so that a narrow link makes progress.
+	MaxBytes int32
+	Replies  []reply
+}
+
+type reply struct {
+	Bucket routing.TableBucket
+	// Finished is set if the follower has finished an instruction, successfully or not. Otherwise, it sends the
+	// position on its own initiative.
+	Finished bool
+	Position catalog.Opt[tablet.Position]
+}
+
+type response struct{ Shipments []shipment }
+
+type shipment struct {
+	Instruction tablet.Instruction
+	Records     []Record
+}
+
+func (s *shipment) size() int {
+	size := itemBytes
+	for _, r := range s.Records {
+		size += recordBytes + len(r.Data)
+	}
+	return size
+}
+
+func (s *shipment) needsReply() bool { return s.Instruction.Action != tablet.ActionCommit }

@@ -1,0 +1,221 @@
+package tablet
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+)
+
+// Metrics describes a Server at one moment. Its counters start at 0 with each Start.
+type Metrics struct {
+	// LeaseRemaining is how long the server may serve without another renewal, or 0 if it may not serve.
+	LeaseRemaining time.Duration
+	// Registrations counts the leases obtained, and LeaseLapses the times that one was not renewed in time.
+	Registrations, LeaseLapses uint64
+
+	// Replicas is the number of assigned buckets, and Leaders is the number that the server serves.
+	Replicas, Leaders int
+	// UnderReplicated and UnderMinISR count the served buckets whose ISR is smaller than the replica list, and
+	// smaller than its minimum.
+	UnderReplicated, UnderMinISR int
+	// OfflineReplicas is the number of replicas that are hung, damaged, in conflict or copying state.
+	OfflineReplicas int
+	// MaxLagRecords and MaxLagTime are the largest lag of any follower of a served bucket. The first one omits
+	// followers whose position is not known.
+	MaxLagRecords int64
+	MaxLagTime    time.Duration
+
+	// ISRExpands and ISRShrinks count the followers that joined and left an ISR while this server led it.
+	ISRExpands, ISRShrinks uint64
+	// Stalls counts the requests for another leader of a bucket, because this server could not commit.
+	Stalls uint64
+	// ReplicaFailures counts the errors that took a replica offline.
+	ReplicaFailures uint64
+	// StaleRoutes counts the requests that Check rejected for their bucket count, and RejectedRoutes all that it
+	// rejected.
+	StaleRoutes, RejectedRoutes uint64
+
+	// Warnings is what the server reports to "stave health" and "stave tablet list".
+	Warnings []string
+}
+
+type counters struct {
+	registrations, leaseLapses  atomic.Uint64
+	isrExpands, isrShrinks      atomic.Uint64
+	stalls, replicaFailures     atomic.Uint64
+	staleRoutes, rejectedRoutes atomic.Uint64
+}
+
+// Metrics returns the current metrics, for any monitoring system. It visits every replica, and does no I/O.
+func (s *Server) Metrics() Metrics {
+	c := &s.counters
+	m := Metrics{
+		Registrations: c.registrations.Load(), LeaseLapses: c.leaseLapses.Load(),
+		ISRExpands: c.isrExpands.Load(), ISRShrinks: c.isrShrinks.Load(),
+		Stalls: c.stalls.Load(), ReplicaFailures: c.replicaFailures.Load(),
+		StaleRoutes: c.staleRoutes.Load(), RejectedRoutes: c.rejectedRoutes.Load(),
+		Warnings: s.warnings.list(),
+	}
+	for _, l := range s.allLogs() {
+		l.measure(&m)
+	}
+
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	if s.hasValidLease() {
+		m.LeaseRemaining = time.Until(s.mu.reg.deadline)
+	}
+	for _, b := range s.mu.buckets {
+		if b.assigned {
+			m.Replicas++
+		}
+		if !b.isServing() {
+			continue
+		}
+
+		m.Leaders++
+		inSync := len(b.latest.State.ISR)
+		if inSync < len(b.latest.Replicas) {
+			m.UnderReplicated++
+		}
+		if inSync < int(b.latest.State.MinISR) {
+			m.UnderMinISR++
+		}
+	}
+	return m
+}
+
+func (l *replicaLog) measure(m *Metrics) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if l.phase != deleting && l.isOffline() {
+		m.OfflineReplicas++
+	}
+	if !l.isLeading() {
+		return
+	}
+	for _, p := range l.term.followers {
+		if p.offset != unknownOffset {
+			m.MaxLagRecords = max(m.MaxLagRecords, int64(l.end-p.offset))
+		}
+		if p.isBehind() {
+			m.MaxLagTime = max(m.MaxLagTime, time.Since(p.behindSince))
+		}
+	}
+}
+
+// topic is the subject of a warning about the whole server. The subject of any other warning is a bucket ID.
+type topic uint8
+
+const (
+	topicHungDisk topic = iota
+	topicStall
+	topicCheckpoint
+	topicOrigin
+	topicLostData
+	topicKeptData
+)
+
+// warnings has the server's current problems, by subject. Its lock is acquired after all others.
+type warnings struct {
+	wake  chan struct{} // has a capacity of one, and wakes Server.reportStatus
+	mu    sync.Mutex
+	texts map[any]string
+}
+
+// warn logs a problem once, and reports it to the cluster until it is cleared.
+func (s *Server) warn(subject any, text string) {
+	w := &s.warnings
+	w.mu.Lock()
+	isNew := w.texts[subject] != text
+	w.texts[subject] = text
+	w.mu.Unlock()
+
+	if isNew {
+		s.cfg.Logger.Error("tablet server needs attention", "problem", text)
+		wake(w.wake)
+	}
+}
+
+// warnOf reports the outcome of the latest attempt to do something.
+func (s *Server) warnOf(subject topic, text string, err error) {
+	if err == nil {
+		s.warnings.clear(subject)
+		return
+	}
+	s.warn(subject, text+": "+err.Error())
+}
+
+func (w *warnings) clear(subject any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, ok := w.texts[subject]; ok {
+		delete(w.texts, subject)
+		wake(w.wake)
+	}
+}
+
+// list returns the warnings within the cluster's limits, starting with those about the whole server.
+func (w *warnings) list() []string {
+	w.mu.Lock()
+	texts := maps.Clone(w.texts)
+	w.mu.Unlock()
+
+	var general, ofReplicas []string
+	for subject, text := range texts {
+		text = strings.ToValidUTF8(text[:min(len(text), catalog.MaxWarningBytes)], "?")
+		if _, ok := subject.(topic); ok {
+			general = append(general, text)
+		} else {
+			ofReplicas = append(ofReplicas, text)
+		}
+	}
+	slices.Sort(general)
+	slices.Sort(ofReplicas)
+
+	list := slices.Concat(general, ofReplicas)
+	if len(list) <= catalog.MaxWarnings {
+		return list
+	}
+	const shown = catalog.MaxWarnings - 1
+	return append(list[:shown], fmt.Sprintf("%d more replicas have problems; see the server's log", len(list)-shown))
+}
+
+// status returns the command that reports the server's warnings and its last checkpoint.
+func (s *Server) status(reg *registration) catalog.ReportLogs {
+	return catalog.ReportLogs{
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation,
+		Status: true, Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(),
+	}
+}
+
+// reportStatus sends each change of the status until ctx is done.
+func (s *Server) reportStatus(ctx context.Context, reg *registration) {
+	var reported catalog.ReportLogs
+	var err error
+	for ctx.Err() == nil {
+		status := s.status(reg)
+		isKnown := err == nil && status.Checkpoint == reported.Checkpoint && slices.Equal(status.Warnings, reported.Warnings)
+		if isKnown {
+			select {
+			case <-s.warnings.wake:
+			case <-ctx.Done():
+			}
+			continue
+		}
+
+		_, err = s.client.Do(ctx, status)
+		reported = status
+		_ = platform.Sleep(ctx, s.maintenanceInterval()) // the loop handles cancellation
+	}
+}
