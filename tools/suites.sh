@@ -59,6 +59,7 @@ bench  report          -        1m    -                        regenerate the pu
 bench  scaling         -        10m   -                        growing clusters; updates docs/guides/scaling.md
 bench  leases          -        1m    -                        10,000 tablet server leases
 bench  failover        -        10m   -                        a tablet server failover among a million partitions
+bench  buckets         -        3m    -                        10,000 replicated buckets on three tablet servers
 bench  watchers        -        5m    -                        the cost and latency of watches
 bench  overload        -        5m    -                        latencies during attacks at three rates, for DURATION each (Linux)
 bench  zookeeper       -        4m    javac,mvn                the ZooKeeper listener, compared with ZooKeeper
@@ -260,6 +261,7 @@ suite_bench_smoke() {
 	bin/bench scaling -smoke -stave bin/stave
 	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
 	bin/bench failover -partitions 5000 -ttl 2s
+	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
 	bin/bench leases -servers 100 -connections 1 -ttl 1s -duration 1s
 }
 
@@ -279,6 +281,11 @@ bench_peers() {
 bench_scaling() {
 	build_benchmarks
 	bin/bench scaling -stave bin/stave $FLAGS
+}
+
+bench_buckets() {
+	build_benchmarks
+	bin/bench buckets $FLAGS
 }
 
 bench_leases() {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 
+	"github.com/stavedb/stave/bench/buckets"
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/failover"
 	"github.com/stavedb/stave/bench/leases"
@@ -24,6 +25,7 @@ const usage = `Usage: bench SUBCOMMAND [flags]
   watchers   measure the cost and latency of watches
   leases     measure the cost of many tablet server leases
   failover   measure the effects of a tablet server's failure
+  buckets    measure what many buckets cost a tablet server
   slowsync   run any command with delayed syncs
 
 'bench SUBCOMMAND -help' lists the flags.
@@ -35,6 +37,7 @@ var subcommands = map[string]func(ctx context.Context, args []string) error{
 	"watchers": watchers.Run,
 	"leases":   leases.Run,
 	"failover": failover.Run,
+	"buckets":  buckets.Run,
 	"slowsync": runSlowSync,
 }
 
