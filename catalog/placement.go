@@ -25,8 +25,8 @@ type BucketState struct {
 	AssignmentEpoch BucketEpoch
 	// Yield requests that the leader stop serving and then resign; see ISRChange.Resign.
 	Yield bool
-	// Degraded is set if records may have been committed without the replicas outside the ISR. The leader sets
-	// it with an ISR change before it commits any.
+	// Degraded is set if the replicas outside the ISR may lack committed records. The leader sets it with an ISR
+	// change before it commits without them.
 	Degraded bool
 	// LossEpoch is the leader epoch in which an operator last accepted a loss of rows, or 0. A replica may only
 	// discard committed records of earlier epochs.

@@ -273,8 +273,13 @@ type diskOperation struct {
 	startTime time.Time
 }
 
-// maxHungBuckets is the number of hung logs from which the cause is taken to be the disk.
-const maxHungBuckets = 8
+const (
+	// maxHungBuckets is the number of hung logs from which the cause is taken to be the disk.
+	maxHungBuckets = 8
+	// singleHangLimits is how long a single hung write is blamed on the disk, as a multiple of its time limit. The
+	// other logs then get a chance to show that they work.
+	singleHangLimits = 16
+)
 
 func (m *diskMonitor) begin(id routing.TableBucket, mode access) (finish func()) {
 	op := &diskOperation{bucket: id, mode: mode, startTime: time.Now()}
@@ -302,18 +307,21 @@ func (m *diskMonitor) inspect(limit time.Duration) (buckets map[routing.TableBuc
 	defer m.mu.Unlock()
 
 	m.hungBuckets = map[routing.TableBucket]bool{}
-	hasHungWrite := false
+	hungWrites := 0
+	hasNewHungWrite := false
 	for op := range m.running {
-		if time.Since(op.startTime) < limit {
+		age := time.Since(op.startTime)
+		if age < limit {
 			continue
 		}
 		m.hungBuckets[op.bucket] = true
 		if op.mode == writeAccess || op.mode == syncAccess {
-			hasHungWrite = true
+			hungWrites++
+			hasNewHungWrite = age < singleHangLimits*limit
 		}
 	}
 
-	isWidespread := hasHungWrite || len(m.hungBuckets) >= maxHungBuckets
+	isWidespread := hasNewHungWrite || hungWrites > 1 || len(m.hungBuckets) >= maxHungBuckets
 	m.isDiskHung = isWidespread && time.Since(m.syncTime) >= limit
 	return m.hungBuckets, m.isDiskHung
 }
@@ -322,4 +330,10 @@ func (m *diskMonitor) isHung(id routing.TableBucket) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.isDiskHung || m.hungBuckets[id]
+}
+
+func (m *diskMonitor) countHung() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.hungBuckets)
 }

@@ -57,8 +57,9 @@ func (l *replicaLog) recover(o offsets, clean bool) (isShort bool) {
 	l.update(func() {
 		l.committed = o.Committed
 		l.saved = o.Committed
+		l.hasConflict = o.HasConflict
 	})
-	if l.load() != nil {
+	if l.load(0) != nil {
 		return false // the cluster is told that this replica is damaged
 	}
 	if !clean {
@@ -139,12 +140,15 @@ func (l *replicaLog) lowerCheckpoint() error {
 		return nil
 	}
 
-	err := l.server.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
-	if err != nil {
+	if err := l.saveCheckpoint(); err != nil {
 		l.update(func() { l.saved = saved })
 		return l.fail("write a checkpoint of", err)
 	}
 	return nil
+}
+
+func (l *replicaLog) saveCheckpoint() error {
+	return l.server.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
 }
 
 // putOffsets writes the checkpoints of logs. It checks inside the transaction that a log is not
@@ -152,7 +156,7 @@ func (l *replicaLog) lowerCheckpoint() error {
 func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
 	for _, l := range logs {
 		l.mu.Lock()
-		o := offsets{Committed: l.committed, End: l.end}
+		o := offsets{Committed: l.committed, End: l.end, HasConflict: l.hasConflict}
 		isDeleted := l.phase == deleting
 		l.saved = l.committed
 		l.mu.Unlock()

@@ -27,6 +27,9 @@ type damage struct {
 	failTime time.Time
 	// keepsFailing is set if opening the log again has not helped, and isUnreadable after any failed read.
 	keepsFailing, isUnreadable bool
+	// leaderEpoch is that of the last instruction since the failure, or noEpoch. The ISR can list servers that have
+	// crashed, so only an instruction shows that there is another copy.
+	leaderEpoch catalog.LeaderEpoch
 	// rebuildTime is when an online log that is unreadable goes offline, or zero while the bucket needs it.
 	rebuildTime time.Time
 	// assignment is the assignment epoch that the report of the last failure has ended, or noAssignment if the
@@ -85,9 +88,16 @@ func (l *replicaLog) markFailed() {
 	}
 	l.damage.failures++
 	l.damage.failTime = time.Now()
+	l.damage.leaderEpoch = noEpoch
 	l.truncations++
 	l.server.counters.replicaFailures.Add(1)
 	l.setPhase(failed)
+}
+
+func (l *replicaLog) recordLeaderContact(epoch catalog.LeaderEpoch) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.damage.leaderEpoch = epoch
 }
 
 // reviewDamage starts a rebuild that had to wait, or withdraws the warning about a replica that has recovered. The
@@ -98,7 +108,7 @@ func (l *replicaLog) reviewDamage() {
 		l.server.warnings.clear(l.id)
 	}
 
-	isWaiting := l.phase == online && d.isUnreadable && l.role.kind != stopped
+	isWaiting := l.phase == online && d.isUnreadable && !l.hasConflict && l.role.kind != stopped
 	if !isWaiting || !l.canRebuild() {
 		d.rebuildTime = time.Time{}
 		return
@@ -154,8 +164,20 @@ func (l *replicaLog) recordDamageReport(report *catalog.LogReport, code catalog.
 
 // mayRepair reports whether the feed reflects the failure, and the backoff is over. The caller must hold l.mu.
 func (l *replicaLog) mayRepair() bool {
-	delay := min(l.server.maintenanceInterval()<<min(l.damage.failures-1, 10), l.server.cfg.TTL)
-	return l.latest.State.AssignmentEpoch != l.damage.assignment && time.Since(l.damage.failTime) >= delay
+	d := &l.damage
+	if l.latest.State.AssignmentEpoch == d.assignment {
+		return false
+	}
+	if l.mustRebuild() && d.leaderEpoch != l.role.epoch {
+		return false
+	}
+
+	maxDelay := l.server.cfg.TTL * forgetFailures / 2
+	if !l.canRebuild() { // the bucket needs this replica
+		maxDelay = l.server.cfg.MaxLag / 2
+	}
+	delay := min(l.server.maintenanceInterval()<<min(d.failures-1, 10), maxDelay)
+	return time.Since(d.failTime) >= delay
 }
 
 // repair closes a fenced log, so that it is deleted or opened again. The caller must have exclusive access.
@@ -166,7 +188,7 @@ func (l *replicaLog) repair() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if l.holds(l.mustRebuild) {
+	if l.holds(func() bool { return l.mustRebuild() && l.mayRepair() }) {
 		s.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", l.id.String())
 		s.forceDeletion(bucketDeletion(l.id))
 		return nil
@@ -182,7 +204,7 @@ func (l *replicaLog) mustRebuild() bool {
 	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), l.server.cfg.ID)
 	isFenced := l.phase == fenced && l.damage.assignment != noAssignment && l.role.kind == following
 	isBeyondRepair := l.damage.keepsFailing || l.damage.isUnreadable
-	return isBeyondRepair && isFenced && !isHolder && l.canRebuild()
+	return isBeyondRepair && isFenced && !isHolder && !l.hasConflict && l.canRebuild()
 }
 
 // discardUnsynced removes the records of a failed write or sync, which this replica never acknowledged. A later sync

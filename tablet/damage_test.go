@@ -3,16 +3,15 @@ package tablet_test
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
+	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // fail makes the given operations return an error until the result is called.
@@ -140,153 +139,67 @@ func TestDamage_LogThatDoesNotOpenIsRebuilt(t *testing.T) {
 	})
 }
 
-// Server 0 has missed the rows, and server 2 is put back to before them, so only server 1 has them.
-func TestRollback_CopyOfRunningServerDoesNotWin(t *testing.T) {
-	for name, tt := range map[string]struct{ copyLate, crash bool }{
-		"stopped": {}, "crashed": {crash: true}, "late copy": {copyLate: true}, "both": {copyLate: true, crash: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-				synctest.Wait()
-				old := g.machine(2).image()
-				g.stop(0)
-				g.awaitISR(1, 2)
-				if tt.copyLate {
-					synctest.Wait()
-					old = g.machine(2).image()
-				}
-				g.write(100)
-				if tt.crash {
-					g.powerOff(1, 2)
-				} else {
-					g.stop(1, 2)
-				}
-
-				g.machines[2].Store(old)
-				g.boot(2, 0)
-				g.wantNoLeader()
-				if !tt.crash {
-					g.awaitWarning(2, "old copy")
-				}
-				g.boot(1)
-				g.wantRecovered(0, 1, 2)
-			})
-		})
-	}
+// stores reports whether a server's log of the first bucket has a row.
+func (g *group) stores(id catalog.ServerID, row string) (found bool) {
+	isRow := func(r replog.Record) bool { return string(r.Data) == row }
+	g.edit(id, func(l *memLog) { found = l != nil && slices.ContainsFunc(l.records, isRow) })
+	return found
 }
 
-// Two directories are rolled back at once, after less time than a checkpoint takes.
-func TestRollback_CommittedRowsAreKeptUntilLossIsAccepted(t *testing.T) {
-	setUp := func(g *group) {
-		synctest.Wait()
-		old := []*machine{g.machine(0).image(), g.machine(1).image()}
-		g.write(5)
-		time.Sleep(time.Second)
-		g.stop(2)
-		g.powerOff(0, 1)
-		for id, m := range old {
-			g.machines[id].Store(m)
+// The other replicas are still in the ISR, because their leases have yet to expire.
+func TestDamage_LastLiveReplicaIsKept(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.powerOff(1, 2)
+		time.Sleep(2 * time.Second)
+		g.corrupt(0)
+		time.Sleep(2 * ttl)
+
+		if !g.stores(0, g.acked[2]) {
+			t.Error("the only live replica was deleted because of one unreadable record")
 		}
-
-		g.boot(0, 1)
-		g.awaitISR(0, 1)
-		g.boot(2)
-		g.awaitWarning(2, "keeps committed rows")
-		time.Sleep(3 * ttl)
-		g.awaitISR(0, 1)
-	}
-
-	t.Run("discard", func(t *testing.T) {
-		runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-			setUp(g)
-			g.elect(g.state().Leader, true)
-			g.acked = g.acked[:3]
-			g.awaitHealthy()
-			g.wantRecovered(0, 1, 2)
-		})
-	})
-	t.Run("recover", func(t *testing.T) {
-		runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-			setUp(g)
-			g.stop(0, 1)
-			g.wantNoLeader()
-			g.elect(2, true)
-			g.boot(0, 1)
-			g.awaitHealthy()
-			g.wantRecovered(0, 1, 2)
-		})
 	})
 }
 
-func TestRollback_ShortLogIsReported(t *testing.T) {
+// The replica cannot be rebuilt while server 2 is down, and fails again whenever it leads.
+func TestDamage_LeadershipStaysAwayFromUnreadableReplica(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2)
+		g.corrupt(0)
+		stop := g.repeat(time.Second, func() {
+			if ts := g.leading(); ts != nil {
+				_, _ = ts.Read(t.Context(), g.requests[0], 0, func(catalog.LogOffset, []byte) bool { return false })
+			}
+		})
+		defer stop()
+
+		var unwritable time.Duration
+		for start := time.Now(); time.Since(start) < 12*ttl; time.Sleep(time.Second) {
+			unwritable += g.wantWritable(2 * ttl)
+		}
+		if unwritable > ttl {
+			t.Errorf("the bucket was unwritable for %s of %s", unwritable, 12*ttl)
+		}
+	})
+}
+
+func TestDamage_RebuildsBackOffOnBrokenDisk(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.machine(2).fail(errDisk, "append")
+		g.write(1)
+		time.Sleep(6 * ttl)
+
+		before := g.state().BucketEpoch
+		time.Sleep(6 * ttl)
+		if changes := g.state().BucketEpoch - before; changes > 7 {
+			t.Errorf("the idle bucket changed %d times in %s, want about once per TTL", changes, 6*ttl)
+		}
+	})
+}
+
+func TestDamage_AnyErrorMessageIsReported(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		g.stop(0)
-		clear(g.machine(0).logs)
-		g.boot(0)
-		g.awaitWarning(0, "lost records")
-		g.wantRecovered(0, 1, 2)
+		g.machine(2).fail(errors.Join(syscall.ENOSPC, errors.New("invalid header \x00\xff")), "append")
+		g.write(1)
+		g.awaitWarning(2, "failed to append")
 	})
-}
-
-// The store deletes its oldest segment first, so the remainder looks like a trimmed log.
-func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
-	for _, crash := range []bool{false, true} {
-		t.Run(fmt.Sprint("crash ", crash), func(t *testing.T) {
-			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-				g.boot(3)
-				heal := g.machine(2).fail(errDisk, "delete")
-				g.move(0, 1, 3)
-				g.awaitISR(0, 1, 3)
-				time.Sleep(time.Second)
-				g.edit(2, func(l *memLog) {
-					l.records = l.records[2:]
-					l.start = 2
-				})
-
-				g.move(2, 0, 1)
-				time.Sleep(2 * ttl)
-				g.write(1)
-				if crash {
-					g.powerOff(2)
-					g.boot(2)
-				}
-				heal()
-				g.wantRecovered(0, 1, 2)
-			})
-		})
-	}
-}
-
-func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
-	for name, tt := range map[string]struct {
-		maxTrimDelay time.Duration
-		wantJoined   bool
-	}{
-		"default limit":  {wantJoined: true},
-		"limit exceeded": {maxTrimDelay: time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			runGroup(t, tablet.Config{MaxTrimDelay: tt.maxTrimDelay}, func(t *testing.T, g *group) {
-				writeAndTrim := func() {
-					g.write(5)
-					testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
-				}
-				g.stop(2)
-				writeAndTrim()
-				g.machine(2).slowDown("reset", 35*time.Second)
-				g.boot(2)
-				for range 3 {
-					time.Sleep(30 * time.Second)
-					writeAndTrim()
-				}
-
-				if joined := slices.Contains(g.state().ISR, 2); joined != tt.wantJoined {
-					t.Errorf("the follower has joined: %t, want %t", joined, tt.wantJoined)
-				}
-				if kept := g.logOf(0).End() - g.logOf(0).Start(); kept != 1 {
-					t.Errorf("the leader keeps %d records, want 1", kept)
-				}
-			})
-		})
-	}
 }

@@ -3,6 +3,7 @@ package tablet
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -158,7 +159,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 
 		err := s.deleteData(ctx, id)
 		if err != nil && ctx.Err() == nil {
-			s.cfg.Logger.Warn("store call failed, retrying", "method", "Delete", "deletion", id, "error", err)
+			s.warn(id, fmt.Sprintf("deleting data of table %d failed, and is retried; check the storage: %s", id.Table, err))
 			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation
 		}
 
@@ -174,6 +175,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 		s.mu.reg.queueAck(id) // reg is not nil, because losing the registration withdraws all deletions
 	}
 	delete(s.mu.deletions, id)
+	s.warnings.clear(id)
 	s.replaceDeletedLogs(id)
 	if d.blocksBucket {
 		for _, b := range s.mu.buckets {

@@ -50,7 +50,10 @@ type identity struct {
 }
 
 // offsets is the checkpoint of a log. End is only valid after a clean shutdown.
-type offsets struct{ Committed, End catalog.LogOffset }
+type offsets struct {
+	Committed, End catalog.LogOffset
+	HasConflict    bool `since:"1"`
+}
 
 // assignment is the latest known replica list of a bucket that has been moved.
 type assignment struct {

@@ -62,10 +62,8 @@ func (s *Server) prepareHandover(ctx context.Context) {
 	s.awaitSuccessors(ctx)
 	s.isDraining.Store(true)
 	for _, l := range s.allLogs() {
-		// After an error, the bucket's pending appends fail with an unknown outcome.
-		canCommit := func() error { return l.checkCommits(l.role.epoch) }
-		_ = l.withLog(ctx, readAccess, canCommit, func() error { return nil }) // wait for a running write
-		_ = l.await(ctx, func() bool { return canCommit() != nil || l.committed == l.end })
+		// After a timeout, the pending appends fail with an unknown outcome.
+		_ = l.await(ctx, func() bool { return l.appends == 0 })
 	}
 }
 

@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 
@@ -84,7 +85,7 @@ type Change struct {
 func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 	for {
 		var changes []Change
-		for id := range s.changed.take() {
+		for id := range s.changed.take(false) {
 			change := Change{Bucket: id, Leader: catalog.NoServer}
 			if l, err := s.findLog(id); err == nil {
 				l.describeChange(&change)
@@ -136,32 +137,42 @@ func (l *replicaLog) publish() { l.server.changed.addUrgent(l.id) }
 
 // bucketSet collects the buckets that one goroutine has to examine. Its lock is acquired after all others.
 type bucketSet struct {
-	wake chan struct{} // has a capacity of one
-	mu   sync.Mutex
-	ids  map[routing.TableBucket]bool
+	wake             chan struct{} // has a capacity of one
+	mu               sync.Mutex
+	urgent, periodic map[routing.TableBucket]bool
 }
 
-func newBucketSet() *bucketSet { return &bucketSet{wake: make(chan struct{}, 1)} }
+func newBucketSet() *bucketSet {
+	return &bucketSet{
+		wake: make(chan struct{}, 1), urgent: map[routing.TableBucket]bool{}, periodic: map[routing.TableBucket]bool{},
+	}
+}
 
+// add queues a bucket for the next periodic round.
 func (set *bucketSet) add(id routing.TableBucket) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	if set.ids == nil {
-		set.ids = map[routing.TableBucket]bool{}
-	}
-	set.ids[id] = true
+	set.periodic[id] = true
 }
 
-// addUrgent is like add, but also wakes the goroutine.
+// addUrgent queues a bucket, and wakes the goroutine.
 func (set *bucketSet) addUrgent(id routing.TableBucket) {
-	set.add(id)
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.urgent[id] = true
 	wake(set.wake)
 }
 
-func (set *bucketSet) take() map[routing.TableBucket]bool {
+// take removes and returns the urgent buckets, and in a periodic round all others too.
+func (set *bucketSet) take(isPeriodic bool) map[routing.TableBucket]bool {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	ids := set.ids
-	set.ids = nil
+
+	ids := set.urgent
+	set.urgent = map[routing.TableBucket]bool{}
+	if isPeriodic {
+		maps.Copy(ids, set.periodic)
+		set.periodic = map[routing.TableBucket]bool{}
+	}
 	return ids
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -28,6 +29,7 @@ func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) erro
 		return Position{}, err
 	}
 
+	l.recordLeaderContact(in.Epoch)
 	check := func() error {
 		if l.role != (role{kind: following, epoch: in.Epoch}) {
 			return errNotFollowing
@@ -42,7 +44,7 @@ func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) erro
 }
 
 // Position returns how far this follower has stored a bucket's log. It does no I/O. It returns an error if the
-// server does not follow the bucket, or is opening or syncing its log.
+// server does not follow the bucket, or is opening, writing or syncing its log.
 func (s *Server) Position(id routing.TableBucket) (Position, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -62,7 +64,7 @@ func (s *Server) Position(id routing.TableBucket) (Position, error) {
 	case l.isOffline():
 		pos.Offline = true
 		return pos, nil
-	case l.phase == unopened || l.storedEnd() != l.end:
+	case l.phase == unopened || l.writers > 0 || l.storedEnd() != l.end:
 		return Position{}, errNotReady
 	}
 
@@ -113,7 +115,10 @@ func (l *replicaLog) commit(committed catalog.LogOffset) error {
 	if err := l.syncIfRequired(); err != nil {
 		return err
 	}
-	l.update(func() { l.raiseCommitted(min(committed, l.end)) })
+	l.update(func() {
+		l.hasConflict = false // the leader has every record of this log
+		l.raiseCommitted(min(committed, l.end))
+	})
 	return nil
 }
 
@@ -162,8 +167,9 @@ func (l *replicaLog) discardDivergent(in *Instruction) error {
 func (l *replicaLog) checkDiscard(from catalog.LogOffset) (losesRows bool, err error) {
 	l.mu.Lock()
 	committed := l.committed
+	hasConflict := l.hasConflict
 	l.mu.Unlock()
-	if committed <= from {
+	if committed <= from && !hasConflict {
 		return false, nil
 	}
 	return true, l.requireAcceptedLoss(committed - 1)
@@ -181,26 +187,36 @@ func (l *replicaLog) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
 	}
 
 	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if epoch < l.latest.State.LossEpoch {
+	latest := l.latest
+	isAccepted := epoch < latest.State.LossEpoch
+	l.hasConflict = !isAccepted
+	if !isAccepted {
+		l.setPhase(conflicting)
+	}
+	l.mu.Unlock()
+	if isAccepted {
 		l.server.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", l.id.String())
 		return nil
 	}
 
-	l.setPhase(conflicting)
 	l.warn(fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
 		"server with 'stave tablet elect --accept-data-loss'. To discard the leader's newer rows instead, "+
-		"stop the other replicas and elect this one", l.latest.Table, l.latest.State.Leader))
-	return errOffline
+		"stop the other replicas and elect this one", latest.Table, latest.State.Leader))
+	saveErr := l.saveCheckpoint()
+	return errors.Join(errOffline, saveErr)
 }
 
 // truncate removes the end of the log. It returns ErrStateAhead if the log must be reset instead. The caller must
 // have exclusive access.
 func (l *replicaLog) truncate(end catalog.LogOffset) error {
-	l.update(func() { l.truncations++ })
+	synced := l.synced
+	l.update(func() {
+		l.truncations++
+		l.synced = min(l.synced, end) // even if the call fails, the records may be gone
+	})
 	err := l.log.Truncate(end)
 	if errors.Is(err, ErrStateAhead) {
+		l.update(func() { l.synced = synced })
 		return err
 	}
 	if err != nil {
@@ -242,8 +258,13 @@ func (l *replicaLog) startReset(in *Instruction) error {
 	ctx, cancel := context.WithCancel(l.server.ctx)
 	l.cancelReset = cancel
 	leader := l.latest.State.Leader
+	queueTime := time.Now()
 	l.server.resets.Go(func() {
-		err := l.reset(ctx, log, leader, in.Start)
+		// After a long wait for its turn, the replica needs a new instruction: the leader may have trimmed more.
+		var err error
+		if time.Since(queueTime) < l.server.cfg.MaxLag {
+			err = l.reset(ctx, log, leader, in.Start)
+		}
 		if err != nil && ctx.Err() == nil {
 			l.warn(fmt.Sprintf("copying the state from server %d failed, and is retried: %s", leader, err))
 			_ = platform.Sleep(ctx, l.server.maintenanceInterval()) // a new leader needs no backoff

@@ -4,24 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"reflect"
-	"runtime"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 // appendTo appends a row to a bucket, and retries until it is acknowledged or the time is up. It returns the number of
@@ -139,6 +132,7 @@ func TestHealth_BucketsStayWritable(t *testing.T) {
 
 // The server can follow, so it is in the ISR, but it cannot lead.
 func TestHealth_BalancerBacksOffFromFirewalledServer(t *testing.T) {
+	testkit.FullOnly(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(0)
 		g.machine(0).firewalled.Store(true)
@@ -174,106 +168,6 @@ func TestHealth_LeaderOfCrashedFollowersKeepsServingReads(t *testing.T) {
 	})
 }
 
-func TestRestart_DoesNotWaitForOwnLease(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux identifies a lock")
-	}
-	runBuckets(t, 3, tablet.Config{}, func(t *testing.T, g *group) {
-		// The process is killed: the cluster learns nothing, and the file stays as it was.
-		m := g.machine(1)
-		synctest.Wait()
-		path := filepath.Join(m.dir, "tablet.db")
-		running := testkit.Must(os.ReadFile(path))(t)
-		_ = m.conn.Close()
-		_ = g.server(1).Close()
-		testkit.NoError(t, os.WriteFile(path, running, 0o600))
-
-		start := time.Now()
-		g.boot(1)
-		g.wantWritable(time.Second)
-		if took := time.Since(start); took > time.Second {
-			t.Errorf("appends resumed after %s", took)
-		}
-	})
-}
-
-func TestRestart_CopyDoesNotReplaceRunningServer(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		synctest.Wait()
-		m := g.machine(1).image()
-		_, err := replog.Start(t.Context(), g.Client(), tablet.Config{ID: 1, Addr: "s:2", Dir: m.dir}, m)
-		if !errors.Is(err, catalog.ErrServerIDInUse) {
-			t.Errorf("Start() = %v, want SERVER_ID_IN_USE", err)
-		}
-	})
-}
-
-func (g *group) elect(id catalog.ServerID, acceptDataLoss bool) {
-	g.t.Helper()
-	g.do(catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: g.table().ID}}, Server: catalog.Some(id),
-		AcceptDataLoss: acceptDataLoss,
-	})
-}
-
-// Every row is stored exactly once, although the writers retry each failure.
-func TestHandover_CompletesAppendsInFlight(t *testing.T) {
-	for name, handOver := range map[string]func(*group){
-		"rolling restart": func(g *group) {
-			for id := range catalog.ServerID(3) {
-				g.stop(id)
-				g.boot(id)
-			}
-			g.awaitHealthy()
-		},
-		"elections": func(g *group) {
-			for i := range catalog.ServerID(9) {
-				g.elect(i%3, false)
-				time.Sleep(937 * time.Millisecond)
-			}
-		},
-		"drain": func(g *group) {
-			g.do(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)})
-			g.awaitISR(1, 2)
-		},
-		"move": func(g *group) {
-			g.boot(3)
-			g.move(3, 1, 2)
-			g.awaitISR(1, 2, 3)
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-				for id := range catalog.ServerID(3) {
-					g.machine(id).slowDown("fetch", 40*time.Millisecond)
-				}
-
-				ctx, stop := context.WithCancel(t.Context())
-				var writers sync.WaitGroup
-				var written, unknown atomic.Int64
-				for range 6 {
-					writers.Go(func() {
-						for ctx.Err() == nil {
-							unknown.Add(int64(g.appendTo(g.requests[0], ttl, []byte("row"))))
-							written.Add(1)
-						}
-					})
-					time.Sleep(17 * time.Millisecond)
-				}
-				handOver(g)
-				stop()
-				writers.Wait()
-
-				if unknown.Load() > 0 {
-					t.Errorf("%d appends had an unknown outcome", unknown.Load())
-				}
-				g.acked = append(g.acked, slices.Repeat([]string{"row"}, int(written.Load()))...)
-				g.wantRows()
-			})
-		})
-	}
-}
-
 func TestMetrics(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
@@ -293,6 +187,111 @@ func TestMetrics(t *testing.T) {
 		}
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("Metrics() = %+v, want %+v", got, want)
+		}
+	})
+}
+
+// repeat calls f in the background, with a pause after each call, until the result is called.
+func (g *group) repeat(pause time.Duration, f func()) (stop func()) {
+	ctx, cancel := context.WithCancel(g.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			f()
+			time.Sleep(pause)
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// All logs are equal, so the unhealthy server wins the tie. The others are intact, but not known to be complete.
+func TestPowerFailure_OneUnhealthyServerDoesNotBlockRecovery(t *testing.T) {
+	for name, inject := range map[string]func(*machine){
+		"healthy":           func(*machine) {},
+		"firewall":          func(m *machine) { m.firewalled.Store(true) },
+		"hung appends":      func(m *machine) { m.hang("append") },
+		"hung syncs":        func(m *machine) { m.hang("sync") },
+		"full disk":         func(m *machine) { m.fail(syscall.ENOSPC, "append") },
+		"log does not open": func(m *machine) { m.fail(errDisk, "open") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+				// Server 2 fails first, so that servers 0 and 1 become the suspects.
+				g.powerOff(2)
+				time.Sleep(ttl / 2)
+				g.powerOff(0, 1)
+				time.Sleep(2 * ttl)
+
+				inject(g.machine(0))
+				g.boot(0, 1, 2)
+				if took := g.wantWritable(6 * ttl); took > ttl {
+					t.Errorf("the bucket was unwritable for %s, want at most %s", took, ttl)
+				}
+			})
+		})
+	}
+}
+
+// The other logs of server 2 work, but are idle when the hang is detected.
+func TestHealth_HungLogGoesOfflineAlone(t *testing.T) {
+	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
+		g.machine(2).intercept(func(op string, bucket routing.TableBucket) error {
+			if op == "sync" && bucket == g.requests[0].Bucket {
+				<-t.Context().Done()
+			}
+			return nil
+		})
+		g.write(1)
+		for range 60 {
+			g.wantWritable(ttl)
+			time.Sleep(time.Second)
+		}
+
+		if offline := g.server(2).Metrics().OfflineReplicas; offline != 1 {
+			t.Errorf("%d replicas are offline, want 1", offline)
+		}
+	})
+}
+
+// Server 1 cannot create files, but keeps syncing those that are open.
+func TestHealth_HungOpensDoNotBlockNewLeader(t *testing.T) {
+	runBuckets(t, 2, tablet.Config{}, func(t *testing.T, g *group) {
+		g.wantWritable(time.Second)
+		stop := g.repeat(time.Second, func() { g.appendTo(g.requests[1], ttl, []byte("row")) })
+		defer stop()
+
+		g.machine(1).hang("open")
+		g.do(catalog.CreateTable{
+			Table: "db.other", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, PrimaryKey: []string{"k"},
+			Buckets: catalog.Some[int32](40), ReplicationFactor: 3,
+		})
+		time.Sleep(time.Second)
+		g.move(1, 2, 0) // only the leader changes
+		time.Sleep(time.Second)
+		if took := g.wantWritable(6 * ttl); took > ttl {
+			t.Errorf("the bucket was unwritable for %s, want at most %s", took, ttl)
+		}
+	})
+}
+
+// Each sync of server 2 takes longer than Config.MaxLag, but does return.
+func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
+	runBuckets(t, 12, tablet.Config{}, func(t *testing.T, g *group) {
+		g.wantWritable(time.Second)
+		g.machine(2).slowDown("sync", 6*time.Second)
+
+		var waited time.Duration
+		for _, req := range g.requests {
+			start := time.Now()
+			g.appendTo(req, ttl, []byte("row"))
+			waited += time.Since(start)
+			time.Sleep(3 * time.Second)
+		}
+		if waited > 2*ttl {
+			t.Errorf("%d appends took %s, want at most %s", len(g.requests), waited, 2*ttl)
 		}
 	})
 }

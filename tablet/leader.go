@@ -50,6 +50,8 @@ type progress struct {
 	// offset is the end of the leader's records that the follower is known to have, or unknownOffset. It is only valid
 	// for the incarnation and assignment in last.
 	offset catalog.LogOffset
+	// sentCommitted is the high watermark that the follower knows, unless an instruction was lost.
+	sentCommitted catalog.LogOffset
 	// contactTime is the start of the follower's current silence. probeTime is also set when a probe is sent.
 	contactTime, probeTime time.Time
 
@@ -260,6 +262,9 @@ func (l *replicaLog) advance() {
 		return
 	}
 
+	if replicated > l.committed {
+		l.queueMaintenance() // until the followers have confirmed it
+	}
 	l.raiseCommitted(replicated) // a joining follower can be behind the high watermark
 }
 

@@ -66,7 +66,7 @@ func (l *replicaLog) draft(follower catalog.ServerID) (Instruction, error) {
 		Start: l.start, End: l.end, Committed: l.committed,
 	}
 	if in.Action == ActionCommit {
-		p.last.Committed = l.committed
+		p.sentCommitted = l.committed
 	}
 	if in.Action == ActionProbe {
 		p.probeTime = time.Now()
@@ -77,18 +77,23 @@ func (l *replicaLog) draft(follower catalog.ServerID) (Instruction, error) {
 // nextAction returns the action of a draft. The caller must hold l.mu.
 func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 	isMatching := p.state == followerMatching
-	isUnsettled := !isMatching || !l.isInISR(id) // only a new position can make it join
 	switch {
 	case p.state == followerUnknown:
 		return ActionProbe
 	case p.state == followerDiverging, isMatching && p.last.End < l.end:
 		return ActionAppend
-	case isMatching && p.last.Committed < l.committed:
+	case isMatching && p.sentCommitted < l.committed:
 		return ActionCommit
-	case isUnsettled && l.isProbeDue(p):
+	case !l.isSettled(id, p) && l.isProbeDue(p):
 		return ActionProbe
 	}
 	return ActionNone
+}
+
+// isSettled reports whether a follower is in the ISR, and has confirmed everything. The caller must hold l.mu.
+func (l *replicaLog) isSettled(id catalog.ServerID, p *progress) bool {
+	hasConfirmed := p.last.End >= l.end && p.last.Committed >= l.committed
+	return p.state == followerMatching && hasConfirmed && l.isInISR(id)
 }
 
 func (l *replicaLog) isProbeDue(p *progress) bool {
@@ -114,12 +119,12 @@ func (l *replicaLog) recordReset(id catalog.ServerID) {
 	}
 }
 
-// checkFollower returns an error unless a server follows this one in the given epoch. The caller must hold l.mu.
+// checkFollower returns an error unless this server can serve a follower in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) checkFollower(id catalog.ServerID, epoch catalog.LeaderEpoch) error {
 	if !l.leads(epoch) || l.term.followers[id] == nil {
 		return errDeposed
 	}
-	return nil
+	return l.checkResponsive()
 }
 
 // compareLogs sets the action for a follower whose log ends at in.From and in.LastEpoch. It is ActionAppend if that
@@ -231,6 +236,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	}
 
 	p.last = *pos
+	p.sentCommitted = pos.Committed
 	p.state = state
 	p.contactTime = time.Now()
 	p.probeTime = p.contactTime
@@ -252,6 +258,9 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 
 	l.advance()
 	l.notify()
+	if !l.isSettled(id, p) {
+		l.queueMaintenance()
+	}
 	if l.isDue(id, p) {
 		l.publish()
 	}

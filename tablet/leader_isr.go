@@ -20,8 +20,8 @@ type peerNeeds struct {
 func (l *replicaLog) survey(needs *peerNeeds) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.role.kind == leading && len(l.latest.State.Eligible) > 0 {
-		needs.records = true // for mayReportStall
+	if l.role.kind == leading && !l.hasMinISR() {
+		needs.records = true // for maybeReportStall
 	}
 	if l.term == nil {
 		return
@@ -49,7 +49,7 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 		if l.isDue(id, p) {
 			l.publish()
 		}
-		if p.isBehind() || !l.isInISR(id) {
+		if !l.isSettled(id, p) {
 			l.queueMaintenance()
 		}
 	}
@@ -69,10 +69,13 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	}
 
 	change = newISRChange(l.latest)
-	if l.isOffline() {
+	isQueuedBehindHang := !l.isLeading() && l.server.disk.countHung() >= maxConcurrentSteps
+	if l.isOffline() || !l.isLeading() {
 		l.server.pending.add(l.id)
-		change.Stall = catalog.StallStorage
-		return change, l.mayReportStall()
+	}
+	if l.isOffline() || isQueuedBehindHang {
+		l.maybeReportStall(&change, catalog.StallStorage)
+		return change, change.Stall != catalog.NoStall
 	}
 	if !l.isLeading() || l.term.awaitingFeed {
 		return catalog.ISRChange{}, false
@@ -93,6 +96,9 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		holdsUpCommits := isStalled || p.state == followerOffline
 		switch {
 		case l.isInISR(id) && holdsUpCommits:
+			if p.lagsMoreThan(l.server.cfg.MaxLag / 2) {
+				l.server.peers.recordEviction(&p.last, l.server.cfg.MaxLag)
+			}
 			removeFollower(&change, id)
 			needed = true
 		case p.joining && holdsUpCommits:
@@ -110,11 +116,10 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 
 	// If most followers seem to be at fault, the leader probably is (KIP-501).
 	cannotCommit := len(change.ISR) < int(l.latest.State.MinISR)
-	if cannotCommit && 2*unresponsive > len(l.term.followers) && l.mayReportStall() {
-		change.Stall = catalog.StallFollowers
-		needed = true
+	if cannotCommit && 2*unresponsive > len(l.term.followers) {
+		l.maybeReportStall(&change, catalog.StallFollowers)
 	}
-	return change, needed
+	return change, needed || change.Stall != catalog.NoStall
 }
 
 // isStalled reports whether a follower makes no progress at all, or too little for this bucket. The caller must
@@ -128,11 +133,15 @@ func (l *replicaLog) isStalled(id catalog.ServerID, p *progress) bool {
 	return l.commitsWaitFor(id, p) && p.lagsMoreThan(l.server.cfg.MaxLag) && !isHarmless
 }
 
-// mayReportStall reports whether it is worth asking the cluster for a successor. The caller must hold l.mu.
-func (l *replicaLog) mayReportStall() bool {
+// maybeReportStall makes a change ask for a successor, if there may be one. The caller must hold l.mu.
+func (l *replicaLog) maybeReportStall(change *catalog.ISRChange, stall catalog.Stall) {
 	state := &l.latest.State
-	hasCandidate := len(state.ISR) > 1 || slices.ContainsFunc(state.Eligible, l.server.peers.mayBeAlive)
-	return hasCandidate && !time.Now().Before(l.nextStallTime)
+	hasLiveHolder := slices.ContainsFunc(slices.Concat(state.Eligible, state.Suspect), l.server.peers.mayBeAlive)
+	hasCandidate := len(state.ISR) > 1 || hasLiveHolder
+	if hasCandidate && !time.Now().Before(l.nextStallTime) {
+		change.Stall = stall
+		l.abstainTime = time.Now().Add(l.server.cfg.MaxLag)
+	}
 }
 
 // removeFollower removes a follower from the lists of a change.
@@ -146,6 +155,9 @@ func removeFollower(change *catalog.ISRChange, id catalog.ServerID) {
 // hold l.mu.
 func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 	if p.proposed || l.server.peers.isStalled(id) {
+		return
+	}
+	if l.hasMinISR() && l.server.peers.isBarred(p.last.Follower) {
 		return
 	}
 	if p.last.Assignment != l.latest.State.AssignmentEpoch {

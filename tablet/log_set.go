@@ -109,10 +109,17 @@ func (s *Server) replaceDeletedLogs(d Deletion) {
 		}
 
 		s.mu.logs.remove(l.id)
-		s.warnings.clear(l.id)
-		if b := s.mu.buckets[l.id]; b != nil {
-			s.reconcile(b)
-			s.maybeQueueMaintenance(b)
+		b := s.mu.buckets[l.id]
+		if b == nil {
+			s.warnings.clear(l.id)
+			continue
 		}
+
+		// The backoff continues, in case the disk is broken.
+		l.mu.Lock()
+		s.ensureLog(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
+		l.mu.Unlock()
+		s.reconcile(b)
+		s.maybeQueueMaintenance(b)
 	}
 }

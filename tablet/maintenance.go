@@ -53,16 +53,22 @@ func (s *Server) mustReportLog(state *catalog.BucketState) bool {
 	return (clusterNeedsLog || operatorMayNeedLog) && !reported
 }
 
-// maintain calls a round for the buckets in a set, until ctx is done.
+// maintain calls a round for the buckets in a set, until ctx is done. While a server is down, the periodic rounds
+// have all of its buckets, so urgent work gets rounds of its own.
 func (s *Server) maintain(
-	ctx context.Context, reg *registration, set *bucketSet,
-	round func(context.Context, *registration, []maintainedBucket) error,
+	ctx context.Context, reg *registration, set *bucketSet, run func(context.Context, *registration, round) error,
 ) {
+	var nextPeriodic time.Time
 	for platform.Sleep(ctx, minISRPoll) == nil {
-		ids := set.take()
+		isPeriodic := !time.Now().Before(nextPeriodic)
+		if isPeriodic {
+			nextPeriodic = time.Now().Add(s.maintenanceInterval())
+		}
+
+		ids := set.take(isPeriodic)
 		list, err := s.collectAssigned(reg, ids)
 		if err == nil {
-			err = round(ctx, reg, list)
+			err = run(ctx, reg, round{buckets: list, isPeriodic: isPeriodic})
 		}
 		if err != nil {
 			for id := range ids {
@@ -76,11 +82,17 @@ func (s *Server) maintain(
 		}
 
 		select {
-		case <-time.After(s.maintenanceInterval()):
+		case <-time.After(time.Until(nextPeriodic)):
 		case <-set.wake:
 		case <-ctx.Done():
 		}
 	}
+}
+
+// round is one round of maintenance.
+type round struct {
+	buckets    []maintainedBucket
+	isPeriodic bool
 }
 
 // watchDisk makes hung replicas leave their ISRs, and rejoin them afterward, until the server stops. Its limit is
@@ -119,8 +131,8 @@ type maintainedBucket struct {
 }
 
 // maintainISRs changes ISRs, passes on leaderships and reports damaged replicas. It does not use the disk.
-func (s *Server) maintainISRs(ctx context.Context, reg *registration, list []maintainedBucket) error {
-	needs, hasNewStall := s.surveyPeers(list)
+func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) error {
+	needs, hasNewStall := s.surveyPeers(r)
 	if hasNewStall {
 		return nil // the next round has all buckets, and the evidence must still be among them
 	}
@@ -136,7 +148,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, list []mai
 
 	var changes []catalog.ISRChange
 	var damaged []catalog.LogReport
-	for _, m := range list {
+	for _, m := range r.buckets {
 		if m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
 			change := newISRChange(m.Activation)
 			change.Resign = true
@@ -163,12 +175,15 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, list []mai
 }
 
 // surveyPeers judges the followers. If one has stalled, it queues all buckets.
-func (s *Server) surveyPeers(list []maintainedBucket) (needs peerNeeds, hasNewStall bool) {
+func (s *Server) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 	needs.overdue = map[catalog.ServerID]bool{}
-	for _, m := range list {
+	for _, m := range r.buckets {
 		if m.log != nil {
 			m.log.survey(&needs)
 		}
+	}
+	if !r.isPeriodic {
+		return needs, false // it lacks evidence
 	}
 
 	stalled := s.peers.judge(needs.overdue, s.cfg.MaxLag)
@@ -184,9 +199,9 @@ func (s *Server) surveyPeers(list []maintainedBucket) (needs peerNeeds, hasNewSt
 }
 
 // maintainStored stores assignments, and reports the logs of buckets that have no leader.
-func (s *Server) maintainStored(ctx context.Context, reg *registration, list []maintainedBucket) error {
+func (s *Server) maintainStored(ctx context.Context, reg *registration, r round) error {
 	var moved []feed.Activation
-	for _, m := range list {
+	for _, m := range r.buckets {
 		if m.State.AssignmentEpoch > 0 {
 			moved = append(moved, m.Activation)
 		}
@@ -196,7 +211,7 @@ func (s *Server) maintainStored(ctx context.Context, reg *registration, list []m
 	}
 
 	var reports []catalog.LogReport
-	for _, m := range list {
+	for _, m := range r.buckets {
 		if m.log != nil {
 			m.log.update(func() { m.log.savedAssignment = m.State.AssignmentEpoch })
 		}
@@ -335,7 +350,13 @@ func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.Lo
 		return report, nil
 	}
 
-	err = l.withLog(ctx, syncAccess, l.checkResponsive, func() error {
+	check := func() error {
+		if time.Now().Before(l.abstainTime) {
+			return errOffline
+		}
+		return l.checkResponsive()
+	}
+	err = l.withLog(ctx, syncAccess, check, func() error {
 		report.LastEpoch = l.lastEpoch
 		report.End = l.end
 		return l.sync() // the report may make this replica the only complete one

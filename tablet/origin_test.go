@@ -209,7 +209,7 @@ func TestStart_ReplacementDeletesNothingOnArrival(t *testing.T) {
 		g.boot(0, 1, 2)
 		g.awaitOrphans(3)
 		g.awaitWarning(0, "was kept")
-		time.Sleep(15 * time.Minute)
+		time.Sleep(2 * ttl)
 		g.stop(0, 1, 2)
 
 		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID

@@ -21,6 +21,51 @@ type peers struct {
 	// progressTimes says when each server last stored more of any log that this one leads.
 	progressTimes map[catalog.ServerID]time.Time
 	stalled       map[catalog.ServerID]bool
+	evictions     map[catalog.ServerID]eviction
+}
+
+// eviction is the last time that a follower held up commits until it was removed from an ISR.
+type eviction struct {
+	incarnation catalog.ServerIncarnation
+	time        time.Time
+	backoff     time.Duration
+}
+
+// maxEvictionBackoff limits eviction.backoff, as a multiple of Config.MaxLag.
+const maxEvictionBackoff = 16
+
+// recordEviction keeps a follower that is evicted repeatedly out of the ISRs for longer each time. One with a slow disk
+// catches up in every pause, and would hold up the next append again.
+func (p *peers) recordEviction(pos *Position, maxLag time.Duration) {
+	follower := pos.Follower
+	if follower.Incarnation == 0 {
+		return // it has never responded
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	last := p.evictions[follower.ID]
+	next := eviction{incarnation: follower.Incarnation, time: time.Now()}
+	limit := maxEvictionBackoff * maxLag
+	switch age := time.Since(last.time); {
+	case last.incarnation != follower.Incarnation || age > 2*limit:
+		if pos.Offline { // unlike a network fault, a slow disk is likely to last
+			next.backoff = 4 * maxLag
+		}
+	case age < maxLag: // another bucket in the same incident
+		return
+	default:
+		next.backoff = min(4*max(last.backoff, maxLag), limit)
+	}
+	p.evictions[follower.ID] = next
+}
+
+func (p *peers) isBarred(follower catalog.Lease) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last := p.evictions[follower.ID]
+	return last.incarnation == follower.Incarnation && time.Since(last.time) < last.backoff
 }
 
 // PeerAddr returns the Config.Addr of a tablet server, without its NAME:// prefix. It may query the cluster, so keep

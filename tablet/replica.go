@@ -70,6 +70,13 @@ type replicaLog struct {
 	term *term
 	// nextStallTime is the earliest time at which this server may report another stall of the bucket.
 	nextStallTime time.Time
+	// Until abstainTime, a leader that has stalled does not report its log, so that another one wins the election.
+	abstainTime time.Time
+	// hasConflict is set from a conflict until it is resolved. It is stored, because a leader that has trimmed its log
+	// no longer shows the conflict.
+	hasConflict bool
+	// appends is the number of Append calls in progress, and writers is the number that may yet extend the log.
+	appends, writers int
 
 	hasNewPosition bool // see Change.NewPosition
 	isSyncQueued   bool
@@ -184,6 +191,9 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 	if l.phase == conflicting && mayBeResolved {
 		l.setPhase(online)
 	}
+	if now.Leader != catalog.NoServer && now.Leader != l.server.cfg.ID {
+		l.abstainTime = time.Time{}
+	}
 	if r != l.role {
 		l.role = r
 		if l.isLeading() { // the lease was renewed late, which is not the followers' fault
@@ -225,7 +235,11 @@ func (l *replicaLog) nextStep() func() error {
 func (l *replicaLog) queueStep() {
 	if !l.isStepQueued && l.nextStep() != nil {
 		l.isStepQueued = true
-		l.server.steps.Go(l.runSteps)
+		if l.phase == online {
+			l.server.steps.Go(l.runSteps)
+		} else {
+			l.server.opens.Go(l.runSteps)
+		}
 	}
 }
 
@@ -250,7 +264,13 @@ func (l *replicaLog) runSteps() {
 // open brings the log online. The caller must have exclusive access.
 func (l *replicaLog) open() error {
 	if l.log == nil {
-		if err := l.load(); err != nil {
+		l.mu.Lock()
+		expected := max(l.committed, l.synced)
+		l.mu.Unlock()
+		if l.server.cfg.NoSync {
+			expected = 0 // the cluster assumes a loss
+		}
+		if err := l.load(expected); err != nil {
 			return err
 		}
 	}
@@ -269,13 +289,19 @@ func (l *replicaLog) open() error {
 	return nil
 }
 
-// load opens the log and reads its bounds. The caller must have exclusive access.
-func (l *replicaLog) load() error {
+// load opens the log, which must not end before the given offset, and reads its bounds. The caller must have exclusive
+// access.
+func (l *replicaLog) load(minEnd catalog.LogOffset) error {
 	log, err := l.server.cfg.Logs.Open(l.id)
 	if err != nil {
 		return l.fail("open", err)
 	}
+
 	l.log = log
+	if end := log.End(); end < minEnd {
+		return l.fail("open", fmt.Errorf("it has lost records %d to %d; restart the server if it is not rebuilt",
+			end, minEnd-1))
+	}
 	return l.reload()
 }
 
@@ -293,6 +319,8 @@ func (l *replicaLog) startTerm() error {
 			"cluster; put this server's own directory back", l.lastEpoch, l.role.epoch))
 		return errOffline
 	}
+
+	l.hasConflict = false
 
 	// A marker lets the inherited records commit without a new row; see rule 3 of advance.
 	l.term = &term{

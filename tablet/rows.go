@@ -28,7 +28,16 @@ func (s *Server) Append(
 		return 0, err
 	}
 
+	l.mu.Lock()
+	l.appends++
+	l.writers++
+	l.mu.Unlock()
+	defer l.finishAppend()
+
 	batch, err := l.append(ctx, epoch, write)
+	l.mu.Lock()
+	l.writers--
+	l.mu.Unlock()
 	if err != nil {
 		return 0, err
 	}
@@ -37,6 +46,15 @@ func (s *Server) Append(
 		return 0, err
 	}
 	return batch.first, nil
+}
+
+func (l *replicaLog) finishAppend() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.appends--
+	if l.appends == 0 {
+		l.notify()
+	}
 }
 
 // batch identifies the records of one Append call.

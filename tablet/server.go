@@ -19,7 +19,7 @@ import (
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
 
-// These constants limit how many logs are opened, and how many copy state, at a time.
+// These constants limit how many logs are opened or start a term, and how many copy state, at a time.
 const (
 	maxConcurrentSteps  = 32
 	maxConcurrentResets = 8
@@ -53,7 +53,7 @@ type Server struct {
 	pendingWrites *bucketSet // for the maintenance that needs the disk
 
 	// These pools run the disk operations that no caller waits for.
-	steps, syncs, resets, deleters workpool.Pool
+	opens, steps, syncs, resets, deleters workpool.Pool
 
 	// ctx is the parent context of all background work. It is canceled after the drain.
 	ctx    context.Context // the lifetime of the server
@@ -153,9 +153,11 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s.mu.logs = logSet{}
 	s.peers.loading = make(chan struct{}, 1)
 	s.peers.progressTimes = map[catalog.ServerID]time.Time{}
+	s.peers.evictions = map[catalog.ServerID]eviction{}
 	s.disk.running = map[*diskOperation]bool{}
 	s.warnings.wake = make(chan struct{}, 1)
 	s.warnings.texts = map[any]string{}
+	s.opens.Limit = maxConcurrentSteps
 	s.steps.Limit = maxConcurrentSteps
 	s.resets.Limit = maxConcurrentResets
 	return s
@@ -271,7 +273,7 @@ func (s *Server) shutDown() {
 	}
 	s.cancel()
 	s.wg.Wait()
-	for _, pool := range []*workpool.Pool{&s.steps, &s.syncs, &s.resets, &s.deleters} {
+	for _, pool := range []*workpool.Pool{&s.opens, &s.steps, &s.syncs, &s.resets, &s.deleters} {
 		pool.Close()
 	}
 	if err := s.closeDirectory(); err != nil {

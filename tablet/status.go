@@ -114,7 +114,7 @@ func (l *replicaLog) measure(m *Metrics) {
 	}
 }
 
-// topic is the subject of a warning about the whole server. The subject of any other warning is a bucket ID.
+// topic is the subject of a warning about the whole server. Other subjects are bucket IDs and deletions.
 type topic uint8
 
 const (

@@ -92,11 +92,18 @@ func (e *elector) isSettled(b *catalog.Bucket, since catalog.Revision) bool {
 		inISR := slices.Contains(b.ISR, id)
 		mustLeave := inISR && e.statusSince(id, since) != serving
 		mustJoin := !inISR && e.shared && e.isAlive(id)
-		if mustLeave || mustJoin {
+		mustDegrade := !inISR && !b.Degraded && e.hasLostSyncedData(id, since)
+		if mustLeave || mustJoin || mustDegrade {
 			return false
 		}
 	}
 	return !slices.ContainsFunc(b.Standby, func(id catalog.ServerID) bool { return e.statusSince(id, since) != serving })
+}
+
+// hasLostSyncedData reports whether a server that syncs has lost records since the given revision.
+func (e *elector) hasLostSyncedData(id catalog.ServerID, since catalog.Revision) bool {
+	v, ok := tree.Get(&e.servers, id)
+	return ok && v.Storage == catalog.StorageSynced && e.statusSince(id, since) >= damaged
 }
 
 // settle applies to a bucket what has happened to its servers since the given revision, and elects
@@ -151,6 +158,9 @@ func (e *elector) applyFailures(old catalog.Bucket, since catalog.Revision) cata
 		return b
 	}
 
+	if slices.ContainsFunc(b.Replicas, func(id catalog.ServerID) bool { return e.hasLostSyncedData(id, since) }) {
+		b.Degraded = true
+	}
 	if countHolders(&b.BucketState) == 0 && e.hasAbandonedHolder(&old, since) {
 		// The operator has accepted a loss, so the best remaining log wins.
 		b.Suspect = filter(b.Replicas, e.isRegistered)
@@ -326,7 +336,7 @@ func clearRecovery(s *catalog.BucketState) {
 func sameMembers(s *catalog.BucketState, o *catalog.BucketState) bool {
 	return slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Standby, o.Standby) && slices.Equal(s.Eligible, o.Eligible) &&
 		slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Logs, o.Logs) && s.Recovery == o.Recovery &&
-		s.Yield == o.Yield && s.MinISR == o.MinISR && s.LossEpoch == o.LossEpoch
+		s.Yield == o.Yield && s.MinISR == o.MinISR && s.LossEpoch == o.LossEpoch && s.Degraded == o.Degraded
 }
 
 // isComplete reports whether a replica is known to have every committed record.

@@ -32,8 +32,8 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 			continue
 		}
 
-		if successor, ok := tx.state.chooseSuccessor(&b, ch.Stall); ok {
-			handOver(&b, successor)
+		if next, ok := tx.state.afterStall(b, ch); ok {
+			b = next
 			hasStalled = true
 		} else {
 			changeISR(&b, ch)

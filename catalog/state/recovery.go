@@ -90,6 +90,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
 	var adopted []catalog.BucketRef
+	hasFailedLeader := false
 	for i, l := range c.Logs {
 		b, code := edits.bucket(l.Bucket)
 		if code == catalog.Done {
@@ -103,6 +104,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 
 		e := tx.state.elector(l.Bucket.Table)
 		if l.Damaged {
+			hasFailedLeader = hasFailedLeader || b.Leader == c.Server
 			edits.set(l.Bucket, e.afterDamage(b, c.Server))
 			continue
 		}
@@ -124,6 +126,9 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		edits.set(l.Bucket, b)
 	}
 
+	if hasFailedLeader {
+		tx.recordStall(c.Server)
+	}
 	edits.write()
 	tx.forgetMoves(adopted)
 	r.Changed = len(tx.changes) > 0

@@ -55,25 +55,47 @@ func (tx *Txn) recordStall(id catalog.ServerID) {
 	tx.putServer(old, &v, false)
 }
 
-// chooseSuccessor returns the replica that should replace a stalled leader. It prefers the one that stalled
-// longest ago, so that every candidate gets its turn.
-func (s *State) chooseSuccessor(b *catalog.Bucket, stall catalog.Stall) (catalog.ServerID, bool) {
-	if stall == catalog.NoStall {
-		return catalog.NoServer, false
+// afterStall returns a bucket without its stalled leader, or false if no other replica can take over. That leader also
+// leaves the ISR, or its successor would have to wait for it.
+func (s *State) afterStall(old catalog.Bucket, c *catalog.ISRChange) (catalog.Bucket, bool) {
+	if c.Stall == catalog.NoStall {
+		return old, false
 	}
 
-	var best *catalog.Server
-	others := 0
-	for _, id := range b.Replicas {
-		if id == b.Leader || !s.isAlive(id) {
-			continue
-		}
-		v, _ := tree.Get(&s.servers, id)
-		if s.cluster.Lease-v.RenewTime >= v.TTL/2 {
-			continue // it has missed a renewal, and has probably crashed
-		}
+	b := old
+	b.LeaderEpoch++
+	others := filter(old.Replicas, func(id catalog.ServerID) bool { return id != old.Leader && s.isRenewing(id) })
+	if successor, ok := s.chooseSuccessor(&old, others, c.Stall); ok {
+		demoteOne(&b.BucketState, old.Leader, absent)
+		promote(&b.BucketState, successor)
+		return b, true
+	}
 
-		others++
+	// A leader that was elected for its log steps down as if it had crashed, if the other logs can then decide.
+	e := s.elector(c.Bucket.Table)
+	demoteOne(&b.BucketState, old.Leader, s.statusAfterCrash(old.Leader))
+	trial := b
+	for _, id := range others {
+		trial.Logs = append(trial.Logs, catalog.LogEnd{Server: id})
+	}
+	_, canElect := e.chooseByLog(&trial)
+	isLastComplete := len(b.ISR) == 0 && !slices.ContainsFunc(b.Eligible, s.isAlive)
+	return b, canElect && isLastComplete && len(others) > 0
+}
+
+// isRenewing is like isAlive, but excludes a server that has missed a renewal, and has probably crashed.
+func (s *State) isRenewing(id catalog.ServerID) bool {
+	v, ok := tree.Get(&s.servers, id)
+	return ok && s.isAlive(id) && s.cluster.Lease-v.RenewTime < v.TTL/2
+}
+
+// chooseSuccessor returns the complete replica that stalled longest ago, so that every candidate gets its turn.
+func (s *State) chooseSuccessor(
+	b *catalog.Bucket, others []catalog.ServerID, stall catalog.Stall,
+) (catalog.ServerID, bool) {
+	var best *catalog.Server
+	for _, id := range others {
+		v, _ := tree.Get(&s.servers, id)
 		isBetter := best == nil || v.StallTime < best.StallTime
 		if isBetter && isComplete(&b.BucketState, id) {
 			best = v
@@ -84,30 +106,34 @@ func (s *State) chooseSuccessor(b *catalog.Bucket, stall catalog.Stall) (catalog
 	}
 
 	// If the others cannot commit without the leader, swapping roles rarely helps, and interrupts reads.
-	needsLeader := stall == catalog.StallFollowers && others < int(b.MinISR)
+	needsLeader := stall == catalog.StallFollowers && len(others) < int(b.MinISR)
 	if needsLeader && s.stalledWithin(best, retryStalled) {
 		return catalog.NoServer, false
 	}
 	return best.ID, true
 }
 
-// handOver replaces a stalled leader. It also leaves the ISR, or its successor would have to wait for it.
-func handOver(b *catalog.Bucket, successor catalog.ServerID) {
-	demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) serverStatus { return absent })
-	promote(&b.BucketState, successor)
-	b.LeaderEpoch++
+// statusAfterCrash returns the status of a registered server whose unsynced records may be lost.
+func (s *State) statusAfterCrash(id catalog.ServerID) serverStatus {
+	if v, _ := tree.Get(&s.servers, id); v.Storage == catalog.StorageSynced {
+		return crashed
+	}
+	return damaged
+}
+
+func demoteOne(b *catalog.BucketState, id catalog.ServerID, status serverStatus) {
+	demote(b, []catalog.ServerID{id}, func(catalog.ServerID) serverStatus { return status })
 }
 
 // afterDamage returns a bucket after one of its replicas has failed. The caller increments the bucket epoch.
 func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.Bucket {
-	status := damaged
-	if old.CanRebuild(id) {
-		status = wiped
-	}
-
 	b := old
-	demote(&b.BucketState, []catalog.ServerID{id}, func(catalog.ServerID) serverStatus { return status })
-	b.Degraded = true
+	if old.CanRebuild(id) {
+		demoteOne(&b.BucketState, id, wiped)
+		b.Degraded = true
+	} else {
+		demoteOne(&b.BucketState, id, e.statusAfterCrash(id))
+	}
 	b.AssignmentEpoch = b.BucketEpoch + 1 // the leader must not rely on the offset that the replica has reported
 
 	b, elected := e.replaceLeader(b)

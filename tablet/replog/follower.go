@@ -176,6 +176,7 @@ func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 	req.Wait = catalog.Millis(wait.Milliseconds())
 	for {
 		start := time.Now()
+		req.Poll++
 		req.MaxBytes = MaxMessageBytes >> (2 * f.timeouts)
 		res, err := f.call(ctx, addr, &req, wait+f.cfg.MaxLag/4<<f.timeouts)
 		if err != nil {

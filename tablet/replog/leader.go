@@ -49,7 +49,7 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 
 // servePoll waits until there are instructions for a follower.
 func (s *Server) servePoll(ctx context.Context, o *outbox, req *request) response {
-	wake := o.startPoll(req.Session)
+	wake := o.startPoll(req)
 	timeout := time.After(time.Duration(min(req.Wait, catalog.MaxServerTTL)) * time.Millisecond)
 	for {
 		res := s.collect(ctx, o, req)
@@ -109,9 +109,9 @@ func (s *Server) collect(ctx context.Context, o *outbox, req *request) (res resp
 type outbox struct {
 	follower catalog.ServerID
 
-	mu      sync.Mutex
-	session uint64
-	wake    chan struct{} // wakes the latest poll
+	mu            sync.Mutex
+	session, poll uint64
+	wake          chan struct{} // wakes the latest poll
 	// due has the buckets that need another instruction, and says whether commits wait for it.
 	due      map[routing.TableBucket]bool
 	inFlight map[routing.TableBucket]bool
@@ -158,12 +158,14 @@ func (o *outbox) enqueue(id routing.TableBucket) {
 }
 
 // startPoll returns the channel that wakes a poll.
-func (o *outbox) startPoll(session uint64) <-chan struct{} {
+func (o *outbox) startPoll(req *request) <-chan struct{} {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	if session != o.session {
-		o.session = session
+	isInOrder := req.Session == o.session && req.Poll == o.poll+1
+	o.session = req.Session
+	o.poll = req.Poll
+	if !isInOrder {
 		for id := range o.inFlight {
 			delete(o.inFlight, id)
 			o.enqueue(id) // if it is not due, tablet.Server.Changes repeats it

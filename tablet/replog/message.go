@@ -22,6 +22,8 @@ type request struct {
 	Leader, Follower catalog.ServerID
 	// Session changes whenever a message may have been lost. The leader then stops waiting for replies.
 	Session uint64
+	// Poll numbers the polls of a session. A transport that repeats one has lost its response.
+	Poll uint64
 	// Wait is how long a poll may wait for instructions.
 	Wait catalog.Millis
 	// MaxBytes limits the response. It is lowered after timeouts, so that a narrow link makes progress.
