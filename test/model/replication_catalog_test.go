@@ -19,6 +19,7 @@ type bucket struct {
 	leader, epoch          uint8 // the epoch counts elections
 	isr, eligible, suspect serverSet
 	recovery               uint8
+	degraded               bool
 	reported               serverSet
 	logs                   [maxServers]uint8 // the last epoch times 16, plus the end offset
 }
@@ -32,6 +33,8 @@ type bucketSnapshot struct {
 	restored bool      // Recovery is RecoverRestored
 	wiped    serverSet // the servers whose directory ID differs from the one in the snapshot
 }
+
+func (b *bucket) holders() serverSet { return b.isr | b.eligible | b.suspect }
 
 func (b *bucket) discardReports(servers serverSet) {
 	b.reported &^= servers
@@ -85,6 +88,14 @@ func (m *replicationModel) setISR(b *bucket, isr serverSet) {
 	}
 }
 
+// adjustISR is like setISR, for a change that the leader has requested.
+func (m *replicationModel) adjustISR(b *bucket, isr serverSet) {
+	m.setISR(b, isr)
+	if isr.size() >= m.minISR {
+		b.degraded = isr != b.replicas
+	}
+}
+
 // settle applies the unsettled events to the bucket.
 func (m *replicationModel) settle(s *replication) {
 	b := &s.bucket
@@ -99,6 +110,9 @@ func (m *replicationModel) settle(s *replication) {
 	m.setISR(b, b.isr&s.live&^affected)
 	b.eligible &^= e.wiped
 	b.suspect &^= e.wiped
+	if (e.wiped|e.lossy)&b.replicas&^m.nonSyncing != 0 {
+		b.degraded = true
+	}
 	if m.DiscardsReports {
 		b.discardReports(affected)
 	}
@@ -169,6 +183,9 @@ func (m *replicationModel) mayCompareLogs(s *replication) bool {
 	switch {
 	case b.suspect == 0:
 		return false
+	case b.recovery == recoverQuorum && m.RequiresWitnesses && b.degraded && m.RequiresSuspect:
+		witnesses := (b.reported & b.suspect).size()
+		return b.reported.size() >= m.minISR && witnesses >= min(m.minISR, b.holders().size())
 	case b.recovery == recoverQuorum:
 		return b.reported.size() >= m.minISR && (b.reported&b.suspect != 0 || !m.RequiresSuspect)
 	case b.recovery == recoverRestored && m.CountsMissing && (b.replicas&^b.suspect).size() >= m.minISR:
@@ -203,9 +220,53 @@ func (m *replicationModel) commands(s *replication, emit replicationSteps) {
 			m.report(s, x, do)
 		} else if s.bucket.leader != x {
 			m.changeISR(s, x, do)
+			m.bypassHung(s, x, do)
+		} else if t := &s.servers[x]; s.isServing(x) && t.highWatermark < t.log.n && m.mustDeclareDegraded(s, x) {
+			do(action("%s declares the bucket degraded", x), func(s *replication) { m.adjustISR(&s.bucket, s.bucket.isr) })
 		}
+		m.damage(s, x, do)
 		m.move(s, x, do)
 	}
+}
+
+// bypassHung emits the commands that keep a bucket writable if its leader or the follower f hangs.
+func (m *replicationModel) bypassHung(s *replication, f uint8, do replicationSteps) {
+	b := &s.bucket
+	l := b.leader
+	switch {
+	case s.hung.has(l) && m.HandsOver && ((b.isr | b.eligible) & s.live).has(f):
+		do(action("%s hands the bucket to %s", l, f), func(s *replication) {
+			m.setISR(&s.bucket, b.isr&^only(l)|only(f))
+			s.bucket.leader = f
+			s.bucket.epoch++
+		})
+	case (s.hung & b.isr).has(f):
+		do(action("%s removes %s, which hangs", l, f), func(s *replication) { m.adjustISR(&s.bucket, b.isr&^only(f)) })
+	}
+}
+
+// damage emits the report of a replica that is then rebuilt. One that is still needed keeps its log, and is like
+// a server that restarts from an old copy.
+func (m *replicationModel) damage(s *replication, x uint8, do replicationSteps) {
+	b := &s.bucket
+	others := b.isr &^ only(x)
+	if s.left.damages == 0 || !(b.replicas & s.running & s.live).has(x) || others.size() < m.minISR {
+		return
+	}
+
+	do(fault("%s reports its replica as damaged, and deletes it", x), func(s *replication) {
+		if m.FencesDamaged {
+			s.bucket.assignment = m.nextAssignment(s)
+		}
+		s.left.damages--
+		m.adjustISR(&s.bucket, others)
+		s.servers[x] = tabletServer{stored: s.servers[x].stored}
+	})
+}
+
+// nextAssignment counts all changes. The result is unique, like a bucket epoch, even across a restore.
+func (m *replicationModel) nextAssignment(s *replication) uint8 {
+	return m.adds - s.left.adds + m.removes - s.left.removes + m.damages - s.left.damages + 1
 }
 
 func (m *replicationModel) report(s *replication, x uint8, do replicationSteps) {
@@ -217,18 +278,21 @@ func (m *replicationModel) report(s *replication, x uint8, do replicationSteps) 
 	if m.AdoptsReplicas && b.recovery == recoverRestored && t.stored.assignment > b.assignment {
 		do(action("%s reports a newer replica list, which the bucket adopts", x), func(s *replication) {
 			s.bucket.replicaList = t.stored
+			if b.replicas == t.stored.replicas {
+				return
+			}
 			s.bucket.suspect = t.stored.replicas
 			s.bucket.discardReports(b.reported)
 		})
 		return
 	}
 
-	do(action("%s reports epoch %d and offset %d", x, t.log.term(t.log.n), t.log.n), func(s *replication) {
+	do(action("%s reports epoch %d and offset %d", x, t.lastEpoch(), t.log.n), func(s *replication) {
 		if m.SyncsBeforeReport {
 			m.sync(s, x)
 		}
 		s.bucket.reported |= only(x)
-		s.bucket.logs[x] = t.log.term(t.log.n)<<4 | t.log.n
+		s.bucket.logs[x] = t.lastEpoch()<<4 | t.log.n
 	})
 }
 
@@ -238,15 +302,15 @@ func (m *replicationModel) changeISR(s *replication, f uint8, do replicationStep
 	b := &s.bucket
 	l := s.bucket.leader
 	if s.inFlight.has(f) && (b.isr|only(f))&^s.live == 0 {
-		do(action("the catalog adds %s to the ISR", f), func(s *replication) { m.setISR(&s.bucket, b.isr|only(f)) })
+		do(action("the catalog adds %s to the ISR", f), func(s *replication) { m.adjustISR(&s.bucket, b.isr|only(f)) })
 	}
-	if m.FencesProposals && s.isServing(l) && (s.servers[l].lead.proposed &^ s.running).has(f) {
+	if m.FencesProposals && s.isServing(l) && (s.servers[l].lead.proposed &^ s.healthy()).has(f) {
 		do(action("%s withdraws its proposal to add %s", l, f), func(*replication) {})
 	}
 	if b.isr.has(f) && s.left.lags > 0 {
 		do(fault("%s removes %s from the ISR", l, f), func(s *replication) {
 			s.left.lags--
-			m.setISR(&s.bucket, b.isr&^only(f))
+			m.adjustISR(&s.bucket, b.isr&^only(f))
 		})
 	}
 	if b.isr.has(f) && s.left.handovers > 0 {
@@ -266,11 +330,11 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 		return
 	}
 
-	// The count of all changes is unique, like a bucket epoch, even across a restore.
-	assignment := m.adds - s.left.adds + m.removes - s.left.removes + 1
+	assignment := m.nextAssignment(s)
 	if s.left.adds > 0 && (s.live &^ b.replicas).has(x) {
 		do(fault("a move adds %s", x), func(s *replication) {
 			s.left.adds--
+			s.bucket.degraded = true
 			s.bucket.replicaList = replicaList{replicas: b.replicas | only(x), assignment: assignment}
 			if m.SuspectsAdded && b.recovery == recoverRestored {
 				s.bucket.suspect |= only(x)

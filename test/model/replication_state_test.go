@@ -40,6 +40,14 @@ type replicationRules struct {
 	SettlesFirst      bool // a command settles a bucket before it writes it
 	HidesRestarted    bool // a restarted server does not lead an unsettled bucket
 
+	// Unhealthy servers and damaged data.
+	HandsOver         bool // a leader that cannot commit passes its bucket to a complete replica
+	FencesDamaged     bool // the report of a damaged replica starts a new assignment epoch
+	DeclaresDegraded  bool // a leader marks the bucket as degraded before it commits without a replica
+	RequiresWitnesses bool // in a degraded bucket, RecoverQuorum counts only suspects
+	FinishesDeletion  bool // a deletion that has started is finished, even if the replica is assigned again
+	KeepsLastRecord   bool // trimming keeps the last committed record
+
 	// Moves and restores.
 	ChecksAssignment    bool // a follower joins the ISR only with the current assignment epoch
 	KeepsMinISR         bool // a move removes a replica only if MinISR complete ones remain
@@ -60,7 +68,11 @@ type budget struct {
 	writes uint8
 	// stops limits the process exits. A server restarts cleanly, or spends one of the next three.
 	stops, crashes, wipes, oldCopies uint8
-	abandons                         uint8
+	// runningCopies are restarts from a copy of a running server, which the catalog takes for a crash.
+	runningCopies uint8
+	abandons      uint8
+	// A server that hangs keeps its lease, but replicates nothing until it stops.
+	hangs, damages, trims uint8
 	// pauses are lease expirations of running servers, and lags are removals of running followers.
 	pauses, lags, handovers uint8
 	adds, removes           uint8 // the two halves of a move
@@ -114,6 +126,7 @@ type replication struct {
 	unsettled                 serverEvents
 	snapshot                  bucketSnapshot
 	running, live, registered serverSet
+	hung                      serverSet
 	servers                   [maxServers]tabletServer
 	inFlight                  serverSet // followers in proposals that the catalog can still accept
 	committed                 entries   // the longest log that any leader has committed
@@ -142,6 +155,7 @@ func (r replicationRules) system(sc scenario) system[replication] {
 		running: all, live: all, registered: all, left: sc.budget,
 	}
 
+	start.bucket.degraded = isr != replicas
 	for x := range all.all {
 		m.refresh(&start, x)
 	}
@@ -217,6 +231,12 @@ func (m *replicationModel) fail(s *replication, x uint8, do replicationSteps) {
 		})
 	}
 
+	if running && s.left.hangs > 0 {
+		do(fault("%s hangs", x), func(s *replication) {
+			s.left.hangs--
+			s.hung |= only(x)
+		})
+	}
 	if running && s.left.stops > 0 {
 		do(fault("%s stops", x), func(s *replication) {
 			s.left.stops--
@@ -258,6 +278,13 @@ func (m *replicationModel) restart(s *replication, x uint8, do replicationSteps)
 				start(s, end)
 			})
 		}
+		if s.left.runningCopies > 0 && end < t.log.n {
+			do(fault("%s restarts from a running copy, with %d of %d records", x, end, t.log.n), func(s *replication) {
+				s.left.runningCopies--
+				s.unsettled.unclean |= only(x)
+				start(s, end)
+			})
+		}
 		if s.left.oldCopies > 0 && end < t.log.n && m.mayLose(s, x, end) {
 			do(fault("%s restarts from an old copy, with %d of %d records", x, end, t.log.n), func(s *replication) {
 				s.left.oldCopies--
@@ -294,7 +321,7 @@ func (m *replicationModel) mayLose(s *replication, x, end uint8) bool {
 }
 
 func (s *replication) isComplete(x uint8) bool {
-	return s.servers[x].log.common(s.committed) == s.committed.n
+	return s.servers[x].log.common(s.committed) == s.committed.n && !s.servers[x].partlyDeleted
 }
 
 // isServing reports whether a server acts as the leader in the bucket's current epoch.
@@ -311,16 +338,16 @@ func (m *replicationModel) check(s replication) property {
 	return intact
 }
 
-// mustRecover reports whether the bucket must get a leader from the running servers. Only the first
-// condition uses the status of replicas, so that a rule cannot pass by forgetting a status.
+// mustRecover reports whether the bucket must get a leader from the running servers. Forgetting the
+// status of a replica can only exempt a state from the first condition, so that a rule cannot pass that way.
 func (m *replicationModel) mustRecover(s replication) bool {
 	b := &s.bucket
-	if s.unsettled == (serverEvents{}) && (b.isr|b.eligible)&s.running != 0 {
+	if s.unsettled == (serverEvents{}) && (b.isr|b.eligible)&s.healthy() != 0 {
 		return true
 	}
 
 	lost := s.lostDisks
-	down := b.replicas &^ s.running
+	down := b.replicas &^ s.healthy()
 	if m.newCluster && s.left.restores < m.restores {
 		return lost < m.minISR && s.running.size() == m.replicas+m.spares
 	}
@@ -329,14 +356,21 @@ func (m *replicationModel) mustRecover(s replication) bool {
 	if lostUnsynced || usedOldCopy {
 		return lost < m.minISR && down&s.registered == 0 && down != b.replicas
 	}
-	return lost+down.size() < m.minISR && (b.replicas&s.running).size() >= m.minISR
+	// A crashed server and one that was behind look the same as a running copy and one that was behind.
+	hasCrashed := s.left.crashes < m.crashes || s.left.runningCopies < m.runningCopies
+	if hasCrashed && b.degraded && down&b.holders() != 0 {
+		return false
+	}
+	return lost+down.size() < m.minISR && (b.replicas&s.healthy()).size() >= m.minISR
 }
 
-// isRecovered reports whether the ISR consists of the running replicas, and the leader has committed
+func (s *replication) healthy() serverSet { return s.running &^ s.hung }
+
+// isRecovered reports whether the ISR consists of the healthy replicas, and the leader has committed
 // its whole log if MinISR allows that.
 func (m *replicationModel) isRecovered(s replication) bool {
 	b := &s.bucket
-	if !s.isServing(b.leader) || b.isr != b.replicas&s.running || s.unsettled != (serverEvents{}) {
+	if !s.isServing(b.leader) || b.isr != b.replicas&s.healthy() || s.unsettled != (serverEvents{}) {
 		return false
 	}
 	t := &s.servers[b.leader]

@@ -2,11 +2,13 @@ package model
 
 // This file contains the steps of tablet servers in the bucket replication model.
 
-// tabletServer is one server. The first three fields are on its disk.
+// tabletServer is one server. The first five fields are on its disk.
 type tabletServer struct {
 	log           entries
 	synced        uint8 // always 0 on a non-syncing server, which can lose any suffix of its log
 	stored        replicaList
+	trimmed       uint8 // the records before it exist only as derived state
+	partlyDeleted bool
 	view          bucketView
 	highWatermark uint8
 	lead          leadership
@@ -17,6 +19,7 @@ type bucketView struct {
 	leader, epoch uint8
 	replicaList
 	isr      serverSet // set only for the leader
+	degraded bool      // likewise
 	deletes  bool      // the server must delete its replica
 	outdated bool      // the bucket epoch has advanced since the server's last proposal
 }
@@ -33,13 +36,23 @@ type leadership struct {
 func (t *tabletServer) truncate(end uint8) {
 	t.log = t.log.upTo(end)
 	t.synced = min(t.synced, end)
+	t.trimmed = min(t.trimmed, end)
 	t.highWatermark = min(t.highWatermark, end)
 }
 
 func (s *replication) stop(x uint8) {
 	t := &s.servers[x]
-	*t = tabletServer{log: t.log, synced: t.synced, stored: t.stored}
+	*t = tabletServer{log: t.log, synced: t.synced, stored: t.stored, trimmed: t.trimmed, partlyDeleted: t.partlyDeleted}
+	s.hung &^= only(x)
 	s.running &^= only(x)
+}
+
+// lastEpoch returns the epoch of the last record that was not trimmed, or 0.
+func (t *tabletServer) lastEpoch() uint8 {
+	if t.trimmed == t.log.n {
+		return 0
+	}
+	return t.log.term(t.log.n)
 }
 
 func (s *replication) leads(x uint8) bool { return s.servers[x].view.isr != 0 }
@@ -61,6 +74,7 @@ func (m *replicationModel) viewOf(s *replication, x uint8) bucketView {
 		v.leader = noServer
 	} else if b.leader == x {
 		v.isr = b.isr
+		v.degraded = b.degraded
 	}
 	return v
 }
@@ -72,6 +86,9 @@ func (m *replicationModel) refresh(s *replication, x uint8) {
 	t.view = m.viewOf(s, x)
 	t.lead.proposed = 0
 	switch {
+	case t.view.deletes && !m.FinishesDeletion:
+		t.partlyDeleted = t.log.n > 0
+		t.lead = leadership{}
 	case t.view.deletes:
 		t.truncate(0)
 		t.lead = leadership{}
@@ -95,8 +112,13 @@ func (m *replicationModel) serve(s *replication, x uint8, do replicationSteps) {
 	if !current {
 		do(action("%s receives the bucket state", x), func(s *replication) { m.refresh(s, x) })
 	}
+	if s.hung.has(x) {
+		return
+	}
+
+	m.trim(s, x, do)
 	if !s.leads(x) {
-		for l := range s.running.all {
+		for l := range s.healthy().all {
 			follows := t.view.leader == l && t.view.epoch == s.servers[l].view.epoch
 			fenced := m.FencesFetches && !follows
 			if s.leads(l) && t.view.epoch != 0 && !fenced {
@@ -118,6 +140,19 @@ func (m *replicationModel) serve(s *replication, x uint8, do replicationSteps) {
 	}
 }
 
+func (m *replicationModel) trim(s *replication, x uint8, do replicationSteps) {
+	start := s.servers[x].highWatermark
+	if m.KeepsLastRecord && start > 0 {
+		start--
+	}
+	if s.left.trims > 0 && start > s.servers[x].trimmed {
+		do(fault("%s trims %d records", x, start), func(s *replication) {
+			s.left.trims--
+			s.servers[x].trimmed = start
+		})
+	}
+}
+
 // epochEnd returns the offset that follows the last record with at most the given epoch.
 func epochEnd(log entries, epoch uint8) uint8 {
 	end := log.n
@@ -130,6 +165,16 @@ func epochEnd(log entries, epoch uint8) uint8 {
 func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps) {
 	own := s.servers[f].log
 	source := s.servers[l].log
+	start := s.servers[l].trimmed
+	if own.n <= start && s.servers[f].trimmed < start {
+		do(action("%s copies the state of %s", f, l), func(s *replication) {
+			s.servers[f].log = source.upTo(start)
+			s.servers[f].trimmed = start
+			m.sync(s, f)
+		})
+		return
+	}
+
 	last := own.term(own.n)
 	diverges := m.TruncatesByEpoch && source.term(own.n) != last
 	if own.n > source.n || diverges {
@@ -182,7 +227,7 @@ func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) 
 
 	belowMinISR := m.EnforcesMinISR && t.view.isr.size() < m.minISR
 	earlierEpoch := m.CommitsOwnEpoch && t.log.term(end) != t.view.epoch
-	if end <= t.highWatermark || belowMinISR || earlierEpoch {
+	if end <= t.highWatermark || belowMinISR || earlierEpoch || m.mustDeclareDegraded(s, l) {
 		return
 	}
 
@@ -196,6 +241,12 @@ func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) 
 			s.committed = t.log.upTo(end)
 		}
 	})
+}
+
+func (m *replicationModel) mustDeclareDegraded(s *replication, l uint8) bool {
+	v := &s.servers[l].view
+	leavesOutReplica := v.isr.size() >= m.minISR && v.isr != v.replicas
+	return m.DeclaresDegraded && leavesOutReplica && !v.degraded && !m.nonSyncing.has(l)
 }
 
 // propose emits the proposals to add a follower to the ISR.

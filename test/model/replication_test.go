@@ -23,6 +23,8 @@ var (
 )
 
 var smallScenarios = []scenario{
+	{n3Lags, budget{stops: 3, crashes: 1, runningCopies: 1}},
+	{inSync, budget{writes: 1, hangs: 1, damages: 1, trims: 1}},
 	{empty, budget{writes: 1, stops: 2, crashes: 2, wipes: 1}},
 	{n3Lags, budget{stops: 3, crashes: 2, wipes: 1}},
 	{nonSyncing, budget{stops: 2, crashes: 2, abandons: 1, removes: 1}},
@@ -33,6 +35,9 @@ var smallScenarios = []scenario{
 }
 
 var largeScenarios = []scenario{
+	{empty, budget{writes: 1, stops: 3, crashes: 1, runningCopies: 1}},
+	{staleViews, budget{writes: 1, hangs: 1, damages: 1}},
+	{n3Lags, budget{writes: 1, trims: 2, stops: 2, crashes: 2}},
 	{empty, budget{writes: 1, stops: 3, crashes: 3, wipes: 3}},
 	{empty, budget{writes: 2, handovers: 1, pauses: 1, stops: 1, crashes: 1}},
 	{n3Lags, budget{stops: 4, crashes: 3, wipes: 1}},
@@ -73,7 +78,7 @@ type failure struct {
 
 var replicationFailures = map[string]failure{
 	"SyncsBeforeFetch":    {lostRow, empty, budget{writes: 1, lags: 1, stops: 2, crashes: 1, wipes: 1}},
-	"SyncsBeforeCommit":   {lostRow, empty, budget{writes: 1, lags: 1, stops: 2, crashes: 1}},
+	"SyncsBeforeCommit":   {lostRow, empty, budget{writes: 1, lags: 1, stops: 2, crashes: 1, wipes: 1}},
 	"FencesFetches":       {lostRow, staleViews, budget{writes: 1, handovers: 2}},
 	"TruncatesByEpoch":    {lostRow, empty, budget{writes: 2, handovers: 2}},
 	"EnforcesMinISR":      {lostRow, empty, budget{writes: 1, lags: 2, stops: 1}},
@@ -93,15 +98,22 @@ var replicationFailures = map[string]failure{
 	"RemovesStopped":    {neverRecovers, deployment{stepwise: true}, budget{stops: 3}},
 	"KeepsStatus":       {neverRecovers, n3Lags, budget{stops: 3}},
 	"RequiresSuspect":   {lostRow, n3Lags, budget{stops: 2, crashes: 1, wipes: 1}},
-	"AwaitsAllLogs":     {lostRow, nonSyncing, budget{stops: 2, crashes: 1}},
-	"KeepsStricter":     {lostRow, deployment{loaded: n1 | n2, nonSyncing: n1}, budget{stops: 2, crashes: 2}},
-	"SyncsBeforeReport": {lostRow, deployment{loaded: n1 | n3}, budget{stops: 3, crashes: 2, wipes: 1}},
+	"AwaitsAllLogs":     {lostRow, deployment{nonSyncing: n1}, budget{writes: 1, pauses: 1, stops: 2, crashes: 1}},
+	"KeepsStricter":     {lostRow, deployment{nonSyncing: n1}, budget{writes: 1, pauses: 1, stops: 2, crashes: 2}},
+	"SyncsBeforeReport": {lostRow, deployment{loaded: n1 | n3}, budget{stops: 4, crashes: 2, wipes: 2}},
 	"DiscardsReports":   {lostRow, n3Lags, budget{stops: 3, crashes: 1, wipes: 1}},
 	"SettlesFirst":      {lostRow, stepwise, budget{stops: 1, wipes: 1, lags: 1}},
 	"HidesRestarted":    {lostRow, stepwise, budget{stops: 1, wipes: 1}},
 	"FencesReports": {
 		lostRow, deployment{replicas: 2, minISR: 1, loaded: n1, nonSyncing: n1 | n2}, budget{stops: 2, crashes: 2},
 	},
+
+	"HandsOver":         {neverRecovers, empty, budget{hangs: 1}},
+	"FencesDamaged":     {lostRow, inSync, budget{damages: 1, handovers: 1}},
+	"DeclaresDegraded":  {lostRow, empty, budget{writes: 1, stops: 3, runningCopies: 1}},
+	"RequiresWitnesses": {lostRow, n3Lags, budget{stops: 2, runningCopies: 1}},
+	"FinishesDeletion":  {lostRow, inSync, budget{adds: 1, removes: 1, handovers: 1}},
+	"KeepsLastRecord":   {lostRow, inSync, budget{writes: 1, lags: 1, trims: 1, stops: 2, crashes: 1, wipes: 1}},
 
 	"ChecksAssignment":    {lostRow, inSync, budget{adds: 1, removes: 1, handovers: 1}},
 	"KeepsMinISR":         {neverRecovers, n3Lags, budget{removes: 1, stops: 1, wipes: 1}},
@@ -158,6 +170,7 @@ func TestPlainISR(t *testing.T) {
 		{"the last ISR member loses its disk", true, failure{neverRecovers, inSync, budget{stops: 3, wipes: 1}}},
 	} {
 		r := allRules[replicationRules]()
+		r.DeclaresDegraded = false
 		r.EnforcesMinISR = false
 		r.NamesIncarnation = false
 		r.DetectsOldCopy = false
