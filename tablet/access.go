@@ -167,9 +167,8 @@ func (l *replicaLog) endOfEpoch(
 
 var errNoRecord error = &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "the callback appended no record"}
 
-// write appends records with f. The epoch of the last one must be in the given range. The caller must have
-// exclusive access.
-func (l *replicaLog) write(f func(Log) error, minEpoch, maxEpoch catalog.LeaderEpoch) error {
+// write appends records with f. They must have the given epoch. The caller must have exclusive access.
+func (l *replicaLog) write(f func(Log) error, want catalog.LeaderEpoch) error {
 	if err := f(l.log); err != nil {
 		return l.fail("append to", err)
 	}
@@ -185,8 +184,8 @@ func (l *replicaLog) write(f func(Log) error, minEpoch, maxEpoch catalog.LeaderE
 	if err != nil {
 		return l.fail("append to", err)
 	}
-	if epoch < minEpoch || epoch > maxEpoch {
-		return l.fail("append to", fmt.Errorf("the last record has epoch %d, want %d to %d", epoch, minEpoch, maxEpoch))
+	if epoch != want {
+		return l.fail("append to", fmt.Errorf("the application stored epoch %d, want %d", epoch, want))
 	}
 
 	l.update(func() {
@@ -200,7 +199,7 @@ func (l *replicaLog) write(f func(Log) error, minEpoch, maxEpoch catalog.LeaderE
 // appendInEpoch appends a leader's own records. The caller must have exclusive access.
 func (l *replicaLog) appendInEpoch(epoch catalog.LeaderEpoch, f func(Log, catalog.LeaderEpoch) error) error {
 	defer l.publish()
-	return l.write(func(log Log) error { return f(log, epoch) }, epoch, epoch)
+	return l.write(func(log Log) error { return f(log, epoch) }, epoch)
 }
 
 // sync syncs the log if it has unsynced records. The caller must hold l.writing.

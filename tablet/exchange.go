@@ -23,6 +23,9 @@ type Instruction struct {
 	LastEpoch catalog.LeaderEpoch
 	// Start, End and Committed are the bounds and the high watermark of the leader's log.
 	Start, End, Committed catalog.LogOffset
+	// For ActionAppend, the records start at From, end at Until or earlier, and all have RecordEpoch.
+	Until       catalog.LogOffset
+	RecordEpoch catalog.LeaderEpoch
 	// For ActionTruncate, CommonEpoch is the leader's highest epoch that is not above LastEpoch, or -1, and
 	// CommonEnd is the offset at which it ends (Kafka's KIP-279).
 	CommonEpoch catalog.LeaderEpoch
@@ -37,7 +40,7 @@ const (
 	ActionNone     Action = iota // there is nothing to send
 	ActionProbe                  // the leader needs the follower's Position
 	ActionAppend                 // the follower lacks records
-	ActionCommit                 // only the high watermark has advanced, and the leader needs no response
+	ActionCommit                 // only the high watermark has advanced, and the response is optional
 	ActionTruncate               // the follower has records that the leader lacks
 	ActionReset                  // the leader has trimmed the follower's next record
 )
@@ -80,6 +83,8 @@ type Change struct {
 // Changes waits until replicas have changed, and returns each of them once. Call it in a loop on one goroutine,
 // which must not wait for a peer or a disk. A replica is returned again, about ten times per Config.MaxLag, for as
 // long as a follower is behind, so a failed exchange needs no retry. An idle replica is never returned.
+//
+// A bucket may be returned while its exchange is in flight. Remember that, and start another exchange afterward.
 //
 // It fails only if ctx is done, or with the result of [Server.Err] once the server has stopped.
 func (s *Server) Changes(ctx context.Context) ([]Change, error) {

@@ -18,7 +18,7 @@ var errNotFollowing error = &catalog.Error{
 // Apply executes a leader's instruction on this follower, syncs the log, and returns the position to send back.
 //
 // If the action is ActionAppend and the instruction is not outdated, Apply calls write, which must append the records
-// that came with the instruction, with their original epochs. Decode them first, because an error from write takes
+// that came with the instruction, with its RecordEpoch. Decode them first, because an error from write takes
 // the replica offline. Apply handles all other actions itself, and runs [Trimmer.Reset] in the background.
 //
 // Errors are normal while leadership changes, and need no handling beyond not responding. The sender can change the
@@ -89,11 +89,8 @@ func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
 
 	switch in.Action {
 	case ActionAppend:
-		if err := l.write(write, max(l.lastEpoch, 0), in.Epoch); err != nil {
+		if err := l.copyRecords(in, write); err != nil {
 			return err
-		}
-		if l.end > in.End {
-			return l.fail("append to", fmt.Errorf("the log ends at %d, but the leader's ends at %d", l.end, in.End))
 		}
 		return l.commit(in.Committed)
 	case ActionCommit:
@@ -108,6 +105,18 @@ func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
 	default:
 		return &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf("unknown action %d", in.Action)}
 	}
+}
+
+// copyRecords appends the records of an instruction. The caller must have exclusive access.
+func (l *replicaLog) copyRecords(in *Instruction, write func(Log) error) error {
+	err := l.write(write, in.RecordEpoch)
+	if errors.Is(err, errNoRecord) {
+		return l.fail("append to", fmt.Errorf("the application did not copy record %d, which may be a marker", in.From))
+	}
+	if err == nil && l.end > in.Until {
+		return l.fail("append to", fmt.Errorf("the application copied up to offset %d, want at most %d", l.end, in.Until))
+	}
+	return err
 }
 
 // commit adopts the leader's high watermark. The caller must have exclusive access.
@@ -227,11 +236,14 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	if err := l.log.Sync(); err != nil {
 		return l.fail("sync", err)
 	}
-	return l.reloadSynced()
+	return l.reloadSynced(end)
 }
 
 // reloadSynced reads the bounds of a log that was durably truncated or reset. The caller must have exclusive access.
-func (l *replicaLog) reloadSynced() error {
+func (l *replicaLog) reloadSynced(end catalog.LogOffset) error {
+	if got := l.log.End(); got != end {
+		return l.fail("shorten", fmt.Errorf("Log.End is %d afterward, want %d", got, end))
+	}
 	if err := l.reload(); err != nil {
 		return err
 	}
@@ -297,5 +309,5 @@ func (l *replicaLog) reset(
 		reloadErr := l.reload() // it may have taken effect
 		return errors.Join(err, reloadErr)
 	}
-	return l.reloadSynced()
+	return l.reloadSynced(start)
 }

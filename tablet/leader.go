@@ -19,6 +19,8 @@ type term struct {
 	followers map[catalog.ServerID]*progress
 	// needsMarker is set if the epoch needs a record even if no row is appended.
 	needsMarker bool
+	// hasMarker is set if the record at start is a marker. Its writer has exclusive access to the log.
+	hasMarker bool
 	// awaitingFeed is set while the feed has not delivered an ISR change that the cluster accepted.
 	// Another change would have an outdated bucket epoch.
 	awaitingFeed bool
@@ -54,6 +56,8 @@ type progress struct {
 	sentCommitted catalog.LogOffset
 	// contactTime is the start of the follower's current silence. probeTime is also set when a probe is sent.
 	contactTime, probeTime time.Time
+	// expectedSince is when a probe became due that it has not responded to, or zero.
+	expectedSince time.Time
 
 	// firstNeeded is the first record that the follower needs to catch up.
 	firstNeeded catalog.LogOffset
@@ -203,6 +207,7 @@ func (p *progress) forgetPosition() {
 func (t *term) restartTimers() {
 	for _, p := range t.followers {
 		p.contactTime = time.Now()
+		p.expectedSince = time.Time{}
 		if p.isBehind() {
 			p.behindSince = time.Now()
 		}

@@ -11,7 +11,7 @@ import (
 
 // Prepare returns this leader's next instruction for a follower, based on the last position that it has acknowledged.
 // Send it unless the action is ActionNone. For ActionAppend, Prepare calls read, which must collect at least one
-// record with its epoch, to be sent with the instruction.
+// record, to be sent with the instruction. It must not skip any, not even a marker, and chooses its own size limit.
 //
 // One instruction in flight for each bucket and follower is enough: until the follower's response is acknowledged,
 // Prepare returns the same records again. Errors are normal while leadership changes, and need no handling.
@@ -43,12 +43,41 @@ func (s *Server) Prepare(
 			in.Action = ActionProbe // Acknowledge has yet to compare this position
 			return nil
 		}
-		return l.read(ctx, read, in.From, l.end)
+		if err := l.limitRange(&in); err != nil {
+			return err
+		}
+		return l.read(ctx, read, in.From, in.Until)
 	})
 	if err != nil {
 		return Instruction{}, err
 	}
 	return in, nil
+}
+
+// limitRange chooses the records of an ActionAppend. They have one epoch, and a record that may be a marker is sent
+// alone. A follower therefore detects an application that changes epochs or leaves out markers, which would shift
+// all later offsets. The caller must have read access.
+func (l *replicaLog) limitRange(in *Instruction) (err error) {
+	if in.From >= l.term.start {
+		in.RecordEpoch = l.term.epoch
+		in.Until = l.end
+		if in.From == l.term.start && l.term.hasMarker {
+			in.Until = in.From + 1
+		}
+		return nil
+	}
+
+	in.RecordEpoch, err = l.epochAt(in.From)
+	switch {
+	case err != nil:
+	case in.RecordEpoch != in.LastEpoch:
+		in.Until = in.From + 1
+	case in.RecordEpoch == l.lastEpoch:
+		in.Until = l.end
+	default:
+		_, in.Until, err = l.endOfEpoch(in.RecordEpoch)
+	}
+	return err
 }
 
 // draft returns the next instruction as far as it is known without the log. Its ActionAppend is provisional.
@@ -90,10 +119,10 @@ func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 	return ActionNone
 }
 
-// isSettled reports whether a follower is in the ISR, and has confirmed everything. The caller must hold l.mu.
+// isSettled reports whether a follower is in the ISR, and knows that the whole log is committed. While a commit waits
+// for one follower, probes of the others thus show whether the leader is cut off. The caller must hold l.mu.
 func (l *replicaLog) isSettled(id catalog.ServerID, p *progress) bool {
-	hasConfirmed := p.last.End >= l.end && p.last.Committed >= l.committed
-	return p.state == followerMatching && hasConfirmed && l.isInISR(id)
+	return p.state == followerMatching && p.last.Committed >= l.end && l.isInISR(id)
 }
 
 func (l *replicaLog) isProbeDue(p *progress) bool {
@@ -179,6 +208,11 @@ func (l *replicaLog) isKnownPrefix(end catalog.LogOffset, lastEpoch catalog.Lead
 // Errors are normal while leadership changes, and need no handling. A false position can lose rows, so the
 // transport must admit only the cluster's tablet servers.
 func (s *Server) Acknowledge(ctx context.Context, pos Position) error {
+	if pos.Follower.Incarnation == 0 {
+		return &catalog.Error{
+			Code: catalog.ErrInvalidArgument, Message: "Position.Follower is not set; send all fields that Apply returns",
+		}
+	}
 	l, err := s.findLog(pos.Bucket)
 	if err != nil {
 		return err
@@ -240,6 +274,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	p.state = state
 	p.contactTime = time.Now()
 	p.probeTime = p.contactTime
+	p.expectedSince = time.Time{}
 
 	switch state {
 	case followerMatching:

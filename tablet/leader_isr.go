@@ -37,7 +37,12 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 
 	maxLag := l.server.cfg.MaxLag
 	for id, p := range l.term.followers {
-		isSilent := !l.isInISR(id) && time.Since(p.contactTime) > maxLag
+		if p.expectedSince.IsZero() && l.nextAction(id, p) != ActionNone && !p.isBehind() {
+			p.expectedSince = time.Now()
+		}
+
+		isExpected := !p.expectedSince.IsZero() && time.Since(p.expectedSince) > maxLag*3/4
+		isSilent := time.Since(p.contactTime) > maxLag && (isExpected || !l.isInISR(id))
 		isLagging := p.state != followerOffline && p.lagsMoreThan(maxLag)
 		if isSilent || isLagging {
 			needs.overdue[id] = true

@@ -43,12 +43,12 @@ type Log interface {
 	// it then returns ErrStateAhead.
 	Truncate(end catalog.LogOffset) error
 	// Sync makes the log survive a power failure. For a new file, that includes its directory entry. A crash may
-	// lose any suffix of the records that were appended since.
+	// lose any suffix of the records that were appended since. No other method of Log needs to be durable.
 	Sync() error
 	Close() error
 }
 
-// TrimmableLog is a Log whose oldest records can be removed with [Server.Trim].
+// TrimmableLog is a Log whose oldest records can be removed with [Server.Trim]. LogStore.Open may return one.
 type TrimmableLog interface {
 	Log
 	Trimmer
@@ -76,6 +76,7 @@ type Trimmer interface {
 // After a crash, the Server itself may not know that the rows were committed.
 var ErrStateAhead = errors.New("tablet: the derived state includes rows beyond the truncation point")
 
-// ReadFunc reads consecutive records of a log, starting at from. It may stop early, and must not go as far as end,
-// which is greater than from. An error means that the log is damaged, and makes the Server rebuild the replica.
+// ReadFunc reads consecutive records in the range [from, end), which is not empty. It may stop early. Copy the
+// records and send them afterward: an error other than that of the call's context means that the log is damaged, and
+// makes the Server rebuild the replica. Derived state that is updated here is ordered with Truncate and Reset.
 type ReadFunc func(log Log, from, end catalog.LogOffset) error

@@ -327,7 +327,7 @@ func (s *Server) recordStall(reg *registration, stall catalog.Stall) {
 	}
 	if stall == catalog.StallFollowers {
 		reg.stallTime = time.Now()
-		s.warn(topicStall, "it could not commit because its followers made no progress; check that they reach "+s.cfg.Addr)
+		s.warn(topicStall, "it could not commit because its followers made no progress; check its network to them")
 	}
 }
 

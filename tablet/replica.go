@@ -336,6 +336,7 @@ func (l *replicaLog) startTerm() error {
 func (l *replicaLog) appendMarker() error {
 	l.mu.Lock()
 	epoch := l.term.epoch
+	l.term.hasMarker = true
 	l.mu.Unlock()
 
 	if err := l.appendInEpoch(epoch, Log.AppendMarker); err != nil {

@@ -114,8 +114,9 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 		g.boot(2)
 		<-held
 		g.powerOff(2)
-		g.wipe(2)
-		g.machine(0).cut.Store(true) // the empty server cannot catch up
+		testkit.NoError(t, os.RemoveAll(g.machine(2).dir))
+		clear(g.machine(2).logs)
+		g.machine(2).cut.Store(true) // the empty server cannot catch up
 		g.boot(2)
 		close(release)
 		time.Sleep(ttl / 2)
@@ -127,6 +128,7 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 		}
 
 		g.powerOff(0)
+		g.machine(2).cut.Store(false)
 		g.wantRecovered(1, 2)
 	})
 }

@@ -14,8 +14,9 @@ import (
 // until they are committed: synced by every in-sync replica, of which there are at least the table's minimum. It
 // returns the offset of the first record. It requires Config.Logs.
 //
-// Validate the rows first, because an error from write takes the replica offline. Do not sync in write: the Server
-// syncs while the followers do, once for all concurrent calls.
+// Validate the rows first, because an error from write takes the replica offline, with an unknown outcome. To reject a
+// row in write, add nothing and return nil. Do not sync in write: the Server syncs while the followers do, once for
+// all concurrent calls.
 //
 // If the error is catalog.ErrOutcomeUnknown, the records or a prefix of them may still be committed. After any other
 // error, they never will be, even if write was called. Those are the errors of [Server.Check], the error of ctx,
@@ -250,7 +251,8 @@ func (l *replicaLog) readCommitted(
 }
 
 // Trim removes the records before the given offset from this server's replica of a bucket, which must be a
-// [TrimmableLog]. Each replica is trimmed separately. The errors are those of [Server.ReadReplica].
+// [TrimmableLog]. Each replica is trimmed separately. First make the state durable that is derived from those
+// records. The errors are those of [Server.ReadReplica].
 //
 // It keeps the last committed record and all later ones. On a leader, it also keeps what a follower needs that is
 // catching up or copying state, for up to Config.MaxTrimDelay. A later call removes those records.
