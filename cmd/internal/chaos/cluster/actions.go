@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +14,7 @@ import (
 // record appends an action to the event list. The state of the cluster must already reflect it.
 func (c *Cluster) record(kind, format string, args ...any) {
 	faults := c.net.faults()
-	delayed := c.delaysISRChanges()
+	tabletFault := c.delaysISRChanges() || c.hasTabletFaults()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -27,7 +28,7 @@ func (c *Cluster) record(kind, format string, args ...any) {
 	c.counts[kind]++
 	c.events = append(c.events, Event{
 		At: time.Since(c.started), Kind: kind, Text: fmt.Sprintf(format, args...),
-		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || delayed || c.dns.isFaulty(),
+		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || tabletFault || c.dns.isFaulty(),
 		NoMajority: !faults.reachMajority(reachable, len(members)/2+1),
 	})
 }
@@ -269,11 +270,12 @@ func (c *Cluster) ClockJump(by time.Duration, ids ...string) error {
 	return nil
 }
 
-// Heal clears all network, DNS and disk faults and resumes paused nodes. It does not restart stopped
+// Heal clears all network, DNS, disk and tablet faults and resumes paused nodes. It does not restart stopped
 // nodes, correct clocks or deliver delayed ISR changes.
 func (c *Cluster) Heal() error {
 	c.dns.Heal()
 	errs := []error{c.healLinks()}
+	errs = append(errs, os.RemoveAll(c.cfg.faultsDir()))
 	c.mu.Lock()
 	pausedNow := c.paused
 	c.paused = map[string]bool{}

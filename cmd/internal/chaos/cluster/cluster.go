@@ -20,6 +20,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -498,6 +499,7 @@ func (c *Cluster) Logs() map[string]string {
 // fatalPatterns lists the strings that must never appear in a node's log.
 var fatalPatterns = []string{
 	"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 [", "discarding committed records",
+	"it keeps committed rows", replica.MisuseMessage,
 }
 
 // FatalLogLines returns the lines of the node logs that indicate a bug, such as panics, and a line
@@ -581,6 +583,7 @@ func (c *Cluster) Finish() error {
 	var err error
 	c.once.Do(func() {
 		err = errors.Join(c.stopLoops(), c.backend.close())
+		c.countTabletEffects()
 		if c.archive != nil {
 			c.applied = c.archive.Status().AppliedIndex
 			err = errors.Join(err, c.archive.Close())

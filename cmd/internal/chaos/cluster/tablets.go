@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/api"
@@ -32,6 +34,10 @@ func (c Config) isTablet(host string) bool { return slices.Contains(c.TabletIDs(
 
 func (c Config) delayFile() string { return filepath.Join(c.Dir, "delayed-isr-changes") }
 
+func (c Config) faultsDir() string { return filepath.Join(c.Dir, "tablet-faults") }
+
+func (c Config) copyDir(id string) string { return filepath.Join(c.Dir, "tablet-copies", id) }
+
 func (c Config) sharedDir() string {
 	if !c.SharedStorage {
 		return ""
@@ -44,6 +50,7 @@ func (c Config) tablet(b backend, id string) replica.Config {
 	cfg := replica.Config{
 		ID: catalog.ServerID(slices.Index(c.TabletIDs(), id)), Dir: b.dir(id), Addr: b.apiAddr(id), NoSync: c.NoSync,
 		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(), SharedDir: c.sharedDir(),
+		FaultDir: filepath.Join(c.faultsDir(), id),
 	}
 	for i := range c.Nodes {
 		cfg.Endpoints = append(cfg.Endpoints, b.apiAddr(nodeID(i)))
@@ -67,6 +74,88 @@ func (c *Cluster) NoSync() bool { return c.cfg.NoSync }
 // Wipe kills tablet servers if they are running, and deletes their files.
 func (c *Cluster) Wipe(ids ...string) error {
 	return c.damage("wipe", ids, os.RemoveAll)
+}
+
+// InjectTabletFault injects a fault into tablet servers, until Heal. They need not be running.
+func (c *Cluster) InjectTabletFault(f replica.Fault, ids ...string) error {
+	for _, id := range ids {
+		if err := f.Inject(filepath.Join(c.cfg.faultsDir(), id)); err != nil {
+			return err
+		}
+	}
+	c.record("tablet-fault", "tablet-fault %s %s", f, strings.Join(ids, " "))
+	return nil
+}
+
+func (c *Cluster) hasTabletFaults() bool {
+	_, err := os.Stat(c.cfg.faultsDir())
+	return err == nil
+}
+
+// countTabletEffects counts the runs of tablet servers that each fault has affected.
+func (c *Cluster) countTabletEffects() {
+	for _, id := range c.Tablets() {
+		text, _ := os.ReadFile(c.cfg.logFile(id)) // a server may have logged nothing
+		for _, f := range replica.Faults {
+			for range bytes.Count(text, []byte(f.EffectMessage())) {
+				c.count(string(f))
+			}
+		}
+	}
+}
+
+// CopyDir copies the files of a tablet server at one instant, like a volume snapshot. The server may be running.
+func (c *Cluster) CopyDir(id string) error {
+	if err := os.RemoveAll(c.cfg.copyDir(id)); err != nil {
+		return err
+	}
+
+	err := c.whileSuspended(id, func() error { return copyIfExists(c.cfg.copyDir(id), c.backend.dir(id)) })
+	if err != nil {
+		return fmt.Errorf("copy the directory of %s: %w", id, err)
+	}
+	c.record("copy-dir", "copy-dir %s", id)
+	return nil
+}
+
+// whileSuspended calls do while a tablet server cannot change its files.
+func (c *Cluster) whileSuspended(id string, do func() error) error {
+	if c.Kind() == Sim {
+		synctest.Wait()
+		return do()
+	}
+
+	const signalTime = 50 * time.Millisecond // signals are asynchronous
+	if c.IsDown(id) || slices.Contains(c.Paused(), id) {
+		time.Sleep(signalTime)
+		return do()
+	}
+
+	if err := c.backend.pause(id); err != nil {
+		return err
+	}
+	time.Sleep(signalTime)
+	err := do()
+	resumeErr := c.backend.resume(id)
+	return errors.Join(err, resumeErr)
+}
+
+// RestoreDir kills a tablet server if it is running, and replaces its files with those of its last CopyDir, if any.
+func (c *Cluster) RestoreDir(id string) error {
+	return c.damage("restore-dir", []string{id}, func(dir string) error {
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
+		return copyIfExists(dir, c.cfg.copyDir(id))
+	})
+}
+
+// copyIfExists copies a directory. A server that was wiped has none.
+func copyIfExists(to, from string) error {
+	if _, err := os.Stat(from); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return os.CopyFS(to, os.DirFS(from))
 }
 
 // dropUnsynced implements PowerLoss for tablet servers.
@@ -145,6 +234,26 @@ func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
 	err = os.Remove(c.cfg.delayFile())
 	c.record("deliver-isr", "deliver-isr: %d requests", len(requests))
 	return err
+}
+
+// Replicas returns the replicas of a bucket of an unpartitioned table.
+func (c *Cluster) Replicas(ctx context.Context, table string, bucket catalog.BucketID) ([]catalog.ServerID, error) {
+	cl, err := c.Client(nil)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = cl.Close() }()
+
+	t, _, err := cl.Table(ctx, table)
+	if err != nil {
+		return nil, err
+	}
+	for id, b := range t.Placement.Buckets() {
+		if id == int(bucket) {
+			return slices.Clone(b.Replicas), nil
+		}
+	}
+	return nil, fmt.Errorf("table %s has no bucket %d", table, bucket)
 }
 
 // Move starts moving a bucket of an unpartitioned table to the given replicas.

@@ -120,8 +120,8 @@ func (h *History) withMajority() []Interval {
 	return out
 }
 
-// repairs lists the event kinds that clear a fault instead of injecting one.
-var repairs = []string{"heal", "start", "resume", "disk-good", "deliver-isr"}
+// repairs lists the event kinds that inject no fault. Most of them clear one.
+var repairs = []string{"heal", "start", "resume", "disk-good", "deliver-isr", "copy-dir"}
 
 func (h *History) faults() (out []Fault) {
 	open := false

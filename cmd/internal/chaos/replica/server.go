@@ -28,8 +28,7 @@ import (
 // Config, encoded as JSON.
 const Subcommand = "replica"
 
-// TTL is the lease TTL of a server. It also limits the lag of a follower, a drain, and each call to
-// the cluster.
+// TTL is the lease TTL of a server. It also limits a drain, and each call to the cluster.
 const TTL = 2 * time.Second
 
 // Config configures a server.
@@ -47,6 +46,8 @@ type Config struct {
 	CertsDir  string
 	// DelayFile is the file that diverts ISR changes while it exists; see DelayISRChanges.
 	DelayFile string
+	// FaultDir has a file for each active Fault.
+	FaultDir string
 }
 
 // Serve runs a server until ctx is done, and then shuts it down cleanly. It returns an error if the
@@ -83,13 +84,15 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	peers := NewClient(network.Dial)
 	defer peers.Close()
 
-	settings := tablet.Config{ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, MaxLag: TTL, DrainTimeout: TTL, Logger: log}
+	settings := tablet.Config{ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, DrainTimeout: TTL, Logger: log}
 	if cfg.SharedDir != "" {
 		h.shared = &sharedStore{dir: cfg.SharedDir, server: cfg.ID, led: map[routing.TableBucket]*sharedBucket{}}
 		settings.Store = h.shared
 	} else {
 		settings.Dir = filepath.Join(cfg.Dir, "tablet")
-		settings.Logs = replog.Adapt(&store{dir: cfg.Dir, peers: peers})
+		faults := &injector{dir: cfg.FaultDir, log: log, stopping: ctx.Done()}
+		h.store = &store{dir: cfg.Dir, peers: peers, faults: faults, journals: map[routing.TableBucket]*journal{}}
+		settings.Logs = replog.Adapt(h.store)
 		settings.NoSync = cfg.NoSync
 	}
 
@@ -105,6 +108,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	if settings.Logs != nil {
 		h.logs = replog.Attach(s)
 		closeServer = h.logs.Close
+		serving.Go(func() { h.store.keepTrimming(ctx, s) })
 	}
 
 	h.server.Store(s)
@@ -126,6 +130,7 @@ type handler struct {
 	server atomic.Pointer[tablet.Server] // nil until the server has started
 	shared *sharedStore                  // set before server, if the storage is shared
 	logs   *replog.Server                // set before server otherwise
+	store  *store                        // set if logs is
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -151,8 +156,8 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	switch r.URL.Path {
 	case "/started":
 		return nil, nil
-	case "/fetch":
-		return h.logs.ServeFetch(r.Context(), body)
+	case "/fetch", "/state":
+		return h.servePeer(r, body)
 	}
 
 	req, err := routing.ParseRequest(r.Header.Get(bucketHeader))
@@ -179,6 +184,17 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		return h.get(req, epoch, body)
 	}
 	return nil, errors.ErrUnsupported
+}
+
+// servePeer serves a request of another tablet server.
+func (h *handler) servePeer(r *http.Request, body []byte) ([]byte, error) {
+	if err := h.store.faults.block(r.Context(), InboundFirewall); err != nil {
+		return nil, err
+	}
+	if r.URL.Path == "/state" {
+		return h.store.serveState(body)
+	}
+	return h.logs.ServeFetch(r.Context(), body)
 }
 
 func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byte) error {
@@ -211,7 +227,16 @@ func (h *handler) read(
 		return nil, err
 	}
 
-	scan.Next, err = h.logs.Read(ctx, req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
+	state := h.store.state(req.Bucket)
+	from := scan.From
+	for ; int(from) < len(state); from++ {
+		if data := state[from].Data; len(data) > 0 {
+			scan.Rows = append(scan.Rows, Row{Offset: from, Value: string(data)})
+		}
+	}
+
+	// The read fails if the log has been trimmed again in the meantime.
+	scan.Next, err = h.logs.Read(ctx, req, from, func(offset catalog.LogOffset, data []byte) bool {
 		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
 		return true
 	})

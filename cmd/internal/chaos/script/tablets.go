@@ -3,27 +3,78 @@ package script
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 
 	"rsc.io/script"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 )
 
 // tabletCommands returns the commands for tablet servers and their rows.
 func (x *run) tabletCommands() map[string]command {
+	all := func(do func(ids ...string) error) command {
+		return action("TABLETS", func(args []string) (step, error) { return x.withTablets(args, do) })
+	}
+
 	return map[string]command{
-		"rows":        workload("N for DURATION", nil, x.rows),
-		"wipe":        action("TABLETS", x.wipe),
-		"delay-isr":   plain(func() error { return x.cluster.DelayISRChanges() }),
-		"deliver-isr": plain(func() error { return x.cluster.DeliverISRChanges(x.ctx) }),
+		"rows":         workload("N for DURATION", nil, x.rows),
+		"wipe":         all(func(ids ...string) error { return x.cluster.Wipe(ids...) }),
+		"copy-dir":     all(each(func(id string) error { return x.cluster.CopyDir(id) })),
+		"restore-dir":  all(each(func(id string) error { return x.cluster.RestoreDir(id) })),
+		"tablet-fault": action("FAULT TABLETS", x.tabletFault),
+		"move":         action("BUCKET TABLETS", x.move),
+		"writable":     action("for DURATION", x.writable),
+		"delay-isr":    plain(func() error { return x.cluster.DelayISRChanges() }),
+		"deliver-isr":  plain(func() error { return x.cluster.DeliverISRChanges(x.ctx) }),
 	}
 }
 
-func (x *run) wipe(args []string) (step, error) {
+// withTablets returns a step that passes the given tablet servers to do.
+func (x *run) withTablets(ids []string, do func(ids ...string) error) (step, error) {
+	if len(ids) == 0 {
+		return nil, script.ErrUsage
+	}
+	return func() error { return do(ids...) }, checkWords("tablet server", ids, x.cfg.TabletIDs())
+}
+
+func (x *run) tabletFault(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
-	return func() error { return x.cluster.Wipe(args...) }, checkWords("tablet server", args, x.cfg.TabletIDs())
+	f := replica.Fault(args[0])
+	if !slices.Contains(replica.Faults, f) {
+		return nil, fmt.Errorf("unknown fault %q, want one of %v", f, replica.Faults)
+	}
+	return x.withTablets(args[1:], func(ids ...string) error { return x.cluster.InjectTabletFault(f, ids...) })
+}
+
+func (x *run) move(args []string) (step, error) {
+	if len(args) == 0 {
+		return nil, script.ErrUsage
+	}
+	bucket, err := strconv.Atoi(args[0])
+	if err != nil || bucket < 0 || bucket >= history.RowBuckets {
+		return nil, fmt.Errorf("bucket %q: want 0 to %d", args[0], history.RowBuckets-1)
+	}
+
+	return x.withTablets(args[1:], func(ids ...string) error {
+		var to []catalog.ServerID
+		for _, id := range ids {
+			to = append(to, catalog.ServerID(slices.Index(x.cfg.TabletIDs(), id)))
+		}
+		return x.cluster.Move(x.ctx, history.RowTable, catalog.BucketID(bucket), to)
+	})
+}
+
+func (x *run) writable(args []string) (step, error) {
+	if len(args) != 2 || args[0] != "for" {
+		return nil, script.ErrUsage
+	}
+	d, err := parsePositiveDuration(args[1])
+	return func() error { return history.CheckWritable(x.ctx, x.cluster, x.history, d) }, err
 }
 
 // delayedBuckets counts the buckets that have a delayed ISR change.

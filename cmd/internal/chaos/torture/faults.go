@@ -20,6 +20,7 @@ const (
 	wholeCluster
 	process
 	tablets // the class of tabletFaults
+	trial   // the class of tabletTrials
 )
 
 // fault is a fault that a round can inject. It does nothing if there is no suitable node.

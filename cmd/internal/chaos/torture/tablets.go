@@ -67,6 +67,19 @@ var tabletFaults = []fault{
 	{name: "outdated ISR change", weight: 2, needs: cluster.LinkFaults, do: outdatedISRChange},
 	{name: "deliver ISR changes", weight: 2, do: attempt(deliverISRChanges)},
 	{name: "move bucket", weight: 4, do: attempt(moveBucket)},
+	{name: "undo move during deletion", weight: 3, do: undoMove},
+	{name: "tablet disk hangs", weight: 2, do: onAny(replica.HungDisk)},
+	{name: "tablet disk fails", weight: 2, do: onLossy(replica.FailingDisk)},
+	{name: "unreadable record", weight: 2, do: onLossy(replica.UnreadableRecord)},
+	{name: "inbound firewall", weight: 2, do: onAny(replica.InboundFirewall)},
+	{name: "copy directories", weight: 1, do: copyDirectories},
+	{name: "roll back directory", weight: 2, do: func(_ context.Context, t *torturer) error {
+		if err := t.cluster.RestoreDir(t.lossy); err != nil {
+			return err
+		}
+		return t.maybeStart(t.lossy)
+	}},
+	{name: "old copy returns first", weight: 2, do: oldCopyReturnsFirst},
 	{name: "back up", weight: 1, do: attempt(backUp)},
 	{name: "restore", weight: 3, do: attempt(func(ctx context.Context, t *torturer) error {
 		return t.cluster.Restore(ctx, t.backup)
@@ -74,7 +87,7 @@ var tabletFaults = []fault{
 }
 
 // addTabletFaults returns a round that has several tablet faults. In half of the rounds, the given
-// node faults are among them.
+// node faults are among them. A third of the rounds trim the logs, and a third start with a trial.
 func (t *torturer) addTabletFaults(round []fault) []fault {
 	if len(t.Nemeses) == 0 && t.rand.IntN(2) == 0 {
 		round = nil
@@ -85,7 +98,29 @@ func (t *torturer) addTabletFaults(round []fault) []fault {
 		chosen := t.choose(tablets, false)
 		round = slices.Insert(round, position, chosen...)
 	}
+
+	if t.rand.IntN(3) == 0 {
+		round = slices.Insert(round, 0, fault{name: "trim", do: startTrimming})
+	}
+	if t.rand.IntN(3) == 0 {
+		round = append(t.choose(trial, false), round...)
+	}
 	return round
+}
+
+func onAny(f replica.Fault) func(context.Context, *torturer) error {
+	return func(_ context.Context, t *torturer) error { return t.cluster.InjectTabletFault(f, t.anyTablet()) }
+}
+
+func onLossy(f replica.Fault) func(context.Context, *torturer) error {
+	return func(_ context.Context, t *torturer) error { return t.cluster.InjectTabletFault(f, t.lossy) }
+}
+
+func startTrimming(_ context.Context, t *torturer) error {
+	if err := t.cluster.InjectTabletFault(replica.Trimming, t.someTablets()...); err != nil {
+		return err
+	}
+	return t.cluster.InjectTabletFault(replica.SlowCopy, t.someTablets()...)
 }
 
 // gap returns a random time between two tablet faults. A third of the gaps are so short that the
@@ -103,6 +138,11 @@ func (t *torturer) shuffledTablets() []string {
 }
 
 func (t *torturer) anyTablet() string { return t.shuffledTablets()[0] }
+
+// otherTablets returns all servers except t.lossy, in random order.
+func (t *torturer) otherTablets() []string {
+	return slices.DeleteFunc(t.shuffledTablets(), func(id string) bool { return id == t.lossy })
+}
 
 func (t *torturer) someTablets() []string {
 	ids := t.shuffledTablets()
@@ -178,8 +218,7 @@ func outdatedISRChange(ctx context.Context, t *torturer) error {
 	if err := t.cluster.Wipe(t.lossy); err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(t.cluster.Tablets(), func(id string) bool { return id == t.lossy })
-	if err := t.cluster.Partition([]string{t.lossy}, others); err != nil {
+	if err := t.cluster.Partition([]string{t.lossy}, t.otherTablets()); err != nil {
 		return err
 	}
 	cluster.Sleep(ctx, settleTime)
@@ -224,4 +263,92 @@ func moveBucket(ctx context.Context, t *torturer) error {
 		to = append(to, catalog.ServerID(id))
 	}
 	return t.cluster.Move(ctx, history.RowTable, catalog.BucketID(t.rand.IntN(history.RowBuckets)), to)
+}
+
+// undoMove moves a bucket away from a server, and back while that server is deleting it. In half of the cases, the
+// server crashes in between.
+func undoMove(ctx context.Context, t *torturer) error {
+	ids := t.cluster.Tablets()
+	if len(ids) == history.RowReplicas {
+		return nil
+	}
+
+	bucket := catalog.BucketID(t.rand.IntN(history.RowBuckets))
+	call, cancel := context.WithTimeout(ctx, 2*replica.TTL)
+	defer cancel()
+
+	from, err := t.cluster.Replicas(call, history.RowTable, bucket)
+	if err != nil {
+		t.Log("          %v", err)
+		return nil
+	}
+	move := func(to []catalog.ServerID) {
+		if err := t.cluster.Move(call, history.RowTable, bucket, to[:history.RowReplicas]); err != nil {
+			t.Log("          %v", err)
+		}
+	}
+
+	victim := ids[from[0]]
+	var others []catalog.ServerID
+	for _, i := range t.rand.Perm(len(ids)) {
+		if ids[i] != victim {
+			others = append(others, catalog.ServerID(i))
+		}
+	}
+	if err := t.cluster.InjectTabletFault(replica.StalledDeletion, victim); err != nil {
+		return err
+	}
+	move(others)
+	cluster.Sleep(ctx, replica.TTL/2)
+
+	if t.rand.IntN(2) == 0 {
+		if err := t.terminate(t.cluster.Kill, victim); err != nil {
+			return err
+		}
+	}
+	move(from)
+	return t.startTablets(victim)
+}
+
+func copyDirectories(_ context.Context, t *torturer) error {
+	for _, id := range t.cluster.Tablets() {
+		if err := t.cluster.CopyDir(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// oldCopyReturnsFirst takes all servers down, and starts two that lack the latest rows: one that was stopped before
+// they were written, and one whose directory was copied before then.
+func oldCopyReturnsFirst(ctx context.Context, t *torturer) error {
+	if err := t.cluster.CopyDir(t.lossy); err != nil {
+		return err
+	}
+	behind := t.otherTablets()[0]
+	if err := t.stop(ctx, behind); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, replica.TTL/4+t.gap()/2)
+
+	for _, id := range t.shuffledTablets() {
+		if err := t.stopOrKill(ctx, id); err != nil {
+			return err
+		}
+	}
+	if err := t.cluster.RestoreDir(t.lossy); err != nil {
+		return err
+	}
+	if err := t.cluster.Start(t.lossy, behind); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, replica.TTL)
+	return nil
+}
+
+func (t *torturer) stopOrKill(ctx context.Context, id string) error {
+	if t.rand.IntN(2) == 0 {
+		return t.stop(ctx, id)
+	}
+	return t.terminate(t.cluster.Kill, id)
 }

@@ -126,6 +126,10 @@ func (t *torturer) selectFaults() map[string][]string {
 			f.class = tablets
 			all = append(all, f)
 		}
+		for _, f := range tabletTrials {
+			f.class = trial
+			all = append(all, f)
+		}
 	}
 
 	for _, f := range all {
@@ -154,6 +158,7 @@ func (t *torturer) requiredEffects() (effects []string) {
 	}
 	if len(t.cluster.Tablets()) > 0 {
 		require(completeRun, "", "kill stop pause wipe power-loss move restore leader-change unknown")
+		require(completeRun, "", "hung-disk failing-disk inbound-firewall trimming restore-dir writable")
 		require(completeRun, cluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
 		return effects
 	}
@@ -168,7 +173,7 @@ func (t *torturer) requiredEffects() (effects []string) {
 	return effects
 }
 
-// open starts the cluster. With tablet servers, it also creates their table and the first backup.
+// open starts the cluster. With tablet servers, it also creates their table and the first backups.
 func (t *torturer) open(ctx context.Context) error {
 	if err := t.cluster.Open(ctx); err != nil {
 		return err
@@ -178,6 +183,9 @@ func (t *torturer) open(ctx context.Context) error {
 	}
 
 	if err := history.CreateRowTable(ctx, t.cluster); err != nil {
+		return err
+	}
+	if err := copyDirectories(ctx, t); err != nil {
 		return err
 	}
 	return backUp(ctx, t)
@@ -251,6 +259,11 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 
 		for _, f := range chosen {
 			unused = slices.DeleteFunc(unused, func(u fault) bool { return u.name == f.name })
+			if f.class == trial && round > 1 {
+				if err := t.awaitSettled(ctx); err != nil {
+					return fmt.Errorf("before %s: %w", f.name, err)
+				}
+			}
 			if err := f.do(ctx, t); err != nil {
 				return errors.Join(append(errs, fmt.Errorf("%s: %w", f.name, err))...)
 			}
