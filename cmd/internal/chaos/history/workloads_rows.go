@@ -64,7 +64,7 @@ func CreateRowTable(ctx context.Context, c *cluster.Cluster) error {
 
 // AwaitISR waits until every bucket of RowTable has a leader and an ISR of the given size, and is
 // not moving. The current process of each member must have registered, so that the ISR reflects
-// every disk failure.
+// every disk failure. If the size is 0, it waits until no bucket has a leader.
 func AwaitISR(ctx context.Context, c *cluster.Cluster, size int, within time.Duration) error {
 	return pollTablets(ctx, c, within, func(ctx context.Context, cl *client.Client, started []bool) error {
 		t, _, err := cl.Table(ctx, RowTable)
@@ -78,8 +78,9 @@ func AwaitISR(ctx context.Context, c *cluster.Cluster, size int, within time.Dur
 		for i, b := range t.Placement.Buckets() {
 			isMoving := len(b.Replicas) != RowReplicas
 			hasOldMember := slices.ContainsFunc(b.ISR, func(id catalog.ServerID) bool { return !started[id] })
-			if b.Leader == catalog.NoServer || len(b.ISR) != size || isMoving || hasOldMember {
-				return fmt.Errorf("bucket %d is %+v, want a leader and %d started servers in the ISR; started: %v", i, b,
+			lacksLeader := size > 0 && b.Leader == catalog.NoServer
+			if lacksLeader || len(b.ISR) != size || isMoving || hasOldMember {
+				return fmt.Errorf("bucket %d is %+v, want %d started servers in the ISR; started: %v", i, b,
 					size, started)
 			}
 		}
