@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -294,4 +295,34 @@ func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
 			t.Errorf("%d appends took %s, want at most %s", len(g.requests), waited, 2*ttl)
 		}
 	})
+}
+
+// After a crash of all servers, the longest log wins, and the other replicas are only suspects.
+func TestHealth_LeaderElectedByLogStepsDown(t *testing.T) {
+	for name, inject := range map[string]func(*group){
+		"firewall":          func(g *group) { g.machine(0).firewalled.Store(true) },
+		"unreadable record": func(g *group) { g.edit(0, func(l *memLog) { l.unreadable = true }) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+				g.powerOff(0, 1, 2)
+				time.Sleep(2 * ttl)
+				// The log starts with the last committed record, which the leader must compare with its followers'.
+				g.edit(0, func(l *memLog) {
+					l.records = slices.Repeat(l.records[2:], 2)
+					l.start = 2
+					l.synced = l.end()
+				})
+				inject(g)
+
+				g.boot(0, 1)
+				g.awaitISR(0)
+				g.boot(2)
+				g.await(ttl, "another server leads", func() bool { return g.state().Leader > 0 })
+				g.awaitISR(0, 1, 2)
+				g.write(1)
+				g.wantRows()
+			})
+		})
+	}
 }
