@@ -326,3 +326,16 @@ func TestHealth_LeaderElectedByLogStepsDown(t *testing.T) {
 		})
 	}
 }
+
+func TestHealth_ReturningFollowerGetsTimeToConnect(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2, 1)
+		time.Sleep(ttl)
+		g.machine(1).slowDown("fetch", time.Second)
+		g.boot(1)
+		g.awaitISR(0, 1)
+		if stalls := g.server(0).Metrics().Stalls; stalls > 0 {
+			t.Errorf("the leader reported %d stalls", stalls)
+		}
+	})
+}

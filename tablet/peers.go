@@ -18,7 +18,7 @@ type peers struct {
 	mu      sync.Mutex
 	servers map[catalog.ServerID]*catalog.Server // replaced, never modified
 	asOf    time.Time
-	// progressTimes says when each server last stored more of any log that this one leads.
+	// progressTimes says when each server last restarted, or stored more of any log that this one leads.
 	progressTimes map[catalog.ServerID]time.Time
 	stalled       map[catalog.ServerID]bool
 	evictions     map[catalog.ServerID]eviction
@@ -163,6 +163,12 @@ func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catal
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	for id, old := range p.servers {
+		if v := servers[id]; v != nil && v.Incarnation != old.Incarnation { // its silence was its own fault
+			p.progressTimes[id] = time.Now()
+			delete(p.stalled, id)
+		}
+	}
 	p.servers = servers
 	p.asOf = asOf
 	return servers, nil
