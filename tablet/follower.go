@@ -209,7 +209,7 @@ func (l *replicaLog) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
 	}
 
 	l.warn(fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
-		"server with 'stave tablet elect --accept-data-loss'. To discard the leader's newer rows instead, "+
+		"server with 'stave tablet elect' and accept the data loss. To discard the leader's newer rows instead, "+
 		"stop the other replicas and elect this one", latest.Table, latest.State.Leader))
 	saveErr := l.saveCheckpoint()
 	return errors.Join(errOffline, saveErr)

@@ -183,10 +183,11 @@ func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
 
 // checkReport returns catalog.Done if a report describes a candidate for the bucket's current election.
 func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket) catalog.Code {
+	tracksDamage := !tx.state.sharedStorage() && b.Ready && !awaitsRestore(&b.BucketState)
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
-	case l.Damaged && (tx.state.sharedStorage() || !b.Ready || awaitsRestore(&b.BucketState)):
+	case l.Damaged && !tracksDamage:
 		return catalog.ErrIneligibleReplica
 	case l.Damaged && l.AssignmentEpoch != b.AssignmentEpoch:
 		return catalog.ErrInvalidUpdateVersion // the replica may have been repaired since
