@@ -17,6 +17,8 @@ const (
 	congestionPeriod = 2
 	// reliefPeriod is how long it takes to tell whether replacing a leader has helped.
 	reliefPeriod = time.Minute
+	// reliefPings is the number of consecutive prompt pings that show sooner that it has.
+	reliefPings = 6
 	// The links between the followers must be minSpeedup times as fast as the link to the leader.
 	minSpeedup = 4
 	// These constants limit the size of the message that measures a link. A link that would need a
@@ -51,13 +53,14 @@ func (i *instance) pingLeader() {
 		}
 
 		// If another leader is congested too, the cause is probably the load, which would follow any leader.
-		tolerance := func() time.Duration {
-			if leader.ID != replaced && time.Since(replacedAt) < reliefPeriod {
-				return congestionPeriod * r.cfg.Timeout
-			}
-			return r.cfg.Timeout / 4
+		var tolerantUntil time.Time
+		if leader.ID != replaced {
+			tolerantUntil = replacedAt.Add(reliefPeriod)
 		}
-		i.pingDuringTerm(leader, tolerance)
+		hasHelped := i.pingDuringTerm(leader, tolerantUntil)
+		if hasHelped {
+			replacedAt = time.Time{}
+		}
 
 		if i.lastingCongestion() != nil && i.comparedTerm.Load() == leader.Term {
 			replaced = leader.ID
@@ -67,28 +70,38 @@ func (i *instance) pingLeader() {
 	}
 }
 
-// pingDuringTerm returns once this replica no longer follows the leader. A ping is prompt if it has waited
-// in queues for less than the tolerance. The fastest one shows how much time is due to distance.
-func (i *instance) pingDuringTerm(leader RemoteLeader, tolerance func() time.Duration) {
+// pingDuringTerm returns once this replica no longer follows the leader, and reports whether the link was ever free
+// of congestion. A ping is prompt if it has hardly waited in queues. The fastest one shows how much time is due to
+// distance. A link that has never been free gets more time until tolerantUntil.
+func (i *instance) pingDuringTerm(leader RemoteLeader, tolerantUntil time.Time) (wasFree bool) {
 	r := i.replica
 	fastest := maxDistanceRoundTrip
+	promptPings := 0
 	for {
 		sent := time.Now()
 		i.congestion.CompareAndSwap(nil, &congestion{leader: leader, since: sent, traffic: r.mux.Traffic(leader.Directory)})
 		if err := i.ping(leader); err == nil {
 			took := time.Since(sent)
 			fastest = min(fastest, took)
-			if took-fastest < tolerance() {
+			isPrompt := took-fastest < r.cfg.Timeout/4
+			isTolerated := !wasFree && sent.Before(tolerantUntil) && took-fastest < congestionPeriod*r.cfg.Timeout
+			if isPrompt || isTolerated {
 				i.congestion.Store(nil)
 			}
+
+			promptPings++
+			if !isPrompt {
+				promptPings = 0
+			}
+			wasFree = wasFree || promptPings >= reliefPings
 		}
 
 		if !r.Sleep(r.cfg.Timeout / 2) {
-			return
+			return wasFree
 		}
 		current, ok := r.RemoteLeader()
 		if !ok || current.Term != leader.Term {
-			return
+			return wasFree
 		}
 		leader = current
 	}

@@ -76,3 +76,27 @@ func failDuringSnapshot(t *testing.T, fail func(*cluster, *Replica)) {
 		}
 	})
 }
+
+// Each leader has one entry in flight, so its queues are short.
+func TestReplica_SecondNarrowLeaderIsReplacedToo(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		for round := range 2 {
+			time.Sleep(3 * time.Second)
+			leader := c.leader()
+			for _, id := range c.followers(leader) {
+				c.net.Throttle(leader.cfg.ID, id, 80_000)
+			}
+
+			for start := time.Now(); leader.terms.leads(); {
+				_ = propose(leader, strings.Repeat("x", 4_000), time.Second) // it fails in the election
+				if time.Since(start) > 5*time.Second {
+					t.Fatalf("leader %d was not replaced", round)
+				}
+			}
+			for _, id := range c.followers(leader) {
+				c.net.Throttle(leader.cfg.ID, id, 0)
+			}
+		}
+	})
+}
