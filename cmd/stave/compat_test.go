@@ -6,6 +6,8 @@ import (
 	"archive/zip"
 	"bytes"
 	"fmt"
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,7 +30,11 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-const releases = "../../testdata/releases"
+const (
+	releases = "../../testdata/releases"
+	// prerelease is an archive from the last development build with directory format 1.
+	prerelease = "../../testdata/prerelease/data.zip"
+)
 
 // The contents of a release's archive. All of them describe the same final state.
 const (
@@ -48,30 +54,80 @@ func TestReleases(t *testing.T) {
 
 	for _, archive := range archives {
 		t.Run(filepath.Base(filepath.Dir(archive)), func(t *testing.T) {
-			dir := t.TempDir()
-			files := testkit.Must(zip.OpenReader(archive))(t)
-			defer files.Close()
-			testkit.NoError(t, os.CopyFS(dir, files))
-			verify(t, dir)
+			verify(t, extract(t, archive))
 		})
 	}
 }
 
-func verify(t *testing.T, dir string) {
-	hash := replayLog(t, filepath.Join(dir, logFile))
+// A development build's snapshot and export load. Its data directory is rejected, and is left as it is.
+func TestPrerelease(t *testing.T) {
+	dir := extract(t, prerelease)
+	verifySnapshotAndExport(t, dir)
+
+	data := filepath.Join(dir, dataDir)
+	before := readFiles(t, data)
+	const nextStep = "save a snapshot with that build"
+	if _, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir()); !strings.Contains(fmt.Sprint(err), nextStep) {
+		t.Errorf("ReplayDir() = %v, want an error with %q", err, nextStep)
+	}
+	if _, err := stave.Start(t.Context(), stave.Config{ID: "n1", Dir: data}); !strings.Contains(fmt.Sprint(err), nextStep) {
+		t.Errorf("Start() = %v, want an error with %q", err, nextStep)
+	}
+	if !maps.Equal(readFiles(t, data), before) {
+		t.Error("the rejected directory has changed")
+	}
+}
+
+func extract(t *testing.T, archive string) (dir string) {
+	dir = t.TempDir()
+	files := testkit.Must(zip.OpenReader(archive))(t)
+	defer files.Close()
+	testkit.NoError(t, os.CopyFS(dir, files))
+	return dir
+}
+
+// readFiles returns the contents of all files in a directory tree, by path.
+func readFiles(t *testing.T, dir string) map[string]string {
+	files := map[string]string{}
+	testkit.NoError(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			files[path] = string(testkit.Must(os.ReadFile(path))(t))
+		}
+		return err
+	}))
+	return files
+}
+
+func readExport(t *testing.T, dir string) []*pb.ExportRow {
 	export := filepath.Join(dir, exportFile)
-	want := testkit.Must(wire.ReadExport(export, bytes.NewReader(testkit.Must(os.ReadFile(export))(t))))(t)
+	return testkit.Must(wire.ReadExport(export, bytes.NewReader(testkit.Must(os.ReadFile(export))(t))))(t)
+}
+
+// finalHash returns the state hash that an archive has recorded for its last entry.
+func finalHash(t *testing.T, dir string) (hash uint64) {
+	lines := slices.Collect(strings.Lines(string(testkit.Must(os.ReadFile(filepath.Join(dir, logFile)))(t))))
+	testkit.Must(fmt.Sscanf(lines[len(lines)-1], logLine, new(string), &hash, new([]byte)))(t)
+	return hash
+}
+
+func verify(t *testing.T, dir string) {
+	replayLog(t, filepath.Join(dir, logFile))
+	verifySnapshotAndExport(t, dir)
 	t.Run("directory", func(t *testing.T) {
 		t.Parallel()
 		data := filepath.Join(dir, dataDir)
 		st, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir())
 		testkit.NoError(t, err)
-		if st.Hash() != hash {
-			t.Errorf("state hash = %x, want %x", st.Hash(), hash)
+		if want := finalHash(t, dir); st.Hash() != want {
+			t.Errorf("state hash = %x, want %x", st.Hash(), want)
 		}
-		expectRows(t, start(t, data), want)
+		expectRows(t, start(t, data), readExport(t, dir))
 	})
+}
 
+func verifySnapshotAndExport(t *testing.T, dir string) {
+	hash := finalHash(t, dir)
+	want := readExport(t, dir)
 	t.Run("snapshot", func(t *testing.T) {
 		t.Parallel()
 		file := bytes.NewReader(testkit.Must(os.ReadFile(filepath.Join(dir, snapshotFile)))(t))
@@ -86,20 +142,21 @@ func verify(t *testing.T, dir string) {
 	t.Run("export", func(t *testing.T) {
 		t.Parallel()
 		srv := start(t, t.TempDir())
-		run(t, srv, "import", export)
+		run(t, srv, "import", filepath.Join(dir, exportFile))
 		expectRows(t, srv, want)
 	})
 }
 
 // replayLog checks that each command has exactly the effect that it had in the release. Otherwise, the nodes
-// would diverge during a rolling upgrade. It returns the final state hash.
-func replayLog(t *testing.T, file string) (hash uint64) {
+// would diverge during a rolling upgrade.
+func replayLog(t *testing.T, file string) {
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(err *fsm.StopError) { t.Error(err); machine.Close() }})
 	defer machine.Close()
 
 	for line := range strings.Lines(string(testkit.Must(os.ReadFile(file))(t))) {
 		var kind string
+		var hash uint64
 		entry := raft.Log{Index: machine.Index() + 1}
 		testkit.Must(fmt.Sscanf(line, logLine, &kind, &hash, &entry.Data))(t)
 		machine.Apply(&entry)
@@ -108,7 +165,6 @@ func replayLog(t *testing.T, file string) (hash uint64) {
 				entry.Index, kind)
 		}
 	}
-	return hash
 }
 
 func start(t *testing.T, dir string) *stave.Server {

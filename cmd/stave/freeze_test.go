@@ -45,14 +45,14 @@ func TestFreeze(t *testing.T) {
 		testkit.NoError(t, os.WriteFile(filepath.Join(dir, logFile), r.log, 0o644))
 	})
 
-	if *freeze == "" || t.Failed() {
-		return
-	}
-
 	scratch := t.TempDir()
 	testkit.NoError(t, os.CopyFS(scratch, os.DirFS(filepath.Join(dir, dataDir))))
 	srv := start(t, scratch)
 	testkit.NoError(t, os.WriteFile(filepath.Join(dir, exportFile), run(t, srv, "export"), 0o644))
+	if *freeze == "" || t.Failed() {
+		return
+	}
+
 	testkit.NoError(t, os.Mkdir(filepath.Join(releases, *freeze), 0o755)) // a release's files are never replaced
 	testkit.NoError(t, os.WriteFile(filepath.Join(releases, *freeze, protoFile), []byte(protoFacts().String()), 0o644))
 	file := testkit.Must(os.Create(filepath.Join(releases, *freeze, "data.zip")))(t)
@@ -79,7 +79,8 @@ func newRecorder(t *testing.T, dir string) *recorder {
 	leads := make(chan struct{})
 	r.replica = consensus.New(consensus.Config{
 		ID: "n1", Dir: dir, Listen: addr, Advertise: addr, InitialCluster: map[string]string{"n1": addr},
-		Build: uint32(state.CurrentLevel), Machine: r.FSM, Verify: fsm.VerifyEntry, Timeout: time.Second,
+		NewAddress: true, // the directory is later opened without a Raft port
+		Build:      uint32(state.CurrentLevel), Machine: r.FSM, Verify: fsm.VerifyEntry, Timeout: time.Second,
 		Lead: func(ctx context.Context, _ uint64) { close(leads); <-ctx.Done() },
 		Snapshots: consensus.SnapshotPolicy{
 			Interval: time.Second, Work: func() (uint64, uint64) { return r.snapshots.Load(), 1 },

@@ -28,10 +28,15 @@ const (
 	lockFile       = "LOCK"
 	logDir         = "raft"
 	snapshotDir    = "snapshots"
-	identityFormat = 1
+	identityFormat = 2
+	// prereleaseFormat marks the directories of development builds, in whose logs some commands had another effect.
+	prereleaseFormat = 1
 )
 
-// identity records which node and cluster a directory belongs to. It is part of directory format v1
+var errPrerelease = errors.New("the directory is from a development build, whose log this build would apply " +
+	"differently; save a snapshot with that build, and restore it into a new cluster that awaits a restore")
+
+// identity records which node and cluster a directory belongs to. It is part of directory format v2
 // and must not change.
 //
 // The identity is first written without a cluster ID, before the node contacts any peer, so that
@@ -91,7 +96,7 @@ func decodeIdentity(data []byte) (identity, error) {
 	if err := d.Decode(&i); err != nil {
 		return identity{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	if i.Format != identityFormat {
+	if i.Format != identityFormat && i.Format != prereleaseFormat {
 		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt,
 			i.Format, identityFormat)
 	}
@@ -104,6 +109,8 @@ func decodeIdentity(data []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: checksum %q does not match the content", ErrCorrupt, i.Sum)
 	case i.Directory == "" || i.Node == "":
 		return identity{}, fmt.Errorf("%w: node ID or directory ID is missing", ErrCorrupt)
+	case i.Format == prereleaseFormat:
+		return identity{}, errPrerelease
 	}
 	return i, nil
 }
@@ -325,4 +332,14 @@ func IsNew(dir string) bool {
 		return false
 	}
 	return !id.isBound()
+}
+
+// isPrerelease reports whether a data directory has an intact identity in prereleaseFormat.
+func isPrerelease(dir string) bool {
+	data, err := os.ReadFile(filepath.Join(dir, identityFile))
+	if err != nil {
+		return false
+	}
+	_, err = decodeIdentity(data)
+	return errors.Is(err, errPrerelease)
 }

@@ -40,6 +40,9 @@ func Replay(
 	if _, err := os.Stat(filepath.Join(dir, logDir)); errors.Is(err, fs.ErrNotExist) {
 		return out, fmt.Errorf("%s is not a node's data directory: %w", dir, err)
 	}
+	if isPrerelease(dir) { // a damaged identity must not keep an operator from the data
+		return out, fmt.Errorf("%s: %w", dir, errPrerelease)
+	}
 
 	lock, err := raftlog.Lock(filepath.Join(dir, lockFile), os.O_RDONLY)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may not have a lock file
