@@ -239,12 +239,7 @@ func TestPowerFailure_OneUnhealthyServerDoesNotBlockRecovery(t *testing.T) {
 // The other logs of server 2 work, but are idle when the hang is detected.
 func TestHealth_HungLogGoesOfflineAlone(t *testing.T) {
 	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
-		g.machine(2).intercept(func(op string, bucket routing.TableBucket) error {
-			if op == "sync" && bucket == g.requests[0].Bucket {
-				<-t.Context().Done()
-			}
-			return nil
-		})
+		g.machine(2).hangLog("sync", g.requests[0].Bucket)
 		g.write(1)
 		for range 60 {
 			g.wantWritable(ttl)
@@ -336,6 +331,21 @@ func TestHealth_ReturningFollowerGetsTimeToConnect(t *testing.T) {
 		g.awaitISR(0, 1)
 		if stalls := g.server(0).Metrics().Stalls; stalls > 0 {
 			t.Errorf("the leader reported %d stalls", stalls)
+		}
+	})
+}
+
+// No other bucket shows progress, because all are idle.
+func TestHealth_HungLogSparesIdleBuckets(t *testing.T) {
+	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
+		g.machine(2).hangLog("sync", g.requests[0].Bucket)
+		g.write(1)
+		time.Sleep(12 * ttl)
+
+		for i, b := range g.table().Placement.Buckets() {
+			if i > 0 && len(b.ISR) < len(b.Replicas) {
+				t.Errorf("bucket %d has ISR %v, want all of %v", i, b.ISR, b.Replicas)
+			}
 		}
 	})
 }

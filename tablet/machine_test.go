@@ -89,6 +89,16 @@ func (m *machine) hang(ops ...string) (resume func()) {
 	return resume
 }
 
+// hangLog blocks an operation of one log until the test ends.
+func (m *machine) hangLog(operation string, id routing.TableBucket) {
+	m.intercept(func(op string, bucket routing.TableBucket) error {
+		if op == operation && bucket == id {
+			<-m.g.t.Context().Done()
+		}
+		return nil
+	})
+}
+
 // memLog is a trimmable replog.Log that knows which records are synced. machine.mu protects it.
 type memLog struct {
 	machine       *machine
@@ -405,8 +415,14 @@ func (l *memLog) Trim(start catalog.LogOffset) error {
 	})
 }
 
-func (l *memLog) Reset(_ context.Context, _ string, start catalog.LogOffset) error {
-	return l.locked("reset", func() {
+func (l *memLog) Reset(ctx context.Context, _ string, start catalog.LogOffset) error {
+	if err := l.machine.before("reset", l.id); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return l.locked("install", func() {
 		l.records = nil
 		l.start = start
 		l.synced = start

@@ -36,7 +36,10 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 		if r.Position.Set {
 			_ = s.Acknowledge(ctx, r.Position.V) // a server that has yet to lead will probe the follower
 		}
-		if r.Finished {
+
+		// A hung log never finishes its instruction. Without further probes, its whole server would seem to be stalled.
+		isOffline := r.Position.Set && r.Position.V.Offline
+		if r.Finished || isOffline {
 			o.finish(r.Bucket)
 		}
 	}
