@@ -156,7 +156,7 @@ func (l *replicaLog) saveCheckpoint() error {
 func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
 	for _, l := range logs {
 		l.mu.Lock()
-		o := offsets{Committed: l.committed, End: l.end, HasConflict: l.hasConflict}
+		o := offsets{Committed: l.committed, End: max(l.synced, 0), HasConflict: l.hasConflict}
 		isDeleted := l.phase == deleting
 		l.saved = l.committed
 		l.mu.Unlock()

@@ -203,3 +203,22 @@ func TestDamage_AnyErrorMessageIsReported(t *testing.T) {
 		g.awaitWarning(2, "failed to append")
 	})
 }
+
+// The operator restarts the server after making room. The record whose sync failed is still in the page cache.
+func TestDamage_CleanRestartDoesNotVouchForFailedSync(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		heal := g.machine(2).fail(syscall.ENOSPC, "sync", "truncate")
+		g.write(1)
+		time.Sleep(ttl / 4)
+		g.stop(2)
+		heal()
+		g.boot(2)
+		g.awaitISR(0, 1, 2)
+
+		g.edit(2, func(l *memLog) {
+			if l.synced != l.end() {
+				t.Errorf("an in-sync replica has synced %d of %d records", l.synced, l.end())
+			}
+		})
+	})
+}

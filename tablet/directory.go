@@ -49,7 +49,8 @@ type identity struct {
 	Lock   string                    `since:"1"`
 }
 
-// offsets is the checkpoint of a log. End is only valid after a clean shutdown.
+// offsets is the checkpoint of a log. End is only valid after a clean shutdown. It covers only synced records, because
+// a damaged log is closed without a sync.
 type offsets struct {
 	Committed, End catalog.LogOffset
 	HasConflict    bool `since:"1"`
