@@ -302,7 +302,13 @@ func (l *replicaLog) load(minEnd catalog.LogOffset) error {
 		return l.fail("open", fmt.Errorf("it has lost records %d to %d; restart the server if it is not rebuilt",
 			end, minEnd-1))
 	}
-	return l.reload()
+	if err := l.reload(); err != nil {
+		return err
+	}
+
+	// Only committed records are trimmed. After a crash, the checkpoint may be older than that.
+	l.update(func() { l.raiseCommitted(l.start) })
+	return nil
 }
 
 // startTerm starts leading. The caller must have exclusive access.

@@ -157,3 +157,30 @@ func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
 		})
 	}
 }
+
+// No checkpoint has the rows yet, but server 2 has trimmed some, which shows that they were committed.
+func TestRollback_TrimmedRowsCountAsCommittedAfterCrash(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		synctest.Wait()
+		old := []*machine{g.machine(0).image(), g.machine(1).image()}
+		g.write(5)
+		time.Sleep(time.Second)
+		testkit.NoError(t, g.server(2).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+		g.powerOff(0, 1, 2)
+		for id, m := range old {
+			g.machines[id].Store(m)
+		}
+
+		g.boot(0, 1)
+		g.awaitISR(0, 1)
+		g.boot(2)
+		time.Sleep(ttl)
+		if !g.stores(2, g.acked[len(g.acked)-1]) {
+			t.Fatal("committed rows were discarded without consent")
+		}
+
+		g.elect(g.state().Leader, true)
+		g.acked = g.acked[:3]
+		g.wantRecovered(0, 1, 2)
+	})
+}
