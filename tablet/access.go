@@ -169,6 +169,11 @@ var errNoRecord error = &catalog.Error{Code: catalog.ErrInvalidArgument, Message
 
 // write appends records with f. They must have the given epoch. The caller must have exclusive access.
 func (l *replicaLog) write(f func(Log) error, want catalog.LeaderEpoch) error {
+	// Records that the Server does not know of would shift the offsets of the new ones.
+	if end := l.log.End(); end != l.end {
+		return l.fail("append to", fmt.Errorf(
+			"Log.End is %d, want %d; a callback has panicked, or the log was written outside of one", end, l.end))
+	}
 	if err := f(l.log); err != nil {
 		return l.fail("append to", err)
 	}

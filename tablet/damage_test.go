@@ -222,3 +222,43 @@ func TestDamage_CleanRestartDoesNotVouchForFailedSync(t *testing.T) {
 		})
 	})
 }
+
+// appendAndPanic is an append whose callback panics, in a handler that recovers as those of net/http do.
+func (g *group) appendAndPanic(write func(tablet.Log, catalog.LeaderEpoch) error) {
+	defer func() { _ = recover() }()
+	_, _ = g.leading().Server.Append(g.t.Context(), g.requests[0], func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+		panic(write(log, epoch))
+	})
+}
+
+func TestDamage_PanicInCallbackDoesNotBlockReplica(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+		g.appendAndPanic(func(tablet.Log, catalog.LeaderEpoch) error { return errDisk })
+		g.stop(2)
+		g.elect(1, false)
+		g.await(ttl, "server 1 leads", func() bool { return g.leading() == g.server(1) })
+		g.wantRecovered(0, 1)
+	})
+}
+
+func TestDamage_InterruptedCallbackShiftsNoOffset(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.appendAndPanic(tablet.Log.AppendMarker)
+
+		var offset catalog.LogOffset
+		g.await(ttl, "a row is acknowledged", func() bool {
+			ts := g.leading()
+			if ts == nil {
+				return false
+			}
+			var err error
+			offset, err = ts.Append(t.Context(), g.requests[0], []byte("row"))
+			return err == nil
+		})
+		g.edit(1, func(l *memLog) {
+			if got := string(l.records[offset].Data); got != "row" {
+				t.Errorf("the acknowledged offset %d has %q, want the row", offset, got)
+			}
+		})
+	})
+}

@@ -36,9 +36,6 @@ func (s *Server) Append(
 	defer l.finishAppend()
 
 	batch, err := l.append(ctx, epoch, write)
-	l.mu.Lock()
-	l.writers--
-	l.mu.Unlock()
 	if err != nil {
 		return 0, err
 	}
@@ -58,6 +55,12 @@ func (l *replicaLog) finishAppend() {
 	}
 }
 
+func (l *replicaLog) finishWrite() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writers--
+}
+
 // batch identifies the records of one Append call.
 type batch struct {
 	epoch       catalog.LeaderEpoch
@@ -68,10 +71,12 @@ type batch struct {
 
 var errPaused = errors.New("appends are paused")
 
-// append writes a batch.
+// append writes a batch. The caller must have incremented l.writers.
 func (l *replicaLog) append(
 	ctx context.Context, epoch catalog.LeaderEpoch, write func(Log, catalog.LeaderEpoch) error,
 ) (batch, error) {
+	defer l.finishWrite() // even if write panics, or the replica could never follow again
+
 	b := batch{epoch: epoch}
 	check := func() error {
 		b.truncations = l.truncations
