@@ -349,3 +349,21 @@ func TestHealth_HungLogSparesIdleBuckets(t *testing.T) {
 		}
 	})
 }
+
+// Without syncs, an election after a power failure needs a report of every log, which must be synced first.
+func TestPowerFailure_HungLogDelaysNoOtherReport(t *testing.T) {
+	runBuckets(t, 6, tablet.Config{NoSync: true}, func(_ *testing.T, g *group) {
+		g.wantWritable(time.Second)
+		g.stop(0, 1, 2) // the logs are then not empty after the power failure
+		g.boot(0, 1, 2)
+		g.awaitHealthy()
+		g.powerOff(0, 1, 2)
+		time.Sleep(2 * ttl)
+
+		g.machine(2).hangLog("sync", g.requests[0].Bucket)
+		g.boot(0, 1, 2)
+		for _, req := range g.requests[1:] {
+			g.appendTo(req, ttl, []byte("row"))
+		}
+	})
+}

@@ -221,7 +221,7 @@ func (s *Server) maintainStored(ctx context.Context, reg *registration, r round)
 
 		report, err := s.logReport(ctx, &m)
 		if err != nil {
-			s.pendingWrites.add(feed.TableBucket(m.Bucket)) // it is offline, which must not delay the others
+			s.pendingWrites.add(feed.TableBucket(m.Bucket)) // it is offline or syncing, which must not delay the others
 			continue
 		}
 		reports = append(reports, report)
@@ -354,12 +354,19 @@ func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.Lo
 		if time.Now().Before(l.abstainTime) {
 			return errOffline
 		}
+
+		// The report may make this replica the only complete one, so it must be synced. That happens in the background,
+		// or a hung log would block the reports of all others.
+		if l.synced != l.end {
+			l.queueStep()
+			return errNotReady
+		}
 		return l.checkResponsive()
 	}
 	err = l.withLog(ctx, syncAccess, check, func() error {
 		report.LastEpoch = l.lastEpoch
 		report.End = l.end
-		return l.sync() // the report may make this replica the only complete one
+		return nil
 	})
 	return report, err
 }

@@ -221,6 +221,8 @@ func (l *replicaLog) nextStep() func() error {
 		return l.open
 	case l.phase == fenced && l.mayRepair():
 		return l.repair
+	case l.mustSyncForReport():
+		return l.syncForReport
 	case l.phase != online || l.role.kind != leading:
 		return nil
 	case !l.isLeading():
@@ -349,6 +351,22 @@ func (l *replicaLog) appendMarker() error {
 		return l.fail("append a marker to", err)
 	}
 	return l.syncIfRequired()
+}
+
+// mustSyncForReport reports whether an election may be waiting for a log that has unsynced records. The caller must
+// hold l.mu.
+func (l *replicaLog) mustSyncForReport() bool {
+	isLeaderless := l.role.kind == stopped && l.latest.State.Leader == catalog.NoServer
+	return isLeaderless && l.phase == online && l.synced != l.end
+}
+
+// syncForReport syncs the log, so that it can be reported. The caller must have exclusive access.
+func (l *replicaLog) syncForReport() error {
+	if err := l.sync(); err != nil {
+		return err
+	}
+	l.server.pendingWrites.addUrgent(l.id)
+	return nil
 }
 
 // closeLog closes the log if it is open. The caller must have exclusive access.
