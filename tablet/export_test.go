@@ -14,3 +14,6 @@ func (s *Server) Age(d time.Duration) {
 	defer s.mu.Unlock()
 	s.mu.reg.deadline = s.mu.reg.deadline.Add(-d)
 }
+
+// BreakDirectory makes every access to the server's own file fail, but not to its logs.
+func (s *Server) BreakDirectory() error { return s.dir.db.Close() }

@@ -367,3 +367,16 @@ func TestPowerFailure_HungLogDelaysNoOtherReport(t *testing.T) {
 		}
 	})
 }
+
+// No follower may join until the leader has stored the new replica list. No append reaches its disk until one has.
+func TestHealth_LeaderThatCannotStoreMoveStepsDown(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.boot(3)
+		g.stop(2)
+		testkit.NoError(t, g.server(0).BreakDirectory())
+		g.move(0, 1, 3)
+		g.stop(1)
+		g.boot(1)
+		g.wantWritable(ttl)
+	})
+}

@@ -78,7 +78,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	if l.isOffline() || !l.isLeading() {
 		l.server.pending.add(l.id)
 	}
-	if l.isOffline() || isQueuedBehindHang {
+	if l.isOffline() || isQueuedBehindHang || l.isBlockedByDirectory() {
 		l.maybeReportStall(&change, catalog.StallStorage)
 		return change, change.Stall != catalog.NoStall
 	}
@@ -125,6 +125,15 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		l.maybeReportStall(&change, catalog.StallFollowers)
 	}
 	return change, needed || change.Stall != catalog.NoStall
+}
+
+// isBlockedByDirectory reports whether the bucket needs followers that may not join, because this leader fails to
+// store the assignment. No append reaches the disk then, so nothing else reveals that it hangs. The caller must hold
+// l.mu.
+func (l *replicaLog) isBlockedByDirectory() bool {
+	isUnsaved := l.savedAssignment < l.latest.State.AssignmentEpoch
+	isOverdue := time.Since(l.assignmentTime) > l.server.cfg.MaxLag
+	return isUnsaved && isOverdue && !l.hasMinISR()
 }
 
 // isStalled reports whether a follower makes no progress at all, or too little for this bucket. The caller must

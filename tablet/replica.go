@@ -60,6 +60,8 @@ type replicaLog struct {
 	// saved and savedAssignment are the high watermark and the assignment epoch in the directory.
 	saved           catalog.LogOffset
 	savedAssignment catalog.BucketEpoch
+	// assignmentTime is when the feed delivered the current assignment epoch.
+	assignmentTime time.Time
 
 	phase  phase
 	role   role
@@ -185,6 +187,7 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 	}
 	if now.AssignmentEpoch != old.AssignmentEpoch {
 		l.hasNewPosition = true
+		l.assignmentTime = time.Now()
 	}
 
 	mayBeResolved := now.LeaderEpoch != old.LeaderEpoch || now.LossEpoch != old.LossEpoch
