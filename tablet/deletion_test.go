@@ -148,3 +148,32 @@ func TestDeletion_SlowDeletionSparesNextReplica(t *testing.T) {
 		})
 	}
 }
+
+// The copy keeps the disk so busy that a sync of another bucket counts as hung for a moment.
+func TestTrim_SlowSyncDoesNotRestartCopy(t *testing.T) {
+	runBuckets(t, 2, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2)
+		g.write(5)
+		testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+
+		var copies atomic.Int64
+		g.machine(2).intercept(func(op string, bucket routing.TableBucket) error {
+			switch {
+			case op == "reset":
+				copies.Add(1)
+				time.Sleep(35 * time.Second)
+			case op == "sync" && bucket == g.requests[1].Bucket:
+				time.Sleep(ttl / 2)
+			}
+			return nil
+		})
+		g.boot(2)
+		time.Sleep(time.Second)
+		g.appendTo(g.requests[1], ttl, []byte("row"))
+		time.Sleep(4 * ttl)
+
+		if got := copies.Load(); got != 1 {
+			t.Errorf("the state was copied %d times, want once", got)
+		}
+	})
+}

@@ -150,6 +150,7 @@ func (l *replicaLog) setPhase(p phase) {
 		return
 	}
 	l.phase = p
+	l.stopReset()
 	l.interrupt()
 	l.reviewDamage()
 }
@@ -160,16 +161,21 @@ func (l *replicaLog) interrupt() {
 		close(l.interrupted)
 		l.interrupted = nil
 	}
-	if l.cancelReset != nil {
-		l.cancelReset()
-		l.cancelReset = nil
-	}
 
 	l.hasNewPosition = true
 	l.notify()
 	l.publish()
 	l.queueStep()
 	l.server.pending.addUrgent(l.id)
+}
+
+// stopReset cancels the current reset, if any. It is not part of interrupt, because a long copy must outlast the slow
+// syncs that it causes in other logs. The caller must hold l.mu.
+func (l *replicaLog) stopReset() {
+	if l.cancelReset != nil {
+		l.cancelReset()
+		l.cancelReset = nil
+	}
 }
 
 // observe records the bucket's latest state from the feed, and the role that follows from it.
@@ -202,6 +208,7 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 		if l.isLeading() { // the lease was renewed late, which is not the followers' fault
 			l.term.restartTimers()
 		}
+		l.stopReset()
 		l.interrupt()
 	}
 
