@@ -78,6 +78,9 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		v.Failover = old.Failover
 		growth -= max(sizeOf(old), ordinaryServerBytes)
 	}
+	if old != nil && old.DirectoryID == c.DirectoryID {
+		v.Checkpoint = old.Checkpoint // this process may exit before it reports one
+	}
 
 	if err := tx.state.orReserve(tx.state.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
 		return catalog.Result{}, err

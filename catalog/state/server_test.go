@@ -49,6 +49,26 @@ func TestRegisterServer(t *testing.T) {
 	}
 }
 
+// The checkpoint number reveals an old copy of a directory, so it lasts as long as the directory.
+func TestRegisterServer_KeepsCheckpointOfSameDirectory(t *testing.T) {
+	h := newHistory(t)
+	register := func(dir string) *catalog.Server {
+		h.must(catalog.RegisterServer{ID: 3, DirectoryID: dir, Listeners: []string{"h:9123"}, TTL: 1000})
+		v, _ := h.tx.state.Server(3)
+		return v
+	}
+	first := register("a")
+	h.must(catalog.ReportLogs{Server: 3, Incarnation: first.Incarnation, Status: true, Checkpoint: 7})
+
+	if got := register("a").Checkpoint; got != 7 {
+		t.Errorf("the checkpoint after a restart is %d, want 7", got)
+	}
+	h.env.Lease += 1000
+	if got := register("b").Checkpoint; got != 0 {
+		t.Errorf("the checkpoint of a new directory is %d, want 0", got)
+	}
+}
+
 // A server can be unregistered only if it has no replicas, and only with its current incarnation.
 func TestUnregisterServer(t *testing.T) {
 	h := newHistory(t)
