@@ -106,12 +106,19 @@ func (w *world) runLoad(ctx context.Context) {
 	callers.Wait()
 }
 
-// keepStacks captures the stacks of all goroutines at the first error.
+// keepStacks calls captureStacks if err is not nil.
 func (w *world) keepStacks(err error) {
-	if err != nil && w.stacks == nil {
+	if err != nil {
+		w.captureStacks()
+	}
+}
+
+// captureStacks captures the stacks of all goroutines, unless that has been done before.
+func (w *world) captureStacks() {
+	w.stacksOnce.Do(func() {
 		all := make([]byte, 16<<20)
 		w.stacks = all[:runtime.Stack(all, true)]
-	}
+	})
 }
 
 // shutDown shuts down all processes.

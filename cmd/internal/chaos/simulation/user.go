@@ -158,6 +158,10 @@ func (u *user) call(operation string, attempt func(context.Context) error, accep
 	}
 
 	started := u.world.now()
+	if u.trial != nil { // once the operation has returned, it is too late to see what it was waiting for
+		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit, u.world.captureStacks)
+		defer late.Stop()
+	}
 	err := u.retry(attempt)
 	u.checkProgress(operation, started, err)
 

@@ -59,6 +59,7 @@ type world struct {
 
 	background sync.WaitGroup // goroutines that open or close processes
 	stacks     []byte         // goroutine dump from the first error, if any
+	stacksOnce sync.Once
 
 	mu         sync.Mutex
 	machines   []*machine // all machines, including retired ones
