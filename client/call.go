@@ -49,6 +49,8 @@ type call struct {
 	client *Client
 	kind   callKind
 	class  callClass
+	// isAdministrative is set for a small unary call of kindOnce that is not a command, such as AddMember.
+	isAdministrative bool
 	// classify maps the error of an attempt to a verdict. Watches have their own rules.
 	classify func(context.Context, *link, error) verdict
 

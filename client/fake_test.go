@@ -68,6 +68,8 @@ type fakeNode struct {
 	done    chan struct{}
 	// While hung is set, the node responds to status requests, but not to reads of keys or to writes.
 	hung atomic.Bool
+	// If turns is not nil, each of those calls first waits for a value from it.
+	turns atomic.Pointer[time.Ticker]
 	pb.UnimplementedKVServer
 	pb.UnimplementedCatalogServer
 }
@@ -292,13 +294,24 @@ func (n *fakeNode) write(req wire.Request) (*pb.WriteResponse, error) {
 	return &pb.WriteResponse{Header: h, Result: r}, nil
 }
 
-// waitIfHung blocks until ctx is done if the node is hung.
+// waitIfHung waits for the call's turn, and then blocks until ctx is done if the node is hung.
 func (n *fakeNode) waitIfHung(ctx context.Context) error {
+	if turns := n.turns.Load(); turns != nil {
+		select {
+		case <-turns.C:
+		case <-ctx.Done():
+			return status.FromContextError(ctx.Err()).Err()
+		}
+	}
 	if !n.hung.Load() {
 		return nil
 	}
 	<-ctx.Done()
 	return status.FromContextError(ctx.Err()).Err()
+}
+
+func (n fakeCluster) FinalizeUpgrade(context.Context, *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
+	return &pb.StatusResponse{}, nil
 }
 
 func (n *fakeNode) Put(ctx context.Context, r *pb.PutRequest) (*pb.WriteResponse, error) {

@@ -79,6 +79,7 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, invocation, w, reply, opts)
 	}
+	invocation.isAdministrative = kind == kindOnce
 	return invocation.run(ctx, invocation.unary(req, reply, opts))
 }
 

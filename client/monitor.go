@@ -21,6 +21,9 @@ import (
 //	late    data arrives, but no probe    the link is narrow
 //	stuck   probes return, but no calls   calls hang in the node
 //
+// A follower is also stuck if responses only trickle in while calls queue. On the leader, that is overload, which
+// no other node would relieve.
+//
 // If a rival wins, the node is demoted, and the calls that can be repeated are moved. The link is closed
 // only if that is the last way to release its calls, so a node that recovers needs no new connection.
 const (
@@ -108,18 +111,29 @@ func (p *pool) probeIfDue(l *link, s *probeSchedule) error {
 	isAwaited := sample.inUse || l.rivalQueries.Load() > 0
 	mayBeSilent := isAwaited && l.raw.silence() >= probeEvery
 	mayBeLate := now.Sub(s.respondedAt) >= streamProbeEvery
-	mayBeStuck := sample.stuckFor >= stuckTimeout
+	stuckFor := sample.stuckFor
+	if sample.backlogAge >= stuckTimeout && !p.isLeader(l) {
+		stuckFor = max(stuckFor, sample.backlogAge)
+	}
+	mayBeStuck := stuckFor >= stuckTimeout
 	isRequested := l.needsProbe.Swap(false)
 	if !mayBeSilent && !mayBeLate && !mayBeStuck && !isRequested {
 		return nil
 	}
 
-	c := p.newContest(l, sample.stuckFor)
+	c := p.newContest(l, stuckFor)
 	err := c.run()
 	if c.probeReturned {
 		s.respondedAt = time.Now()
 	}
 	return err
+}
+
+// isLeader reports whether a link's node is the last known leader.
+func (p *pool) isLeader(l *link) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.leader.node == l.id.node
 }
 
 // contest probes one link and, if that link is slow, its rivals. It runs on the link's monitor.
@@ -230,7 +244,13 @@ func (c *contest) isSilentFor(d time.Duration) bool {
 	return c.isSilent() && min(c.elapsed(), c.link.raw.silence()) >= d
 }
 
-func (c *contest) isStuck() bool { return c.stuckLimit > 0 && c.link.traffic.isStuck(c.stuckLimit) }
+func (c *contest) isStuck() bool {
+	if c.stuckLimit == 0 {
+		return false
+	}
+	isQueuedOnFollower := !c.wasLeader && c.link.traffic.hasBacklog(c.stuckLimit)
+	return isQueuedOnFollower || c.link.traffic.isStuck(c.stuckLimit)
+}
 
 func (c *contest) silenceError() error {
 	return fmt.Errorf("no response from %s for %s", c.link.addr, c.link.raw.silence().Round(time.Millisecond))
@@ -420,7 +440,8 @@ func (c *contest) concede(winner *link) error {
 	}
 	c.stuckLimit = 0
 
-	othersRemain := c.link.traffic.move()
+	isLate := !c.probeReturned && !c.isSilent()
+	othersRemain := c.link.traffic.move(isLate)
 	presumedDead := failedAsLeader || c.isSilentFor(c.expectedSilence)
 	reconnected := winner.id == c.link.id
 	if presumedDead && (othersRemain || reconnected) {

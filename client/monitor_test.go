@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -142,6 +143,58 @@ func TestMonitor_ShortCallsLeaveHungNode(t *testing.T) {
 			time.Sleep(200 * time.Millisecond)
 		}
 		mustRead(t, c)
+	})
+}
+
+// The client still avoids a leader that has recovered. The follower that it uses instead responds, but slowly.
+func TestMonitor_CallsLeaveQueueOnSlowFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithBatching(false), WithTimeout(progressLimit))
+		mustRead(t, c)
+		f.nodes[0].hung.Store(true)
+		mustRead(t, c)
+		f.nodes[0].hung.Store(false)
+
+		current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
+		for _, n := range f.nodes[1:] {
+			if n.id == current.id.node {
+				n.turns.Store(time.NewTicker(400 * time.Millisecond))
+			}
+		}
+
+		var callers sync.WaitGroup
+		for range 30 {
+			callers.Go(func() {
+				if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
+// A call that cannot be repeated must not wait in the queue of a narrow link: a dead node would fail it at once.
+func TestMonitor_AdministrativeCallLeavesNarrowLink(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 3)
+		f.putValue(200 << 10)
+		c := f.client(WithTimeout(progressLimit))
+		mustRead(t, c)
+		f.net.Throttle("n1", "client", 50_000)
+
+		var reader sync.WaitGroup
+		defer reader.Wait()
+		reader.Go(func() { _, _, _ = c.KeyValue(t.Context(), "k") })
+		time.Sleep(100 * time.Millisecond)
+
+		start := time.Now()
+		_, err := pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
+		if took := time.Since(start); took >= progressLimit || !errors.Is(err, catalog.ErrOutcomeUnknown) {
+			t.Errorf("FinalizeUpgrade() = %v after %s, want an unknown outcome within %s", err, took, progressLimit)
+		}
+		testkit.Must(pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{}))(t)
 	})
 }
 

@@ -41,8 +41,7 @@ const (
 type linkTraffic struct {
 	mu      sync.Mutex
 	classes [callClasses]classTraffic
-	// movable holds the attempts that may be repeated elsewhere. The value is nil once an attempt has
-	// been interrupted.
+	// movable holds the attempts that may be interrupted. The value is nil once an attempt has been.
 	movable map[*call]interrupter
 }
 
@@ -52,6 +51,19 @@ type classTraffic struct {
 	responded, abandoned bool
 	// stuckFor is how long attempts have waited since the last response.
 	stuckFor time.Duration
+	// backlog is the number of attempts that were waiting backlogAge ago, less those that have ended since.
+	backlog    int
+	backlogAge time.Duration
+}
+
+// ageBacklog ends an interval. Once a backlog has drained, it starts to follow the next one.
+func (c *classTraffic) ageBacklog(interval time.Duration) {
+	if c.backlog > 0 {
+		c.backlogAge += interval
+		return
+	}
+	c.backlog = c.waiting
+	c.backlogAge = 0
 }
 
 // start records the start of an attempt.
@@ -68,6 +80,7 @@ func (t *linkTraffic) finish(c *call, responded bool) (interrupted bool) {
 
 	class := &t.classes[c.class]
 	class.waiting--
+	class.backlog = max(0, class.backlog-1)
 	if responded {
 		class.responded = true
 	} else {
@@ -81,11 +94,13 @@ func (t *linkTraffic) recordProgress(c *call) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.classes[c.class].responded = true
+	t.classes[c.class].backlog = 0 // a long transfer is not a queue
 }
 
-// allowMove lets the monitor interrupt a call's current attempt, unless the call cannot be repeated.
+// allowMove lets the monitor interrupt a call's current attempt. A write that cannot be repeated is left alone,
+// because its size may be what delays the link.
 func (t *linkTraffic) allowMove(c *call, attempt interrupter) {
-	if c.kind == kindOnce {
+	if c.kind == kindOnce && !c.isAdministrative {
 		return
 	}
 
@@ -110,14 +125,17 @@ func (t *linkTraffic) pinLocked(c *call) (interrupted bool) {
 	return ok && attempt == nil
 }
 
-// move interrupts the attempts that may move, and reports whether any others remain.
-func (t *linkTraffic) move() (othersRemain bool) {
+// move interrupts the attempts that may move, and reports whether any others remain. If the link itself is
+// slow, an administrative call also ends, with an unknown outcome as if the node had died. Otherwise, it may simply
+// take long.
+func (t *linkTraffic) move(isLinkSlow bool) (othersRemain bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	remaining := t.countLocked()
 	for c, attempt := range t.movable {
-		if attempt != nil && c.takeMove() {
+		mayInterrupt := isLinkSlow || c.kind != kindOnce
+		if attempt != nil && mayInterrupt && c.takeMove() {
 			attempt.interrupt()
 			t.movable[c] = nil
 		}
@@ -149,6 +167,8 @@ type trafficSample struct {
 	watching  bool // a watch or another stream is open
 	// stuckFor is the longest time for which a class that is in use has received no response.
 	stuckFor time.Duration
+	// backlogAge is the longest time for which reads or writes have queued, even if responses trickle in.
+	backlogAge time.Duration
 }
 
 // sample ends an interval of the given length.
@@ -174,6 +194,11 @@ func (t *linkTraffic) sample(interval time.Duration) (s trafficSample) {
 		}
 		class.responded = false
 		class.abandoned = false
+
+		if i == classRead || i == classWrite {
+			class.ageBacklog(interval)
+			s.backlogAge = max(s.backlogAge, class.backlogAge)
+		}
 	}
 	return s
 }
@@ -185,6 +210,18 @@ func (t *linkTraffic) isStuck(limit time.Duration) bool {
 	defer t.mu.Unlock()
 	for _, class := range t.classes {
 		if class.stuckFor >= limit && !class.responded {
+			return true
+		}
+	}
+	return false
+}
+
+// hasBacklog reports whether attempts that had waited for at least limit at the last sample are still waiting.
+func (t *linkTraffic) hasBacklog(limit time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, class := range t.classes {
+		if class.backlogAge >= limit && class.backlog > 0 {
 			return true
 		}
 	}
