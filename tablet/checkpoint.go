@@ -104,7 +104,9 @@ func (s *Server) keepCheckpointing() {
 			continue
 		}
 
+		finish := s.warnIfLate(topicCheckpoint, s.cfg.TTL, "writing a checkpoint")
 		err = s.checkpoint(logs)
+		finish()
 		s.warnOf(topicCheckpoint, "a loss of rows may go undetected; check the disk: failed to write a checkpoint", err)
 	}
 }

@@ -135,6 +135,9 @@ func (s *Server) deleteData(ctx context.Context, d Deletion) error {
 	return s.dir.removeTombstone(d)
 }
 
+// slowDeletionTTLs is the number of TTLs after which a running deletion is reported.
+const slowDeletionTTLs = 12
+
 // runDeletion waits for the affected buckets to stop, and then calls Store.Delete until the call
 // succeeds. It does not report failures, because the cluster gives up on a deletion after five
 // reported failures, and the data would then never be deleted.
@@ -157,7 +160,9 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 		d.cancel = cancel
 		s.mu.Unlock()
 
+		finish := s.warnIfLate(id, slowDeletionTTLs*s.cfg.TTL, fmt.Sprintf("deleting data of table %d", id.Table))
 		err := s.deleteData(ctx, id)
+		finish()
 		if err != nil && ctx.Err() == nil {
 			s.warn(id, fmt.Sprintf("deleting data of table %d failed, and is retried; check the storage: %s", id.Table, err))
 			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation

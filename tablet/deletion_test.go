@@ -43,6 +43,21 @@ func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
 	}
 }
 
+func TestDeletion_HangIsReported(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+		g.boot(3)
+		resume := g.machine(2).hang("delete")
+		g.move(0, 1, 3)
+		g.awaitISR(0, 1, 3)
+
+		time.Sleep(12 * ttl)
+		g.awaitWarning(2, "has not finished")
+
+		resume()
+		g.await(ttl, "the warning is withdrawn", func() bool { return len(g.server(2).Metrics().Warnings) == 0 })
+	})
+}
+
 func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
 	for name, tt := range map[string]struct {
 		maxTrimDelay time.Duration

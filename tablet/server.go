@@ -91,10 +91,11 @@ type Server struct {
 // Check passes for a bucket as soon as Store.Lead has returned for that bucket, which may happen
 // after Start returns.
 //
-// ctx limits only the startup. Start retries while the cluster is unavailable or awaits a restore. After a
-// restore, it waits for the grace period to end. If an earlier process with the same ID was not closed, Start
-// also waits for that process's lease to expire, which takes up to 1.5 times its TTL. On Linux, it does not wait if
-// that process used the same Dir since the machine booted, because the lock on Dir then proves that it has exited.
+// ctx limits only the startup, but does not interrupt a call of LogStore.Open. Start retries while the cluster is
+// unavailable or awaits a restore. After a restore, it waits for the grace period to end. If an earlier process with
+// the same ID was not closed, Start also waits for that process's lease to expire, which takes up to 1.5 times its
+// TTL. On Linux, it does not wait if that process used the same Dir since the machine booted, because the lock on Dir
+// then proves that it has exited.
 //
 // Start returns catalog.ErrServerIDInUse if a running server has the same ID or Dir. It returns the
 // same error if Dir is new, and the previous directory of this server ID has a bucket's only copy.

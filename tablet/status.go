@@ -156,6 +156,21 @@ func (s *Server) warnOf(subject topic, text string, err error) {
 	s.warn(subject, text+": "+err.Error())
 }
 
+// warnIfLate reports an operation that has not finished within the limit. The caller clears the warning.
+func (s *Server) warnIfLate(subject any, limit time.Duration, operation string) (finish func()) {
+	warned := make(chan struct{})
+	timer := time.AfterFunc(limit, func() {
+		defer close(warned)
+		s.warn(subject, fmt.Sprintf("%s has not finished for over %s; check the storage", operation, limit))
+	})
+
+	return func() {
+		if !timer.Stop() {
+			<-warned
+		}
+	}
+}
+
 func (w *warnings) clear(subject any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
