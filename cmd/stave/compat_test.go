@@ -70,7 +70,8 @@ func TestPrerelease(t *testing.T) {
 	if _, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir()); !strings.Contains(fmt.Sprint(err), nextStep) {
 		t.Errorf("ReplayDir() = %v, want an error with %q", err, nextStep)
 	}
-	if _, err := stave.Start(t.Context(), stave.Config{ID: "n1", Dir: data}); !strings.Contains(fmt.Sprint(err), nextStep) {
+	cfg := stave.Config{ID: "n1", Dir: data}
+	if _, err := stave.Start(t.Context(), cfg); !strings.Contains(fmt.Sprint(err), nextStep) {
 		t.Errorf("Start() = %v, want an error with %q", err, nextStep)
 	}
 	if !maps.Equal(readFiles(t, data), before) {
