@@ -23,8 +23,9 @@
 //  3. The leader calls [Server.Acknowledge].
 //
 // The leader may push or the follower may pull, and one message may carry many buckets. A slow follower or bucket
-// must not delay the others, and each message needs a time limit. Start replicating when Start has returned, and
-// continue until Close has. Package [github.com/stavedb/stave/tablet/replog] is a complete implementation.
+// must not delay the others, and each message needs a time limit below Config.MaxLag. Start replicating when Start has
+// returned, and continue until Close has. Package [github.com/stavedb/stave/tablet/replog] is a complete
+// implementation.
 //
 // The Server syncs the logs, truncates records that were not committed, maintains the in-sync replica set (ISR), and
 // tracks which rows are committed. To build other state, such as a key-value map, apply the rows that

@@ -28,6 +28,7 @@ type LogStore interface {
 // Sync may run at the same time as End, EpochAt or a [ReadFunc], so that followers need not wait for the leader's
 // disk. No other methods or callbacks of one log overlap. They must not call the Server, and should only access the
 // disk: an error takes the replica offline until it is repaired, and one that blocks costs the server its leadership.
+// Nothing interrupts them: a Server method that has started one waits for it, even if its context is done.
 type Log interface {
 	// End returns the offset of the next record.
 	End() catalog.LogOffset
@@ -79,4 +80,6 @@ var ErrStateAhead = errors.New("tablet: the derived state includes rows beyond t
 // ReadFunc reads consecutive records in the range [from, end), which is not empty. It may stop early. Copy the
 // records and send them afterward: an error other than that of the call's context means that the log is damaged, and
 // makes the Server rebuild the replica. Derived state that is updated here is ordered with Truncate and Reset.
+//
+// The range may include markers. Replicate them, but skip them when reading rows.
 type ReadFunc func(log Log, from, end catalog.LogOffset) error

@@ -198,16 +198,16 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 	return nil
 }
 
-// Close performs a controlled shutdown. It first lets live followers join the ISRs that need them, and
-// finishes the appends in flight, so replication must continue until it returns. It then stops serving, calls Store.Follow for every bucket, and
-// requests that the cluster elect other leaders. Buckets that still have no other complete replica
-// are unavailable until the server restarts. Finally, Close syncs and closes the logs, and marks the
+// Close performs a controlled shutdown. It first gives live followers time to join the ISRs that need them, and
+// finishes the appends in flight, so replication must continue until it returns. It then stops serving, calls
+// Store.Follow for every bucket, and requests that the cluster elect other leaders. Buckets that still have no other
+// complete replica are unavailable until the server restarts. Finally, Close syncs and closes the logs, and marks the
 // shutdown as clean. A Store with local data must have synced it when Follow returns.
 //
-// If the shutdown does not finish within Config.DrainTimeout, Close returns an error and leadership
-// moves when the lease expires. Whether or not the shutdown finishes in time, Close cancels the
-// remaining Store calls and waits for them. No Store call is made after Close returns. Later calls
-// to Close return the same result.
+// If leadership is not transferred within Config.DrainTimeout, Close returns an error and leadership moves when the
+// lease expires. In either case, Close cancels the remaining Store calls, and waits for them and for the logs without
+// a time limit. A process whose disk hangs must therefore exit without waiting for Close. No Store or Log call is
+// made after Close returns. Later calls to Close return the same result.
 func (s *Server) Close() error {
 	s.stopWith(ErrClosed)
 	<-s.done

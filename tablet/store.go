@@ -111,12 +111,12 @@ type Deletion struct {
 	Table catalog.TableID
 	// Partition is not set if the whole table was dropped, or if the table is unpartitioned.
 	Partition catalog.Opt[catalog.PartitionID]
-	// Bucket is set only for a bucket that was moved.
+	// Bucket is set for a bucket that was moved, and for a damaged replica that the Server copies again.
 	Bucket catalog.Opt[catalog.BucketID]
 }
 
-// Moved reports whether d refers to a bucket that was moved to other servers. If those servers
-// share storage with this one, the bucket's data must be kept.
+// Moved reports whether d refers to this server's replica of a bucket that still exists. If the servers share
+// storage, the bucket's data must be kept.
 func (d Deletion) Moved() bool { return d.Bucket.Set }
 
 // Covers reports whether d includes the bucket b.
