@@ -47,10 +47,7 @@ func (r *reader) checkCaller(ctx context.Context) error {
 	if !c.Access.Set && len(c.Members) == 0 {
 		return nil
 	}
-	if _, err := r.role.requireLeader(); err != nil {
-		return err
-	}
-	st, err := r.read(ctx, Linearizable)
+	st, err := r.readAsLeader(ctx)
 	if err != nil {
 		return err
 	}
@@ -67,4 +64,29 @@ func (r *reader) checkCaller(ctx context.Context) error {
 		return err
 	}
 	return nil
+}
+
+// readAsLeader is a linearizable read that fails when this node's leadership ends. An ordinary read would continue
+// as a follower's, on a node that may have been replaced because it cannot keep up.
+func (r *reader) readAsLeader(ctx context.Context) (*state.State, error) {
+	l, err := r.role.requireLeader()
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r.replica.Go(func() {
+		select {
+		case <-l.ended:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+
+	st, err := r.read(ctx, Linearizable)
+	if err != nil && r.replica.Err() == nil && !r.role.isLeading() {
+		return nil, r.notLeader()
+	}
+	return st, err
 }

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -378,4 +379,20 @@ func TestLiveness_AdminCallsLeaveReplacedLeader(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The check of an operator's permission does not continue on a leader that was replaced.
+func TestLiveness_CallerCheckEndsWithLeadership(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		leader := c.leader()
+		c.converge()
+
+		c.isolate(leader.cfg.ID)
+		start := time.Now()
+		err := leader.ConfirmCaller(c.timeout(time.Minute), Caller{Members: []string{leader.cfg.ID}})
+		if took := time.Since(start); took > 4*time.Second || !errors.Is(err, ErrNotLeader) {
+			t.Errorf("ConfirmCaller() = %v after %s, want ErrNotLeader within 4s", err, took)
+		}
+	})
 }
