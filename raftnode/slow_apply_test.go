@@ -10,10 +10,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// newDelayedCluster starts three nodes. The map holds the time to apply a batch, by node ID.
-func newDelayedCluster(t *testing.T, delays *sync.Map) *cluster {
+// newDelayedCluster starts a cluster. The map holds the time to apply a batch, by node ID.
+func newDelayedCluster(t *testing.T, nodes int, delays *sync.Map) *cluster {
 	t.Helper()
-	return newCluster(t, 3, func(cfg *Config) {
+	return newCluster(t, nodes, func(cfg *Config) {
 		id := cfg.ID
 		cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
 			if delay, ok := delays.Load(id); ok {
@@ -31,7 +31,7 @@ func newDelayedCluster(t *testing.T, delays *sync.Map) *cluster {
 func TestNode_ShutdownAvoidsSlowSuccessor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var delays sync.Map
-		c := newDelayedCluster(t, &delays)
+		c := newDelayedCluster(t, 3, &delays)
 		leader := c.leader()
 		slow := c.followers()[0]
 		healthy := c.followers()[1]
@@ -49,11 +49,41 @@ func TestNode_ShutdownAvoidsSlowSuccessor(t *testing.T) {
 	})
 }
 
+// The three healthy voters are a quorum only together, so the slow follower must not displace one of them
+// in the leader's comparison.
+func TestNode_SlowLeaderStepsDownDespiteSlowFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, 5, &delays)
+		leader := c.leader()
+		followers := c.followers()
+		c.converge()
+
+		for _, healthy := range followers[1:] {
+			c.net.Delay(healthy.cfg.ID, leader.cfg.ID, time.Millisecond) // the slow follower responds first
+		}
+		delays.Store(leader.cfg.ID, 100*time.Millisecond)
+		delays.Store(followers[0].cfg.ID, 60*time.Millisecond)
+
+		term := leader.Status().Term
+		writer := followers[1]
+		for start := time.Now(); time.Since(start) < 5*time.Second; {
+			if _, err := writer.Propose(c.timeout(5*time.Second), catalog.PutKV{Key: "k"}); err != nil {
+				t.Fatal(err)
+			}
+			if writer.Status().Term > term {
+				return
+			}
+		}
+		t.Error("the slow leader was not replaced")
+	})
+}
+
 // With one node down, no majority does better than a slow follower, so it keeps serving its host.
 func TestNode_NeededFollowerKeepsServing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var delays sync.Map
-		c := newDelayedCluster(t, &delays)
+		c := newDelayedCluster(t, 3, &delays)
 		followers := c.followers()
 		c.converge()
 		c.stop(followers[0].cfg.ID)
@@ -83,7 +113,7 @@ func TestNode_SlowApplies(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var delays sync.Map
-				c := newDelayedCluster(t, &delays)
+				c := newDelayedCluster(t, 3, &delays)
 				leader := c.leader()
 				writer := c.followers()[1]
 				c.propose(writer, catalog.PutKV{Key: "k"})

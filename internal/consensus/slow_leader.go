@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -111,6 +112,13 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 	// A leader may always take twice as long as the others, which matters for a long entry such as a restore.
 	overtaken := time.Now()
 	patience := max(saturationPeriod*r.cfg.Timeout, overtaken.Sub(start))
+
+	// The first voters to respond may include one that is as slow as this replica, so the others are measured too.
+	for m, done := range i.queryProgress(r.cfg.Timeout / 2) {
+		if _, ok := before[m]; !ok {
+			before[m] = done
+		}
+	}
 	for time.Since(overtaken) < patience {
 		if !staysSaturated() {
 			return false
@@ -138,21 +146,36 @@ func (r *Replica) isSaturated(s stage, usage latency.Usage, period time.Duration
 	return usage.Busy >= period*3/4
 }
 
+// queryProgress yields the progress of each other voter that responds within the timeout.
+func (i *instance) queryProgress(timeout time.Duration) iter.Seq2[Member, workDone] {
+	return func(yield func(Member, workDone) bool) {
+		r := i.replica
+		ctx, cancel := context.WithTimeout(r.ctx, timeout)
+		defer cancel()
+
+		for response := range r.Broadcast(ctx, Voters(i.members()), methodFinished, nil) {
+			var done workDone
+			if err := json.Unmarshal(response.Data, &done); err != nil {
+				continue
+			}
+			if !yield(response.Member, done) {
+				return
+			}
+		}
+	}
+}
+
 // findQuorum returns the progress of a quorum of other voters that match, or nil.
 func (i *instance) findQuorum(match func(Member, workDone) bool) map[Member]workDone {
 	r := i.replica
-	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/2+r.Slack())
-	defer cancel()
-
-	voters := Voters(i.members())
+	quorum := len(Voters(i.members()))/2 + 1
 	found := map[Member]workDone{}
-	for response := range r.Broadcast(ctx, voters, methodFinished, nil) {
-		var done workDone
-		if err := json.Unmarshal(response.Data, &done); err != nil || !match(response.Member, done) {
+	for m, done := range i.queryProgress(r.cfg.Timeout/2 + r.Slack()) {
+		if !match(m, done) {
 			continue
 		}
-		found[response.Member] = done
-		if len(found) > len(voters)/2 {
+		found[m] = done
+		if len(found) == quorum {
 			return found
 		}
 	}
