@@ -88,6 +88,7 @@ var kindNames = [256]string{
 	opcode.CreatePartitions:    "CreatePartitions",
 	opcode.DropPartitions:      "DropPartitions",
 	opcode.ImportBatch:         "ImportBatch",
+	opcode.ExpirePartitions:    "ExpirePartitions",
 	opcode.RegisterServer:      "RegisterServer",
 	opcode.RenewLeases:         "RenewLeases",
 	opcode.ExpireServers:       "ExpireServers",

@@ -68,9 +68,12 @@ const (
 	// ReasonDataLoss means that a replica may lack acknowledged rows. ElectLeaders elects it if
 	// AcceptDataLoss is set.
 	ReasonDataLoss Reason = "DATA_LOSS"
-	// ReasonLakeNotRescaled means that the lake table has not been rescaled. Rescale the lake table
-	// first, and then repeat the command with Propagated set.
+	// ReasonLakeNotRescaled means that the lake table must be rescaled too, with the steps that
+	// [RescaleTable] describes.
 	ReasonLakeNotRescaled Reason = "LAKE_NOT_RESCALED"
+	// ReasonExpiryNotConfirmed means that a change of properties would delete partitions. AlterTable makes the change
+	// if MaxExpired is at least their number.
+	ReasonExpiryNotConfirmed Reason = "EXPIRY_NOT_CONFIRMED"
 	// ReasonUnacknowledged means that the client has too many unacknowledged results. The command is
 	// accepted once all earlier sequence numbers are acknowledged.
 	ReasonUnacknowledged Reason = "UNACKNOWLEDGED_RESULTS"

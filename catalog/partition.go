@@ -30,6 +30,8 @@ type Partition struct {
 	Revision       Revision // revision of the last change to this row
 	// Placement is nil until replicas are assigned.
 	Placement *Placement `hash:"-"`
+	// Expiry is nil unless the partition is sealed because its retention has ended. An import ignores it.
+	Expiry *Expiry `codec:"-" hash:"-"`
 	hashed
 }
 

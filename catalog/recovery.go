@@ -41,6 +41,9 @@ type LogReport struct {
 	// Damaged reports that the replica has failed, and removes it from the ISR. The bucket may have a leader.
 	// Of the other fields, only Bucket and AssignmentEpoch are used, which must be the bucket's current one.
 	Damaged bool `since:"1"`
+	// Seal, if not 0, is the Expiry.Seal of a sealed partition. The report then comes from the bucket's leader, which has
+	// stopped accepting rows, and End is the end of all rows. Of the other fields, only Bucket and LeaderEpoch are used.
+	Seal Revision `since:"1"`
 }
 
 // ReportLogs reports logs of buckets that have no leader. Each report is accepted or rejected

@@ -29,16 +29,60 @@ func EffectiveCount(t *Table, p *Partition) (int32, error) {
 
 // RescaleTable atomically sets the bucket count for new partitions of a table and increments the
 // table's layout epoch. Existing partitions keep their counts. If Buckets equals the current count,
-// the command has no effect. Result.BucketCount and Result.LayoutEpoch are the new values.
+// the layout does not change. Result.BucketCount and Result.LayoutEpoch are the layout afterward.
+//
+// If [Table.PropagatesRescale] is true, the lake table stores the count too, and a rescale takes steps:
+//
+//  1. Send [RescalePrepare].
+//  2. Write the count of Result.PendingRescale to the lake table.
+//  3. Send [RescaleConfirm] with that count and its token, or [RescaleFail] if the write failed.
+//  4. If Result.PendingRescale is still set, continue at step 2. Another caller has interfered.
+//
+// Any caller can finish a rescale by starting at step 2 with Table.PendingRescale, or cancel it by preparing the
+// table's current count. client.Client.Rescale and its related methods run these steps.
 type RescaleTable struct {
-	Table         string
-	TableID       Opt[TableID]
-	Buckets       int32
+	Table   string
+	TableID Opt[TableID]
+	Buckets int32
+	// ExpectedEpoch is checked by RescaleCommit and RescalePrepare.
 	ExpectedEpoch Opt[Epoch]
-	// Set Propagated to confirm that the lake table has already been rescaled. This is required if
-	// [Table.PropagatesRescale] returns true.
-	Propagated bool
+	Step          RescaleStep
+	// Token is the PendingRescale.Token that RescaleConfirm refers to.
+	Token Revision
 }
+
+// RescaleStep selects what a RescaleTable command does.
+type RescaleStep uint8
+
+// Steps of a rescale.
+const (
+	// RescaleCommit rescales a table in one command. It fails with ReasonLakeNotRescaled if the lake table must be
+	// changed too.
+	RescaleCommit RescaleStep = iota
+	// RescalePrepare checks the count and the quota, and records a pending rescale. It replaces a pending rescale to
+	// another count. If there is no lake table to change, it is the same as RescaleCommit.
+	RescalePrepare
+	// RescaleConfirm reports that Buckets was written to the lake table. It commits the pending rescale if the token
+	// and the count are current, whatever the quota and the limits are by then. Otherwise, it is like RescaleFail.
+	RescaleConfirm
+	// RescaleFail reports that Buckets may have been written to the lake table. If that is not the count that the lake
+	// table should have, a rescale to the right count becomes pending with a new token.
+	RescaleFail
+)
+
+// PendingRescale records that a lake table may not have the bucket count of its table. The zero value means that
+// no rescale is pending.
+type PendingRescale struct {
+	// Buckets is the count to write to the lake table. It is the table's current count if a rescale is being canceled
+	// or repaired.
+	Buckets int32
+	// Token is a fencing token, which increases with each pending rescale. Store it in the lake table together with the
+	// count, and skip the write if the lake table has a higher token.
+	Token Revision
+}
+
+// IsZero reports whether no rescale is pending.
+func (p PendingRescale) IsZero() bool { return p == PendingRescale{} }
 
 // CheckRescale returns an error if the table cannot be rescaled to the given bucket count. The
 // limit argument is the maximum bucket count. The error is an *Error with code
@@ -71,8 +115,8 @@ func (t *Table) LakeFixesCount() bool {
 	return t.LakeEnabled() && fixesCount
 }
 
-// PropagatesRescale reports whether the lake table must be rescaled first; see
-// RescaleTable.Propagated. It returns false for a Paimon table that has no bucket key. Such a table
+// PropagatesRescale reports whether the lake table must be rescaled too; see
+// [RescaleTable]. It returns false for a Paimon table that has no bucket key. Such a table
 // has the bucket option -1, and setting a count would change its bucket mode.
 func (t *Table) PropagatesRescale() bool {
 	return t.LakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0

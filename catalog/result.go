@@ -51,7 +51,7 @@ type Result struct {
 	// LostBuckets is the number of buckets whose only complete replica UnregisterServer abandoned.
 	LostBuckets int32
 
-	// The remaining fields are only set by commands that Stave's nodes send.
+	// The next four fields are only set by commands that Stave's nodes send.
 
 	// Coordinator is the coordinator epoch that a new term or a restore started.
 	Coordinator CoordinatorEpoch
@@ -62,6 +62,9 @@ type Result struct {
 	// operation that failed, or 0.
 	Znodes   []znode.Result `hash:"-"`
 	FailedOp int32
+
+	// PendingRescale is set if a RescaleTable command leaves a rescale pending.
+	PendingRescale PendingRescale `since:"1"`
 }
 
 // IDRange is a range of Count consecutive IDs starting at First.

@@ -61,6 +61,8 @@ type Table struct {
 	Revision               Revision // revision of the last change to this row
 	// Placement is nil if the table is partitioned or has not been assigned replicas yet.
 	Placement *Placement `hash:"-"`
+	// PendingRescale is set while the lake table may have another bucket count; see [RescaleTable].
+	PendingRescale PendingRescale `since:"1"`
 	hashed
 }
 
@@ -91,4 +93,7 @@ type AlterTable struct {
 	Comment          Opt[string]
 	IfExists         bool
 	ExpectedRevision Opt[Revision]
+	// MaxExpired is the number of existing partitions that the change may expire, or delete sooner. If it affects
+	// more, it fails with ErrInvalidAlterTable and ReasonExpiryNotConfirmed, and Error.Size is their number.
+	MaxExpired uint32 `since:"1"`
 }

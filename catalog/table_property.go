@@ -20,6 +20,7 @@ const (
 	PropAutoFormat      = "table.auto-partition.time-format"
 	PropAutoPrecreate   = "table.auto-partition.num-precreate"
 	PropAutoRetention   = "table.auto-partition.num-retention"
+	PropAutoGrace       = "table.auto-partition.grace-period"
 	PropAutoZone        = "table.auto-partition.time-zone"
 	PropHistorical      = "table.datalake.historical-partition.enabled"
 )

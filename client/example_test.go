@@ -115,8 +115,8 @@ func ExampleClient_Rescale() {
 
 	res, err := c.Rescale(context.Background(), client.Rescale{
 		Table: "shop.orders", Buckets: 8,
-		Propagate: func(_ context.Context, t *catalog.Table) error {
-			fmt.Println("set the bucket option of", t.Path, "to 8") // must be idempotent
+		Propagate: func(_ context.Context, t *catalog.Table, pending catalog.PendingRescale) error {
+			fmt.Println("unless", t.Path, "has a token above", pending.Token, "set its bucket option to", pending.Buckets)
 			return nil
 		},
 	})

@@ -325,6 +325,21 @@ func (n *fakeNode) AllocateIDs(_ context.Context, r *pb.AllocateIDsRequest) (*pb
 	return n.write(r)
 }
 
+func (n *fakeNode) RescaleTable(_ context.Context, r *pb.RescaleTableRequest) (*pb.TableResponse, error) {
+	header, result, err := n.unary(r)
+	if err != nil {
+		return nil, err
+	}
+
+	out := &pb.TableResponse{Header: header, Result: result}
+	n.f.locked(func() {
+		if t, ok := n.f.state.Table(r.GetTable()); ok {
+			out.Table = wire.TableToProto(t)
+		}
+	})
+	return out, nil
+}
+
 func (n *fakeNode) Get(ctx context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
 	if err := n.waitIfHung(ctx); err != nil {
 		return nil, err

@@ -1,126 +1,210 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// Rescale is a request to change the default bucket count of a partitioned table. Some tables are
-// mirrored to a lake table, which must be updated before the change is committed. An example is a
-// Paimon table with a bucket key; see catalog.Table.PropagatesRescale. For all other tables, the
-// request is equivalent to a catalog.RescaleTable command that is retried on conflicts.
+// reportTimeout is how long a rescale outlasts its context to report a write to the lake.
+const reportTimeout = 5 * time.Second
+
+// PropagateFunc writes pending.Buckets to the lake table of t, which it must not modify. It may be called several
+// times, and with another caller's count, and the lake table may have the count already.
+//
+// It must store pending.Token atomically with the count, and do nothing if the lake table has a higher token. Otherwise,
+// a write that arrives late can overwrite the count of a later rescale. Stave detects and repairs that, but only if the
+// writer survives to report its write.
+type PropagateFunc func(ctx context.Context, t *catalog.Table, pending catalog.PendingRescale) error
+
+// Rescale is a request to change the bucket count of a table's new partitions.
 type Rescale struct {
 	// Table is the table path, "database.table".
 	Table   string
 	Buckets int32
-	// If ExpectedEpoch is set and differs from the table's layout epoch, the rescale fails. Setting
-	// it also disables retries, so any conflict is returned to the caller.
+	// If ExpectedEpoch is set and differs from the table's layout epoch, the rescale fails.
 	ExpectedEpoch catalog.Opt[catalog.Epoch]
-	// Propagate sets the new bucket count in the lake table. It is called before each commit
-	// attempt with the latest table state, which it must not modify. It must be idempotent, because
-	// it may be called several times, even if the lake already has the new count. If it returns an
-	// error, the rescale is aborted and nothing is committed.
-	//
-	// Propagate is not called if the cluster would reject the rescale, or if the lake does not
-	// store a count. For example, a Paimon table without a bucket key keeps its bucket count of -1.
-	// If Propagate is nil and the lake needs the count, the cluster rejects the rescale.
-	Propagate func(ctx context.Context, table *catalog.Table) error
-	// Attempts is the maximum number of commit attempts. A commit is retried if another client
-	// rescaled the table concurrently. The default is 3 and the maximum is 100.
-	Attempts int
+	// Propagate is required if catalog.Table.PropagatesRescale is true, and is not called otherwise. It is only called
+	// after the cluster has accepted the count.
+	Propagate PropagateFunc
 }
 
-// Rescale changes a table's default bucket count using optimistic concurrency control. It reads the
-// table, propagates the count to the lake, and commits only if the table ID and layout epoch are
-// unchanged. On a conflict, it starts over.
-//
-// Rescale returns catalog.ErrTableNotExist if the table was dropped or replaced, and
-// catalog.ErrVersionConflict if every attempt conflicted or ExpectedEpoch does not match. It also
-// returns the errors of r.Propagate, and those of Client.Do for catalog.RescaleTable. Unless the
-// error is catalog.ErrOutcomeUnknown, the table in the catalog is unchanged.
-func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error) {
-	r.Attempts = cmp.Or(r.Attempts, 3)
-	if r.Attempts < 1 || r.Attempts > 100 {
-		return catalog.Result{}, &catalog.Error{
-			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("attempts is %d, want 1 to 100", r.Attempts),
-		}
-	}
+// RescaleResult is the layout of a table after a rescale.
+type RescaleResult struct {
+	BucketCount int32
+	LayoutEpoch catalog.Epoch
+	// FirstPartition is the first automatic partition, from the current one on, that has or will get this layout.
+	// Earlier ones were created in advance, and keep their count. It is empty unless the table is auto partitioned and
+	// has one partition key.
+	FirstPartition string
+}
 
+// Rescale changes the bucket count of a table's new partitions. Without a lake table, that is one atomic command.
+// Otherwise, Rescale records the rescale as pending, calls r.Propagate, and then commits the count and the epoch. A
+// rescale to the current count only writes that count to the lake table again.
+//
+// If Rescale returns nil, the lake table had the table's count at the commit. If it fails or is interrupted, the rescale
+// may remain pending, which catalog.Table.PendingRescale and "stave health" show. Any client can then call
+// [Client.FinishRescale] or [Client.CancelRescale].
+//
+// Of concurrent rescales to different counts, the last one to start wins, and the others return
+// catalog.ErrVersionConflict, as a wrong ExpectedEpoch does. Rescale also returns the errors of r.Propagate, and those of
+// [Client.Do] for catalog.RescaleTable.
+func (c *Client) Rescale(ctx context.Context, r Rescale) (RescaleResult, error) {
+	cmd := catalog.RescaleTable{Table: r.Table, Buckets: r.Buckets, ExpectedEpoch: r.ExpectedEpoch}
+	if r.Propagate != nil {
+		cmd.Step = catalog.RescalePrepare
+	}
+	return c.rescale(ctx, cmd, r.Propagate)
+}
+
+// FinishRescale completes the pending rescale of a table, or any rescale that replaces it. If none is pending, it
+// changes nothing, and returns the table's layout without FirstPartition. The errors are those of [Client.Rescale].
+func (c *Client) FinishRescale(ctx context.Context, table string, propagate PropagateFunc) (RescaleResult, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	var first catalog.Opt[catalog.TableID]
-	for attempt := 1; ; attempt++ {
-		t, _, err := c.Table(ctx, r.Table)
-		if err != nil {
-			return catalog.Result{}, err
-		}
-		if first.Set && first.V != t.ID {
-			return catalog.Result{}, &catalog.Error{
-				Code:    catalog.ErrTableNotExist,
-				Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.Table, first.V, t.ID),
-			}
-		}
-
-		first = catalog.Some(t.ID)
-		res, err := c.rescaleOnce(ctx, r, t)
-		if !errors.Is(err, catalog.ErrVersionConflict) || r.ExpectedEpoch.Set {
-			return res, err
-		}
-		if attempt >= r.Attempts {
-			return res, fmt.Errorf("rescale of %s failed after %d attempts: %w", r.Table, attempt, err)
-		}
-	}
-}
-
-// rescaleOnce makes one attempt to propagate the bucket count to the lake and commit the rescale.
-// The commit fails if the table's ID or layout epoch no longer matches t.
-func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (catalog.Result, error) {
-	if r.ExpectedEpoch.Set && r.ExpectedEpoch.V != t.Epoch {
-		return catalog.Result{}, &catalog.Error{
-			Code: catalog.ErrVersionConflict, Current: uint64(t.Epoch),
-			Message: fmt.Sprintf("table %s is at layout epoch %d, not %d", t.Path, t.Epoch, r.ExpectedEpoch.V),
-		}
-	}
-
-	propagate := r.Propagate != nil && t.PropagatesRescale()
-	if propagate {
-		// Do not propagate a bucket count that the cluster would reject.
-		limit, err := c.bucketLimit(ctx, t)
-		if err != nil {
-			return catalog.Result{}, err
-		}
-		if err := t.CheckRescale(r.Buckets, limit); err != nil {
-			return catalog.Result{}, err
-		}
-		if err := r.Propagate(ctx, t); err != nil {
-			return catalog.Result{}, fmt.Errorf("propagate the bucket count of %s: %w", t.Path, err)
-		}
-	}
-
-	return c.Do(ctx, catalog.RescaleTable{
-		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch),
-		Propagated: propagate,
-	})
-}
-
-// bucketLimit returns the bucket limit of the table's database. If the database has no limit, it
-// returns the cluster's limit.
-func (c *Client) bucketLimit(ctx context.Context, t *catalog.Table) (uint32, error) {
-	db, m, err := c.Database(ctx, t.Database())
+	t, err := c.tableToRescale(ctx, table, propagate)
 	if err != nil {
-		return 0, err
+		return RescaleResult{}, err
 	}
-	if own := db.Limits.Buckets; own != 0 {
-		return own, nil
+	return c.propagatePending(ctx, rescaleProgress{table: t, pending: t.PendingRescale, layout: layoutOf(t)}, propagate)
+}
+
+// CancelRescale abandons the pending rescale of a table, and writes the table's count back to its lake table. If none is
+// pending, it is like [Client.FinishRescale]. It returns catalog.ErrVersionConflict if the rescale commits first.
+func (c *Client) CancelRescale(ctx context.Context, table string, propagate PropagateFunc) (RescaleResult, error) {
+	ctx, cancel := c.withDefaultTimeout(ctx)
+	defer cancel()
+
+	t, err := c.tableToRescale(ctx, table, propagate)
+	if err != nil {
+		return RescaleResult{}, err
 	}
-	at := wire.Consistency{Level: wire.AtLeast, Revision: m.Revision, Incarnation: m.Incarnation}
-	st, err := pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{Consistency: wire.ConsistencyToProto(at)})
-	return cmp.Or(st.GetCluster().GetLimits().GetBuckets(), catalog.DefaultLimits.Buckets), err
+	if t.PendingRescale.IsZero() {
+		return layoutOf(t), nil
+	}
+
+	return c.rescale(ctx, catalog.RescaleTable{
+		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: t.Buckets, ExpectedEpoch: catalog.Some(t.Epoch),
+		Step: catalog.RescalePrepare,
+	}, propagate)
+}
+
+func (c *Client) tableToRescale(ctx context.Context, table string, propagate PropagateFunc) (*catalog.Table, error) {
+	if propagate == nil {
+		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "propagate is nil, want a function"}
+	}
+	t, _, err := c.Table(ctx, table)
+	return t, err
+}
+
+func layoutOf(t *catalog.Table) RescaleResult {
+	return RescaleResult{BucketCount: t.Buckets, LayoutEpoch: t.Epoch}
+}
+
+// rescaleProgress is the outcome of one step of a rescale.
+type rescaleProgress struct {
+	table   *catalog.Table // set if a rescale is pending
+	pending catalog.PendingRescale
+	layout  RescaleResult
+}
+
+// rescale sends the first step of a rescale, and completes it.
+func (c *Client) rescale(ctx context.Context, cmd catalog.RescaleTable, propagate PropagateFunc) (RescaleResult, error) {
+	ctx, cancel := c.withDefaultTimeout(ctx)
+	defer cancel()
+
+	progress, err := c.sendRescaleStep(ctx, cmd)
+	if err != nil {
+		return RescaleResult{}, err
+	}
+
+	layout, err := c.propagatePending(ctx, progress, propagate)
+	if err != nil {
+		return RescaleResult{}, err
+	}
+	if layout.BucketCount != cmd.Buckets {
+		return RescaleResult{}, &catalog.Error{
+			Code: catalog.ErrVersionConflict, Current: uint64(layout.LayoutEpoch),
+			Message: fmt.Sprintf("a concurrent rescale gave table %s %d buckets instead of %d",
+				cmd.Table, layout.BucketCount, cmd.Buckets),
+		}
+	}
+	return layout, nil
+}
+
+// propagatePending writes pending counts to the lake table until none is left. A caller whose rescale was replaced cannot
+// just return, because its own write may have overwritten the new count.
+func (c *Client) propagatePending(
+	ctx context.Context, progress rescaleProgress, propagate PropagateFunc,
+) (RescaleResult, error) {
+	for !progress.pending.IsZero() {
+		t := progress.table
+		report := catalog.RescaleTable{
+			Table: t.Path, TableID: catalog.Some(t.ID), Buckets: progress.pending.Buckets, Token: progress.pending.Token,
+			Step: catalog.RescaleConfirm,
+		}
+		if err := context.Cause(ctx); err != nil {
+			return RescaleResult{}, fmt.Errorf("rescale of %s to %d buckets is pending: %w", t.Path, report.Buckets, err)
+		}
+
+		if lakeErr := propagate(ctx, t, progress.pending); lakeErr != nil {
+			report.Step = catalog.RescaleFail
+			_, reportErr := c.reportLakeWrite(ctx, report)
+			return RescaleResult{}, fmt.Errorf("rescale of %s may be pending: write %d buckets to the lake: %w",
+				t.Path, report.Buckets, errors.Join(lakeErr, reportErr))
+		}
+
+		var err error
+		progress, err = c.reportLakeWrite(ctx, report)
+		if err != nil {
+			return RescaleResult{}, fmt.Errorf("rescale of %s may be pending: confirm %d buckets: %w",
+				t.Path, report.Buckets, err)
+		}
+	}
+	return progress.layout, nil
+}
+
+// reportLakeWrite sends a step even if the write to the lake has used up the caller's time.
+func (c *Client) reportLakeWrite(ctx context.Context, cmd catalog.RescaleTable) (rescaleProgress, error) {
+	extended, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+
+	stop := context.AfterFunc(ctx, func() {
+		if platform.Sleep(extended, reportTimeout) == nil {
+			cancel(context.Cause(ctx))
+		}
+	})
+	defer stop()
+	return c.sendRescaleStep(extended, cmd)
+}
+
+func (c *Client) sendRescaleStep(ctx context.Context, cmd catalog.RescaleTable) (rescaleProgress, error) {
+	resp, err := pb.NewCatalogClient(c).RescaleTable(ctx, wire.RescaleToProto(cmd))
+	if err != nil {
+		return rescaleProgress{}, err
+	}
+
+	res := wire.ResultFromProto(resp.GetResult())
+	progress := rescaleProgress{pending: res.PendingRescale, layout: RescaleResult{
+		BucketCount: res.BucketCount, LayoutEpoch: res.LayoutEpoch, FirstPartition: resp.GetFirstPartition(),
+	}}
+	if progress.pending.IsZero() {
+		return progress, nil
+	}
+
+	if resp.GetTable() == nil {
+		return rescaleProgress{}, &catalog.Error{
+			Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s was dropped during its rescale", cmd.Table),
+		}
+	}
+	progress.table, err = wire.TableFromProto(resp.GetTable())
+	return progress, err
 }

@@ -3,9 +3,12 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime"
+	"sync"
 	"testing"
+	"time"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
@@ -27,155 +30,180 @@ func (f *fake) table() *catalog.Table {
 	return t
 }
 
-// rescale runs a rescale, and invokes the given callback between each propagation and its commit.
-// It returns the layout epochs at which Propagate was called.
-func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propagated []catalog.Epoch, err error) {
-	t.Helper()
-	commits := 0
-	f.hook(func(_ *fakeNode, req any) error {
-		if _, ok := req.(*pb.RescaleTableRequest); ok {
-			commits++
-			if commits != len(propagated) {
-				t.Errorf("commit #%d followed %d propagations, want one propagation per commit", commits, len(propagated))
-			}
-		}
-		return nil
-	}, nil)
-
-	c := f.client()
-	_, err = c.Rescale(t.Context(),
-		Rescale{Table: orders, Buckets: n, Propagate: func(_ context.Context, tab *catalog.Table) error {
-			propagated = append(propagated, tab.Epoch)
-			if meanwhile != nil {
-				meanwhile(len(propagated))
-			}
-			return nil
-		}})
-	return propagated, err
+// lakeTable is a lake table that does not check tokens.
+type lakeTable struct {
+	buckets int32
+	// beforeWrite and afterWrite, if set, run once during the next write. Their error fails it.
+	beforeWrite, afterWrite func(context.Context) error
 }
 
-// After a conflict, a rescale restarts from the latest state and propagates before each commit. If
-// conflicts persist, it fails after a limited number of attempts without changing anything.
-func TestRescale_RetriesConflicts(t *testing.T) {
+func (l *lakeTable) write(ctx context.Context, _ *catalog.Table, pending catalog.PendingRescale) error {
+	before := l.beforeWrite
+	after := l.afterWrite
+	l.beforeWrite = nil
+	l.afterWrite = nil
+
+	if before != nil {
+		if err := before(ctx); err != nil {
+			return err
+		}
+	}
+	l.buckets = pending.Buckets
+	if after != nil {
+		return after(ctx)
+	}
+	return nil
+}
+
+func (l *lakeTable) rescale(ctx context.Context, c *Client, buckets int32) error {
+	_, err := c.Rescale(ctx, Rescale{Table: orders, Buckets: buckets, Propagate: l.write})
+	return err
+}
+
+func (f *fake) wantAgreement(l *lakeTable, buckets int32) {
+	f.t.Helper()
+	t := f.table()
+	if t.Buckets != buckets || l.buckets != buckets || !t.PendingRescale.IsZero() {
+		f.t.Errorf("the table has %d buckets, the lake %d, and %+v is pending; want %d in both",
+			t.Buckets, l.buckets, t.PendingRescale, buckets)
+	}
+}
+
+func TestRescale_FullQuotaLeavesLakeUnchanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).tiered(2)
-		propagated, err := f.rescale(t, 6, func(call int) {
-			if call == 1 {
-				f.must(catalog.RescaleTable{Table: orders, Buckets: 3, Propagated: true})
-			}
-		})
-
-		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
-			t.Errorf("with one conflict: propagated at epochs %v, got %d buckets at epoch %d and error %v; want 6 at epoch 2",
-				propagated,
-				tab.Buckets, tab.Epoch, err)
-		}
-
-		propagated, err = f.rescale(t, 100, func(call int) {
-			f.must(catalog.RescaleTable{Table: orders, Buckets: int32(10 + call), Propagated: true})
-		})
-		wantCode(t, "conflicts", err, catalog.ErrVersionConflict)
-		if tab := f.table(); len(propagated) != 3 || tab.Buckets != 10+3 {
-			t.Errorf("propagated at epochs %v and table has %d buckets, want 3 propagations and 13 buckets",
-				propagated, tab.Buckets)
-		}
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{buckets: 4}
+		f.must(catalog.SetLimits{Database: "shop", Limits: catalog.Limits{Bytes: 1}})
+		wantCode(t, "rescale", lake.rescale(t.Context(), f.client(), 8), catalog.ErrNoSpace)
+		f.wantAgreement(lake, 4)
 	})
 }
 
-// A rescale fails if the table is dropped between the read and the commit. A new table with the
-// same name is not changed.
-func TestRescale_TableDroppedConcurrently(t *testing.T) {
-	for _, again := range []bool{false, true} {
-		inBubble(t, func(t *testing.T) {
-			f := newFake(t, 1).tiered(2)
-			propagated, err := f.rescale(t, 6, func(int) {
-				f.must(catalog.DropTable{Table: orders})
-				if again {
-					f.tiered(2)
-				}
-			})
-			wantCode(t, "rescale", err, catalog.ErrTableNotExist)
-			newTableRescaled := again && (f.table().Epoch != 0 || f.table().Buckets != 2)
-			if len(propagated) != 1 || newTableRescaled {
-				t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
-			}
-		})
+func TestRescale_LakeOutlastsTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{buckets: 4, beforeWrite: func(context.Context) error {
+			time.Sleep(time.Hour)
+			return nil
+		}}
+		if err := lake.rescale(t.Context(), f.client(), 8); err != nil {
+			t.Error(err)
+		}
+		f.wantAgreement(lake, 8)
+	})
+}
+
+// Another client finishes or cancels a rescale that was interrupted at any step.
+func TestRescale_Interrupted(t *testing.T) {
+	errLake := errors.New("the lake is down")
+	fail := func(context.Context) error { return errLake }
+	crash := func(context.Context) error {
+		runtime.Goexit()
+		return nil
 	}
 
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).tiered(2)
-		// The table is replaced after a conflict, which the second read detects.
-		propagated, err := f.rescale(t, 6, func(int) {
-			f.must(catalog.RescaleTable{Table: orders, Buckets: 3, Propagated: true})
-			f.hook(func(_ *fakeNode, req any) error {
-				if _, ok := req.(*pb.GetTableRequest); ok {
-					f.hookless()
-					f.apply(noRef, catalog.DropTable{Table: orders})
-					f.apply(noRef, createOrders(2))
-				}
-				return nil
-			}, nil)
-		})
+	for name, interrupted := range map[string]lakeTable{
+		"failure before the write": {beforeWrite: fail},
+		"failure after the write":  {afterWrite: fail},
+		"crash before the write":   {beforeWrite: crash},
+		"crash after the write":    {afterWrite: crash},
+	} {
+		for want, resolve := range map[int32]func(*Client, context.Context, string, PropagateFunc) (RescaleResult, error){
+			8: (*Client).FinishRescale, 4: (*Client).CancelRescale,
+		} {
+			t.Run(fmt.Sprint(name, " to ", want), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					f := newFake(t, 1).tiered(4)
+					lake := new(interrupted)
+					lake.buckets = 4
 
-		wantCode(t, "rescale", err, catalog.ErrTableNotExist)
-		if len(propagated) != 1 || f.table().Epoch != 0 {
-			t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
+					var wg sync.WaitGroup
+					wg.Go(func() {
+						if err := lake.rescale(t.Context(), f.client(), 8); !errors.Is(err, errLake) {
+							t.Errorf("Rescale() = %v, want the lake's error", err)
+						}
+					})
+					wg.Wait()
+					if table := f.table(); table.Buckets != 4 || table.PendingRescale.Buckets != 8 {
+						t.Fatalf("table has %d buckets and %+v pending, want 4 and 8", table.Buckets, table.PendingRescale)
+					}
+
+					for range 2 { // the second call finds nothing to do
+						if r, err := resolve(f.client(), t.Context(), orders, lake.write); err != nil || r.BucketCount != want {
+							t.Errorf("got %+v and error %v, want %d buckets", r, err, want)
+						}
+						f.wantAgreement(lake, want)
+					}
+				})
+			})
 		}
+	}
+}
+
+// A second rescale runs completely while the first one writes to the lake.
+func TestRescale_Races(t *testing.T) {
+	for _, tc := range []struct {
+		name          string
+		outer, inner  int32
+		writesLate    bool
+		outerConflict bool
+	}{
+		{name: "repair during a rescale", outer: 8, inner: 4, outerConflict: true},
+		{name: "late write of a canceled rescale", outer: 8, inner: 4, writesLate: true, outerConflict: true},
+		{name: "late write of a repair", outer: 4, inner: 8, writesLate: true, outerConflict: true},
+		{name: "same count", outer: 8, inner: 8, writesLate: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := newFake(t, 1).tiered(4)
+				lake := &lakeTable{buckets: 4}
+				inner := func(ctx context.Context) error { return lake.rescale(ctx, f.client(), tc.inner) }
+				if tc.writesLate {
+					lake.beforeWrite = inner
+				} else {
+					lake.afterWrite = inner
+				}
+
+				var want error
+				if tc.outerConflict {
+					want = catalog.ErrVersionConflict
+				}
+				if err := lake.rescale(t.Context(), f.client(), tc.outer); !errors.Is(err, want) {
+					t.Errorf("Rescale() = %v, want %v", err, want)
+				}
+				f.wantAgreement(lake, tc.inner)
+			})
+		})
+	}
+}
+
+func TestRescale_TableDroppedConcurrently(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{afterWrite: func(context.Context) error {
+			f.must(catalog.DropTable{Table: orders})
+			f.tiered(2)
+			return nil
+		}}
+		wantCode(t, "rescale", lake.rescale(t.Context(), f.client(), 8), catalog.ErrTableNotExist)
+		f.wantLayout(orders, 2, 0)
 	})
 }
 
-// hookless removes the fake's before hook. It is meant to be called from within that hook, with mu
-// held.
-func (f *fake) hookless() { f.before = nil }
-
-// A bucket count that can never be committed is not propagated. A rescale to the current count is
-// still propagated, because an earlier commit may have been lost. A lake error or an unexpected
-// epoch prevents the commit.
-func TestRescale_Errors(t *testing.T) {
+func TestRescale_RejectedBeforePropagation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).tiered(2)
-		f.must(catalog.CreateTable{
-			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
-		})
-
-		ice := createOrders(2)
-		ice.Table = "shop.ice"
-		ice.Properties = []catalog.Property{
-			{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropLakeEnabled, Value: "true"},
-		}
-		f.must(ice)
-		c := f.client()
-		down := errors.New("the lake is down")
-		calls := 0
-		ok := func(context.Context, *catalog.Table) error { calls++; return nil }
-		for _, tc := range []struct {
-			name  string
-			r     Rescale
-			want  error
-			calls int
-		}{
-			{"same count", Rescale{Table: orders, Buckets: 2, Propagate: ok}, nil, 1},
-			{"no buckets", Rescale{Table: orders, Buckets: 0, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
-			{"not partitioned", Rescale{Table: "shop.plain", Buckets: 4, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
-			{"iceberg", Rescale{Table: "shop.ice", Buckets: 4, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
-			{"missing", Rescale{Table: "shop.none", Buckets: 4, Propagate: ok}, catalog.ErrTableNotExist, 0},
-			{"expected epoch", Rescale{
-				Table: orders, Buckets: 4, ExpectedEpoch: catalog.Some[catalog.Epoch](7), Propagate: ok,
-			}, catalog.ErrVersionConflict, 0},
-			{"no Propagate function", Rescale{Table: orders, Buckets: 4}, catalog.ErrInvalidAlterTable, 0},
-			{"attempts", Rescale{Table: orders, Buckets: 4, Attempts: 101}, catalog.ErrInvalidArgument, 0},
-			{"lake down", Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {
-				return down
-			}}, down, 0},
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{buckets: 4}
+		for code, r := range map[catalog.Code]Rescale{
+			catalog.ErrInvalidAlterTable: {Table: orders, Buckets: 8},
+			catalog.ErrTableNotExist:     {Table: "shop.none", Buckets: 8, Propagate: lake.write},
+			catalog.ErrVersionConflict: {
+				Table: orders, Buckets: 8, ExpectedEpoch: catalog.Some[catalog.Epoch](7), Propagate: lake.write,
+			},
 		} {
-			calls = 0
-			_, err := c.Rescale(t.Context(), tc.r)
-			if !errors.Is(err, tc.want) || calls != tc.calls {
-				t.Errorf("%s: Rescale() = %v after %d Propagate calls, want %v after %d", tc.name, err, calls, tc.want, tc.calls)
-			}
-			if tab := f.table(); tab.Buckets != 2 || tab.Epoch != 0 {
-				t.Errorf("%s: table has %d buckets at epoch %d, want 2 at epoch 0", tc.name, tab.Buckets, tab.Epoch)
-			}
+			_, err := f.client().Rescale(t.Context(), r)
+			wantCode(t, "rescale", err, code)
+			f.wantAgreement(lake, 4)
 		}
 	})
 }
@@ -203,7 +231,7 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 				propagated := 0
 				rescale := func(n int32) error {
 					_, err := c.Rescale(t.Context(),
-						Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error {
+						Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
 							propagated++
 							return nil
 						}})
@@ -246,7 +274,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 
 		propagated := 0
 		_, err := f.client().Rescale(t.Context(),
-			Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {
+			Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
 				propagated++
 				return nil
 			}})

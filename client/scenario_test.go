@@ -391,7 +391,7 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 		} {
 			propagated := 0
 			_, err := c.Rescale(t.Context(), Rescale{
-				Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table) error {
+				Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
 					propagated++
 					return nil
 				},
@@ -402,7 +402,7 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 				t.Errorf("invalid rescale of %s to %d buckets was propagated to the lake", tc.table, tc.buckets)
 			}
 
-			_, err = c.Do(t.Context(), catalog.RescaleTable{Table: tc.table, Buckets: tc.buckets, Propagated: true})
+			_, err = c.Do(t.Context(), catalog.RescaleTable{Table: tc.table, Buckets: tc.buckets, Step: catalog.RescalePrepare})
 			wantCode(t, fmt.Sprint("command for ", tc.table, " to ", tc.buckets), err, tc.want)
 			f.wantLayout(tc.table, 2, 0)
 		}
@@ -444,10 +444,10 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 			for _, r := range []Rescale{
 				{Table: orders, Buckets: n},
 				{Table: orders, Buckets: n, ExpectedEpoch: catalog.Some(catalog.Epoch(epoch))},
-				{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error { return nil }},
+				{Table: orders, Buckets: n, Propagate: new(lakeTable).write},
 			} {
 				res, err := c.Rescale(t.Context(), r)
-				if err != nil || res.Changed || res.BucketCount != n || res.LayoutEpoch != catalog.Epoch(epoch) {
+				if err != nil || res.BucketCount != n || res.LayoutEpoch != catalog.Epoch(epoch) {
 					t.Errorf("rescale to the current count %d = %+v, %v; want no change", n, res, err)
 				}
 				f.wantLayout(orders, n, catalog.Epoch(epoch))

@@ -22,7 +22,7 @@ const autoPartitionInterval = 10 * time.Second
 // autoPartitionWindow is the maximum number of commands that the task proposes at a time.
 var autoPartitionWindow = knob.New("raftnode.autoPartitionWindow", 256, 1)
 
-// autoPartitions is the leader task that creates and drops time-based partitions. It runs for one
+// autoPartitions is the leader task that creates and expires time-based partitions. It runs for one
 // term. It needs no information from earlier terms, because the state and the current time
 // determine which commands are due. A delayed command from a previous leader is harmless, because
 // the commands use IDs and IfNotExists.
@@ -33,6 +33,7 @@ type autoPartitions struct {
 
 	lastScan time.Duration // monotonic time of the last full scan, or 0 if a scan is due
 	seen     catalog.Revision
+	more     bool // set if the current run leaves commands that are due
 	// the last failure of each table, which is logged once and reported until it is resolved
 	failures map[catalog.TableID]*catalog.Error
 }
@@ -41,6 +42,7 @@ type autoPartitions struct {
 type autoCommand struct {
 	table *catalog.Table
 	cmd   catalog.Command
+	steps autopartition.Steps // set for state.ExpirePartitions
 }
 
 func newAutoPartitions(p *proposer, errs *taskErrors) *autoPartitions {
@@ -55,7 +57,8 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 		return nil
 	}
 
-	list, more := a.planCommands(st, l.clocksAfter(st), all)
+	a.more = false
+	list := a.planCommands(st, l.clocksAfter(st), all)
 	if err := a.proposeAll(ctx, l, list); err != nil {
 		a.lastScan = 0 // the commands for the remaining tables are still due
 		return err
@@ -64,7 +67,7 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 	a.seen = st.Revision()
 	a.taskErrors.set("automatic partitions", a.failureSummary(st))
 	switch {
-	case more:
+	case a.more:
 		a.lastScan = 0
 	case all:
 		a.lastScan = now
@@ -73,16 +76,11 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 }
 
 // planCommands returns the commands that are due. If the "all" argument is false, it considers
-// only the tables that changed since the last check. For each table, partitions are dropped before
-// new ones are created. No partition is dropped while deletions are suspended after a clock jump.
-func (a *autoPartitions) planCommands(
-	st *state.State,
-	clocks catalog.Clocks,
-	all bool,
-) (list []autoCommand, more bool) {
+// only the tables that changed since the last check.
+func (a *autoPartitions) planCommands(st *state.State, clocks catalog.Clocks, all bool) (list []autoCommand) {
 	for t := range st.TablesByID() {
 		needsCheck := all || t.Revision > a.seen
-		if !t.AutoPartitioned() || !needsCheck {
+		if !needsCheck || !isManaged(st, t) {
 			continue
 		}
 
@@ -92,17 +90,14 @@ func (a *autoPartitions) planCommands(
 			continue
 		}
 
-		steps := s.Plan(st, t, clocks.Wall)
-		if clocks.Held() > 0 {
-			steps.Drop = nil
-		}
+		steps := s.Plan(st, t, clocks)
 
 		// When the quota is exhausted, replanning immediately would only fill the log with rejected
 		// commands.
 		failure := a.failures[t.ID]
-		full := failure != nil && failure.Code == catalog.ErrNoSpace && len(steps.Drop) == 0
+		full := failure != nil && failure.Code == catalog.ErrNoSpace && len(steps.Expire)+len(steps.Retain) == 0
 		if steps.More && !full {
-			more = true
+			a.more = true
 		}
 		list = append(list, commandsOf(t, steps)...)
 		switch {
@@ -119,18 +114,21 @@ func (a *autoPartitions) planCommands(
 		t, ok := st.TableByID(id)
 		return !ok || !t.AutoPartitioned()
 	})
-	return list, more
+	return list
+}
+
+// isManaged reports whether a table is auto partitioned, or still has sealed partitions from when it was.
+func isManaged(st *state.State, t *catalog.Table) bool {
+	return t.AutoPartitioned() || st.UnsealedCount(t.ID) < st.PartitionCount(t.ID)
 }
 
 // commandsOf converts a table's steps to commands. The commands use IDs to identify the table and
-// the partitions to drop, so they cannot affect a new table or partition with the same name.
+// the partitions to expire, so they cannot affect a new table or partition with the same name.
 func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand) {
-	if len(steps.Drop) > 0 {
-		drop := catalog.DropPartitions{Table: t.Path, TableID: catalog.Some(t.ID), IfExists: true}
-		for _, p := range steps.Drop {
-			drop.IDs = append(drop.IDs, p.ID)
-		}
-		list = append(list, autoCommand{table: t, cmd: drop})
+	if len(steps.Expire)+len(steps.Retain) > 0 {
+		list = append(list, autoCommand{table: t, steps: steps, cmd: state.ExpirePartitions{
+			Table: t.ID, Revision: t.Revision, Expired: idsOf(steps.Expire), Retained: idsOf(steps.Retain),
+		}})
 	}
 
 	for _, value := range steps.Create { // separate commands, so that one rejection does not affect the others
@@ -142,17 +140,11 @@ func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand
 	return list
 }
 
-// split divides a drop that was rejected as too large. It returns nil for any other rejection.
-func (c autoCommand) split(rejection *catalog.Error) (parts []autoCommand) {
-	drop, ok := c.cmd.(catalog.DropPartitions)
-	if !ok || rejection.Code != catalog.ErrTooLarge || rejection.Limit >= uint64(len(drop.IDs)) {
-		return nil
+func idsOf(partitions []*catalog.Partition) (ids []catalog.PartitionID) {
+	for _, p := range partitions {
+		ids = append(ids, p.ID)
 	}
-	for ids := range slices.Chunk(drop.IDs, max(1, int(rejection.Limit))) {
-		drop.IDs = ids
-		parts = append(parts, autoCommand{table: c.table, cmd: drop})
-	}
-	return parts
+	return ids
 }
 
 // proposeAll proposes the commands in order, in batches. A rejected command does not stop the
@@ -166,7 +158,7 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 
 		outcomes := a.proposer.submitLocal(ctx, l, together)
 		for i, o := range outcomes {
-			if err := a.handleOutcome(ctx, l, window[i], o.Err); err != nil {
+			if err := a.handleOutcome(window[i], o); err != nil {
 				return err
 			}
 		}
@@ -174,22 +166,53 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 	return nil
 }
 
-// handleOutcome records a command's rejection, or retries the command in parts. It returns an error if
-// the run must stop.
-func (a *autoPartitions) handleOutcome(ctx context.Context, l *leadership, cmd autoCommand, err error) error {
-	if err == nil || errors.Is(err, catalog.ErrTableNotExist) { // the table was dropped in the meantime
+// handleOutcome logs a command's effect or records its rejection. It returns an error if the run must stop.
+func (a *autoPartitions) handleOutcome(cmd autoCommand, o Outcome) error {
+	tableChanged := errors.Is(o.Err, catalog.ErrTableNotExist) || errors.Is(o.Err, catalog.ErrVersionConflict)
+	switch {
+	case o.Err == nil:
+		a.more = a.more || o.Result.More
+		a.logExpiry(cmd)
 		return nil
-	}
-	if !isFinal(err) || errors.Is(err, catalog.ErrFenced) {
-		return err
+	case tableChanged: // the next run examines it again
+		return nil
+	case !isFinal(o.Err) || errors.Is(o.Err, catalog.ErrFenced):
+		return o.Err
 	}
 
-	rejection, _ := errors.AsType[*catalog.Error](err) // every final error is a rejection
-	if parts := cmd.split(rejection); parts != nil {
-		return a.proposeAll(ctx, l, parts)
-	}
+	rejection, _ := errors.AsType[*catalog.Error](o.Err) // every final error is a rejection
 	a.recordFailure(cmd.table, rejection)
 	return nil
+}
+
+// logExpiry logs which partitions a command has sealed, dropped or unsealed.
+func (a *autoPartitions) logExpiry(cmd autoCommand) {
+	st := a.fsm.State()
+	var sealed, dropped, unsealed []string
+	for _, before := range slices.Concat(cmd.steps.Expire, cmd.steps.Retain) {
+		after, exists := st.PartitionByID(before.ID)
+		switch {
+		case !exists:
+			dropped = append(dropped, before.Name)
+		case before.Expiry == nil && after.Expiry != nil:
+			sealed = append(sealed, before.Name)
+		case before.Expiry != nil && after.Expiry == nil:
+			unsealed = append(unsealed, before.Name)
+		}
+	}
+
+	describe := func(names []string) []any {
+		return []any{"table", cmd.table.Path, "count", len(names), "first", slices.Min(names), "last", slices.Max(names)}
+	}
+	if len(sealed) > 0 {
+		a.log.Info("sealed expired partitions", describe(sealed)...)
+	}
+	if len(dropped) > 0 {
+		a.log.Info("dropped expired partitions", describe(dropped)...)
+	}
+	if len(unsealed) > 0 {
+		a.log.Info("unsealed partitions that are retained again", describe(unsealed)...)
+	}
 }
 
 // recordFailure records why a table's command was rejected. It logs each failure only once, even

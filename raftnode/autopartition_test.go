@@ -33,6 +33,7 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 		Properties: []catalog.Property{
 			{Key: catalog.PropAutoEnabled, Value: "true"},
 			{Key: catalog.PropAutoUnit, Value: unit},
+			{Key: catalog.PropAutoGrace, Value: "0"},
 			{Key: catalog.PropAutoPrecreate, Value: fmt.Sprint(precreate)},
 			{Key: catalog.PropAutoRetention, Value: fmt.Sprint(retention)},
 		},
@@ -166,7 +167,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		late := catalog.Millis(clock.Wall().Add(time.Hour).UnixMilli())
 		a := newAutoPartitions(n.proposer, &n.duties.taskErrors)
-		commands, _ := a.planCommands(n.fsm.State(), catalog.Clocks{Wall: late}, true)
+		commands := a.planCommands(n.fsm.State(), catalog.Clocks{Wall: late}, true)
 		if len(commands) != 5 {
 			t.Fatalf("got %d commands, want four creations and a drop", len(commands))
 		}
@@ -326,8 +327,8 @@ func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
 			c.propose(n, catalog.CreatePartitions{Table: wide.Table, Specs: specs})
 		}
 
-		c.propose(n,
-			catalog.AlterTable{Table: wide.Table, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}})
+		keepOne := []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}
+		c.propose(n, catalog.AlterTable{Table: wide.Table, Set: keepOne, MaxExpired: 40})
 		time.Sleep(3 * time.Second)
 		if left := n.fsm.State().Counts().Partitions; left > 0 {
 			t.Errorf("%d expired partitions remain; health: %v", left, n.Status().Health)

@@ -59,6 +59,7 @@ type metricValue struct {
 func (c *collector) values() []metricValue {
 	s := c.status()
 	counts := c.fsm.State().Counts()
+	backlog := c.fsm.State().LakeBacklog()
 	flag := func(b bool) float64 {
 		if b {
 			return 1
@@ -169,6 +170,19 @@ func (c *collector) values() []metricValue {
 		},
 		{
 			"stave_catalog_expired_servers", "Number of tablet servers whose lease has expired.", float64(counts.ExpiredServers),
+		},
+		{
+			"stave_catalog_pending_rescales", "Number of tables whose lake table may have another bucket count.",
+			float64(backlog.PendingRescales),
+		},
+		{
+			"stave_catalog_untiered_partitions", "Number of expired partitions that wait for the lake.",
+			float64(backlog.Untiered),
+		},
+		{
+			"stave_catalog_overdue_partitions",
+			"Number of expired partitions that have waited for the lake for more than twice its freshness.",
+			float64(backlog.Overdue),
 		},
 	}
 }

@@ -22,6 +22,14 @@ type partitionColumns struct {
 	Layout, Placement []int32
 	Layouts           []partitionLayout
 	Placements        []*catalog.Placement
+	// Expiries lists the few partitions that are sealed, in row order.
+	Expiries []partitionExpiry `since:"1"`
+}
+
+// partitionExpiry is the expiry of the partition at index Row of a record.
+type partitionExpiry struct {
+	Row    int32
+	Expiry catalog.Expiry
 }
 
 // partitionLayout holds the fields that the partitions of a layout epoch usually share.
@@ -58,6 +66,11 @@ func (r *partitionRun) accepts(p *catalog.Partition) bool {
 func (r *partitionRun) add(p *catalog.Partition) {
 	c := &r.columns
 	c.Table = p.Table
+	if p.Expiry != nil {
+		c.Expiries = append(c.Expiries, partitionExpiry{Row: int32(len(c.Names)), Expiry: *p.Expiry})
+		r.buckets += len(p.Expiry.Ends)
+	}
+
 	c.Names = append(c.Names, p.Name)
 	c.IDs = append(c.IDs, int64(p.ID-r.last.ID))
 	c.CreateTimes = append(c.CreateTimes, int64(p.CreateTime-r.last.CreateTime))
@@ -124,6 +137,7 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 		c.Placements[i] = known.share(p)
 	}
 
+	expiries := c.Expiries
 	p := catalog.Partition{Table: c.Table}
 	for i, name := range c.Names {
 		layout := int(c.Layout[i])
@@ -147,7 +161,16 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 		if placement >= 0 {
 			p.Placement = c.Placements[placement]
 		}
+		p.Expiry = nil
+		if len(expiries) > 0 && int(expiries[0].Row) == i {
+			p.Expiry = new(expiries[0].Expiry)
+			expiries = expiries[1:]
+		}
 		rows = append(rows, new(p))
+	}
+
+	if len(expiries) > 0 {
+		return rows, fmt.Errorf("an expiry refers to row %d of %d, or is out of order", expiries[0].Row, len(c.Names))
 	}
 	return rows, nil
 }

@@ -15,6 +15,13 @@ var ErrLeaseExpired error = &catalog.Error{
 	Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server has no valid lease",
 }
 
+// ErrSealed is returned for a write to a partition that is older than its table's retention; see catalog.Expiry. It
+// wraps catalog.ErrPartitionSpecInvalid, which a router does not retry.
+var ErrSealed error = &catalog.Error{
+	Code:    catalog.ErrPartitionSpecInvalid,
+	Message: "the partition has expired and is read-only; raise '" + catalog.PropAutoRetention + "' to write to it",
+}
+
 // These errors are shared so that rejecting a request does not allocate.
 var (
 	errClosing  error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
@@ -33,8 +40,8 @@ var (
 	}
 )
 
-// Check reports whether this server may execute req now. Call it before every read and write, and
-// return any error to the client. The client's router uses the error's catalog.Code to decide how
+// Check reports whether this server may execute req now. Call it before every write, and
+// [Server.CheckRead] before every read. Return any error to the client. The client's router uses the error's catalog.Code to decide how
 // to retry. The errors are:
 //
 //	ErrLeaseExpired                   another server may have taken over
@@ -44,6 +51,7 @@ var (
 //	catalog.ErrNotLeaderOrFollower    another server leads the bucket, or this one is closing
 //	*routing.StaleError               req was routed with the wrong bucket count
 //	catalog.ErrLeaderNotAvailable     Store.Lead has not succeeded yet, or the log is offline
+//	ErrSealed                         the partition has expired
 //
 // Check reads the monotonic clock on every call, so it also detects a lease that expired while the
 // process was paused. The package documentation describes what Check cannot guarantee.
@@ -57,6 +65,23 @@ func (s *Server) Check(req routing.Request) error {
 // CheckEpoch is like Check, and also returns the leader epoch for which the check passed. Send the
 // epoch with the write, so that the storage can reject writes from a deposed leader.
 func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	epoch, err := s.check(req)
+	if err != nil {
+		s.countRejection(err)
+		return 0, err
+	}
+	if s.mu.buckets[req.Bucket].latest.Seal != 0 {
+		s.countRejection(ErrSealed)
+		return 0, ErrSealed
+	}
+	return epoch, nil
+}
+
+// CheckRead is like CheckEpoch, but also passes for an expired partition, which can be read until it is dropped.
+func (s *Server) CheckRead(req routing.Request) (catalog.LeaderEpoch, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	epoch, err := s.check(req)

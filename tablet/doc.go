@@ -42,7 +42,7 @@
 // # Shared storage
 //
 // If all servers access the same data, embed [SharedStore] in a [Store], and call [Server.Check]
-// before each request:
+// before each write, and [Server.CheckRead] before each read:
 //
 //	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: addr, Store: myStore})
 //	defer ts.Close()

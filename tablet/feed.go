@@ -164,7 +164,7 @@ func activationFrom(a *pb.Activation) feed.Activation {
 	b := wire.BucketStateFromProto(a.GetState())
 	return feed.Activation{
 		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(),
-		Count: a.GetBucketCount(), State: b.BucketState, Replicas: b.Replicas,
+		Count: a.GetBucketCount(), State: b.BucketState, Replicas: b.Replicas, Seal: catalog.Revision(a.GetSeal()),
 	}
 }
 

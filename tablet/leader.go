@@ -136,6 +136,8 @@ func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
 	switch {
 	case err != nil:
 		return err
+	case l.latest.Seal != 0:
+		return ErrSealed
 	case l.server.isDraining.Load():
 		return errClosing
 	case l.isEndingMove():

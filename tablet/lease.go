@@ -285,6 +285,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { s.maintain(ctx, reg, s.pending, s.maintainISRs) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingWrites, s.maintainStored) })
+	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 

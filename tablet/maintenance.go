@@ -35,6 +35,10 @@ func (s *Server) maybeQueueMaintenance(b *bucket) {
 		s.pending.addUrgent(b.id)
 	}
 
+	if leads && b.latest.Seal != 0 {
+		s.pendingSeals.addUrgent(b.id)
+	}
+
 	mustSaveAssignment := s.dir != nil && state.AssignmentEpoch > 0
 	if mustSaveAssignment || s.mustReportLog(state) {
 		s.pendingWrites.addUrgent(b.id)
@@ -306,6 +310,9 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []ca
 			report := &batch[i]
 			id := feed.TableBucket(report.Bucket)
 			switch {
+			case report.Seal != 0 && code == catalog.ErrBusy:
+				s.pendingSeals.add(id)
+			case report.Seal != 0: // after any other rejection, the feed delivers a new state
 			case report.Damaged:
 				if l, err := s.findLog(id); err == nil {
 					l.recordDamageReport(report, code)

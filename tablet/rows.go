@@ -24,7 +24,7 @@ import (
 func (s *Server) Append(
 	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
 ) (catalog.LogOffset, error) {
-	l, epoch, err := s.findLeaderLog(req)
+	l, epoch, err := s.findLeaderLog(req, s.CheckEpoch)
 	if err != nil {
 		return 0, err
 	}
@@ -191,12 +191,12 @@ func (l *replicaLog) awaitDecision(ctx context.Context, b *batch) (end catalog.L
 // none. They include every record whose Append had returned on this server or an earlier leader. Appends to the
 // bucket wait for read, so read a long range in several calls.
 //
-// It requires Config.Logs. The errors are those of [Server.Check], the error of ctx,
+// It requires Config.Logs. The errors are those of [Server.CheckRead], the error of ctx,
 // catalog.ErrLogOffsetOutOfRange if the offset is beyond the committed records or was trimmed,
 // catalog.ErrStorage, and catalog.ErrNotEnoughReplicas if a new leader cannot find out which records
 // are committed because the ISR is below its minimum.
 func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.LogOffset, read ReadFunc) error {
-	l, epoch, err := s.findLeaderLog(req)
+	l, epoch, err := s.findLeaderLog(req, s.CheckRead)
 	if err != nil {
 		return err
 	}
@@ -309,8 +309,10 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 }
 
 // findLeaderLog checks a request, and returns the log of its bucket and the leader epoch.
-func (s *Server) findLeaderLog(req routing.Request) (*replicaLog, catalog.LeaderEpoch, error) {
-	epoch, err := s.CheckEpoch(req)
+func (s *Server) findLeaderLog(
+	req routing.Request, check func(routing.Request) (catalog.LeaderEpoch, error),
+) (*replicaLog, catalog.LeaderEpoch, error) {
+	epoch, err := check(req)
 	if err != nil {
 		return nil, 0, err
 	}

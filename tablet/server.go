@@ -51,6 +51,7 @@ type Server struct {
 	changed       *bucketSet // for Changes
 	pending       *bucketSet // for the maintenance that must continue while the disk hangs
 	pendingWrites *bucketSet // for the maintenance that needs the disk
+	pendingSeals  *bucketSet // for the ends of sealed buckets
 
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets, deleters workpool.Pool
@@ -145,7 +146,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		cfg: cfg.withDefaults(), client: c,
-		changed: newBucketSet(), pending: newBucketSet(), pendingWrites: newBucketSet(),
+		changed: newBucketSet(), pending: newBucketSet(), pendingWrites: newBucketSet(), pendingSeals: newBucketSet(),
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))

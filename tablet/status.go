@@ -124,6 +124,7 @@ const (
 	topicOrigin
 	topicLostData
 	topicKeptData
+	topicSeal
 )
 
 // warnings has the server's current problems, by subject. Its lock is acquired after all others.

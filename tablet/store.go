@@ -49,6 +49,19 @@ type Store interface {
 	Delete(ctx context.Context, d Deletion) error
 }
 
+// Sealer is a Store whose rows are tiered to a lake. An expired partition of a tiered table is only dropped once the lake
+// offsets have reached the end of each bucket; see catalog.Expiry. If a Store is not a Sealer, such a partition is kept,
+// and "stave health" reports it. With Config.Logs, the Server finds the ends itself.
+type Sealer interface {
+	// Seal returns the end of a bucket's rows, in the unit of its lake offsets. It is called after Lead has succeeded,
+	// and while Server.Check fails with ErrSealed. It must first wait for the writes that passed Check earlier, or make
+	// them fail. It must not reject later writes, because the partition can be unsealed.
+	//
+	// Seal may be called again, and may overlap the other methods. A call that fails, or exceeds its context of
+	// Config.TTL, is retried.
+	Seal(ctx context.Context, r Replica) (catalog.LogOffset, error)
+}
+
 // SharedStore is a Store that declares that all servers access the same data, for example in a
 // shared file system, an object store or a database. Any live replica can then lead a bucket, and
 // there is no minimum ISR. Its methods do nothing. Use it as is, or embed it, implement [Claimer] and override

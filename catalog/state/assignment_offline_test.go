@@ -76,7 +76,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			h.must(catalog.AssignPending{})
 			h.must(plainTable("d.plain", 4, replication(3)))
 			h.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
-			h.must(catalog.RescaleTable{Table: "d.t", Buckets: 6, Propagated: true})
+			h.rescaleWithLake("d.t", 6)
 			h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("automatic"), Automatic: true})
 			for _, path := range []string{"d.pending", "d.plain"} {
 				h.wantOffline(h.table(path).Placement, ids(0, 2), 1)

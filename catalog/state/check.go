@@ -310,6 +310,7 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 func (c *checker) partitions() {
 	s := c.state
 	c.partitionSets()
+	c.expiries()
 	for id, p := range tree.All(&s.partIDs) {
 		scan(c, id, p)
 		c.partition(id, p)

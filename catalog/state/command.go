@@ -119,11 +119,12 @@ func init() {
 	define((*Txn).dropDatabase, public|quotaExempt)
 	define((*Txn).createTable, public)
 	define((*Txn).alterTable, public)
-	define((*Txn).rescaleTable, public)
+	define((*Txn).rescaleTable, public|quotaPrechecked)
 	define((*Txn).dropTable, public|quotaExempt)
 	define((*Txn).createPartitions, public|quotaPrechecked)
 	define((*Txn).dropPartitions, public|quotaExempt)
 	define((*Txn).importBatch, public)
+	define((*Txn).expirePartitions, quotaExempt)
 	define((*Txn).registerServer, public|quotaPrechecked)
 	define((*Txn).renewLeases, quotaExempt)
 	define((*Txn).expireServers, quotaExempt)
@@ -172,6 +173,7 @@ func (BeginRestore) Kind() catalog.Kind        { return opcode.BeginRestore }
 func (RestorePart) Kind() catalog.Kind         { return opcode.RestorePart }
 func (CommitRestore) Kind() catalog.Kind       { return opcode.CommitRestore }
 func (AbortRestore) Kind() catalog.Kind        { return opcode.AbortRestore }
+func (ExpirePartitions) Kind() catalog.Kind    { return opcode.ExpirePartitions }
 func (RenewLeases) Kind() catalog.Kind         { return opcode.RenewLeases }
 func (ExpireServers) Kind() catalog.Kind       { return opcode.ExpireServers }
 func (StepRebalance) Kind() catalog.Kind       { return opcode.StepRebalance }

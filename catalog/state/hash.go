@@ -77,6 +77,9 @@ func partitionDigest(p *catalog.Partition) uint64 {
 		uint64(catalog.ObjectPartition), uint64(p.ID), uint64(p.Table), xxhash.Sum64String(p.Name), uint64(p.Buckets), flags,
 		uint64(p.Epoch), uint64(p.CreateTime), uint64(p.CreateRevision), uint64(p.Revision), placementHash(p.Placement),
 	}
+	if p.Expiry != nil {
+		return codec.Hash(p.Expiry, hashNumbers(fields[:]))
+	}
 	return hashNumbers(fields[:])
 }
 

@@ -41,7 +41,7 @@ func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Err
 	}
 
 	limits := tx.state.Limits(t.Database())
-	if err := checkPartitionLimits(t, tx.state.PartitionCount(t.ID)+1, limits); err != nil {
+	if err := checkPartitionLimits(t, tx.state.UnsealedCount(t.ID)+1, limits); err != nil {
 		return nil, err
 	}
 

@@ -28,9 +28,9 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	}
 
 	h.create("shop.orders", "p1")
-	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4, Propagated: true})
+	h.rescaleWithLake("shop.orders", 4)
 	h.create("shop.orders", "p2", "p3")
-	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 3, Propagated: true})
+	h.rescaleWithLake("shop.orders", 3)
 	h.drop("p1", "p2", "p3")
 	h.create("shop.orders", "p3")
 	h.drop("p3")

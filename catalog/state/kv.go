@@ -287,6 +287,10 @@ func (tx *Txn) executeBeforeKeys(cmd catalog.Command, ops []catalog.Op) (catalog
 		return catalog.Result{}, err
 	}
 
+	if err := checkCommitsRescale(cmd, &r); err != nil {
+		tx.rollBack(&before)
+		return catalog.Result{}, err
+	}
 	if err := checkCombinedWork(cmd.Kind(), tx.work-keysWork, keysWork, ops); err != nil {
 		tx.rollBack(&before)
 		return catalog.Result{}, err

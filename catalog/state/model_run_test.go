@@ -258,7 +258,7 @@ func (r *modelRun) command() catalog.Command {
 	case opcode.RescaleTable:
 		path := r.path()
 		c := catalog.RescaleTable{
-			Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)), Propagated: r.coin("propagated"),
+			Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)),
 		}
 		if x := r.m.tables[path]; x != nil && r.coin("expect") {
 			c.ExpectedEpoch = catalog.Some(catalog.Epoch(max(0, int(x.epoch)+r.between(-1, 1))))

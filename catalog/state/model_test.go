@@ -485,7 +485,7 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 		return no(catalog.ErrBucketMaxNum)
 	case n == t.buckets:
 		return outcome{IDs: []uint64{t.id}, Count: n, Epoch: t.epoch}
-	case t.lake == "paimon" && t.tiered && !c.Propagated:
+	case t.lake == "paimon" && t.tiered: // TestRescale_RacingCallers covers the steps with a lake
 		return no(catalog.ErrInvalidAlterTable)
 	}
 

@@ -72,7 +72,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	}
 
 	place := tx.placer(limits)
-	have := tx.state.PartitionCount(t.ID)
+	have := tx.state.UnsealedCount(t.ID)
 	fresh := 0
 	bytes := int64(0)
 	names := catalog.Namer{Table: t, Create: true}

@@ -89,10 +89,15 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
+	ends := sealedEnds{}
 	var adopted []catalog.BucketRef
 	hasFailedLeader := false
 	for i, l := range c.Logs {
 		b, code := edits.bucket(l.Bucket)
+		if code == catalog.Done && l.Seal != 0 {
+			r.Buckets[i] = tx.recordEnd(ends, edits, c.Server, &l, &b)
+			continue
+		}
 		if code == catalog.Done {
 			code = tx.checkReport(c.Server, &l, &b)
 		}
@@ -130,6 +135,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		tx.recordStall(c.Server)
 	}
 	edits.write()
+	tx.putEnds(ends)
 	tx.forgetMoves(adopted)
 	r.Changed = len(tx.changes) > 0
 	return r, nil

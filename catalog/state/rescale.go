@@ -1,6 +1,8 @@
 package state
 
 import (
+	"cmp"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -14,42 +16,160 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if c.ExpectedEpoch.Set && c.ExpectedEpoch.V != t.Epoch {
-		return catalog.Result{}, conflict(uint64(t.Epoch),
-			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
+
+	next := *t
+	switch c.Step {
+	case catalog.RescaleCommit, catalog.RescalePrepare:
+		err = tx.startRescale(&next, c)
+	case catalog.RescaleConfirm, catalog.RescaleFail:
+		err = tx.recordLakeWrite(&next, c)
+	default:
+		err = reject(catalog.ErrInvalidArgument, "rescale step is %d, want 0..%d", c.Step, catalog.RescaleFail)
+	}
+	if err != nil {
+		return catalog.Result{}, err
 	}
 
-	if err := t.CheckRescale(c.Buckets, tx.state.Limits(t.Database()).Buckets); err != nil {
-		return catalog.Result{}, asError(err)
+	changed := next.Epoch != t.Epoch || next.PendingRescale != t.PendingRescale
+	if changed {
+		next.Revision = tx.rev
+		tx.putTable(t, &next)
 	}
-	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
-		return catalog.Result{}, withReason(reject(catalog.ErrInvalidAlterTable,
-			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
+	return catalog.Result{
+		Changed: changed, Table: catalog.Some(t.ID), BucketCount: next.Buckets, LayoutEpoch: next.Epoch,
+		PendingRescale: next.PendingRescale,
+	}, nil
+}
+
+// startRescale runs all checks of a rescale. It then changes the layout of t, or records the intent if the lake table
+// must be changed first.
+func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
+	if c.ExpectedEpoch.Set && c.ExpectedEpoch.V != t.Epoch {
+		return conflict(uint64(t.Epoch), "table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
+	}
+	if c.Buckets == t.Buckets && !t.PendingRescale.IsZero() && c.Step == catalog.RescalePrepare {
+		tx.setPending(t, c.Buckets) // no limit may prevent a cancellation
+		return nil
+	}
+	if err := t.CheckRescale(c.Buckets, tx.state.Limits(t.Database()).Buckets); err != nil {
+		return asError(err)
+	}
+
+	lakeMustChange := c.Buckets != t.Buckets || !t.PendingRescale.IsZero()
+	if t.PropagatesRescale() && lakeMustChange && c.Step == catalog.RescaleCommit {
+		return withReason(reject(catalog.ErrInvalidAlterTable,
+			"table %s is tiered to paimon: prepare the rescale, change the lake table, and then confirm the rescale",
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}
-
-	r := catalog.Result{Table: catalog.Some(t.ID), BucketCount: c.Buckets, LayoutEpoch: t.Epoch}
-	if c.Buckets == t.Buckets {
-		return r, nil
+	if c.Buckets != t.Buckets {
+		if err := tx.state.checkQuota(t.Database(), layoutEntryBytes); err != nil {
+			return err
+		}
 	}
 
-	n := *t
+	if t.PropagatesRescale() && c.Step == catalog.RescalePrepare {
+		tx.setPending(t, c.Buckets)
+	} else {
+		tx.changeLayout(t, c.Buckets)
+	}
+	return nil
+}
+
+// setPending makes a rescale pending. Callers that want the same count share a token, so that they do not
+// invalidate each other's work.
+func (tx *Txn) setPending(t *catalog.Table, buckets int32) {
+	if t.PendingRescale.Buckets != buckets {
+		t.PendingRescale = catalog.PendingRescale{Buckets: buckets, Token: tx.rev}
+	}
+}
+
+// recordLakeWrite updates t after a write to its lake table. The write cannot be undone, so no quota or limit applies.
+func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
+	if c.Buckets < 1 {
+		return reject(catalog.ErrInvalidAlterTable, "bucket count %d must be at least 1", c.Buckets)
+	}
+	if err := checkMutable(t); err != nil {
+		return err
+	}
+	if !t.Partitioned() || !t.PropagatesRescale() {
+		return reject(catalog.ErrInvalidAlterTable, "table %s has no lake table that can be rescaled", t.Path)
+	}
+
+	wanted := cmp.Or(t.PendingRescale.Buckets, t.Buckets)
+	confirmsPending := c.Step == catalog.RescaleConfirm && c.Token == t.PendingRescale.Token
+	switch {
+	case c.Buckets != wanted:
+		// This write may have overwritten the right count. The new token makes every caller write that count again.
+		t.PendingRescale = catalog.PendingRescale{Buckets: wanted, Token: tx.rev}
+	case confirmsPending:
+		t.PendingRescale = catalog.PendingRescale{}
+		tx.changeLayout(t, wanted)
+	}
+	return nil
+}
+
+// changeLayout starts a new layout epoch of t, unless t has the count already.
+func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
+	if buckets == t.Buckets {
+		return
+	}
 	if t.Epoch == 0 && !t.LegacyCount.Set {
-		n.LegacyCount = catalog.Some(t.Buckets)
+		t.LegacyCount = catalog.Some(t.Buckets)
 	}
 
-	n.Epoch++
-	n.Buckets = c.Buckets
-	n.Revision = tx.rev
-	n.UpdateTime = tx.state.cluster.Wall
-	n.History = tx.appendHistory(t, catalog.LayoutEntry{
-		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
+	t.Epoch++
+	t.Buckets = buckets
+	t.UpdateTime = tx.state.cluster.Wall
+	t.History = tx.appendHistory(t, catalog.LayoutEntry{
+		Epoch: t.Epoch, Buckets: buckets, Revision: tx.rev, UpdateTime: t.UpdateTime,
 	})
+}
 
-	tx.putTable(t, &n)
-	r.LayoutEpoch = n.Epoch
-	r.Changed = true
-	return r, nil
+// checkCommitsRescale rejects a transaction whose rescale stays pending, because its keys would take effect without the
+// new layout.
+func checkCommitsRescale(cmd catalog.Command, r *catalog.Result) *catalog.Error {
+	c, isRescale := cmd.(catalog.RescaleTable)
+	if !isRescale || r.PendingRescale.IsZero() {
+		return nil
+	}
+	return conflict(uint64(r.LayoutEpoch),
+		"the rescale of table %s would stay pending; send this step outside of a transaction", c.Table)
+}
+
+// alterLake keeps the pending rescale of a table valid when its tiering is enabled or disabled.
+func (tx *Txn) alterLake(old, t *catalog.Table) *catalog.Error {
+	if !t.PropagatesRescale() && !t.PendingRescale.IsZero() {
+		return reject(catalog.ErrInvalidAlterTable,
+			"table %s has a pending rescale to %d buckets; finish or cancel it before disabling '%s'",
+			t.Path, t.PendingRescale.Buckets, catalog.PropLakeEnabled)
+	}
+
+	// Rescales were not propagated while tiering was disabled.
+	if t.PropagatesRescale() && !old.PropagatesRescale() && t.Epoch > 0 {
+		tx.setPending(t, t.Buckets)
+	}
+	return nil
+}
+
+// restoreRescale makes a rescale pending for a restored table, because its lake table may have been rescaled since the
+// snapshot. Only a later state of the same cluster can show that it was not.
+func (tx *Txn) restoreRescale(id catalog.TableID, later *State) {
+	t, _ := tree.Get(&tx.state.tableIDs, id)
+	if t.Dropped || !t.Partitioned() || !t.PropagatesRescale() {
+		return
+	}
+
+	now, ok := tree.Get(&later.tableIDs, id)
+	isSameTable := ok && now.CreateRevision == t.CreateRevision
+	lakeHasCount := isSameTable && now.PropagatesRescale() && now.PendingRescale.IsZero() && now.Buckets == t.Buckets
+	if lakeHasCount && t.PendingRescale.IsZero() {
+		return
+	}
+
+	next := *t
+	next.PendingRescale = catalog.PendingRescale{Buckets: cmp.Or(t.PendingRescale.Buckets, t.Buckets), Token: tx.rev}
+	next.Revision = tx.rev
+	tx.putTable(t, &next)
 }
 
 // appendHistory returns the layout history with e appended. If the history already has maxHistory

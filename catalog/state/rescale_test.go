@@ -1,6 +1,8 @@
 package state
 
 import (
+	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -133,7 +135,7 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 		c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: format}}
 		h.must(c)
 		h.must(catalog.AlterTable{Table: name, Set: on})
-		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: name, Buckets: 4, Propagated: true},
+		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: name, Buckets: 4, Step: catalog.RescalePrepare},
 			"tiered to")
 		h.must(catalog.AlterTable{Table: name, Set: off})
 		h.must(catalog.RescaleTable{Table: name, Buckets: 4})
@@ -144,7 +146,7 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 }
 
 // If a Paimon table has no bucket key, its bucket option is -1, which is a mode rather than a
-// count. The lake table needs no rescale, so Propagated is not required.
+// count. The lake table needs no rescale.
 func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
@@ -198,9 +200,156 @@ func TestRescale_Lakes(t *testing.T) {
 	// The table is not tiered, so there is no lake table to rescale.
 	h.must(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
 	h.must(catalog.AlterTable{Table: "d.paimon", Set: []catalog.Property{{Key: catalog.PropLakeEnabled, Value: "true"}}})
-	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
+	if pending := h.table("d.paimon").PendingRescale; pending.Buckets != 3 {
+		t.Errorf("pending rescale = %+v, want one to 3 buckets, which the lake table has missed", pending)
+	}
+
+	h.rescaleWithLake("d.paimon", 3)
+	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "d.paimon", Buckets: 4}, "prepare")
 	h.mustNotChange(catalog.RescaleTable{Table: "d.paimon", Buckets: 3})
-	h.must(catalog.RescaleTable{Table: "d.paimon", Buckets: 4, Propagated: true})
+	h.rescaleWithLake("d.paimon", 4)
+}
+
+func (h *history) prepare(path string, buckets int32) catalog.PendingRescale {
+	h.t.Helper()
+	return h.must(catalog.RescaleTable{Table: path, Buckets: buckets, Step: catalog.RescalePrepare}).PendingRescale
+}
+
+func confirmation(path string, p catalog.PendingRescale) catalog.RescaleTable {
+	return catalog.RescaleTable{Table: path, Buckets: p.Buckets, Step: catalog.RescaleConfirm, Token: p.Token}
+}
+
+func (h *history) rescaleWithLake(path string, buckets int32) {
+	h.t.Helper()
+	r := h.must(confirmation(path, h.prepare(path, buckets)))
+	if r.BucketCount != buckets || !r.PendingRescale.IsZero() {
+		h.t.Fatalf("result of the confirmation = %+v, want %d buckets and no pending rescale", r, buckets)
+	}
+}
+
+// tieredHistory returns a history with the table d.t, which has 4 buckets and is tiered to Paimon.
+func tieredHistory(t *testing.T) *history {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.must(historicalTable("d.t", 4, "false"))
+	return h
+}
+
+// Every rejection happens before the lake is changed, and none afterward.
+func TestRescale_ConfirmIgnoresQuotaAndLimits(t *testing.T) {
+	h := tieredHistory(t)
+	pending := h.prepare("d.t", 8)
+	h.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Bytes: 1, Buckets: 2}})
+	h.must(confirmation("d.t", pending))
+	if got := h.table("d.t"); got.Buckets != 8 || got.Epoch != 1 {
+		t.Errorf("table has %d buckets at epoch %d, want 8 at epoch 1", got.Buckets, got.Epoch)
+	}
+
+	h.mustReject(catalog.ErrNoSpace, catalog.RescaleTable{Table: "d.t", Buckets: 2, Step: catalog.RescalePrepare})
+	reopened := h.must(catalog.RescaleTable{Table: "d.t", Buckets: 2, Step: catalog.RescaleFail}).PendingRescale
+	if canceled := h.prepare("d.t", 8); reopened.Buckets != 8 || canceled != reopened {
+		t.Errorf("pending rescales are %+v and %+v, want the same one to 8 buckets", reopened, canceled)
+	}
+}
+
+func TestRescale_PendingBlocksShortcuts(t *testing.T) {
+	h := tieredHistory(t)
+	replaced := h.prepare("d.t", 6)
+	pending := h.prepare("d.t", 8)
+
+	off := []catalog.Property{{Key: catalog.PropLakeEnabled, Value: "false"}}
+	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: "d.t", Set: off}, "pending rescale to 8")
+	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "d.t", Buckets: 4}, "prepare")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.RescaleTable{Table: "d.t", Buckets: 4, Step: 9}, "step is 9")
+
+	put := []catalog.Op{{Key: "k"}}
+	h.mustReject(catalog.ErrVersionConflict,
+		catalog.Txn{RescaleTable: catalog.Some(confirmation("d.t", replaced)), Ops: put}, "stay pending")
+	h.must(catalog.Txn{RescaleTable: catalog.Some(confirmation("d.t", pending)), Ops: put})
+}
+
+// The lake table keeps a count from after the snapshot.
+func TestRescale_PendingAfterRestore(t *testing.T) {
+	h := tieredHistory(t)
+	snapshot := h.last
+	restore := func(into *State) catalog.PendingRescale {
+		to := catalog.Incarnation{Number: snapshot.Incarnation().Number + 1}
+		table, _ := into.PrepareRestore(snapshot, to).Table("d.t")
+		return table.PendingRescale
+	}
+	if got := restore(h.last); !got.IsZero() {
+		t.Errorf("without a later rescale, pending rescale = %+v, want none", got)
+	}
+
+	h.rescaleWithLake("d.t", 8)
+	for name, into := range map[string]*State{"same cluster": h.last, "replacement": New()} {
+		if got := restore(into); got.Buckets != 4 || got.Token <= h.last.Revision() {
+			t.Errorf("%s: pending rescale = %+v, want 4 buckets and a new token", name, got)
+		}
+	}
+}
+
+// Three callers rescale concurrently, and each may crash at any step. The lake table must have the table's count
+// whenever no rescale is pending. Without fencing, that only holds once every write has been reported.
+func TestRescale_RacingCallers(t *testing.T) {
+	type phase int
+	const (
+		preparing phase = iota
+		writing
+		reporting
+		done
+	)
+	type caller struct {
+		phase   phase
+		pending catalog.PendingRescale
+	}
+
+	for seed := range uint64(400) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		h := tieredHistory(t)
+		isFenced := seed%2 == 0
+		lake := catalog.PendingRescale{Buckets: 4}
+		callers := make([]caller, 3)
+
+		for range 40 {
+			c := &callers[r.IntN(len(callers))]
+			mayCrash := isFenced || c.phase != reporting
+			if mayCrash && r.IntN(10) == 0 {
+				c.phase = done
+			}
+
+			switch c.phase {
+			case preparing:
+				c.pending = h.prepare("d.t", 4+r.Int32N(3))
+				c.phase = writing
+			case writing:
+				if !isFenced || c.pending.Token >= lake.Token {
+					lake = c.pending
+				}
+				c.phase = reporting
+			case reporting:
+				report := confirmation("d.t", c.pending)
+				if r.IntN(5) == 0 {
+					report.Step = catalog.RescaleFail
+				}
+				c.pending = h.must(report).PendingRescale
+				c.phase = writing
+				if c.pending.IsZero() || report.Step == catalog.RescaleFail {
+					c.phase = done
+				}
+			case done:
+				c.phase = preparing
+			}
+
+			table := h.table("d.t")
+			isUnreported := slices.ContainsFunc(callers, func(c caller) bool { return c.phase == reporting })
+			mayBeOverwritten := isUnreported && !isFenced
+			mayDiffer := !table.PendingRescale.IsZero() || mayBeOverwritten
+			if !mayDiffer && lake.Buckets != table.Buckets {
+				t.Fatalf("seed %d: the lake has %d buckets and the table %d", seed, lake.Buckets, table.Buckets)
+			}
+		}
+	}
 }
 
 // A rescale is rejected if the table was dropped and recreated between the read and the commit.

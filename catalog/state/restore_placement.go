@@ -55,6 +55,8 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, epochBump: int32(by)}
 	for t := range snapshot.TablesByID() {
 		r.restoreTable(t)
+		tx.restoreRescale(t.ID, current)
+		tx.unsealRestored(snapshot, t.ID)
 	}
 	r.restoreMoves()
 }

@@ -190,6 +190,13 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	tree.Add(&set.byName, g, p.Name, p)
 	tree.Add(&tx.state.partIDs, g, p.ID, p)
 
+	switch {
+	case p.Seal() != 0:
+		tree.Set(&set.sealed, g, p.ID, struct{}{})
+	case old.Seal() != 0:
+		tree.Delete(&set.sealed, g, p.ID)
+	}
+
 	wasUnplaced := old != nil && old.Placement == nil
 	switch {
 	case p.Placement == nil && !wasUnplaced:
@@ -221,6 +228,9 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 	tree.Delete(&set.byName, g, p.Name)
 	if p.Legacy {
 		set.legacy--
+	}
+	if p.Seal() != 0 {
+		tree.Delete(&set.sealed, g, p.ID)
 	}
 
 	if n, _ := tree.Get(&set.perEpoch, p.Epoch); n > 1 {

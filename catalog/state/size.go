@@ -18,9 +18,10 @@ const (
 	// A packed bucket with three replicas takes only 15 to 50 bytes, but it is counted at a
 	// higher size. Planning a rebalance unpacks every bucket at once, and only the quota limits its
 	// memory and CPU time.
-	bucketBytes  = 100
-	replicaBytes = 6
-	offsetBytes  = 8
+	bucketBytes      = 100
+	replicaBytes     = 6
+	offsetBytes      = 8
+	layoutEntryBytes = 32
 	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
 	resultBytes      = 288
 	znodeResultBytes = 96
@@ -94,7 +95,14 @@ func importSize(r *catalog.Import) int64      { return int64(176 + 8*len(r.Table
 func pastSize(r *catalog.PastPartition) int64 { return int64(56 + len(r.Name)) }
 func placedTableSize(r *catalog.Table) int64  { return tableSize(r) + placementBytes(r.Placement) }
 func placedPartitionSize(r *catalog.Partition) int64 {
-	return partitionSize(r.Name) + placementBytes(r.Placement)
+	return partitionSize(r.Name) + placementBytes(r.Placement) + expirySize(r.Expiry)
+}
+
+func expirySize(e *catalog.Expiry) int64 {
+	if e == nil {
+		return 0
+	}
+	return int64(64 + offsetBytes*len(e.Ends))
 }
 
 func droppedSize(r *catalog.DroppedObject) int64 {
@@ -160,8 +168,8 @@ func placementBytes(p *catalog.Placement) int64 {
 
 // tableSize returns the size of a table row, excluding its placement.
 func tableSize(t *catalog.Table) int64 {
-	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) +
-		propertiesSize(t.CustomProperties) +
+	n := 512 + len(t.Path) + len(t.Comment) + layoutEntryBytes*len(t.History) +
+		propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
 		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
 	if t.Partitioned() {
 		n += 256 // size of the table's partitionSet

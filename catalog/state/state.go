@@ -64,6 +64,7 @@ type partitionSet struct {
 	// perEpoch is the number of partitions created at each layout epoch.
 	perEpoch tree.Map[catalog.Epoch, int]
 	unplaced tree.Map[catalog.PartitionID, struct{}]
+	sealed   tree.Map[catalog.PartitionID, struct{}] // partitions that have an Expiry
 	// unhealthy counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
 	unhealthy UnhealthyBuckets

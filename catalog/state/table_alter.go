@@ -47,6 +47,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 			t.Path, t.Epoch, t.LakeFormat())
 	}
 
+	if err := tx.alterLake(t, &n); err != nil {
+		return catalog.Result{}, err
+	}
+
 	n.Comment = c.Comment.Or(t.Comment)
 	if err := checkString("comment", n.Comment, maxComment); err != nil {
 		return catalog.Result{}, err
@@ -66,6 +70,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, err
 	}
 
+	if err := checkRetentionGiven(t, &n); err != nil {
+		return catalog.Result{}, err
+	}
+
 	historical, err := tx.historicalRow(&n)
 	if err != nil {
 		return catalog.Result{}, err
@@ -81,6 +89,15 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		BucketCount: n.Buckets,
 		LayoutEpoch: n.Epoch,
 	}, nil
+}
+
+// PreviewAlter returns table t with the properties that c would give it. It returns false if they are invalid.
+func (*State) PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Table, bool) {
+	altered := *t
+	if alterTableProperties(&altered, c.Set, c.Reset) != nil || validateTable(&altered, catalog.MaxLimits) != nil {
+		return nil, false
+	}
+	return &altered, checkRetentionGiven(t, &altered) == nil
 }
 
 // maxTableBytes limits the size of a table row, which grows by a copy of all columns with each schema
@@ -192,7 +209,11 @@ func checkAlterable(t *catalog.Table, key string, after []catalog.Property) *cat
 	if !known {
 		return unknownProperty(key)
 	}
-	if !rule.alterable {
+	if rule.schedule && t.AutoPartitioned() {
+		return reject(catalog.ErrInvalidAlterTable, "property '%s' of table %s cannot be altered while '%s' is true",
+			key, t.Path, catalog.PropAutoEnabled)
+	}
+	if !rule.alterable && !rule.schedule {
 		return reject(catalog.ErrInvalidAlterTable, "property '%s' of table %s cannot be altered", key, t.Path)
 	}
 	return nil

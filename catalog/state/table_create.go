@@ -418,10 +418,9 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 
 	unit := t.AutoUnit()
 	format := t.Property(catalog.PropAutoFormat)
-	if format != "" {
-		if _, err := datatype.NewTimePattern(unit, format); err != nil {
-			return reject(catalog.ErrInvalidTable, "property '%s': %s", catalog.PropAutoFormat, err)
-		}
+	pattern, err := datatype.NewTimePattern(unit, format)
+	if err != nil {
+		return reject(catalog.ErrInvalidTable, "property '%s': %s", catalog.PropAutoFormat, err)
 	}
 	if !auto {
 		return nil
@@ -449,10 +448,38 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 
 	columns := t.Schema().Columns
 	keyType := columns[columnIndex(columns, t.AutoKey())].Type
-	producesDates := unit == datatype.UnitDay && format == "yyyy-MM-dd"
-	if keyType.Root() == datatype.Date && !producesDates {
+	return checkAutoKeyType(t.AutoKey(), keyType, pattern)
+}
+
+// checkAutoKeyType rejects a key type whose values are not written like the pattern's names. Routing finds partitions
+// by name, so no row would reach the generated ones.
+func checkAutoKeyType(key string, typ datatype.Type, pattern datatype.TimePattern) *catalog.Error {
+	name, _ := pattern.Format(datatype.TimeValue{Year: 2099, Quarter: 4, Month: 12, Day: 31, Hour: 23})
+	integerBits := map[datatype.Root]int{datatype.TinyInt: 8, datatype.SmallInt: 16, datatype.Int: 32, datatype.BigInt: 64}
+
+	var isValue bool
+	switch root := typ.Root(); root {
+	case datatype.String:
+		isValue = true
+	case datatype.Char:
+		length, _ := typ.Params()
+		isValue = len(name) <= length
+	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.BigInt:
+		n, err := strconv.ParseInt(name, 10, integerBits[root])
+		isValue = err == nil && itoa(n) == name
+	case datatype.Date:
+		if name != "2099-12-31" {
+			return reject(catalog.ErrInvalidTable,
+				"auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", key)
+		}
+		isValue = true
+	default:
+	}
+
+	if !isValue {
 		return reject(catalog.ErrInvalidTable,
-			"auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", t.AutoKey())
+			"auto partition key '%s' has type %s, which cannot hold a partition value of format %s such as '%s'; "+
+				"use a STRING or DATE column", key, typ, pattern, name)
 	}
 	return nil
 }

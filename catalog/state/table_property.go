@@ -15,6 +15,7 @@ import (
 // Table properties that Stave interprets.
 const (
 	propSnapshots       = "table.snapshot.num-retained"
+	propLakeFreshness   = "table.datalake.freshness"
 	propMergeEngine     = "table.merge-engine"
 	propVersionColumn   = "table.merge-engine.versioned.ver-column"
 	propDeleteBehavior  = "table.delete.behavior"
@@ -33,6 +34,8 @@ const (
 type propertyRule struct {
 	parse     func(string) error // nil if the value is free-form text
 	alterable bool
+	// schedule marks a property that can be altered only while automatic partitioning is disabled.
+	schedule bool
 }
 
 var propertyRules = map[string]propertyRule{
@@ -40,7 +43,7 @@ var propertyRules = map[string]propertyRule{
 	catalog.PropMinISR:                       {parse: parseRange(1, maxReplication)},
 	catalog.PropLakeEnabled:                  {parse: parseBool, alterable: true},
 	catalog.PropLakeFormat:                   {parse: oneOf("paimon", "iceberg", "hudi", "lance")},
-	"table.datalake.freshness":               {parse: parseDuration, alterable: true},
+	propLakeFreshness:                        {parse: parseDuration, alterable: true},
 	"table.datalake.auto-compaction":         {parse: parseBool, alterable: true},
 	"table.datalake.auto-expire-snapshot":    {parse: parseBool},
 	catalog.PropHistorical:                   {parse: parseBool, alterable: true},
@@ -55,12 +58,13 @@ var propertyRules = map[string]propertyRule{
 	propLogTTL:                               {parse: parseDuration, alterable: true},
 	propLogLocalTTL:                          {parse: parseDuration, alterable: true},
 	catalog.PropAutoEnabled:                  {parse: parseBool, alterable: true},
-	catalog.PropAutoKey:                      {},
-	catalog.PropAutoUnit:                     {parse: oneOf("year", "quarter", "month", "day", "hour")},
-	catalog.PropAutoFormat:                   {},
+	catalog.PropAutoKey:                      {schedule: true},
+	catalog.PropAutoUnit:                     {parse: oneOf("year", "quarter", "month", "day", "hour"), schedule: true},
+	catalog.PropAutoFormat:                   {schedule: true},
 	catalog.PropAutoPrecreate:                {parse: parseInt32, alterable: true},
 	catalog.PropAutoRetention:                {parse: parseInt32, alterable: true},
-	catalog.PropAutoZone:                     {},
+	catalog.PropAutoZone:                     {schedule: true},
+	catalog.PropAutoGrace:                    {parse: parseDuration, alterable: true},
 	propMergeEngine:                          {parse: oneOf("first_row", "versioned", "aggregation")},
 	propVersionColumn:                        {},
 	propDeleteBehavior:                       {parse: oneOf("allow", "ignore", "disable")},

@@ -37,6 +37,10 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
 		out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
+		backlog := v.LakeBacklog()
+		out.Counts.PendingRescales = uint64(backlog.PendingRescales)
+		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
+		out.Counts.OverduePartitions = uint64(backlog.Overdue)
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}

@@ -196,7 +196,8 @@ func TestFeed_PastPartitions(t *testing.T) {
 		}
 
 		hear(many)
-		do(catalog.RescaleTable{Table: "d.t", Buckets: 3, Propagated: true})
+		prepared := do(catalog.RescaleTable{Table: "d.t", Buckets: 3, Step: catalog.RescalePrepare})
+		do(catalog.RescaleTable{Table: "d.t", Buckets: 3, Step: catalog.RescaleConfirm, Token: prepared.Revision})
 		drop(many, many+1)
 		hear(many + 1)
 		last := day(many)

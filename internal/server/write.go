@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
@@ -159,7 +160,7 @@ func (w writeResult) response(req wire.Request) proto.Message {
 	case *pb.AlterTableRequest:
 		return &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), r.TableId)}
 	case *pb.RescaleTableRequest:
-		return &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), r.TableId)}
+		return w.rescaledTable(r)
 	case *pb.CreatePartitionsRequest:
 		return w.createdPartitions(r)
 	case *pb.RegisterServerRequest:
@@ -178,4 +179,18 @@ func (w writeResult) response(req wire.Request) proto.Message {
 		return out
 	}
 	return &pb.WriteResponse{Header: w.header, Result: w.result}
+}
+
+func (w writeResult) rescaledTable(r *pb.RescaleTableRequest) *pb.TableResponse {
+	out := &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), r.TableId)}
+	t, ok := w.TableByID(catalog.TableID(w.result.GetTableId()))
+	if !ok || out.GetTable() == nil {
+		return out
+	}
+
+	hasLayout := w.result.GetPendingRescale() == nil && uint64(t.Epoch) == w.result.GetLayoutEpoch()
+	if hasLayout {
+		out.FirstPartition = autopartition.FirstWithLayout(w.State, t, w.Cluster().Wall)
+	}
+	return out
 }

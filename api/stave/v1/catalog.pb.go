@@ -23,6 +23,66 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// RescaleStep selects what a RescaleTableRequest does. A table that has a bucket key and is tiered to Paimon is
+// rescaled in steps. Prepare the rescale. Then, for as long as Result.pending_rescale is set, write its count to the
+// lake table, and confirm that count and token. To cancel a rescale, prepare the table's current count.
+type RescaleStep int32
+
+const (
+	// RESCALE_STEP_UNSPECIFIED rescales a table in one request. It fails if the lake table must be changed too.
+	RescaleStep_RESCALE_STEP_UNSPECIFIED RescaleStep = 0
+	// RESCALE_STEP_PREPARE records a pending rescale. If there is no lake table to change, it rescales the table.
+	RescaleStep_RESCALE_STEP_PREPARE RescaleStep = 1
+	// RESCALE_STEP_CONFIRM reports that the count was written to the lake table. It commits the pending rescale if the
+	// token and the count are current.
+	RescaleStep_RESCALE_STEP_CONFIRM RescaleStep = 2
+	// RESCALE_STEP_FAIL reports that a write of the count to the lake table failed, and may have taken effect.
+	RescaleStep_RESCALE_STEP_FAIL RescaleStep = 3
+)
+
+// Enum value maps for RescaleStep.
+var (
+	RescaleStep_name = map[int32]string{
+		0: "RESCALE_STEP_UNSPECIFIED",
+		1: "RESCALE_STEP_PREPARE",
+		2: "RESCALE_STEP_CONFIRM",
+		3: "RESCALE_STEP_FAIL",
+	}
+	RescaleStep_value = map[string]int32{
+		"RESCALE_STEP_UNSPECIFIED": 0,
+		"RESCALE_STEP_PREPARE":     1,
+		"RESCALE_STEP_CONFIRM":     2,
+		"RESCALE_STEP_FAIL":        3,
+	}
+)
+
+func (x RescaleStep) Enum() *RescaleStep {
+	p := new(RescaleStep)
+	*p = x
+	return p
+}
+
+func (x RescaleStep) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RescaleStep) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_catalog_proto_enumTypes[0].Descriptor()
+}
+
+func (RescaleStep) Type() protoreflect.EnumType {
+	return &file_stave_v1_catalog_proto_enumTypes[0]
+}
+
+func (x RescaleStep) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RescaleStep.Descriptor instead.
+func (RescaleStep) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{0}
+}
+
 // CreateDatabaseRequest creates a database.
 type CreateDatabaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -721,8 +781,11 @@ type AlterTableRequest struct {
 	Comment          *string           `protobuf:"bytes,7,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	IfExists         bool              `protobuf:"varint,8,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
 	ExpectedRevision *uint64           `protobuf:"varint,9,opt,name=expected_revision,json=expectedRevision,proto3,oneof" json:"expected_revision,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// max_expired is the number of existing partitions that the change may expire, or delete sooner. If it affects
+	// more, it fails with the reason EXPIRY_NOT_CONFIRMED.
+	MaxExpired    uint32 `protobuf:"varint,10,opt,name=max_expired,json=maxExpired,proto3" json:"max_expired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AlterTableRequest) Reset() {
@@ -818,6 +881,13 @@ func (x *AlterTableRequest) GetExpectedRevision() uint64 {
 	return 0
 }
 
+func (x *AlterTableRequest) GetMaxExpired() uint32 {
+	if x != nil {
+		return x.MaxExpired
+	}
+	return 0
+}
+
 // RescaleTableRequest sets the bucket count of future partitions.
 type RescaleTableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -826,9 +896,9 @@ type RescaleTableRequest struct {
 	TableId       *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	Buckets       int32                  `protobuf:"varint,4,opt,name=buckets,proto3" json:"buckets,omitempty"`
 	ExpectedEpoch *uint64                `protobuf:"varint,5,opt,name=expected_epoch,json=expectedEpoch,proto3,oneof" json:"expected_epoch,omitempty"`
-	// propagated confirms that the lake table has already been rescaled. It is required if the table
-	// has a bucket key and is tiered to Paimon.
-	Propagated    bool `protobuf:"varint,6,opt,name=propagated,proto3" json:"propagated,omitempty"`
+	Step          RescaleStep            `protobuf:"varint,6,opt,name=step,proto3,enum=stave.v1.RescaleStep" json:"step,omitempty"`
+	// token is the PendingRescale.token that RESCALE_STEP_CONFIRM refers to.
+	Token         uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -898,11 +968,18 @@ func (x *RescaleTableRequest) GetExpectedEpoch() uint64 {
 	return 0
 }
 
-func (x *RescaleTableRequest) GetPropagated() bool {
+func (x *RescaleTableRequest) GetStep() RescaleStep {
 	if x != nil {
-		return x.Propagated
+		return x.Step
 	}
-	return false
+	return RescaleStep_RESCALE_STEP_UNSPECIFIED
+}
+
+func (x *RescaleTableRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
 }
 
 // DropTableRequest drops a table.
@@ -1047,8 +1124,12 @@ type TableResponse struct {
 	// legacy_partitions is the number of partitions that use the table's legacy_count. Only GetTable
 	// sets this field.
 	LegacyPartitions uint32 `protobuf:"varint,4,opt,name=legacy_partitions,json=legacyPartitions,proto3" json:"legacy_partitions,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// first_partition is the first automatic partition, from the current one on, that has or will get the table's
+	// layout. Earlier ones were created in advance, and keep their count. Only RescaleTable sets this field, for
+	// a table with one partition key.
+	FirstPartition string `protobuf:"bytes,5,opt,name=first_partition,json=firstPartition,proto3" json:"first_partition,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TableResponse) Reset() {
@@ -1107,6 +1188,13 @@ func (x *TableResponse) GetLegacyPartitions() uint32 {
 		return x.LegacyPartitions
 	}
 	return 0
+}
+
+func (x *TableResponse) GetFirstPartition() string {
+	if x != nil {
+		return x.FirstPartition
+	}
+	return ""
 }
 
 // ListTablesRequest reads the tables of a database, or all tables if database is empty.
@@ -3731,7 +3819,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\n" +
 	"\n" +
-	"\b_buckets\"\xcf\x03\n" +
+	"\b_buckets\"\xf0\x03\n" +
 	"\x11AlterTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -3742,23 +3830,25 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05reset\x18\x06 \x03(\tR\x05reset\x12\x1d\n" +
 	"\acomment\x18\a \x01(\tH\x01R\acomment\x88\x01\x01\x12\x1b\n" +
 	"\tif_exists\x18\b \x01(\bR\bifExists\x120\n" +
-	"\x11expected_revision\x18\t \x01(\x04H\x02R\x10expectedRevision\x88\x01\x01\x1a6\n" +
+	"\x11expected_revision\x18\t \x01(\x04H\x02R\x10expectedRevision\x88\x01\x01\x12\x1f\n" +
+	"\vmax_expired\x18\n" +
+	" \x01(\rR\n" +
+	"maxExpired\x1a6\n" +
 	"\bSetEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
 	"\t_table_idB\n" +
 	"\n" +
 	"\b_commentB\x14\n" +
-	"\x12_expected_revision\"\xfe\x01\n" +
+	"\x12_expected_revision\"\x9f\x02\n" +
 	"\x13RescaleTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x18\n" +
 	"\abuckets\x18\x04 \x01(\x05R\abuckets\x12*\n" +
-	"\x0eexpected_epoch\x18\x05 \x01(\x04H\x01R\rexpectedEpoch\x88\x01\x01\x12\x1e\n" +
-	"\n" +
-	"propagated\x18\x06 \x01(\bR\n" +
-	"propagatedB\v\n" +
+	"\x0eexpected_epoch\x18\x05 \x01(\x04H\x01R\rexpectedEpoch\x88\x01\x01\x12)\n" +
+	"\x04step\x18\x06 \x01(\x0e2\x15.stave.v1.RescaleStepR\x04step\x12\x14\n" +
+	"\x05token\x18\a \x01(\x04R\x05tokenB\v\n" +
 	"\t_table_idB\x11\n" +
 	"\x0f_expected_epoch\"\x9f\x01\n" +
 	"\x10DropTableRequest\x12+\n" +
@@ -3771,12 +3861,13 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01B\v\n" +
-	"\t_table_id\"\xbf\x01\n" +
+	"\t_table_id\"\xe8\x01\n" +
 	"\rTableResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12%\n" +
 	"\x05table\x18\x03 \x01(\v2\x0f.stave.v1.TableR\x05table\x12+\n" +
-	"\x11legacy_partitions\x18\x04 \x01(\rR\x10legacyPartitions\"\x92\x01\n" +
+	"\x11legacy_partitions\x18\x04 \x01(\rR\x10legacyPartitions\x12'\n" +
+	"\x0ffirst_partition\x18\x05 \x01(\tR\x0efirstPartition\"\x92\x01\n" +
 	"\x11ListTablesRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x12\n" +
@@ -3995,7 +4086,12 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"key_values\x18\t \x03(\v2\x18.stave.v1.ImportKeyValueR\tkeyValues\x128\n" +
 	"\vid_counters\x18\n" +
 	" \x03(\v2\x17.stave.v1.ImportCounterR\n" +
-	"idCounters2\xc4\x10\n" +
+	"idCounters*v\n" +
+	"\vRescaleStep\x12\x1c\n" +
+	"\x18RESCALE_STEP_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14RESCALE_STEP_PREPARE\x10\x01\x12\x18\n" +
+	"\x14RESCALE_STEP_CONFIRM\x10\x02\x12\x15\n" +
+	"\x11RESCALE_STEP_FAIL\x10\x032\xc4\x10\n" +
 	"\aCatalog\x12g\n" +
 	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
 	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
@@ -4036,206 +4132,209 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_stave_v1_catalog_proto_rawDescData
 }
 
+var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_stave_v1_catalog_proto_goTypes = []any{
-	(*CreateDatabaseRequest)(nil),   // 0: stave.v1.CreateDatabaseRequest
-	(*AlterDatabaseRequest)(nil),    // 1: stave.v1.AlterDatabaseRequest
-	(*DropDatabaseRequest)(nil),     // 2: stave.v1.DropDatabaseRequest
-	(*GetDatabaseRequest)(nil),      // 3: stave.v1.GetDatabaseRequest
-	(*DatabaseResponse)(nil),        // 4: stave.v1.DatabaseResponse
-	(*ListDatabasesRequest)(nil),    // 5: stave.v1.ListDatabasesRequest
-	(*ListDatabasesResponse)(nil),   // 6: stave.v1.ListDatabasesResponse
-	(*NewColumn)(nil),               // 7: stave.v1.NewColumn
-	(*CreateTableRequest)(nil),      // 8: stave.v1.CreateTableRequest
-	(*AlterTableRequest)(nil),       // 9: stave.v1.AlterTableRequest
-	(*RescaleTableRequest)(nil),     // 10: stave.v1.RescaleTableRequest
-	(*DropTableRequest)(nil),        // 11: stave.v1.DropTableRequest
-	(*GetTableRequest)(nil),         // 12: stave.v1.GetTableRequest
-	(*TableResponse)(nil),           // 13: stave.v1.TableResponse
-	(*ListTablesRequest)(nil),       // 14: stave.v1.ListTablesRequest
-	(*ListTablesResponse)(nil),      // 15: stave.v1.ListTablesResponse
-	(*BucketReplicas)(nil),          // 16: stave.v1.BucketReplicas
-	(*CreatePartitionsRequest)(nil), // 17: stave.v1.CreatePartitionsRequest
-	(*PartitionsResponse)(nil),      // 18: stave.v1.PartitionsResponse
-	(*DropPartitionsRequest)(nil),   // 19: stave.v1.DropPartitionsRequest
-	(*GetPartitionRequest)(nil),     // 20: stave.v1.GetPartitionRequest
-	(*PartitionResponse)(nil),       // 21: stave.v1.PartitionResponse
-	(*ListPartitionsRequest)(nil),   // 22: stave.v1.ListPartitionsRequest
-	(*ListPartitionsResponse)(nil),  // 23: stave.v1.ListPartitionsResponse
-	(*GetLayoutRequest)(nil),        // 24: stave.v1.GetLayoutRequest
-	(*GetLayoutResponse)(nil),       // 25: stave.v1.GetLayoutResponse
-	(*RouteRequest)(nil),            // 26: stave.v1.RouteRequest
-	(*RouteResponse)(nil),           // 27: stave.v1.RouteResponse
-	(*RouteOutcome)(nil),            // 28: stave.v1.RouteOutcome
-	(*RouteError)(nil),              // 29: stave.v1.RouteError
-	(*RowRoute)(nil),                // 30: stave.v1.RowRoute
-	(*BucketLeader)(nil),            // 31: stave.v1.BucketLeader
-	(*RouteExplanation)(nil),        // 32: stave.v1.RouteExplanation
-	(*RoutePartitionRequest)(nil),   // 33: stave.v1.RoutePartitionRequest
-	(*RoutePartitionResponse)(nil),  // 34: stave.v1.RoutePartitionResponse
-	(*ImportCounters)(nil),          // 35: stave.v1.ImportCounters
-	(*ImportTable)(nil),             // 36: stave.v1.ImportTable
-	(*ImportPartition)(nil),         // 37: stave.v1.ImportPartition
-	(*ImportKeyValue)(nil),          // 38: stave.v1.ImportKeyValue
-	(*ImportCounter)(nil),           // 39: stave.v1.ImportCounter
-	(*ExportRequest)(nil),           // 40: stave.v1.ExportRequest
-	(*ExportCluster)(nil),           // 41: stave.v1.ExportCluster
-	(*ExportEnd)(nil),               // 42: stave.v1.ExportEnd
-	(*ExportRow)(nil),               // 43: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 44: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 45: stave.v1.ImportRequest
-	nil,                             // 46: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 47: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 48: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 49: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 50: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 51: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 52: stave.v1.ListPartitionsRequest.FilterEntry
-	nil,                             // 53: stave.v1.RoutePartitionRequest.SpecEntry
-	(*ClientRef)(nil),               // 54: stave.v1.ClientRef
-	(*Consistency)(nil),             // 55: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 56: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 57: stave.v1.Result
-	(*Database)(nil),                // 58: stave.v1.Database
-	(*Table)(nil),                   // 59: stave.v1.Table
-	(*structpb.Struct)(nil),         // 60: google.protobuf.Struct
-	(*Partition)(nil),               // 61: stave.v1.Partition
-	(*Server)(nil),                  // 62: stave.v1.Server
-	(*PastPartition)(nil),           // 63: stave.v1.PastPartition
-	(*Incarnation)(nil),             // 64: stave.v1.Incarnation
-	(*ImportID)(nil),                // 65: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 66: stave.v1.WriteResponse
+	(RescaleStep)(0),                // 0: stave.v1.RescaleStep
+	(*CreateDatabaseRequest)(nil),   // 1: stave.v1.CreateDatabaseRequest
+	(*AlterDatabaseRequest)(nil),    // 2: stave.v1.AlterDatabaseRequest
+	(*DropDatabaseRequest)(nil),     // 3: stave.v1.DropDatabaseRequest
+	(*GetDatabaseRequest)(nil),      // 4: stave.v1.GetDatabaseRequest
+	(*DatabaseResponse)(nil),        // 5: stave.v1.DatabaseResponse
+	(*ListDatabasesRequest)(nil),    // 6: stave.v1.ListDatabasesRequest
+	(*ListDatabasesResponse)(nil),   // 7: stave.v1.ListDatabasesResponse
+	(*NewColumn)(nil),               // 8: stave.v1.NewColumn
+	(*CreateTableRequest)(nil),      // 9: stave.v1.CreateTableRequest
+	(*AlterTableRequest)(nil),       // 10: stave.v1.AlterTableRequest
+	(*RescaleTableRequest)(nil),     // 11: stave.v1.RescaleTableRequest
+	(*DropTableRequest)(nil),        // 12: stave.v1.DropTableRequest
+	(*GetTableRequest)(nil),         // 13: stave.v1.GetTableRequest
+	(*TableResponse)(nil),           // 14: stave.v1.TableResponse
+	(*ListTablesRequest)(nil),       // 15: stave.v1.ListTablesRequest
+	(*ListTablesResponse)(nil),      // 16: stave.v1.ListTablesResponse
+	(*BucketReplicas)(nil),          // 17: stave.v1.BucketReplicas
+	(*CreatePartitionsRequest)(nil), // 18: stave.v1.CreatePartitionsRequest
+	(*PartitionsResponse)(nil),      // 19: stave.v1.PartitionsResponse
+	(*DropPartitionsRequest)(nil),   // 20: stave.v1.DropPartitionsRequest
+	(*GetPartitionRequest)(nil),     // 21: stave.v1.GetPartitionRequest
+	(*PartitionResponse)(nil),       // 22: stave.v1.PartitionResponse
+	(*ListPartitionsRequest)(nil),   // 23: stave.v1.ListPartitionsRequest
+	(*ListPartitionsResponse)(nil),  // 24: stave.v1.ListPartitionsResponse
+	(*GetLayoutRequest)(nil),        // 25: stave.v1.GetLayoutRequest
+	(*GetLayoutResponse)(nil),       // 26: stave.v1.GetLayoutResponse
+	(*RouteRequest)(nil),            // 27: stave.v1.RouteRequest
+	(*RouteResponse)(nil),           // 28: stave.v1.RouteResponse
+	(*RouteOutcome)(nil),            // 29: stave.v1.RouteOutcome
+	(*RouteError)(nil),              // 30: stave.v1.RouteError
+	(*RowRoute)(nil),                // 31: stave.v1.RowRoute
+	(*BucketLeader)(nil),            // 32: stave.v1.BucketLeader
+	(*RouteExplanation)(nil),        // 33: stave.v1.RouteExplanation
+	(*RoutePartitionRequest)(nil),   // 34: stave.v1.RoutePartitionRequest
+	(*RoutePartitionResponse)(nil),  // 35: stave.v1.RoutePartitionResponse
+	(*ImportCounters)(nil),          // 36: stave.v1.ImportCounters
+	(*ImportTable)(nil),             // 37: stave.v1.ImportTable
+	(*ImportPartition)(nil),         // 38: stave.v1.ImportPartition
+	(*ImportKeyValue)(nil),          // 39: stave.v1.ImportKeyValue
+	(*ImportCounter)(nil),           // 40: stave.v1.ImportCounter
+	(*ExportRequest)(nil),           // 41: stave.v1.ExportRequest
+	(*ExportCluster)(nil),           // 42: stave.v1.ExportCluster
+	(*ExportEnd)(nil),               // 43: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 44: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 45: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 46: stave.v1.ImportRequest
+	nil,                             // 47: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 48: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 49: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 50: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 51: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 52: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 53: stave.v1.ListPartitionsRequest.FilterEntry
+	nil,                             // 54: stave.v1.RoutePartitionRequest.SpecEntry
+	(*ClientRef)(nil),               // 55: stave.v1.ClientRef
+	(*Consistency)(nil),             // 56: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 57: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 58: stave.v1.Result
+	(*Database)(nil),                // 59: stave.v1.Database
+	(*Table)(nil),                   // 60: stave.v1.Table
+	(*structpb.Struct)(nil),         // 61: google.protobuf.Struct
+	(*Partition)(nil),               // 62: stave.v1.Partition
+	(*Server)(nil),                  // 63: stave.v1.Server
+	(*PastPartition)(nil),           // 64: stave.v1.PastPartition
+	(*Incarnation)(nil),             // 65: stave.v1.Incarnation
+	(*ImportID)(nil),                // 66: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 67: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	54,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	46,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	54,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	47,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	54,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	57,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	58,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	55,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	54,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
-	7,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	48,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	49,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	54,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
-	7,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	50,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	54,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 20: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 21: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 22: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	57,  // 23: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	59,  // 24: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	55,  // 25: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 26: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 27: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	54,  // 28: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	60,  // 29: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	16,  // 30: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	56,  // 31: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	57,  // 32: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	59,  // 33: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	61,  // 34: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	54,  // 35: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	60,  // 36: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	55,  // 37: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	51,  // 38: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	56,  // 39: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 40: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	61,  // 41: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	55,  // 42: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	52,  // 43: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	56,  // 44: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 45: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	61,  // 46: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	55,  // 47: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 48: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 49: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	61,  // 50: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	62,  // 51: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	63,  // 52: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	55,  // 53: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 54: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	28,  // 55: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	30,  // 56: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	29,  // 57: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	31,  // 58: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	32,  // 59: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	55,  // 60: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
-	53,  // 61: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
-	56,  // 62: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 63: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	55,  // 64: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	64,  // 65: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	35,  // 66: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	41,  // 67: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	58,  // 68: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	36,  // 69: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	37,  // 70: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	38,  // 71: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	39,  // 72: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	42,  // 73: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
-	56,  // 74: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	43,  // 75: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	54,  // 76: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	65,  // 77: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	35,  // 78: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	58,  // 79: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	36,  // 80: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	37,  // 81: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	38,  // 82: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	39,  // 83: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	0,   // 84: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	1,   // 85: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	2,   // 86: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	3,   // 87: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	5,   // 88: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	8,   // 89: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	9,   // 90: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	10,  // 91: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	11,  // 92: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	12,  // 93: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	14,  // 94: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	17,  // 95: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	19,  // 96: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	20,  // 97: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	22,  // 98: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	24,  // 99: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	26,  // 100: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	33,  // 101: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
-	40,  // 102: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	45,  // 103: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	4,   // 104: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	4,   // 105: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	66,  // 106: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	4,   // 107: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	6,   // 108: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	13,  // 109: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	13,  // 110: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	13,  // 111: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	66,  // 112: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	13,  // 113: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	15,  // 114: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	18,  // 115: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	66,  // 116: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	21,  // 117: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	23,  // 118: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	25,  // 119: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	27,  // 120: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	34,  // 121: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
-	44,  // 122: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	66,  // 123: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	104, // [104:124] is the sub-list for method output_type
-	84,  // [84:104] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	55,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	47,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	55,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	48,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	55,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	58,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	59,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	56,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	55,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	8,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
+	49,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	50,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	55,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	8,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
+	51,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	55,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	0,   // 20: stave.v1.RescaleTableRequest.step:type_name -> stave.v1.RescaleStep
+	55,  // 21: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 22: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 23: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	58,  // 24: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	60,  // 25: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	56,  // 26: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 27: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 28: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	55,  // 29: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 30: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	17,  // 31: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
+	57,  // 32: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	58,  // 33: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	60,  // 34: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	62,  // 35: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	55,  // 36: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 37: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	56,  // 38: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	52,  // 39: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	57,  // 40: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 41: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	62,  // 42: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	56,  // 43: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 44: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	57,  // 45: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 46: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	62,  // 47: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	56,  // 48: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 49: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 50: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	62,  // 51: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	63,  // 52: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	64,  // 53: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	56,  // 54: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 55: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	29,  // 56: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	31,  // 57: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	30,  // 58: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	32,  // 59: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	33,  // 60: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	56,  // 61: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
+	54,  // 62: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
+	57,  // 63: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 64: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	56,  // 65: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	65,  // 66: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	36,  // 67: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	42,  // 68: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	59,  // 69: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	37,  // 70: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	38,  // 71: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	39,  // 72: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	40,  // 73: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	43,  // 74: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	57,  // 75: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	44,  // 76: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	55,  // 77: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	66,  // 78: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	36,  // 79: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	59,  // 80: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	37,  // 81: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	38,  // 82: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	39,  // 83: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	40,  // 84: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	1,   // 85: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	2,   // 86: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	3,   // 87: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	4,   // 88: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	6,   // 89: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	9,   // 90: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	10,  // 91: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	11,  // 92: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	12,  // 93: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	13,  // 94: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	15,  // 95: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	18,  // 96: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	20,  // 97: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	21,  // 98: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	23,  // 99: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	25,  // 100: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	27,  // 101: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	34,  // 102: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
+	41,  // 103: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	46,  // 104: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	5,   // 105: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	5,   // 106: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	67,  // 107: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	5,   // 108: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	7,   // 109: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	14,  // 110: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	14,  // 111: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	14,  // 112: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	67,  // 113: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	14,  // 114: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	16,  // 115: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	19,  // 116: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	67,  // 117: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	22,  // 118: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	24,  // 119: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	26,  // 120: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	28,  // 121: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	35,  // 122: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
+	45,  // 123: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	67,  // 124: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	105, // [105:125] is the sub-list for method output_type
+	85,  // [85:105] is the sub-list for method input_type
+	85,  // [85:85] is the sub-list for extension type_name
+	85,  // [85:85] is the sub-list for extension extendee
+	0,   // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -4283,13 +4382,14 @@ func file_stave_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_stave_v1_catalog_proto_goTypes,
 		DependencyIndexes: file_stave_v1_catalog_proto_depIdxs,
+		EnumInfos:         file_stave_v1_catalog_proto_enumTypes,
 		MessageInfos:      file_stave_v1_catalog_proto_msgTypes,
 	}.Build()
 	File_stave_v1_catalog_proto = out.File

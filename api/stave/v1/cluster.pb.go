@@ -341,8 +341,14 @@ type StateCounts struct {
 	ServersWithOrphans uint64 `protobuf:"varint,15,opt,name=servers_with_orphans,json=serversWithOrphans,proto3" json:"servers_with_orphans,omitempty"`
 	// servers_with_warnings is the number of tablet servers with Server.warnings. It is included if query_members is set.
 	ServersWithWarnings uint64 `protobuf:"varint,16,opt,name=servers_with_warnings,json=serversWithWarnings,proto3" json:"servers_with_warnings,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// pending_rescales is the number of tables with a pending rescale. It is included if query_members is set.
+	PendingRescales uint64 `protobuf:"varint,20,opt,name=pending_rescales,json=pendingRescales,proto3" json:"pending_rescales,omitempty"`
+	// untiered_partitions is the number of expired partitions that wait for the lake. overdue_partitions is the number
+	// of those that have waited for more than twice table.datalake.freshness. They are included if query_members is set.
+	UntieredPartitions uint64 `protobuf:"varint,21,opt,name=untiered_partitions,json=untieredPartitions,proto3" json:"untiered_partitions,omitempty"`
+	OverduePartitions  uint64 `protobuf:"varint,22,opt,name=overdue_partitions,json=overduePartitions,proto3" json:"overdue_partitions,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StateCounts) Reset() {
@@ -483,6 +489,27 @@ func (x *StateCounts) GetServersWithOrphans() uint64 {
 func (x *StateCounts) GetServersWithWarnings() uint64 {
 	if x != nil {
 		return x.ServersWithWarnings
+	}
+	return 0
+}
+
+func (x *StateCounts) GetPendingRescales() uint64 {
+	if x != nil {
+		return x.PendingRescales
+	}
+	return 0
+}
+
+func (x *StateCounts) GetUntieredPartitions() uint64 {
+	if x != nil {
+		return x.UntieredPartitions
+	}
+	return 0
+}
+
+func (x *StateCounts) GetOverduePartitions() uint64 {
+	if x != nil {
+		return x.OverduePartitions
 	}
 	return 0
 }
@@ -2046,7 +2073,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x10_last_contact_msB\v\n" +
 	"\t_log_termB\f\n" +
 	"\n" +
-	"_log_index\"\xef\x04\n" +
+	"_log_index\"\xfa\x05\n" +
 	"\vStateCounts\x12\x1c\n" +
 	"\tdatabases\x18\x01 \x01(\x04R\tdatabases\x12\x16\n" +
 	"\x06tables\x18\x02 \x01(\x04R\x06tables\x12\x1e\n" +
@@ -2068,7 +2095,10 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
 	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\x120\n" +
 	"\x14servers_with_orphans\x18\x0f \x01(\x04R\x12serversWithOrphans\x122\n" +
-	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\"\xe6\x06\n" +
+	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
+	"\x10pending_rescales\x18\x14 \x01(\x04R\x0fpendingRescales\x12/\n" +
+	"\x13untiered_partitions\x18\x15 \x01(\x04R\x12untieredPartitions\x12-\n" +
+	"\x12overdue_partitions\x18\x16 \x01(\x04R\x11overduePartitions\"\xe6\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +

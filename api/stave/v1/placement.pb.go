@@ -446,7 +446,10 @@ type LogReport struct {
 	Replicas        []int32 `protobuf:"varint,6,rep,packed,name=replicas,proto3" json:"replicas,omitempty"`
 	// If damaged is true, the replica has failed, and leaves the ISR. The bucket may have a leader. Of the other
 	// fields, only bucket and assignment_epoch are used, which must be the bucket's current one.
-	Damaged       bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	Damaged bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	// If seal is not 0, it is the Activation.seal of the bucket. The report then comes from the leader, and end_offset
+	// is the end of all rows. Of the other fields, only bucket and leader_epoch are used.
+	Seal          uint64 `protobuf:"varint,8,opt,name=seal,proto3" json:"seal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -528,6 +531,13 @@ func (x *LogReport) GetDamaged() bool {
 		return x.Damaged
 	}
 	return false
+}
+
+func (x *LogReport) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
 }
 
 // ReportLogsRequest contains the logs that one tablet server reports.
@@ -1538,8 +1548,11 @@ type Activation struct {
 	Table     string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	Partition string                 `protobuf:"bytes,3,opt,name=partition,proto3" json:"partition,omitempty"`
 	// bucket_count is the effective bucket count of the partition or table.
-	BucketCount   int32        `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	State         *BucketState `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
+	BucketCount int32        `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	State       *BucketState `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
+	// seal is the Expiry.seal of a sealed partition, or 0. The leader must then reject writes, and report the end of
+	// the bucket with LogReport.seal.
+	Seal          uint64 `protobuf:"varint,6,opt,name=seal,proto3" json:"seal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1607,6 +1620,13 @@ func (x *Activation) GetState() *BucketState {
 		return x.State
 	}
 	return nil
+}
+
+func (x *Activation) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
 }
 
 // TableEpoch is the layout epoch of a table. A server receives the epoch of every table for which
@@ -2879,7 +2899,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\astandby\x18\x06 \x03(\x05R\astandby\x12%\n" +
 	"\x05added\x18\a \x03(\v2\x0f.stave.v1.LeaseR\x05added\x12\x16\n" +
 	"\x06resign\x18\b \x01(\bR\x06resign\x12%\n" +
-	"\x05stall\x18\t \x01(\x0e2\x0f.stave.v1.StallR\x05stall\"\xfa\x01\n" +
+	"\x05stall\x18\t \x01(\x0e2\x0f.stave.v1.StallR\x05stall\"\x8e\x02\n" +
 	"\tLogReport\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12\x1d\n" +
@@ -2889,7 +2909,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"end_offset\x18\x04 \x01(\x03R\tendOffset\x12)\n" +
 	"\x10assignment_epoch\x18\x05 \x01(\x05R\x0fassignmentEpoch\x12\x1a\n" +
 	"\breplicas\x18\x06 \x03(\x05R\breplicas\x12\x18\n" +
-	"\adamaged\x18\a \x01(\bR\adamaged\"\xcf\x02\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\x12\x12\n" +
+	"\x04seal\x18\b \x01(\x04R\x04seal\"\xcf\x02\n" +
 	"\x11ReportLogsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -2970,14 +2991,15 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12(\n" +
 	"\rfrom_revision\x18\x03 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x12F\n" +
 	"\x13cluster_incarnation\x18\x04 \x01(\v2\x15.stave.v1.IncarnationR\x12clusterIncarnationB\x10\n" +
-	"\x0e_from_revision\"\xbd\x01\n" +
+	"\x0e_from_revision\"\xd1\x01\n" +
 	"\n" +
 	"Activation\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1c\n" +
 	"\tpartition\x18\x03 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\x04 \x01(\x05R\vbucketCount\x12+\n" +
-	"\x05state\x18\x05 \x01(\v2\x15.stave.v1.BucketStateR\x05state\"d\n" +
+	"\x05state\x18\x05 \x01(\v2\x15.stave.v1.BucketStateR\x05state\x12\x12\n" +
+	"\x04seal\x18\x06 \x01(\x04R\x04seal\"d\n" +
 	"\n" +
 	"TableEpoch\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12!\n" +

@@ -113,9 +113,11 @@ type Result struct {
 	// led_buckets is the number of buckets that a server still leads after a controlled shutdown.
 	LedBuckets int32 `protobuf:"varint,17,opt,name=led_buckets,json=ledBuckets,proto3" json:"led_buckets,omitempty"`
 	// lost_buckets is the number of buckets whose only complete replica was abandoned.
-	LostBuckets   int32 `protobuf:"varint,18,opt,name=lost_buckets,json=lostBuckets,proto3" json:"lost_buckets,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LostBuckets int32 `protobuf:"varint,18,opt,name=lost_buckets,json=lostBuckets,proto3" json:"lost_buckets,omitempty"`
+	// pending_rescale is set if a RescaleTable request leaves a rescale pending.
+	PendingRescale *PendingRescale `protobuf:"bytes,19,opt,name=pending_rescale,json=pendingRescale,proto3" json:"pending_rescale,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
@@ -274,6 +276,13 @@ func (x *Result) GetLostBuckets() int32 {
 	return 0
 }
 
+func (x *Result) GetPendingRescale() *PendingRescale {
+	if x != nil {
+		return x.PendingRescale
+	}
+	return nil
+}
+
 // WriteResponse is the response to a write that returns no object.
 type WriteResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -332,10 +341,10 @@ var File_stave_v1_result_proto protoreflect.FileDescriptor
 
 const file_stave_v1_result_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/result.proto\x12\bstave.v1\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\"5\n" +
+	"\x15stave/v1/result.proto\x12\bstave.v1\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"5\n" +
 	"\aIDRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xf5\x04\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\xb8\x05\n" +
 	"\x06Result\x122\n" +
 	"\trejection\x18\x01 \x01(\v2\x0f.stave.v1.ErrorH\x00R\trejection\x88\x01\x01\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -356,7 +365,8 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"\x05moves\x18\x10 \x01(\x05R\x05moves\x12\x1f\n" +
 	"\vled_buckets\x18\x11 \x01(\x05R\n" +
 	"ledBuckets\x12!\n" +
-	"\flost_buckets\x18\x12 \x01(\x05R\vlostBucketsB\f\n" +
+	"\flost_buckets\x18\x12 \x01(\x05R\vlostBuckets\x12A\n" +
+	"\x0fpending_rescale\x18\x13 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescaleB\f\n" +
 	"\n" +
 	"_rejectionB\v\n" +
 	"\t_table_id\"k\n" +
@@ -382,18 +392,20 @@ var file_stave_v1_result_proto_goTypes = []any{
 	(*Result)(nil),         // 1: stave.v1.Result
 	(*WriteResponse)(nil),  // 2: stave.v1.WriteResponse
 	(*Error)(nil),          // 3: stave.v1.Error
-	(*ResponseHeader)(nil), // 4: stave.v1.ResponseHeader
+	(*PendingRescale)(nil), // 4: stave.v1.PendingRescale
+	(*ResponseHeader)(nil), // 5: stave.v1.ResponseHeader
 }
 var file_stave_v1_result_proto_depIdxs = []int32{
 	3, // 0: stave.v1.Result.rejection:type_name -> stave.v1.Error
 	0, // 1: stave.v1.Result.partition_ids:type_name -> stave.v1.IDRange
-	4, // 2: stave.v1.WriteResponse.header:type_name -> stave.v1.ResponseHeader
-	1, // 3: stave.v1.WriteResponse.result:type_name -> stave.v1.Result
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	4, // 2: stave.v1.Result.pending_rescale:type_name -> stave.v1.PendingRescale
+	5, // 3: stave.v1.WriteResponse.header:type_name -> stave.v1.ResponseHeader
+	1, // 4: stave.v1.WriteResponse.result:type_name -> stave.v1.Result
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_result_proto_init() }
@@ -403,6 +415,7 @@ func file_stave_v1_result_proto_init() {
 	}
 	file_stave_v1_errors_proto_init()
 	file_stave_v1_header_proto_init()
+	file_stave_v1_rows_proto_init()
 	file_stave_v1_result_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1426,9 +1426,11 @@ type Table struct {
 	ModRevision uint64 `protobuf:"varint,21,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// assignment is the replica assignment of an unpartitioned table. It is unset until servers are
 	// assigned.
-	Assignment    *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Assignment *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
+	// pending_rescale is set while the lake table may have another bucket count.
+	PendingRescale *PendingRescale `protobuf:"bytes,23,opt,name=pending_rescale,json=pendingRescale,proto3" json:"pending_rescale,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Table) Reset() {
@@ -1615,6 +1617,70 @@ func (x *Table) GetAssignment() *Assignment {
 	return nil
 }
 
+func (x *Table) GetPendingRescale() *PendingRescale {
+	if x != nil {
+		return x.PendingRescale
+	}
+	return nil
+}
+
+// PendingRescale is a rescale that waits for the lake table; see RescaleTableRequest.
+type PendingRescale struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// buckets is the count to write to the lake table. It is the table's current count if a rescale is being canceled
+	// or repaired.
+	Buckets int32 `protobuf:"varint,1,opt,name=buckets,proto3" json:"buckets,omitempty"`
+	// token is a fencing token. Store it in the lake table together with the count, and skip the write if the lake
+	// table has a higher token.
+	Token         uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingRescale) Reset() {
+	*x = PendingRescale{}
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingRescale) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingRescale) ProtoMessage() {}
+
+func (x *PendingRescale) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingRescale.ProtoReflect.Descriptor instead.
+func (*PendingRescale) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *PendingRescale) GetBuckets() int32 {
+	if x != nil {
+		return x.Buckets
+	}
+	return 0
+}
+
+func (x *PendingRescale) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
 // Partition is one partition of a table.
 type Partition struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -1643,14 +1709,16 @@ type Partition struct {
 	BucketCount *int32 `protobuf:"varint,12,opt,name=bucket_count,json=bucketCount,proto3,oneof" json:"bucket_count,omitempty"`
 	// spec maps each partition key to its value. It is empty if the table's record was not available
 	// when the partition was read.
-	Spec          map[string]string `protobuf:"bytes,13,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Spec map[string]string `protobuf:"bytes,13,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// expiry is set if the partition is sealed because its retention has ended. An import ignores it.
+	Expiry        *Expiry `protobuf:"bytes,14,opt,name=expiry,proto3" json:"expiry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1730,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1743,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Partition) GetPartitionId() uint64 {
@@ -1769,6 +1837,87 @@ func (x *Partition) GetSpec() map[string]string {
 	return nil
 }
 
+func (x *Partition) GetExpiry() *Expiry {
+	if x != nil {
+		return x.Expiry
+	}
+	return nil
+}
+
+// Expiry is the state of a sealed partition, which can be read but not written. It is dropped once the lake has its
+// rows and the grace period has passed, unless the retention is raised first.
+type Expiry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// seal is the revision at which the partition was sealed.
+	Seal       uint64 `protobuf:"varint,1,opt,name=seal,proto3" json:"seal,omitempty"`
+	SealTimeMs int64  `protobuf:"varint,2,opt,name=seal_time_ms,json=sealTimeMs,proto3" json:"seal_time_ms,omitempty"`
+	// grace_time_ms is when the grace period started. It is 0 while the partition waits for the lake.
+	GraceTimeMs int64 `protobuf:"varint,3,opt,name=grace_time_ms,json=graceTimeMs,proto3" json:"grace_time_ms,omitempty"`
+	// end_offsets has the end of each bucket, or -1 if its leader has not reported it. It is empty before the first
+	// report.
+	EndOffsets    []int64 `protobuf:"varint,4,rep,packed,name=end_offsets,json=endOffsets,proto3" json:"end_offsets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Expiry) Reset() {
+	*x = Expiry{}
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Expiry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Expiry) ProtoMessage() {}
+
+func (x *Expiry) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
+func (*Expiry) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *Expiry) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
+}
+
+func (x *Expiry) GetSealTimeMs() int64 {
+	if x != nil {
+		return x.SealTimeMs
+	}
+	return 0
+}
+
+func (x *Expiry) GetGraceTimeMs() int64 {
+	if x != nil {
+		return x.GraceTimeMs
+	}
+	return 0
+}
+
+func (x *Expiry) GetEndOffsets() []int64 {
+	if x != nil {
+		return x.EndOffsets
+	}
+	return nil
+}
+
 // PastPartition is the record of a dropped partition. It is kept if the table has a historical
 // partition, which serves lookups for the rows of dropped partitions.
 type PastPartition struct {
@@ -1783,7 +1932,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1944,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1957,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -1873,7 +2022,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +2034,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +2047,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -2065,7 +2214,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2226,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2239,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Member) GetNodeId() string {
@@ -2187,7 +2336,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2199,7 +2348,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2212,7 +2361,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -2285,7 +2434,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2446,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2459,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Counter) GetName() string {
@@ -2345,7 +2494,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2506,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2519,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -2407,7 +2556,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2568,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2581,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -2517,7 +2666,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2678,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2691,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -2582,7 +2731,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2743,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2756,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -2655,7 +2804,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2816,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2829,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Rebalance) GetId() string {
@@ -2742,7 +2891,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2903,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2916,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -2838,7 +2987,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2999,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +3012,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -3152,7 +3301,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\"=\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\x97\b\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xda\b\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -3182,14 +3331,18 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\x15 \x01(\x04R\vmodRevision\x124\n" +
 	"\n" +
 	"assignment\x18\x16 \x01(\v2\x14.stave.v1.AssignmentR\n" +
-	"assignment\x1a=\n" +
+	"assignment\x12A\n" +
+	"\x0fpending_rescale\x18\x17 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aC\n" +
 	"\x15CustomPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_legacy_count\"\xab\x04\n" +
+	"\r_legacy_count\"@\n" +
+	"\x0ePendingRescale\x12\x18\n" +
+	"\abuckets\x18\x01 \x01(\x05R\abuckets\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xd5\x04\n" +
 	"\tPartition\x12!\n" +
 	"\fpartition_id\x18\x01 \x01(\x04R\vpartitionId\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x12\n" +
@@ -3206,11 +3359,19 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"assignment\x18\v \x01(\v2\x14.stave.v1.AssignmentR\n" +
 	"assignment\x12&\n" +
 	"\fbucket_count\x18\f \x01(\x05H\x00R\vbucketCount\x88\x01\x01\x121\n" +
-	"\x04spec\x18\r \x03(\v2\x1d.stave.v1.Partition.SpecEntryR\x04spec\x1a7\n" +
+	"\x04spec\x18\r \x03(\v2\x1d.stave.v1.Partition.SpecEntryR\x04spec\x12(\n" +
+	"\x06expiry\x18\x0e \x01(\v2\x10.stave.v1.ExpiryR\x06expiry\x1a7\n" +
 	"\tSpecEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_bucket_count\"a\n" +
+	"\r_bucket_count\"\x83\x01\n" +
+	"\x06Expiry\x12\x12\n" +
+	"\x04seal\x18\x01 \x01(\x04R\x04seal\x12 \n" +
+	"\fseal_time_ms\x18\x02 \x01(\x03R\n" +
+	"sealTimeMs\x12\"\n" +
+	"\rgrace_time_ms\x18\x03 \x01(\x03R\vgraceTimeMs\x12\x1f\n" +
+	"\vend_offsets\x18\x04 \x03(\x03R\n" +
+	"endOffsets\"a\n" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
@@ -3374,7 +3535,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
@@ -3394,70 +3555,74 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*LogEnd)(nil),          // 15: stave.v1.LogEnd
 	(*Assignment)(nil),      // 16: stave.v1.Assignment
 	(*Table)(nil),           // 17: stave.v1.Table
-	(*Partition)(nil),       // 18: stave.v1.Partition
-	(*PastPartition)(nil),   // 19: stave.v1.PastPartition
-	(*Server)(nil),          // 20: stave.v1.Server
-	(*Member)(nil),          // 21: stave.v1.Member
-	(*KeyValue)(nil),        // 22: stave.v1.KeyValue
-	(*Counter)(nil),         // 23: stave.v1.Counter
-	(*PendingDeletion)(nil), // 24: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 25: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 26: stave.v1.BucketRef
-	(*Move)(nil),            // 27: stave.v1.Move
-	(*Rebalance)(nil),       // 28: stave.v1.Rebalance
-	(*Import)(nil),          // 29: stave.v1.Import
-	(*Object)(nil),          // 30: stave.v1.Object
-	nil,                     // 31: stave.v1.Database.PropertiesEntry
-	nil,                     // 32: stave.v1.Table.PropertiesEntry
-	nil,                     // 33: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 34: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 35: stave.v1.Incarnation
+	(*PendingRescale)(nil),  // 18: stave.v1.PendingRescale
+	(*Partition)(nil),       // 19: stave.v1.Partition
+	(*Expiry)(nil),          // 20: stave.v1.Expiry
+	(*PastPartition)(nil),   // 21: stave.v1.PastPartition
+	(*Server)(nil),          // 22: stave.v1.Server
+	(*Member)(nil),          // 23: stave.v1.Member
+	(*KeyValue)(nil),        // 24: stave.v1.KeyValue
+	(*Counter)(nil),         // 25: stave.v1.Counter
+	(*PendingDeletion)(nil), // 26: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 27: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 28: stave.v1.BucketRef
+	(*Move)(nil),            // 29: stave.v1.Move
+	(*Rebalance)(nil),       // 30: stave.v1.Rebalance
+	(*Import)(nil),          // 31: stave.v1.Import
+	(*Object)(nil),          // 32: stave.v1.Object
+	nil,                     // 33: stave.v1.Database.PropertiesEntry
+	nil,                     // 34: stave.v1.Table.PropertiesEntry
+	nil,                     // 35: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 36: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 37: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	35, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	37, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	5,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	6,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
 	8,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
 	8,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	31, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	33, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	5,  // 6: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	10, // 7: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	35, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	37, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 9: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
 	15, // 10: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
 	14, // 11: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
 	11, // 12: stave.v1.Table.schemas:type_name -> stave.v1.Schema
 	12, // 13: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	32, // 14: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	33, // 15: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	34, // 14: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	35, // 15: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
 	13, // 16: stave.v1.Table.import:type_name -> stave.v1.ImportID
 	16, // 17: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	16, // 18: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	34, // 19: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	2,  // 20: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 21: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	26, // 22: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	24, // 23: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	26, // 24: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	3,  // 25: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	27, // 26: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	13, // 27: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	7,  // 28: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	9,  // 29: stave.v1.Object.database:type_name -> stave.v1.Database
-	17, // 30: stave.v1.Object.table:type_name -> stave.v1.Table
-	18, // 31: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	20, // 32: stave.v1.Object.server:type_name -> stave.v1.Server
-	21, // 33: stave.v1.Object.member:type_name -> stave.v1.Member
-	22, // 34: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	23, // 35: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	25, // 36: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	28, // 37: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	29, // 38: stave.v1.Object.import:type_name -> stave.v1.Import
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	18, // 18: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	16, // 19: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	36, // 20: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	20, // 21: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	2,  // 22: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 23: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	28, // 24: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	26, // 25: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	28, // 26: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	3,  // 27: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	29, // 28: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	13, // 29: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	7,  // 30: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	9,  // 31: stave.v1.Object.database:type_name -> stave.v1.Database
+	17, // 32: stave.v1.Object.table:type_name -> stave.v1.Table
+	19, // 33: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	22, // 34: stave.v1.Object.server:type_name -> stave.v1.Server
+	23, // 35: stave.v1.Object.member:type_name -> stave.v1.Member
+	24, // 36: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	25, // 37: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	27, // 38: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	30, // 39: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	31, // 40: stave.v1.Object.import:type_name -> stave.v1.Import
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -3468,11 +3633,11 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_rows_proto_msgTypes[9].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[12].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[13].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[20].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[21].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[25].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[19].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[22].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[23].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[27].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -3491,7 +3656,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

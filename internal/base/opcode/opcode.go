@@ -30,6 +30,7 @@ const (
 	CreatePartitions
 	DropPartitions
 	ImportBatch
+	ExpirePartitions
 )
 
 // Tablet server and placement commands.

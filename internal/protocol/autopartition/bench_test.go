@@ -36,7 +36,7 @@ func BenchmarkPlan(b *testing.B) {
 	w.must(c)
 	t := w.row()
 	for b.Loop() {
-		if steps := s.Plan(w.st, t, w.wall); !steps.Empty() {
+		if steps := s.Plan(w.st, t, w.clocks()); !steps.Empty() {
 			b.Fatalf("%+v", steps)
 		}
 	}

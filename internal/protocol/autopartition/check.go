@@ -1,6 +1,7 @@
 package autopartition
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
@@ -72,7 +73,8 @@ func invalidSpec(format string, args ...any) error {
 
 // CheckCommand performs the checks that need a clock or a time zone, and that must therefore run on
 // the leader instead of in the state machine. It validates new partitions as CheckCreate does, and
-// rejects table properties with an unknown time zone. It accepts all other commands, including
+// rejects table properties with an unknown time zone, a schedule that does not fit the existing partitions, and changes
+// that expire more partitions than the command allows. It accepts all other commands, including
 // commands for tables that are not in st, and leaves their validation to the catalog.
 func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 	switch c := cmd.(type) {
@@ -85,7 +87,10 @@ func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 	case catalog.CreateTable:
 		return checkZones(c.Properties)
 	case catalog.AlterTable:
-		return checkZones(c.Set)
+		if err := checkZones(c.Set); err != nil {
+			return err
+		}
+		return checkAlter(st, c, wall)
 	case catalog.CreatePartitions:
 		t, ok := st.Table(c.Table)
 		if !ok {
@@ -97,6 +102,76 @@ func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 		return checkSpecs(t, c.Specs, wall)
 	}
 	return nil
+}
+
+func checkAlter(st State, c catalog.AlterTable, wall catalog.Millis) error {
+	t, ok := st.Table(c.Table)
+	if !ok || len(c.Set)+len(c.Reset) == 0 || c.TableID.Or(t.ID) != t.ID {
+		return nil
+	}
+	altered, ok := st.PreviewAlter(t, c)
+	if !ok || !altered.AutoPartitioned() {
+		return nil
+	}
+
+	s, err := NewStrategy(altered)
+	if err != nil {
+		return err
+	}
+	if !t.AutoPartitioned() {
+		if err := s.checkExisting(st, t); err != nil {
+			return err
+		}
+	}
+	return s.checkExpiry(st, t, altered, wall, c.MaxExpired)
+}
+
+// checkExisting rejects a schedule that names partitions differently than the table's writers do. Their next rows would
+// be rejected, and their partitions would never expire.
+func (s *Strategy) checkExisting(st State, t *catalog.Table) error {
+	for p := range st.Partitions(t.ID, "") {
+		if p.Name == catalog.HistoricalPartition {
+			continue
+		}
+		if _, err := s.Pattern.Parse(s.valueOf(p)); err != nil {
+			return &catalog.Error{Code: catalog.ErrInvalidAlterTable, Message: fmt.Sprintf(
+				"partition '%s' of table %s does not match the unit %s and the format %s; set '%s' and '%s' to match, "+
+					"or drop the partition", p.Name, t.Path, s.Pattern.Unit(), s.Pattern, catalog.PropAutoUnit,
+				catalog.PropAutoFormat)}
+		}
+	}
+	return nil
+}
+
+// checkExpiry rejects a change that expires more partitions than allowed, or deletes them sooner. The receiver is the
+// strategy of the altered table.
+func (s *Strategy) checkExpiry(st State, t, altered *catalog.Table, wall catalog.Millis, allowed uint32) error {
+	current, err := NewStrategy(t)
+	if err != nil {
+		return err
+	}
+
+	currentBound := current.expiryBound(wall)
+	var count uint64
+	var first, last string
+	for p := range s.partitionsBefore(st, t, s.expiryBound(wall)) {
+		hasExpired := s.valueOf(p) < currentBound
+		if hasExpired && !st.DeletesSooner(t, altered, p) {
+			continue
+		}
+		count++
+		first = cmp.Or(first, p.Name)
+		last = p.Name
+	}
+
+	if count <= uint64(allowed) {
+		return nil
+	}
+	return &catalog.Error{
+		Code: catalog.ErrInvalidAlterTable, Reason: catalog.ReasonExpiryNotConfirmed, Limit: uint64(allowed), Size: count,
+		Message: fmt.Sprintf("the change would delete %d partitions of table %s, from '%s' to '%s', "+
+			"and the request confirms %d", count, t.Path, first, last, allowed),
+	}
 }
 
 func checkZones(props []catalog.Property) error {

@@ -13,8 +13,8 @@
 //     partition, and a repeated hour has only one.
 //   - Partitions are created for num-precreate periods, starting with the current one. Tables with
 //     multiple partition keys do not precreate partitions.
-//   - Partitions that are more than num-retention periods old are dropped. A negative retention
-//     keeps all partitions. A partition whose value does not parse is never dropped.
+//   - Partitions that are more than num-retention periods old expire; see catalog.Expiry. A negative
+//     retention keeps all partitions. A partition whose value does not parse never expires.
 //   - DAY tables with num-precreate above 1 delay each new partition by up to 1,379 minutes, to
 //     avoid a load spike at midnight. The delay is derived from the table ID. It does not apply to
 //     partitions that are due when the table is created or altered.

@@ -34,7 +34,7 @@ func (w *testCatalog) try(cmd catalog.Command) error {
 	w.t.Helper()
 	w.rev++
 	tx := w.st.Begin()
-	res, _ := tx.Apply(w.rev, state.Envelope{Wall: w.wall}, cmd)
+	res, _ := tx.Apply(w.rev, state.Envelope{Wall: w.wall, Lease: w.wall}, cmd)
 	w.st = tx.Publish()
 	if err := w.st.Check(); err != nil {
 		w.t.Fatalf("check after %s: %v", cmd.Kind(), err)
@@ -53,12 +53,14 @@ func (w *testCatalog) now(text string) { w.wall = at(w.t, text) }
 func (w *testCatalog) later(hours int) {
 	w.wall += catalog.Millis(time.Duration(hours) * time.Hour / time.Millisecond)
 }
-func (w *testCatalog) row() *catalog.Table { t, _ := w.st.Table("d.t"); return t }
+func (w *testCatalog) clocks() catalog.Clocks { return catalog.Clocks{Wall: w.wall, Lease: w.wall} }
+func (w *testCatalog) row() *catalog.Table    { t, _ := w.st.Table("d.t"); return t }
 func (w *testCatalog) value(v string) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: w.keys[0], Value: v}}
 }
 
-// table creates the table d.t. Auto partitioning is enabled unless the given properties disable it.
+// table creates the table d.t. Auto partitioning is enabled unless the given properties disable it. There is
+// no grace period by default.
 func (w *testCatalog) table(keys []string, props map[string]string) {
 	w.t.Helper()
 	c := catalog.CreateTable{Table: "d.t", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}}, PartitionKeys: keys}
@@ -67,6 +69,9 @@ func (w *testCatalog) table(keys []string, props map[string]string) {
 	}
 	if _, ok := props[catalog.PropAutoEnabled]; !ok {
 		props[catalog.PropAutoEnabled] = "true"
+	}
+	if _, ok := props[catalog.PropAutoGrace]; !ok {
+		props[catalog.PropAutoGrace] = "0"
 	}
 	c.Properties = properties(props)
 	w.keys = keys
@@ -113,10 +118,23 @@ func (w *testCatalog) strategy() *Strategy {
 // run applies the steps that are due and returns them.
 func (w *testCatalog) run() (ops []string) {
 	w.t.Helper()
-	steps := w.strategy().Plan(w.st, w.row(), w.wall)
-	for _, p := range steps.Drop {
-		w.must(catalog.DropPartitions{Table: "d.t", IDs: []catalog.PartitionID{p.ID}})
-		ops = append(ops, "drop "+p.Name)
+	steps := w.strategy().Plan(w.st, w.row(), w.clocks())
+	expire := state.ExpirePartitions{Table: w.row().ID, Revision: w.row().Revision}
+	for _, p := range steps.Retain {
+		expire.Retained = append(expire.Retained, p.ID)
+		ops = append(ops, "unseal "+p.Name)
+	}
+	for _, p := range steps.Expire {
+		expire.Expired = append(expire.Expired, p.ID)
+	}
+
+	w.must(expire)
+	for _, p := range steps.Expire {
+		if _, exists := w.st.PartitionByID(p.ID); exists {
+			ops = append(ops, "seal "+p.Name)
+		} else {
+			ops = append(ops, "drop "+p.Name)
+		}
 	}
 
 	slices.Sort(ops)
@@ -125,7 +143,7 @@ func (w *testCatalog) run() (ops []string) {
 		ops = append(ops, "create "+v)
 	}
 
-	if again := w.strategy().Plan(w.st, w.row(), w.wall); !again.Empty() && !steps.More {
+	if again := w.strategy().Plan(w.st, w.row(), w.clocks()); !again.Empty() && !steps.More {
 		w.t.Errorf("plan is not empty after applying %v: %+v", ops, again)
 	}
 	return ops

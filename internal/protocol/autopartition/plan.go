@@ -9,14 +9,15 @@ import (
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
-// maxSteps is the maximum number of drops in a plan, and also the maximum number of creations.
+// maxSteps is the maximum length of each list in a plan.
 var maxSteps = knob.New("autopartition.maxSteps", 1024, 1)
 
-// Steps are the changes that are due for one table. Apply the drops first, because they may free up
-// quota for the creations.
+// Steps are the changes that are due for one table. Apply the creations last, because the other steps may make room
+// for them.
 type Steps struct {
-	// Drop lists the partitions to drop. They are rows of the state that was passed to Plan.
-	Drop []*catalog.Partition
+	// Expire lists the expired partitions that can advance to their next stage; see catalog.Expiry. Retain lists the
+	// sealed partitions that have not expired. Both have rows of the state that was passed to Plan.
+	Expire, Retain []*catalog.Partition
 	// Create lists the partition key values to create, in chronological order.
 	Create []string
 	// Held is true if some creations were deferred because they would exceed the table's partition
@@ -28,7 +29,7 @@ type Steps struct {
 }
 
 // Empty reports whether there is nothing to do.
-func (s Steps) Empty() bool { return len(s.Drop) == 0 && len(s.Create) == 0 }
+func (s Steps) Empty() bool { return len(s.Expire)+len(s.Retain)+len(s.Create) == 0 }
 
 // State is the part of *state.State that this package reads.
 type State interface {
@@ -36,44 +37,102 @@ type State interface {
 	Table(path string) (*catalog.Table, bool)
 	Partition(table catalog.TableID, name string) (*catalog.Partition, bool)
 	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
-	PartitionCount(table catalog.TableID) int
+	SealedPartitions(table catalog.TableID) iter.Seq[*catalog.Partition]
+	UnsealedCount(table catalog.TableID) int
+	ExpiryDue(t *catalog.Table, p *catalog.Partition, now catalog.Clocks) bool
+	DeletesSooner(t, altered *catalog.Table, p *catalog.Partition) bool
+	PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Table, bool)
 }
 
-// Plan returns the steps that are due for table t at the given wall-clock time. The plan is empty
-// if the table is not auto partitioned, is dropped, or is being imported.
+// Plan returns the steps that are due for table t. The plan is empty if the table is dropped or is being imported.
 //
 // Plan is deterministic. If More is false and the steps are applied, later plans are empty until
-// the time advances or the table changes.
-func (s *Strategy) Plan(st State, t *catalog.Table, wall catalog.Millis) Steps {
+// the time advances, the table changes or its lake makes progress.
+func (s *Strategy) Plan(st State, t *catalog.Table, now catalog.Clocks) Steps {
 	var out Steps
-	if !s.Enabled || t.Dropped || t.Importing() {
+	if t.Dropped || t.Importing() {
 		return out
 	}
-	earliest, bounded := s.Earliest(wall)
-	if bounded {
-		s.planDrops(st, t, earliest, &out)
-	}
-	room := int(st.Limits(t.Database()).Partitions) - st.PartitionCount(t.ID) + len(out.Drop)
-	s.planCreates(st, t, s.creationTime(t, wall), earliest, room, &out)
-	return out
-}
 
-// planDrops collects the partitions that are older than the earliest retained value. Partitions are
-// sorted by name, and a name starts with the value of the first partition key. If that key is the
-// auto partition key, the scan can therefore stop early.
-func (s *Strategy) planDrops(st State, t *catalog.Table, earliest string, out *Steps) {
-	for p := range st.Partitions(t.ID, "") {
-		if s.KeyIndex == 0 && p.Name >= earliest {
-			break
-		}
-		if !s.isBefore(s.valueOf(p), earliest) {
+	earliest := s.expiryBound(now.Wall)
+	room := int(st.Limits(t.Database()).Partitions) - st.UnsealedCount(t.ID)
+	for p := range st.SealedPartitions(t.ID) {
+		if s.isBefore(s.valueOf(p), earliest) {
 			continue
 		}
-		if len(out.Drop) == maxSteps.Get() {
+		if len(out.Retain) == maxSteps.Get() {
 			out.More = true
 			break
 		}
-		out.Drop = append(out.Drop, p)
+		out.Retain = append(out.Retain, p)
+		room--
+	}
+
+	for p := range s.partitionsBefore(st, t, earliest) {
+		if !st.ExpiryDue(t, p, now) {
+			continue
+		}
+		if len(out.Expire) == maxSteps.Get() {
+			out.More = true
+			break
+		}
+		out.Expire = append(out.Expire, p)
+		if p.Expiry == nil {
+			room++
+		}
+	}
+
+	if s.Enabled {
+		s.planCreates(st, t, s.creationTime(t, now.Wall), earliest, room, &out)
+	}
+	return out
+}
+
+// expiryBound returns the lowest value that has not expired. It is "" if no partition expires.
+func (s *Strategy) expiryBound(wall catalog.Millis) string {
+	earliest, bounded := s.Earliest(wall)
+	if !s.Enabled || !bounded {
+		return ""
+	}
+	return earliest
+}
+
+// partitionsBefore yields the partitions whose value is a time before the bound. Partitions are
+// sorted by name, and a name starts with the value of the first partition key. If that key is the
+// auto partition key, the scan can therefore stop early.
+func (s *Strategy) partitionsBefore(st State, t *catalog.Table, bound string) iter.Seq[*catalog.Partition] {
+	return func(yield func(*catalog.Partition) bool) {
+		for p := range st.Partitions(t.ID, "") {
+			isSorted := s.KeyIndex == 0 || bound == ""
+			if isSorted && p.Name >= bound {
+				return
+			}
+			if s.isBefore(s.valueOf(p), bound) && !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// FirstWithLayout returns the name of the first automatic partition, from the current one on, that has or will get the
+// table's current layout. It returns "" unless the table is auto partitioned and has one partition key.
+func FirstWithLayout(st State, t *catalog.Table, wall catalog.Millis) string {
+	if !t.AutoPartitioned() || len(t.PartitionKeys) != 1 {
+		return ""
+	}
+	s, err := NewStrategy(t)
+	if err != nil {
+		return ""
+	}
+
+	for offset := 0; ; offset++ {
+		name, ok := s.Value(wall, offset)
+		if !ok {
+			return ""
+		}
+		if p, exists := st.Partition(t.ID, name); !exists || p.Epoch == t.Epoch {
+			return name
+		}
 	}
 }
 

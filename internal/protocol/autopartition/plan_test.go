@@ -250,7 +250,7 @@ func TestPlan_PartitionLimit(t *testing.T) {
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 3}})
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "5", catalog.PropAutoRetention: "2"})
 	w.create("20240910")
-	steps := w.strategy().Plan(w.st, w.row(), w.wall)
+	steps := w.strategy().Plan(w.st, w.row(), w.clocks())
 	if d := cmp.Diff([]string{"20240911", "20240912"}, steps.Create); d != "" || !steps.Held {
 		t.Errorf("Held = %v, want true; creations (-want +got):\n%s", steps.Held, d)
 	}
@@ -407,7 +407,7 @@ func TestPlan_Bounded(t *testing.T) {
 
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: uint32(maxSteps.Get()) + 10}})
 	s := w.strategy()
-	steps := s.Plan(w.st, w.row(), w.wall)
+	steps := s.Plan(w.st, w.row(), w.clocks())
 	if len(steps.Create) != maxSteps.Get() || !steps.More {
 		t.Fatalf("plan has %d creations and More = %v, want maxSteps and true", len(steps.Create), steps.More)
 	}
@@ -421,7 +421,7 @@ func TestPlan_Bounded(t *testing.T) {
 	}
 
 	create(steps.Create)
-	steps = s.Plan(w.st, w.row(), w.wall)
+	steps = s.Plan(w.st, w.row(), w.clocks())
 	if len(steps.Create) != 10 || steps.More || !steps.Held {
 		t.Fatalf("plan has %d creations, More = %v and Held = %v; want 10, false and true", len(steps.Create),
 			steps.More, steps.Held)
@@ -434,9 +434,9 @@ func TestPlan_Bounded(t *testing.T) {
 
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
-	steps = s.Plan(w.st, w.row(), w.wall)
-	if len(steps.Drop) != maxSteps.Get() || !steps.More {
-		t.Fatalf("plan has %d drops and More = %v, want maxSteps and true", len(steps.Drop), steps.More)
+	steps = s.Plan(w.st, w.row(), w.clocks())
+	if len(steps.Expire) != maxSteps.Get() || !steps.More {
+		t.Fatalf("plan has %d drops and More = %v, want maxSteps and true", len(steps.Expire), steps.More)
 	}
 }
 

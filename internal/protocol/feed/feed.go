@@ -36,6 +36,8 @@ type Activation struct {
 	Count    int32
 	State    catalog.BucketState
 	Replicas []catalog.ServerID
+	// Seal is not 0 if the partition is sealed; see catalog.Expiry.
+	Seal catalog.Revision
 }
 
 // TableEpoch is the layout epoch of a table.
@@ -126,7 +128,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 
 		add := func(t *catalog.Table, p *catalog.Partition, placement *catalog.Placement, written catalog.Revision) {
 			first := len(step.Activations)
-			f.addObject(&step, t, p, nil, placement)
+			f.addObject(&step, t, p, nil, placement, false)
 			if written < registered {
 				f.disown(step.Activations[first:])
 			}
@@ -225,7 +227,7 @@ func (f *Feed) addTableChange(step *Step, before, after *catalog.Table) {
 			addEpoch(step, after)
 		}
 	}
-	f.addObject(step, after, nil, old, after.Placement)
+	f.addObject(step, after, nil, old, after.Placement, false)
 }
 
 // addPartitionChange adds a partition change to the step. When the server gets its first replica of
@@ -235,7 +237,8 @@ func (f *Feed) addPartitionChange(step *Step, st State, t *catalog.Table, before
 	if before != nil {
 		old = before.Placement
 	}
-	f.addObject(step, t, after, old, after.Placement)
+	sealChanged := before.Seal() != after.Seal()
+	f.addObject(step, t, after, old, after.Placement, sealChanged)
 	if after.Name == catalog.HistoricalPartition && after.Placement.HostsAny(f.server) && !old.HostsAny(f.server) {
 		addPast(step, st, t.ID)
 	}
@@ -279,8 +282,10 @@ func (f *Feed) hostsHistorical(st State, id catalog.TableID) bool {
 
 // addObject compares the old and new placement of a table or partition. It adds an activation for
 // each new or changed bucket that the server hosts. It adds a removal for each bucket that the
-// server no longer hosts.
-func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement) {
+// server no longer hosts. A change of the seal changes every bucket.
+func (f *Feed) addObject(
+	step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement, sealChanged bool,
+) {
 	count := t.Buckets
 	name := ""
 	ref := catalog.BucketRef{Table: t.ID}
@@ -303,10 +308,11 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 			if old != nil {
 				step.Removed = append(step.Removed, ref)
 			}
-		case old == nil || hasChanged(old, now):
+		case old == nil || sealChanged || hasChanged(old, now):
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
+				Seal: p.Seal(),
 			})
 		}
 	}

@@ -179,7 +179,13 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 			Table: "d.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3),
 		}
 	case 2:
-		return catalog.RescaleTable{Table: table, Buckets: int32(1 + r.IntN(4)), Propagated: true}
+		if t, ok := st.Table(table); ok && !t.PendingRescale.IsZero() {
+			pending := t.PendingRescale
+			return catalog.RescaleTable{
+				Table: table, Buckets: pending.Buckets, Step: catalog.RescaleConfirm, Token: pending.Token,
+			}
+		}
+		return catalog.RescaleTable{Table: table, Buckets: int32(1 + r.IntN(4)), Step: catalog.RescalePrepare}
 	case 3, 4:
 		return catalog.CreatePartitions{Table: table, Specs: spec}
 	case 5:

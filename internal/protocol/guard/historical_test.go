@@ -28,11 +28,11 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 	}
 	w.Must(historical) // 2 buckets
 	w.Create("p1")
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4, Propagated: true})
+	w.RescaleWithLake(4)
 	w.Create("p2")
 	w.Create("again")
 	drop("again")
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 3, Propagated: true})
+	w.RescaleWithLake(3)
 	w.Create("p3")
 	w.Create("again")
 	l := w.Layout()

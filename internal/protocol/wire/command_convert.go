@@ -75,11 +75,13 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			AddColumns: convertEach(r.GetAddColumns(), newColumnFromProto),
 			Set:        PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFromProto(r.Comment),
 			IfExists: r.GetIfExists(), ExpectedRevision: optFromProto[catalog.Revision](r.ExpectedRevision),
+			MaxExpired: r.GetMaxExpired(),
 		}, nil
 	case *pb.RescaleTableRequest:
 		return catalog.RescaleTable{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
-			ExpectedEpoch: optFromProto[catalog.Epoch](r.ExpectedEpoch), Propagated: r.GetPropagated(),
+			ExpectedEpoch: optFromProto[catalog.Epoch](r.ExpectedEpoch),
+			Step:          rescaleStepFromProto(r.GetStep()), Token: catalog.Revision(r.GetToken()),
 		}, nil
 	case *pb.DropTableRequest:
 		return catalog.DropTable{
@@ -255,13 +257,10 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.AlterTableRequest{
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), AddColumns: convertEach(c.AddColumns, newColumnToProto),
 			Set: propertiesToProto(c.Set), Reset_: c.Reset, Comment: optStringToProto(c.Comment), IfExists: c.IfExists,
-			ExpectedRevision: optToProto[uint64](c.ExpectedRevision),
+			ExpectedRevision: optToProto[uint64](c.ExpectedRevision), MaxExpired: c.MaxExpired,
 		}
 	case catalog.RescaleTable:
-		return &pb.RescaleTableRequest{
-			Table: c.Table, TableId: optToProto[uint64](c.TableID), Buckets: c.Buckets,
-			ExpectedEpoch: optToProto[uint64](c.ExpectedEpoch), Propagated: c.Propagated,
-		}
+		return RescaleToProto(c)
 	case catalog.DropTable:
 		return &pb.DropTableRequest{Table: c.Table, TableId: optToProto[uint64](c.TableID), IfExists: c.IfExists}
 	case catalog.CreatePartitions:
@@ -350,4 +349,12 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.RepairZnodesRequest{Ops: convertEach(c.Ops, znodeOpToProto), IfExists: c.IfExists}
 	}
 	return nil
+}
+
+// RescaleToProto converts a rescale to its request.
+func RescaleToProto(c catalog.RescaleTable) *pb.RescaleTableRequest {
+	return &pb.RescaleTableRequest{
+		Table: c.Table, TableId: optToProto[uint64](c.TableID), Buckets: c.Buckets,
+		ExpectedEpoch: optToProto[uint64](c.ExpectedEpoch), Step: pb.RescaleStep(c.Step), Token: uint64(c.Token),
+	}
 }

@@ -34,6 +34,7 @@ func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 		AssignmentEpoch: catalog.BucketEpoch(l.GetAssignmentEpoch()),
 		Replicas:        convertInts[catalog.ServerID](l.GetReplicas()),
 		Damaged:         l.GetDamaged(),
+		Seal:            catalog.Revision(l.GetSeal()),
 	}
 }
 
@@ -41,7 +42,7 @@ func logReportToProto(l catalog.LogReport) *pb.LogReport {
 	return &pb.LogReport{
 		Bucket: BucketRefToProto(l.Bucket), LeaderEpoch: int32(l.LeaderEpoch), LastEpoch: int32(l.LastEpoch),
 		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: convertInts[int32](l.Replicas),
-		Damaged: l.Damaged,
+		Damaged: l.Damaged, Seal: uint64(l.Seal),
 	}
 }
 

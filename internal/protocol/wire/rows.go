@@ -1,6 +1,8 @@
 package wire
 
 import (
+	"math"
+
 	"fmt"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -40,6 +42,7 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		Import:           importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime),
 		UpdateTimeMs:   int64(t.UpdateTime),
 		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementToProto(t.Placement),
+		PendingRescale: pendingRescaleToProto(t.PendingRescale),
 	}
 }
 
@@ -64,12 +67,28 @@ func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
 		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
-		Placement: placementFromProto(p.GetAssignment()),
+		Placement: placementFromProto(p.GetAssignment()), PendingRescale: pendingRescaleFromProto(p.GetPendingRescale()),
 	}
 	if p != nil {
 		t.LegacyCount = optFromProto[int32](p.LegacyCount)
 	}
 	return t
+}
+
+func pendingRescaleToProto(p catalog.PendingRescale) *pb.PendingRescale {
+	if p.IsZero() {
+		return nil
+	}
+	return &pb.PendingRescale{Buckets: p.Buckets, Token: uint64(p.Token)}
+}
+
+func pendingRescaleFromProto(p *pb.PendingRescale) catalog.PendingRescale {
+	return catalog.PendingRescale{Buckets: p.GetBuckets(), Token: catalog.Revision(p.GetToken())}
+}
+
+// rescaleStepFromProto converts a step. A number that does not fit must not wrap around to a valid step.
+func rescaleStepFromProto(step pb.RescaleStep) catalog.RescaleStep {
+	return catalog.RescaleStep(min(uint32(step), math.MaxUint8))
 }
 
 func schemaToProto(s catalog.Schema) *pb.Schema {
@@ -197,7 +216,7 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 		Imported:    r.Imported,
 		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision),
 		ModRevision: uint64(r.Revision),
-		Assignment:  placementToProto(r.Placement),
+		Assignment:  placementToProto(r.Placement), Expiry: expiryToProto(r.Expiry),
 	}
 	if t == nil {
 		if r.Buckets > 0 {
@@ -223,7 +242,27 @@ func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 		Legacy:  p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
 		CreateTime:     catalog.Millis(p.GetCreateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
-		Placement: placementFromProto(p.GetAssignment()),
+		Placement: placementFromProto(p.GetAssignment()), Expiry: expiryFromProto(p.GetExpiry()),
+	}
+}
+
+func expiryToProto(e *catalog.Expiry) *pb.Expiry {
+	if e == nil {
+		return nil
+	}
+	return &pb.Expiry{
+		Seal: uint64(e.Seal), SealTimeMs: int64(e.SealTime), GraceTimeMs: int64(e.GraceTime),
+		EndOffsets: convertInts[int64](e.Ends),
+	}
+}
+
+func expiryFromProto(p *pb.Expiry) *catalog.Expiry {
+	if p == nil {
+		return nil
+	}
+	return &catalog.Expiry{
+		Seal: catalog.Revision(p.GetSeal()), SealTime: catalog.Millis(p.GetSealTimeMs()),
+		GraceTime: catalog.Millis(p.GetGraceTimeMs()), Ends: convertInts[catalog.LogOffset](p.GetEndOffsets()),
 	}
 }
 

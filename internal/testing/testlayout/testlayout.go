@@ -71,6 +71,13 @@ func (c *Catalog) Must(command catalog.Command) *catalog.Event {
 	return e
 }
 
+// RescaleWithLake prepares and confirms a rescale of d.t.
+func (c *Catalog) RescaleWithLake(buckets int32) {
+	c.t.Helper()
+	c.Must(catalog.RescaleTable{Table: "d.t", Buckets: buckets, Step: catalog.RescalePrepare})
+	c.Must(catalog.RescaleTable{Table: "d.t", Buckets: buckets, Step: catalog.RescaleConfirm, Token: c.rev})
+}
+
 func (c *Catalog) apply(command catalog.Command) (*catalog.Event, error) {
 	c.rev++
 	r, e := c.txn.Apply(c.rev, state.Envelope{Wall: 1}, command)

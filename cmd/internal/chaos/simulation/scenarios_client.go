@@ -130,6 +130,13 @@ func (u *user) routeAcrossRescale(table string) {
 	u.call("Client.Rescale", func(ctx context.Context) error {
 		return errorOf(u.client.Rescale(ctx, client.Rescale{Table: table, Buckets: 3}))
 	})
+	noLake := func(context.Context, *catalog.Table, catalog.PendingRescale) error { return nil }
+	u.call("Client.FinishRescale", func(ctx context.Context) error {
+		return errorOf(u.client.FinishRescale(ctx, table, noLake))
+	})
+	u.call("Client.CancelRescale", func(ctx context.Context) error {
+		return errorOf(u.client.CancelRescale(ctx, table, noLake))
+	})
 
 	row := func(day string) []routing.Value { return []routing.Value{routing.Int(1), routing.String(day)} }
 	var older, newer routing.Route

@@ -75,7 +75,7 @@ func useTableRPCs(u *user) {
 	u.rpc(&pb.CreatePartitionsRequest{Table: table, Partitions: partitionSpecs("old"), IfNotExists: true})
 	u.linger()
 
-	u.rpc(&pb.RescaleTableRequest{Table: table, Buckets: 3, Propagated: true})
+	u.rpc(&pb.RescaleTableRequest{Table: table, Buckets: 3})
 	created := u.rpc(&pb.RoutePartitionRequest{Table: table, Name: "new", Create: true}).(*pb.RoutePartitionResponse)
 	u.expect(created.GetBucketCount() == 3, "a partition that is newer than the rescale has the route %v", created)
 	old := u.rpc(&pb.GetPartitionRequest{Table: table, Name: "old"}).(*pb.PartitionResponse).GetPartition()
@@ -186,7 +186,7 @@ func failTransactions(u *user) {
 	const unknownSession = 1 << 60
 	failing := []catalog.Op{{Key: u.name, Session: unknownSession}}
 	rescale := catalog.Txn{
-		RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 5, Propagated: true}),
+		RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 5}),
 		Ops:          failing,
 	}
 	drop := catalog.Txn{DropTable: catalog.Some(catalog.DropTable{Table: table}), Ops: failing}

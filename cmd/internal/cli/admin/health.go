@@ -42,7 +42,8 @@ func HealthCommand(inv *command.Invocation) *cobra.Command {
 		Long: `Check the nodes, tablet servers and buckets. The cluster is unhealthy if a node is unreachable
 or reports a condition, there are several nodes but one more failure would stop writes,
 a tablet server's lease has expired, its failover is in progress or it has orphaned replicas, or
-a bucket is leaderless or under-replicated. If any tablet server is registered, it is also
+a bucket is leaderless or under-replicated, a rescale is pending, or an expired partition has
+waited for the lake for more than twice its table.datalake.freshness. If any tablet server is registered, it is also
 unhealthy while buckets are waiting for replicas. An upgrade that is not finalized is reported, but is healthy.
 
 The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no node responds.`,
@@ -61,6 +62,10 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 			// Empty lists must not be null in JSON.
 			Problems:       append([]healthProblem{}, problems...),
 			PlannedActions: append([]string{}, r.GetPlannedActions()...),
+		}
+		if n := r.GetCounts().GetUntieredPartitions() - r.GetCounts().GetOverduePartitions(); n > 0 {
+			action := command.CountOf(n, "expired partition") + " will be dropped after the lake has all rows"
+			report.PlannedActions = append(report.PlannedActions, action)
 		}
 		if err := showHealth(inv, report, r); err != nil {
 			return err
@@ -209,6 +214,11 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
 	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
 		"with buckets that are still being updated after a failure or restart, and are not counted above")
+	add("PENDING_RESCALES", n.GetPendingRescales(), "table",
+		"with a pending rescale, whose lake table may have another bucket count; run 'stave table list', "+
+			"and finish or cancel it")
+	add("UNTIERED_PARTITIONS", n.GetOverduePartitions(), "expired partition",
+		"cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'")
 	add("TABLET_WARNINGS", n.GetServersWithWarnings(), "tablet server", "with warnings; run 'stave tablet list'")
 	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
 		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+

@@ -36,7 +36,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonCopyRequired:       "a recovery needs nodes that were created with --await-restore, and a copy needs --as-copy",
 	catalog.ReasonTLSRequired:        "start the nodes with --certs-dir, or add --without-access-control",
 	catalog.ReasonDataLoss:           "to elect it anyway and lose those rows, add --accept-data-loss",
-	catalog.ReasonLakeNotRescaled:    "after rescaling the lake table, rerun this command with --no-propagate",
+	catalog.ReasonLakeNotRescaled:    "rerun this command with --prepare",
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
 	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }
@@ -49,6 +49,8 @@ func withHint(err error) error {
 		return Advise(err, "create certificates with 'stave cert ca', and start all nodes with --certs-dir")
 	case errors.Is(err, catalog.ErrBucketMaxNum), errors.Is(err, catalog.ErrPartitionMaxNum):
 		return Advise(err, "use 'stave cluster limits' to raise the limit")
+	case errors.As(err, &rejected) && rejected.Reason == catalog.ReasonExpiryNotConfirmed:
+		return Advise(err, "to confirm, add --max-expired %d", rejected.Size)
 	case errors.As(err, &rejected) && reasonHints[rejected.Reason] != "":
 		return Advise(err, "%s", reasonHints[rejected.Reason])
 	}

@@ -3,6 +3,7 @@ package tables
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -26,10 +27,24 @@ func showPartitions(inv *command.Invocation, v any, t *pb.Table, list ...*pb.Par
 		if p.GetLegacy() { // the epoch of a legacy partition was never recorded
 			epoch = ""
 		}
-		g.Add(command.SpecText(t, p), p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(),
+		name := command.SpecText(t, p) + expiryText(p.GetExpiry())
+		g.Add(name, p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(),
 			len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
 	}
 	return inv.Show(v, g)
+}
+
+// expiryText returns the suffix for the name of a partition that has expired.
+func expiryText(e *pb.Expiry) string {
+	switch {
+	case e == nil:
+		return ""
+	case e.GetGraceTimeMs() != 0:
+		return " (expired, in grace period)"
+	case len(e.GetEndOffsets()) == 0 || slices.Contains(e.GetEndOffsets(), -1):
+		return " (expired, awaiting end offsets)"
+	}
+	return " (expired, awaiting lake)"
 }
 
 func partitionCreate(inv *command.Invocation) *cobra.Command {

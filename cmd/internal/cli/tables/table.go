@@ -3,6 +3,7 @@ package tables
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -26,6 +27,9 @@ func showTables(inv *command.Invocation, v any, list ...*pb.Table) error {
 		name := t.GetPath()
 		if t.GetImport() != nil {
 			name += " (importing)"
+		}
+		if t.GetPendingRescale() != nil {
+			name += " (rescale pending)"
 		}
 		g.Add(name, t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch(), command.ListText(t.GetPartitionKeys()),
 			command.ListText(t.GetBucketKeys()), t.GetReplicationFactor(), t.GetModRevision())
@@ -52,6 +56,9 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse) error {
 	g.Add("table ID", t.GetTableId())
 	g.Add("bucket count", t.GetBucketCount())
 	g.Add("layout epoch", t.GetLayoutEpoch())
+	if pending := t.GetPendingRescale(); pending != nil {
+		g.Add("pending rescale", fmt.Sprintf("to %d buckets, token %d", pending.GetBuckets(), pending.GetToken()))
+	}
 	if n := r.GetLegacyPartitions(); n > 0 {
 		g.Add("legacy partitions", n)
 		g.Add("legacy count", cmp.Or(t.GetLegacyCount(), t.GetBucketCount()))

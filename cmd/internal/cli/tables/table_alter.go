@@ -26,8 +26,11 @@ func tableAlter(inv *command.Invocation) *cobra.Command {
 	var r pb.AlterTableRequest
 	c := inv.Subcommand(&cobra.Command{
 		Use: "alter DB.T", Short: "Add columns to a table, or change its properties and comment",
-		Long: "Append columns to the schema of a table, " +
-			"or change its properties and comment. The two kinds\nof change cannot be combined in one command.",
+		Long: `Append columns to the schema of a table, or change its properties and comment. The two kinds
+of change cannot be combined in one command.
+
+A change that would expire existing partitions, or delete them sooner, is rejected with
+their number. Confirm that number with --max-expired.`,
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
   stave table alter shop.orders --property owner=web --reset tier`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
@@ -48,49 +51,9 @@ func tableAlter(inv *command.Invocation) *cobra.Command {
 	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
 	command.OptionalFlag(f, f.StringVar, &r.Comment, "comment", "", "new comment")
 	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
+	f.Uint32Var(&r.MaxExpired, "max-expired", 0, "number of existing partitions that the change may expire")
 	command.OptionalFlag(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0,
 		"fail unless the table is at this revision")
-	return c
-}
-
-func tableRescale(inv *command.Invocation) *cobra.Command {
-	var r pb.RescaleTableRequest
-	var buckets *int32
-	var txn command.TxnFlags
-	c := inv.Subcommand(&cobra.Command{
-		Use: "rescale DB.T --buckets N", Short: "Change the bucket count for new partitions",
-		Long: `Atomically set the bucket count for new partitions and increment the layout epoch. Existing
-partitions keep their bucket count. Legacy partitions keep the count that the table had
-before its first rescale. Rescaling to the current count has no effect. The flags of
-'stave kv txn' add conditions and writes to the same atomic step.
-
-If the table has a bucket key and is tiered to Paimon, rescale the lake table first. Then
-pass --no-propagate to confirm that this is done or not needed. Tables that are tiered to
-Iceberg, Hudi or Lance cannot be rescaled.`,
-		Example: "  stave table rescale shop.orders --buckets 8 --expect-epoch 0",
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		if buckets == nil {
-			return command.Usagef("--buckets is required")
-		}
-		r.Table = args[0]
-		r.Buckets = *buckets
-		if txn.IsSet() {
-			return inv.RunTxn(ctx, conn, &txn, &pb.TxnRequest{RescaleTable: &r})
-		}
-		resp, err := conn.Catalog.RescaleTable(ctx, &r)
-		if err != nil {
-			return err
-		}
-		return showTable(inv, resp)
-	})
-
-	f := c.Flags()
-	command.OptionalFlag(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
-	command.OptionalFlag(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0,
-		"fail unless the table is at this layout epoch")
-	f.BoolVar(&r.Propagated, "no-propagate", false,
-		"confirm that the lake table is already rescaled or does not need to be")
-	txn.Define(f)
 	return c
 }
 

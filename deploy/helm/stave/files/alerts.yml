@@ -95,6 +95,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} under-replicated buckets; run 'stave bucket list --under-replicated'"}
+      - alert: StaveRescalePending
+        expr: max by (cluster_id) (stave_catalog_pending_rescales and on (cluster_id, node) stave_raft_leading == 1) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tables whose lake table may have another bucket count; run 'stave table list'"}
+      - alert: StavePartitionsUntiered
+        expr: max by (cluster_id) (stave_catalog_overdue_partitions and on (cluster_id, node) stave_raft_leading == 1) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} expired partitions that wait for the lake; check the tiering service"}
       - alert: StaveTabletServerExpired
         expr: max by (cluster_id) (stave_catalog_expired_servers and on (cluster_id, node) stave_raft_leading == 1) > 0
         for: 5m

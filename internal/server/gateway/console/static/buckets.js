@@ -32,7 +32,8 @@ export function openBuckets(url, signal) {
   async function choose(row) {
     chosen = row;
     const head = () => [h('h2', null, row.id ? 'Partition ' : 'Buckets of ', h('span.name', null, row.name)),
-      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}.`)];
+      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}.`,
+        Boolean(row.expiry) && ` It has expired, is read-only, and ${row.expiry.grace_time_ms === '0' ? 'waits for the lake' : 'is in its grace period'}.`)];
     show(root, head(), h('p.note', null, 'Loading bucket leaders…'));
     try {
       const buckets = await read(row);

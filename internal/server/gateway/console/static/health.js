@@ -50,6 +50,8 @@ export function dataProblems(counts) {
     ['warn', counts.under_replicated_buckets, 'under-replicated bucket', ''],
     ['warn', counts.expired_servers, 'tablet server', 'with an expired lease'],
     ['warn', counts.failing_over_servers, 'tablet server', 'with a failover in progress'],
+    ['warn', counts.pending_rescales, 'table', 'with a pending rescale'],
+    ['warn', counts.overdue_partitions, 'expired partition', 'waiting for the lake'],
     ['warn', counts.servers === '0' ? 0 : counts.unassigned, 'unassigned object', '(tables or partitions without replicas)'],
   ].filter(([, n]) => Number(n) > 0).map(([kind, n, noun, rest]) => ({ kind, text: `${plural(n, noun)} ${rest}`.trim() }));
 }

@@ -13,7 +13,7 @@ function problemsOf(table, assignment) {
 // rowOf returns the row for a partition. The health of its buckets is known below the index 'loaded'.
 const rowOf = (table, p, loaded = Infinity) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
-  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), problems: problemsOf(table, p.assignment), loaded,
+  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, problems: problemsOf(table, p.assignment), loaded,
 });
 
 // wholeTable returns the single row for a non-partitioned table.

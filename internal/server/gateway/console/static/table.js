@@ -78,6 +78,7 @@ function facts(table, all, rows) {
     table.partition_keys.length > 0 && [
       fact('Partitions', rows.length < all.length ? `${count(rows.length)} of ${count(all.length)}` : count(all.length)),
       fact('New partitions get', plural(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
+    Boolean(table.pending_rescale) && fact('Pending rescale', `to ${plural(table.pending_rescale.buckets, 'bucket')}`),
     fact('Total buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)));
 }

@@ -1,0 +1,318 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// The leader decides which partitions are older than their retention, because that needs time zones. The state machine
+// decides how far such a partition may advance through the stages of catalog.Expiry.
+
+const (
+	defaultGracePeriod   = 24 * time.Hour
+	defaultLakeFreshness = 3 * time.Minute
+	// unknownEnd is the end offset of a bucket whose leader has not reported it.
+	unknownEnd catalog.LogOffset = -1
+)
+
+// ExpirePartitions advances the expiry of a table's partitions. Partitions that no longer exist are skipped.
+// Result.More is set if the command stopped early.
+type ExpirePartitions struct {
+	Table catalog.TableID
+	// Revision is the revision of the table row that the decision was based on. The command fails with
+	// ErrVersionConflict if the table has changed, because its retention may have been raised.
+	Revision catalog.Revision
+	// Expired partitions are older than the retention. Retained partitions are not, and are unsealed.
+	Expired, Retained []catalog.PartitionID
+}
+
+func (tx *Txn) expirePartitions(c ExpirePartitions) (catalog.Result, *catalog.Error) {
+	t, ok := tree.Get(&tx.state.tableIDs, c.Table)
+	if !ok || t.Dropped {
+		return catalog.Result{}, reject(catalog.ErrTableNotExist, "table with ID %d does not exist", c.Table)
+	}
+	if t.Revision != c.Revision {
+		return catalog.Result{}, conflict(uint64(t.Revision),
+			"table %s is at revision %d, expected %d", t.Path, t.Revision, c.Revision)
+	}
+	if n := len(c.Expired) + len(c.Retained); n > maxSpecs {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxSpecs, uint64(n),
+			"request expires or retains %d partitions, want at most %d", n, maxSpecs)
+	}
+
+	var r catalog.Result
+	step := tx.startStep(stepBytes.Get())
+	for i, id := range slices.Concat(c.Retained, c.Expired) {
+		if step.done() {
+			r.More = true
+			break
+		}
+
+		tx.addWork(readRowWork)
+		p, ok := tree.Get(&tx.state.partIDs, id)
+		if !ok || p.Table != t.ID || p.Name == catalog.HistoricalPartition {
+			continue
+		}
+		if i < len(c.Retained) {
+			tx.unseal(p)
+		} else {
+			tx.advanceExpiry(t, p)
+		}
+	}
+
+	r.Changed = len(tx.changes) > 0
+	return r, nil
+}
+
+func (tx *Txn) advanceExpiry(t *catalog.Table, p *catalog.Partition) {
+	tx.addWork(readBucketWork * int64(p.Placement.Len()))
+	next, drop := tx.state.nextExpiry(t, p, tx.state.cluster.Clocks, tx.rev)
+	switch {
+	case drop:
+		tx.dropPartition(t, p)
+	case next != p.Expiry:
+		tx.putExpiry(p, next)
+	}
+}
+
+// ExpiryDue reports whether ExpirePartitions would advance a partition that is older than its retention.
+func (s *State) ExpiryDue(t *catalog.Table, p *catalog.Partition, now catalog.Clocks) bool {
+	next, drop := s.nextExpiry(t, p, now, s.revision)
+	return drop || next != p.Expiry
+}
+
+// nextExpiry returns the stage that a partition can reach at revision rev, which is p.Expiry itself if it must wait.
+func (s *State) nextExpiry(
+	t *catalog.Table, p *catalog.Partition, now catalog.Clocks, rev catalog.Revision,
+) (next *catalog.Expiry, drop bool) {
+	if now.Held() > 0 { // the clock may be wrong
+		return p.Expiry, false
+	}
+
+	next = p.Expiry
+	if next == nil {
+		next = &catalog.Expiry{Seal: rev, SealTime: now.Wall}
+	}
+
+	// The lake can fall behind again, if tiering is enabled or a new leader reports a later end.
+	graceTime := catalog.Millis(0)
+	if !s.awaitsLake(t, p) {
+		graceTime = cmp.Or(next.GraceTime, now.Wall)
+	}
+	if graceTime != next.GraceTime {
+		next = new(*next)
+		next.GraceTime = graceTime
+	}
+
+	graceIsOver := graceTime != 0 && duration(now.Wall-graceTime) >= gracePeriod(t)
+	return next, graceIsOver
+}
+
+// DeletesSooner reports whether an expired partition would be dropped earlier if the table had other properties.
+func (s *State) DeletesSooner(t, altered *catalog.Table, p *catalog.Partition) bool {
+	skipsLake := !altered.LakeEnabled() && s.awaitsLake(t, p)
+	return skipsLake || gracePeriod(altered) < gracePeriod(t)
+}
+
+// gracePeriod returns how long an expired partition of t is kept once the lake has its rows.
+func gracePeriod(t *catalog.Table) time.Duration {
+	return durationProperty(t, catalog.PropAutoGrace, defaultGracePeriod)
+}
+
+func durationProperty(t *catalog.Table, key string, def time.Duration) time.Duration {
+	value, ok := catalog.PropertyValue(t.Properties, key)
+	if !ok {
+		return def
+	}
+	d, _ := propertyDuration(value) // values are checked before they are stored
+	return d
+}
+
+// awaitsLake reports whether t is tiered, and nothing shows that the lake has all rows of partition p.
+func (s *State) awaitsLake(t *catalog.Table, p *catalog.Partition) bool {
+	if !t.LakeEnabled() || p.Placement == nil { // without replicas, no server has ever accepted a row
+		return false
+	}
+	if p.Expiry == nil || p.Expiry.Ends == nil {
+		return true
+	}
+
+	stored, _ := s.stored(t.ID, catalog.Some(p.ID))
+	tiered := stored.offsets()
+	for b, end := range p.Expiry.Ends {
+		if end == unknownEnd || tiered.at(catalog.BucketID(b)) < end {
+			return true
+		}
+	}
+	return false
+}
+
+func (tx *Txn) unseal(p *catalog.Partition) {
+	if p.Expiry != nil {
+		tx.putExpiry(p, nil)
+	}
+}
+
+// unsealRestored unseals the partitions of a restored table. They may have been unsealed and written since the
+// snapshot, so their ends prove nothing.
+func (tx *Txn) unsealRestored(snapshot *State, table catalog.TableID) {
+	for sealed := range snapshot.SealedPartitions(table) {
+		p, _ := tree.Get(&tx.state.partIDs, sealed.ID)
+		tx.unseal(p)
+	}
+}
+
+func (tx *Txn) putExpiry(p *catalog.Partition, expiry *catalog.Expiry) {
+	tx.settleObject(catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)})
+	old, _ := tree.Get(&tx.state.partIDs, p.ID)
+	next := *old
+	next.Expiry = expiry
+	next.Revision = tx.rev
+	tx.putPartition(old, &next)
+}
+
+// sealedEnds collects the changed end offsets of one command, so that each partition is written once.
+type sealedEnds map[catalog.PartitionID][]catalog.LogOffset
+
+// recordEnd accepts or rejects the end that a leader reports for a bucket of a sealed partition. A later report
+// replaces an earlier one, because a new leader may commit records that its predecessor did not have.
+func (tx *Txn) recordEnd(
+	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket,
+) catalog.Code {
+	if b.Leader != server || b.LeaderEpoch != l.LeaderEpoch {
+		return catalog.ErrFencedLeaderEpoch
+	}
+
+	p, _ := tree.Get(&tx.state.partIDs, l.Bucket.Partition.V)
+	if !l.Bucket.Partition.Set || p.Seal() != l.Seal {
+		return catalog.ErrInvalidUpdateVersion // the partition was unsealed, and may have more rows
+	}
+
+	list, isEdited := ends[p.ID]
+	if !isEdited {
+		list = slices.Clone(p.Expiry.Ends)
+		if list == nil {
+			list = slices.Repeat([]catalog.LogOffset{unknownEnd}, p.Placement.Len())
+		}
+		ends[p.ID] = list
+		edits.writing += 2 * sizeOf(p)
+	}
+	list[l.Bucket.Bucket] = l.End
+	return catalog.Done
+}
+
+func (tx *Txn) putEnds(ends sealedEnds) {
+	for _, id := range slices.Sorted(maps.Keys(ends)) {
+		p, _ := tree.Get(&tx.state.partIDs, id)
+		tx.addWork(offsetBytes * int64(len(ends[id])))
+		if slices.Equal(p.Expiry.Ends, ends[id]) {
+			continue
+		}
+
+		expiry := *p.Expiry
+		expiry.Ends = ends[id]
+		tx.putExpiry(p, &expiry)
+	}
+}
+
+// checkRetentionGiven rejects a change that would apply the default retention to an existing table.
+func checkRetentionGiven(old, t *catalog.Table) *catalog.Error {
+	enables := t.AutoPartitioned() && !old.AutoPartitioned()
+	if !enables || t.Property(catalog.PropAutoRetention) != "" {
+		return nil
+	}
+	return reject(catalog.ErrInvalidAlterTable,
+		"enabling '%s' on table %s requires '%s': the number of past partitions to keep, or -1 to keep all",
+		catalog.PropAutoEnabled, t.Path, catalog.PropAutoRetention)
+}
+
+// SealedPartitions returns an iterator over the partitions of a table that have an Expiry, in ID order.
+func (s *State) SealedPartitions(table catalog.TableID) iter.Seq[*catalog.Partition] {
+	return func(yield func(*catalog.Partition) bool) {
+		set, ok := tree.Get(&s.parts, table)
+		if !ok {
+			return
+		}
+		for id := range tree.All(&set.sealed) {
+			p, _ := tree.Get(&s.partIDs, id)
+			if !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// UnsealedCount returns the number of partitions that count toward a table's partition limit. Sealed partitions do
+// not, or a lake that lags would stop the creation of new ones.
+func (s *State) UnsealedCount(table catalog.TableID) int {
+	set, ok := tree.Get(&s.parts, table)
+	if !ok {
+		return 0
+	}
+	return tree.Len(&set.byName) - tree.Len(&set.sealed)
+}
+
+// LakeBacklog counts what waits for a lake.
+type LakeBacklog struct {
+	// PendingRescales is the number of tables with a catalog.PendingRescale.
+	PendingRescales int
+	// Untiered is the number of expired partitions that are kept because the lake may lack some of their rows.
+	Untiered int
+	// Overdue is the number of those that were sealed more than twice their table's table.datalake.freshness ago.
+	Overdue int
+}
+
+// LakeBacklog returns the backlog as of the last command. It visits every table and every sealed partition.
+func (s *State) LakeBacklog() (backlog LakeBacklog) {
+	for t := range s.Tables("") {
+		if !t.LakeEnabled() {
+			continue
+		}
+		if !t.PendingRescale.IsZero() {
+			backlog.PendingRescales++
+		}
+
+		freshness := durationProperty(t, propLakeFreshness, defaultLakeFreshness)
+		for p := range s.SealedPartitions(t.ID) {
+			if p.Expiry.GraceTime != 0 {
+				continue
+			}
+			backlog.Untiered++
+			if duration(s.cluster.Wall-p.Expiry.SealTime)/2 > freshness {
+				backlog.Overdue++
+			}
+		}
+	}
+	return backlog
+}
+
+// expiries checks the sealed partitions and their index.
+func (c *checker) expiries() {
+	for id, set := range tree.All(&c.state.parts) {
+		sealed := 0
+		for _, p := range tree.All(&set.byName) {
+			c.advance(1)
+			if p.Expiry == nil {
+				continue
+			}
+
+			sealed++
+			if p.Expiry.Seal == 0 || !tree.Has(&set.sealed, p.ID) {
+				c.failf("I10: sealed partition %d is missing from the index of sealed partitions", p.ID)
+			}
+			if n := len(p.Expiry.Ends); n != 0 && n != p.Placement.Len() {
+				c.failf("I5: partition %d has %d end offsets for %d buckets", p.ID, n, p.Placement.Len())
+			}
+		}
+
+		if n := tree.Len(&set.sealed); n != sealed {
+			c.failf("I10: table %d has %d entries in its index of sealed partitions, but a scan found %d", id, n, sealed)
+		}
+	}
+}

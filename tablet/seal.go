@@ -1,0 +1,97 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+)
+
+// errNotFinal means that the end of a sealed bucket may still change.
+var errNotFinal = errors.New("the bucket has writes in flight")
+
+// reportEnds reports the ends of the sealed buckets that this server leads. The cluster needs them to know when the
+// lake has all rows.
+func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) error {
+	sealer, isSealer := s.cfg.Store.(Sealer)
+	if s.cfg.Logs == nil && !isSealer {
+		return nil
+	}
+
+	var reports []catalog.LogReport
+	var failure error
+	for _, m := range r.buckets {
+		if m.Seal == 0 || m.State.Leader != s.cfg.ID {
+			continue
+		}
+
+		report := catalog.LogReport{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
+		var err error
+		if m.log != nil {
+			report.End, err = m.log.finalEnd(&report)
+		} else {
+			report.End, err = s.sealStore(ctx, sealer, &report)
+		}
+		if err == nil {
+			reports = append(reports, report)
+			continue
+		}
+
+		s.pendingSeals.add(feed.TableBucket(m.Bucket))
+		if !errors.Is(err, errNotFinal) {
+			failure = err
+		}
+	}
+
+	s.warnOf(topicSeal, "it cannot seal a bucket of an expired partition", failure)
+	// A command rewrites each partition that it touches.
+	slices.SortFunc(reports, func(a, b catalog.LogReport) int { return a.Bucket.Compare(b.Bucket) })
+	return s.reportLogs(ctx, reg, reports)
+}
+
+// finalEnd returns the end of the log, once no append can extend it and all of its records are committed.
+func (l *replicaLog) finalEnd(report *catalog.LogReport) (catalog.LogOffset, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	rejectsAppends := l.leads(report.LeaderEpoch) && l.latest.Seal == report.Seal
+	if !rejectsAppends || l.writers > 0 || l.committed < l.end {
+		return 0, errNotFinal
+	}
+	return l.end, nil
+}
+
+// sealStore queries the store for the end of a bucket.
+func (s *Server) sealStore(ctx context.Context, sealer Sealer, report *catalog.LogReport) (catalog.LogOffset, error) {
+	r, ok := s.servingReplica(report)
+	if !ok {
+		return 0, errNotFinal
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.TTL)
+	defer cancel()
+
+	end, err := sealer.Seal(ctx, r)
+	if err != nil {
+		return 0, fmt.Errorf("seal %s: %w", r.Bucket, err)
+	}
+	if end < 0 {
+		return 0, fmt.Errorf("seal %s: the end offset is %d, want at least 0", r.Bucket, end)
+	}
+	return end, nil
+}
+
+// servingReplica returns the bucket of a report if the store leads it in the report's epoch.
+func (s *Server) servingReplica(report *catalog.LogReport) (Replica, bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	b := s.mu.buckets[feed.TableBucket(report.Bucket)]
+	if b == nil || !b.isServing() || b.have.epoch != report.LeaderEpoch {
+		return Replica{}, false
+	}
+	return b.replica(), true
+}
