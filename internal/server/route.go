@@ -59,21 +59,65 @@ func (s *service) authorizeCreate(ctx context.Context, table string, id *uint64)
 }
 
 // createAndReread creates the partitions that were missing at revision missingAt. It then calls the
-// reread function, passing a state that includes the outcome. If the command is rejected
+// reread function, passing a state that includes the outcome. If a partition is rejected
 // permanently, createAndReread still calls that function, and returns the reason in the rejection
 // result.
 func (s *service) createAndReread(
 	ctx context.Context, cmd catalog.CreatePartitions, missingAt catalog.Revision, reread func(view) error,
 ) (rejection, err error) {
-	res, rejection := s.propose(ctx, CallOf(ctx).envelope(wire.Ref{}), cmd)
+	done, rejection := s.createInParts(ctx, cmd)
 	if rejection != nil && api.RetryOf(rejection) != api.RetryNone {
-		return nil, rejection
+		return nil, done.failure(rejection)
 	}
-	err = s.withStateAtLeast(ctx, max(res.Revision, missingAt), reread)
-	if err != nil && res.Changed { // any other code would imply that no partition was created
-		return nil, OutcomeUnknown(err)
+
+	err = s.withStateAtLeast(ctx, max(done.revision, missingAt), reread)
+	if err != nil && done.changed {
+		return nil, done.failure(err)
 	}
 	return rejection, err
+}
+
+// creation is the combined effect of the commands that create a request's partitions.
+type creation struct {
+	revision catalog.Revision // of the last command
+	changed  bool             // whether any partition was created
+}
+
+// failure returns the error for a request that failed with err after the creation.
+func (c creation) failure(err error) error {
+	if c.changed { // any other code would imply that no partition was created
+		return OutcomeUnknown(err)
+	}
+	return err
+}
+
+// createInParts creates the partitions of cmd in order, in as many commands as the limits require.
+// It stops at the first error that a smaller command would not avoid.
+//
+// The size of a part follows from rejections. A computed size could be outdated by the time the
+// command is applied, because the limits, the bucket count and the replication factor can change.
+func (s *service) createInParts(ctx context.Context, cmd catalog.CreatePartitions) (creation, error) {
+	var done creation
+	remaining := cmd.Specs
+	size := len(remaining)
+	for len(remaining) > 0 {
+		size = min(size, len(remaining))
+		cmd.Specs = remaining[:size]
+		res, err := s.propose(ctx, CallOf(ctx).envelope(wire.Ref{}), cmd)
+		done.revision = max(done.revision, res.Revision)
+		done.changed = done.changed || res.Changed
+
+		tooMany := errors.Is(err, catalog.ErrTooLarge) || errors.Is(err, catalog.ErrPartitionMaxNum)
+		switch {
+		case err == nil:
+			remaining = remaining[size:]
+		case tooMany && size > 1:
+			size = (size + 1) / 2
+		default:
+			return done, err
+		}
+	}
+	return done, nil
 }
 
 // withStateAtLeast calls f with a state at revision rev or later.
@@ -172,7 +216,7 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 		if unknown, ok := errors.AsType[*routing.UnknownPartitionError](err); ok {
 			err = Reject(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
 			if r.GetCreatePartitions() {
-				// One command creates all partitions, so an invalid partition would make all of them fail.
+				// Partitions are created together, so an invalid partition would make the others fail.
 				if rejectErr := checkCreatable(v, t, specNamed(t, unknown.Name)); rejectErr != nil {
 					err = rejectErr
 				} else {

@@ -96,7 +96,7 @@ func TestCatalog_Route(t *testing.T) {
 	})
 }
 
-// All missing partitions are created in one command. Each is created once and gets the table's
+// A few missing partitions are created in one command. Each is created once and gets the table's
 // bucket count. If a partition value is invalid or a limit is reached, only the affected rows fail.
 func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
