@@ -53,6 +53,8 @@ type LayoutPartition struct {
 	// leaders either is empty or has one element per bucket. An element's Server is
 	// NoServer if the bucket has no leader.
 	leaders []Leader
+	// belowMinISR lists the buckets that have a leader, but too few in-sync replicas. It is sorted.
+	belowMinISR []int32
 }
 
 // Leader is the tablet server that leads a bucket.
@@ -107,7 +109,8 @@ func NewLayout(
 
 	if !t.Partitioned() {
 		l.whole = &LayoutPartition{
-			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, leaders: leadersOf(t.Placement, listeners),
+			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev,
+			leaders: leadersOf(t.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, t.Placement),
 		}
 		l.complete = true
 		l.floor = rev
@@ -119,7 +122,7 @@ func NewLayout(
 		count, err := catalog.EffectiveCount(t, p)
 		e.put(&LayoutPartition{
 			ID: p.ID, Name: p.Name, Count: count, Epoch: p.Epoch, Legacy: p.Legacy, Revision: rev, Err: err,
-			leaders: leadersOf(p.Placement, listeners),
+			leaders: leadersOf(p.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, p.Placement),
 		}, 0)
 	}
 
@@ -154,6 +157,15 @@ func leadersOf(p *catalog.Placement, listeners map[catalog.ServerID][]string) []
 		out[i] = Leader{Server: server, Listeners: listeners[server], LeaderEpoch: epoch}
 	}
 	return out
+}
+
+func bucketsBelowMinISR(t *catalog.Table, p *catalog.Placement) (buckets []int32) {
+	for i := range p.Len() {
+		if p.Health(i, t.Replication) == catalog.BucketBelowMinISR {
+			buckets = append(buckets, int32(i))
+		}
+	}
+	return buckets
 }
 
 // Incarnation returns the incarnation to which the layout belongs.
@@ -243,4 +255,12 @@ func (p *LayoutPartition) Leader(bucket int32) (Leader, bool) {
 		return Leader{}, false
 	}
 	return p.leaders[bucket], true
+}
+
+// Writable reports whether the bucket had a leader and at least its minimum number of in-sync
+// replicas as of p.Revision.
+func (p *LayoutPartition) Writable(bucket int32) bool {
+	_, hasLeader := p.Leader(bucket)
+	_, isBelowMinISR := slices.BinarySearch(p.belowMinISR, bucket)
+	return hasLeader && !isBelowMinISR
 }
