@@ -24,8 +24,8 @@ const (
 
 // RouterOptions configures a Router. Zero values select the defaults.
 type RouterOptions struct {
-	// RoundRobin sends each row of a table without a bucket key to the next bucket. By default, such
-	// rows go to the same bucket until NewBatch is called.
+	// RoundRobin makes Route and RouteAll send each row of a table without a bucket key to the next
+	// bucket, as Do always does. By default, they use the same bucket until NewBatch is called.
 	RoundRobin bool
 	// Partitions is the maximum number of cached partitions. When the limit is exceeded, the whole
 	// cache is cleared. The default is 100,000 and the maximum is 16,777,216.
@@ -64,7 +64,10 @@ func (o RouterOptions) validate() error {
 }
 
 // RouteOption configures one call to Router.Do, Router.Route or Router.RouteAll.
-type RouteOption struct{ create, idempotent bool }
+type RouteOption struct {
+	create, idempotent bool
+	roundRobin         bool // set by Do, whose callers have no batches
+}
 
 // CreatePartition creates a row's partition if the partition does not exist. Without this option,
 // the call fails with catalog.ErrPartitionNotExists. Use it for writes only, so that a read with a
@@ -81,6 +84,7 @@ func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 	for _, o := range opts {
 		all.create = all.create || o.create
 		all.idempotent = all.idempotent || o.idempotent
+		all.roundRobin = all.roundRobin || o.roundRobin
 	}
 	return all
 }
@@ -106,6 +110,7 @@ type Router struct {
 	layout  routerLayout
 	finder  *finder
 	order   routing.KeyOrder // orders concurrent Do calls for the same key
+	futile  refreshBudget
 }
 
 // OpenRouter reads a table's metadata and returns a router for it. It returns
@@ -123,9 +128,9 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 	}
 
 	r := &Router{client: c, path: table, options: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
-	r.layout.assign = newAssigners(o.RoundRobin, rand.Uint64())
-	r.layout.limit = o.Partitions
 	r.finder = newFinder(r)
+	r.layout.assign = newAssigners(o.RoundRobin, rand.Uint64(), r.finder.refreshInBackground)
+	r.layout.limit = o.Partitions
 	if _, err := r.Layout(ctx); err != nil {
 		_ = r.Close()
 		return nil, err
@@ -183,6 +188,9 @@ func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, nam
 // that were added after the table was created, or include new columns that the router does not know
 // yet.
 //
+// Before it rejects a row, Route checks whether the table was recreated with other keys. While
+// invalid rows arrive continuously, it checks only every 100 ms.
+//
 // Route returns:
 //
 //   - The errors of routing.Layout.Route for an invalid row.
@@ -194,27 +202,36 @@ func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, nam
 //   - A *CallError if the cluster did not respond, ctx is done or the router was closed.
 func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOption) (route routing.Route, err error) {
 	l := r.layout.current.Load()
-	if l == nil {
-		return r.resolve(ctx, row, opts)
-	}
-	if l.RouteShort(&route, row) {
+	if l != nil && l.RouteShort(&route, row) {
 		return route, nil
 	}
-	return r.routeIn(ctx, l, row, opts)
+
+	o := mergeRouteOptions(opts)
+	return withCurrentKeys(ctx, r, func(l *routing.Layout) (routing.Route, error) { return r.routeIn(ctx, l, row, o) })
 }
 
 // routeIn routes a row using layout l. It falls back to a lookup if the layout does not contain the
 // row's partition.
 func (r *Router) routeIn(
-	ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption,
+	ctx context.Context, l *routing.Layout, row []routing.Value, o RouteOption,
 ) (routing.Route, error) {
-	s := r.scratch.Get().(*routing.Scratch)
-	out, err := l.RouteAny(row, s, r.layout.assign.Bucket)
-	r.scratch.Put(s)
+	out, err := r.routeCached(l, row, o)
 	if err != nil && lookupHelps(err) {
-		return r.resolve(ctx, row, opts)
+		return r.resolve(ctx, l, row, o)
 	}
 	return out, err
+}
+
+// routeCached routes a row using only layout l.
+func (r *Router) routeCached(l *routing.Layout, row []routing.Value, o RouteOption) (routing.Route, error) {
+	assign := r.layout.assign.Bucket
+	if o.roundRobin {
+		assign = r.layout.assign.Next
+	}
+
+	s := r.scratch.Get().(*routing.Scratch)
+	defer r.scratch.Put(s)
+	return l.RouteAny(row, s, assign)
 }
 
 // lookupHelps reports whether a lookup may resolve the error.
@@ -222,19 +239,15 @@ func lookupHelps(err error) bool {
 	return errors.Is(err, catalog.ErrPartitionNotExists) || errors.Is(err, catalog.ErrStaleMetadata)
 }
 
-// resolve looks up a row's partition and routes the row using the resulting layout.
-func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteOption) (routing.Route, error) {
+// resolve looks up a row's partition, which l lacks, and routes the row using the resulting layout.
+func (r *Router) resolve(
+	ctx context.Context, l *routing.Layout, row []routing.Value, o RouteOption,
+) (routing.Route, error) {
 	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
-	l, err := r.Layout(ctx)
-	if err != nil {
-		return routing.Route{}, err
-	}
-
-	var s routing.Scratch
 	for range r.options.Attempts {
-		route, routeErr := l.RouteAny(row, &s, r.layout.assign.Bucket)
+		route, routeErr := r.routeCached(l, row, o)
 		if !lookupHelps(routeErr) {
 			return route, routeErr
 		}
@@ -245,7 +258,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 		}
 
 		table := l.Table()
-		key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table.ID)}
+		key := lookupKey{name: name, create: o.create, table: catalog.Some(table.ID)}
 		l, err = r.finder.get(ctx, key, anyLookup)
 		if err != nil {
 			return routing.Route{}, err
@@ -253,7 +266,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 
 		// The partition was just refreshed, so this result is final.
 		if errors.Is(routeErr, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
-			return l.RouteAny(row, &s, r.layout.assign.Bucket)
+			return r.routeCached(l, row, o)
 		}
 	}
 
@@ -272,37 +285,60 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 // RouteAll routes a batch of rows. It looks up uncached partitions concurrently, and creates them
 // if CreatePartition is set. All rows of a partition are routed with the same layout. The error
 // slice is nil if every row was routed. Otherwise, it has one entry per row, which is nil if that
-// row was routed.
+// row was routed. Like Route, RouteAll checks the table before it rejects rows, but once per batch.
 func (r *Router) RouteAll(
 	ctx context.Context, rows [][]routing.Value, opts ...RouteOption,
 ) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
-	routes = make([]routing.Route, len(rows))
-	errs = make([]error, len(rows))
 	l, err := r.Layout(ctx)
 	if err != nil {
-		for i := range errs {
-			errs[i] = err
-		}
+		return make([]routing.Route, len(rows)), slices.Repeat([]error{err}, len(rows))
+	}
+
+	o := mergeRouteOptions(opts)
+	routes, errs = r.routeAllIn(ctx, l, rows, o)
+	isInvalidRow := func(err error) bool { return errors.Is(err, routing.ErrRow) }
+	if !slices.ContainsFunc(errs, isInvalidRow) {
 		return routes, errs
 	}
 
+	replacement, err := r.findReplacement(ctx, l)
+	if err != nil {
+		for i := range errs {
+			if isInvalidRow(errs[i]) { // the row may be valid
+				errs[i] = err
+			}
+		}
+		return routes, errs
+	}
+	if replacement == nil {
+		return routes, errs
+	}
+	return r.routeAllIn(ctx, replacement, rows, o)
+}
+
+// routeAllIn routes rows using layout l, and looks up the partitions that l lacks.
+func (r *Router) routeAllIn(
+	ctx context.Context, l *routing.Layout, rows [][]routing.Value, o RouteOption,
+) (routes []routing.Route, errs []error) {
+	routes = make([]routing.Route, len(rows))
+	errs = make([]error, len(rows))
 	unknown := map[string][]int{}
 	table := l.Table().ID
 	var names []string // in order of first use
 	var s routing.Scratch
 	for i, row := range rows {
-		var missing *routing.UnknownPartitionError
-		routes[i], err = l.RouteAny(row, &s, r.layout.assign.Bucket)
-		if errors.As(err, &missing) {
+		route, err := l.RouteAny(row, &s, r.layout.assign.Bucket)
+		routes[i] = route
+		if missing, ok := errors.AsType[*routing.UnknownPartitionError](err); ok {
 			if unknown[missing.Name] == nil {
 				names = append(names, missing.Name)
 			}
 			unknown[missing.Name] = append(unknown[missing.Name], i)
 		} else if err != nil {
-			routes[i], errs[i] = r.Route(ctx, row, opts...)
+			routes[i], errs[i] = r.routeInLatest(ctx, row, o)
 		}
 	}
 
@@ -312,14 +348,14 @@ func (r *Router) RouteAll(
 		for _, name := range chunk {
 			wg.Go(func() {
 				var s routing.Scratch
-				key := lookupKey{name: name, create: mergeRouteOptions(opts).create, table: catalog.Some(table)}
+				key := lookupKey{name: name, create: o.create, table: catalog.Some(table)}
 				l, err := r.finder.get(ctx, key, anyLookup)
 				for _, i := range unknown[name] {
 					switch {
 					case err != nil:
 						errs[i] = err
 					case l.Table().ID != table: // the table was recreated, so the row may belong to another partition
-						routes[i], errs[i] = r.Route(ctx, rows[i], opts...)
+						routes[i], errs[i] = r.routeInLatest(ctx, rows[i], o)
 					default:
 						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign.Bucket)
 					}
@@ -333,6 +369,15 @@ func (r *Router) RouteAll(
 		errs = nil
 	}
 	return routes, errs
+}
+
+// routeInLatest is like routeIn, but uses the cached layout, which earlier rows may have refreshed.
+func (r *Router) routeInLatest(ctx context.Context, row []routing.Value, o RouteOption) (routing.Route, error) {
+	l, err := r.Layout(ctx)
+	if err != nil {
+		return routing.Route{}, err
+	}
+	return r.routeIn(ctx, l, row, o)
 }
 
 // NewBatch tells the router that the caller's batch for a route is full. The router then switches
@@ -350,11 +395,10 @@ func (r *Router) NewBatch(full routing.Route) {
 // catalog.ErrTableNotPartitioned for an unpartitioned table, and can also return the errors of
 // Route.
 func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time) (bool, error) {
-	l, err := r.Layout(ctx)
-	if err != nil {
-		return false, err
-	}
+	return withCurrentKeys(ctx, r, func(l *routing.Layout) (bool, error) { return isPast(l, row, now) })
+}
 
+func isPast(l *routing.Layout, row []routing.Value, now time.Time) (bool, error) {
 	s, err := autopartition.NewStrategy(l.Table())
 	if err != nil {
 		return false, err
@@ -385,11 +429,14 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 
-	l, err := r.Layout(ctx)
-	if err != nil {
-		return routing.HistoricalRoute{}, err
-	}
+	return withCurrentKeys(ctx, r, func(l *routing.Layout) (routing.HistoricalRoute, error) {
+		return r.historicalIn(ctx, l, row)
+	})
+}
 
+func (r *Router) historicalIn(
+	ctx context.Context, l *routing.Layout, row []routing.Value,
+) (routing.HistoricalRoute, error) {
 	name, err := partitionOf(l, row)
 	if err != nil {
 		return routing.HistoricalRoute{}, err

@@ -6,6 +6,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -13,6 +14,21 @@ import (
 func TestRouter_NoAllocation(t *testing.T) {
 	f := newFake(t, 1).keyed(4)
 	f.must(createDTs("p1"))
+	r := openRouter(t, f.client(), RouterOptions{})
+	row := rowOf(3, "p1")
+	ctx := t.Context()
+	mustRoute(t, r, row)
+	if n := testing.AllocsPerRun(1000, func() { _, _ = r.Route(ctx, row) }); n != 0 {
+		t.Errorf("got %v allocations per route, want 0", n)
+	}
+}
+
+func TestRouter_NoAllocationWithoutBucketKey(t *testing.T) {
+	create := createOrders(4)
+	create.PrimaryKey = nil
+	create.BucketKeys = nil
+	f := newFake(t, 1)
+	f.must(registered(0), catalog.CreateDatabase{Name: "shop"}, create, createDTs("p1"))
 	r := openRouter(t, f.client(), RouterOptions{})
 	row := rowOf(3, "p1")
 	ctx := t.Context()

@@ -33,6 +33,8 @@ func ledBy(t *testing.T, id catalog.PartitionID, count int32, led ...int32) *rou
 	return p
 }
 
+func noRefresh(string) {}
+
 func mustAssign(t *testing.T, a *assigners, p *routing.LayoutPartition) int32 {
 	t.Helper()
 	b, err := a.Bucket(p)
@@ -43,7 +45,7 @@ func mustAssign(t *testing.T, a *assigners, p *routing.LayoutPartition) int32 {
 }
 
 func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
-	a := newAssigners(true, 7)
+	a := newAssigners(true, 7, noRefresh)
 	p := ledBy(t, 5, 4, 0, 2, 3)
 	var got []int32
 	for range 6 {
@@ -57,7 +59,7 @@ func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 
 // Sticky mode switches buckets once per batch, even if several callers report the same full batch.
 func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
-	a := newAssigners(false, 7)
+	a := newAssigners(false, 7, noRefresh)
 	p := ledBy(t, 5, 4, 0, 2, 3)
 	for range 20 {
 		first := mustAssign(t, a, p)
@@ -86,7 +88,7 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 
 // A refreshed partition and a different partition each get fresh state.
 func TestAssigners_ResetOnRefresh(t *testing.T) {
-	a := newAssigners(false, 3)
+	a := newAssigners(false, 3, noRefresh)
 	old := ledBy(t, 5, 4, 3)
 	if b := mustAssign(t, a, old); b != 3 {
 		t.Errorf("bucket = %d, want 3", b)
@@ -117,7 +119,7 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 
 // The number of tracked partitions stays within the limit.
 func TestAssigners_Bounded(t *testing.T) {
-	a := newAssigners(true, 1)
+	a := newAssigners(true, 1, noRefresh)
 	for id := range catalog.PartitionID(assignerLimit.Get() + 10) {
 		mustAssign(t, a, &routing.LayoutPartition{ID: id, Count: 1})
 	}
@@ -131,7 +133,7 @@ func TestAssigners_Bounded(t *testing.T) {
 func TestLayout_RouteAny(t *testing.T) {
 	w := testlayout.New(t)
 	w.Create("p")
-	a := newAssigners(true, 1)
+	a := newAssigners(true, 1, noRefresh)
 	keyed := w.Layout()
 	want := w.Route(3, "p")
 	for range 5 {

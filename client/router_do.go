@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -33,6 +34,11 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 // on a server that has lost leadership, Do cancels the callback's context within about a second.
 // The context is also canceled when the callback returns, so the callback must read the whole
 // response.
+//
+// # Tables without a bucket key
+//
+// Do sends rows in turn to the buckets that have a leader and enough in-sync replicas. It retries a
+// rejected row in another bucket, unless an earlier attempt may have been executed.
 //
 // # Errors returned by the callback
 //
@@ -82,7 +88,9 @@ func (r *Router) Do(
 		}
 	}
 
-	unknown, err := r.deliver(ctx, row, send, mergeRouteOptions(opts))
+	o := mergeRouteOptions(opts)
+	o.roundRobin = true
+	unknown, err := r.deliver(ctx, row, send, o)
 	if err != nil && unknown && !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
 	}
@@ -90,20 +98,34 @@ func (r *Router) Do(
 }
 
 // orderKey returns the key by which Do orders a row, or "" if the row has no such key. If no layout
-// is cached, orderKey uses the table's last known key columns. It does not wait for a lookup,
-// because calls that wait for a lookup resume in arbitrary order.
+// is cached, orderKey uses the table's last known key columns. It waits for a lookup only if those
+// reject the row, because calls that wait for a lookup resume in arbitrary order.
 func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
 	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
 		return key, nil
 	}
-	l, err := r.Layout(ctx) // the table may have been replaced by a table with different key columns
-	if err != nil {
-		return "", err
+
+	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (string, error) {
+		key, err := encodeOrderKey(l.Keys(), row)
+		if isNullKey(l.Table(), row, err) { // a prefix lookup has no complete key, so it is not ordered
+			return "", nil
+		}
+		return key, err
+	})
+	if errors.Is(err, routing.ErrRow) { // routing needs fewer columns, so it may still accept the row
+		return "", nil
 	}
-	if key, err := encodeOrderKey(l.Keys(), row); err == nil {
-		return key, nil
+	return key, err
+}
+
+// isNullKey reports whether err rejects a key column for which the row has no value.
+func isNullKey(t *catalog.Table, row []routing.Value, err error) bool {
+	rejected, ok := errors.AsType[*routing.ColumnError](err)
+	if !ok {
+		return false
 	}
-	return "", nil // a prefix lookup has no complete key, so it is not ordered
+	i := slices.IndexFunc(t.Schema().Columns, func(c catalog.Column) bool { return c.Name == rejected.Column })
+	return i >= 0 && i < len(row) && row[i].IsNull()
 }
 
 func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error) {
@@ -157,11 +179,32 @@ func (r *Router) deliver(
 			}
 		}
 
-		route, err = r.nextRoute(ctx, row, route, attempt, cause, o)
+		if errors.Is(cause, catalog.ErrNotEnoughReplicas) && r.layout.isKeyless(route) {
+			r.finder.refreshInBackground(route.Name()) // so that later rows avoid the bucket
+		}
+
+		next, err := r.nextRoute(ctx, row, route, attempt, cause, o)
 		if err != nil {
 			return unknown, err
 		}
+		route = r.reassign(route, next, unknown)
 	}
+}
+
+// reassign returns the next route with the bucket in which to retry a row. It only affects rows
+// without a bucket key.
+func (r *Router) reassign(failed, next routing.Route, maybeExecuted bool) routing.Route {
+	if !hasSameBuckets(failed, next) {
+		return next
+	}
+
+	if maybeExecuted { // a server can only detect a duplicate in the same bucket
+		next.Bucket = failed.Bucket
+	} else if r.layout.isKeyless(next) {
+		next.In = r.layout.latestPartition(next)
+		next.Bucket = r.layout.assign.Other(next.In, failed.Bucket)
+	}
+	return next
 }
 
 // nextRoute returns the route to use for the next attempt after an attempt has failed.

@@ -112,6 +112,11 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh freshness) (*rout
 	}
 }
 
+// refreshInBackground starts a lookup of a partition, and does not wait for it.
+func (f *finder) refreshInBackground(partition string) {
+	_, _ = f.startOrJoin(lookupKey{name: partition}, anyLookup) // after a failure, the cached partition is still usable
+}
+
 // startOrJoin starts a lookup, or joins the in-flight lookup for the same key. For laterLookup, it
 // instead joins the lookup that is queued behind the in-flight lookup. The in-flight lookup could
 // return a state that is older than what the caller has already seen.
@@ -400,6 +405,24 @@ func (r *routerLayout) layoutFor(sent routing.Route) *routing.Layout {
 		return l
 	}
 	return nil
+}
+
+// isKeyless reports whether the route's table is cached and has no bucket key.
+func (r *routerLayout) isKeyless(sent routing.Route) bool {
+	l := r.layoutFor(sent)
+	return l != nil && l.Keys().BucketKey() == nil
+}
+
+// latestPartition returns the cached metadata of the route's partition, or else the route's own.
+func (r *routerLayout) latestPartition(sent routing.Route) *routing.LayoutPartition {
+	l := r.layoutFor(sent)
+	if l == nil {
+		return sent.In
+	}
+	if p, ok := l.PartitionByID(sent.Partition); ok && p.Count == sent.Count {
+		return p
+	}
+	return sent.In
 }
 
 // dropPartition evicts the route's partition from the cache. The caller must know that the

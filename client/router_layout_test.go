@@ -34,7 +34,7 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 		return l
 	}
 
-	r := routerLayout{assign: newAssigners(false, 1), limit: 3}
+	r := routerLayout{assign: newAssigners(false, 1, noRefresh), limit: 3}
 	known := func(what, want string) {
 		t.Helper()
 		got := "nothing"

@@ -99,9 +99,13 @@ func checkRefreshed(pinned routing.Route, fresh *routing.Layout, attempt, limit 
 // checkReroute returns ErrSameRoute if the next route has the same partition and bucket count as
 // the stale route. Such a route yields the same bucket and would be rejected again.
 func checkReroute(stale, next routing.Route) error {
-	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition &&
-		stale.Count == next.Count {
+	if hasSameBuckets(stale, next) {
 		return fmt.Errorf("%w: %s with %d buckets", routing.ErrSameRoute, next.TableBucket(), next.Count)
 	}
 	return nil
+}
+
+// hasSameBuckets reports whether two routes have the same partition and bucket count.
+func hasSameBuckets(a, b routing.Route) bool {
+	return a.Incarnation == b.Incarnation && a.Table == b.Table && a.Partition == b.Partition && a.Count == b.Count
 }

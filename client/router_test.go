@@ -271,7 +271,7 @@ func TestRouter_LookupFails(t *testing.T) {
 	})
 }
 
-// An invalid row is rejected without an RPC.
+// An invalid row is rejected after one read of the table, and creates nothing.
 func TestRouter_BadRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -295,8 +295,8 @@ func TestRouter_BadRows(t *testing.T) {
 			}
 		}
 
-		if n.layouts.Load()+n.creations.Load() != 0 {
-			t.Errorf("invalid rows caused %d reads and %d creations, want none", n.layouts.Load(), n.creations.Load())
+		if n.layouts.Load() != 8 || n.creations.Load() != 0 {
+			t.Errorf("8 calls caused %d reads and %d creations, want 8 and 0", n.layouts.Load(), n.creations.Load())
 		}
 	})
 }
