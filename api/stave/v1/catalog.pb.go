@@ -2131,9 +2131,9 @@ type RouteRequest struct {
 	// a string that contains the JSON object, which preserves the precision of numbers. Only the
 	// partition key and bucket key columns are required.
 	Rows []string `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
-	// If create_partitions is true, any missing partitions are created in a single command. They get
-	// the bucket count that the table has when the command is applied. The caller needs permission to
-	// create partitions.
+	// If create_partitions is true, any missing partitions are created in row order. They get the
+	// bucket count that the table has when they are created. If a limit is reached, only the rows of
+	// the remaining partitions fail. The caller needs permission to create partitions.
 	CreatePartitions bool `protobuf:"varint,5,opt,name=create_partitions,json=createPartitions,proto3" json:"create_partitions,omitempty"`
 	// If explain is true, each route includes an explanation of how its bucket was computed.
 	Explain bool `protobuf:"varint,6,opt,name=explain,proto3" json:"explain,omitempty"`
