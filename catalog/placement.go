@@ -89,7 +89,8 @@ func (r BucketRef) String() string {
 }
 
 // AssignPending assigns replicas to tables and partitions that have none, lowest IDs first. It stops
-// after one step, or before it would exceed MaxReplicas. Result.More is then true.
+// after one step, or before it would exceed MaxReplicas. Result.More is then true. It first raises the
+// automatic replication factors that more servers now allow; see Table.Replication.
 type AssignPending struct {
 	MaxReplicas uint32
 	// From, if set, is the first table to examine; see [state.State.Assignable].

@@ -44,7 +44,9 @@ type Table struct {
 	// History lists the table's layouts, oldest first. The last entry matches the current Epoch and
 	// Buckets.
 	History []LayoutEntry
-	// Replication is the replication factor for new buckets.
+	// Replication is the replication factor for new buckets. Existing buckets keep their replicas until they are
+	// moved. Without the property PropReplication, the factor is automatic: it is the number of tablet servers that
+	// can replicate, from 1 to 3, and rises as servers register.
 	Replication int32
 	// Properties holds the properties whose keys start with "table.", and CustomProperties holds
 	// all others.

@@ -28,9 +28,9 @@ type CreateTable struct {
 	CustomProperties []Property
 	IfNotExists      bool
 	// ReplicationFactor is the number of replicas of each bucket, from 1 to 128. It is stored as
-	// the property PropReplication. If ReplicationFactor is zero, the property's value is used, or
-	// 1 if the property is not set. If both are set and they differ, the command fails with
-	// ErrInvalidConfig.
+	// the property PropReplication. If ReplicationFactor is zero, the property's value is used. If
+	// neither is set, the factor is automatic; see Table.Replication. If both are set and they differ,
+	// the command fails with ErrInvalidConfig.
 	ReplicationFactor int32
 }
 

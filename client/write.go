@@ -43,7 +43,8 @@ type TableSpec struct {
 	// Buckets is the bucket count of an unpartitioned table, or of each new partition of a
 	// partitioned table. The default is 1.
 	Buckets int32
-	// ReplicationFactor is the number of replicas of each bucket. The default is 1.
+	// ReplicationFactor is the number of replicas of each bucket. The default follows the number of tablet
+	// servers that can replicate, up to 3.
 	ReplicationFactor int32
 	// Properties are the table's settings, such as catalog.PropAutoEnabled. Their keys start with "table.".
 	Properties map[string]string

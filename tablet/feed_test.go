@@ -49,6 +49,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2000),
+			ReplicationFactor: 1,
 		})
 
 		// Both servers host a table's historical partition, so both learn which partitions were

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
@@ -278,9 +279,20 @@ func TestLocalStore_LeadsOnlyUnreplicatedBuckets(t *testing.T) {
 					servers = append(servers, ts)
 				}
 
-				f.createTable(1, replicas)
+				// Only an explicit assignment gives such servers a bucket with several replicas.
+				f.do(catalog.CreateDatabase{Name: "db"})
+				f.do(catalog.CreateTable{
+					Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "p", Type: "STRING"}},
+					PartitionKeys: []string{"p"},
+				})
+				f.do(catalog.CreatePartitions{
+					Table: table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "a"}}},
+					Assignment: [][]catalog.ServerID{[]catalog.ServerID{0, 1}[:replicas]},
+				})
 				time.Sleep(time.Second)
-				if err := servers[f.state().Leader].Check(f.requests[0]); !errors.Is(err, want) {
+
+				req := routing.Request{Bucket: routing.TableBucket{Table: f.table().ID, Partition: 0}, Count: 1}
+				if err := servers[0].Check(req); !errors.Is(err, want) {
 					t.Errorf("Check() = %v, want %v", err, want)
 				}
 			})

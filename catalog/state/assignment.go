@@ -198,7 +198,7 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 		return nil
 	}
 
-	pool := p.tx.serverPool()
+	pool := p.tx.serverPool().forFactor(t.Replication)
 	n := uint64(len(pool.live))
 	start := int(id % n)
 	shift := int((id / n) % max(1, n-1))

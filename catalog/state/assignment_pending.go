@@ -5,9 +5,9 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// assignPending places unassigned tables, and then partitions. It skips an object if there are too
-// few live servers for it, if it would exceed a quota, or if it is being dropped or imported. Such an
-// object therefore does not block the others.
+// assignPending raises automatic replication factors, and then places unassigned tables and partitions.
+// It skips an object if there are too few live servers for it, if it would exceed a quota, or if it is
+// being dropped or imported. Such an object therefore does not block the others.
 func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.Error) {
 	if tree.Len(&tx.state.servers) == 0 {
 		return catalog.Result{}, nil
@@ -19,6 +19,8 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 	}
 
 	a := assigner{tx: tx, step: tx.startStep(stepBytes.Get()), placer: tx.placer(limits)}
+	a.raiseReplication()
+
 	from := c.From.V
 	if !c.From.Set || !tree.Has(&tx.state.unplacedSets, from) {
 		a.visitTables(&tx.state.unplacedTables, from, a.assignTable)
@@ -26,7 +28,7 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 	}
 
 	a.visitTables(&tx.state.unplacedSets, from, a.assignPartitions)
-	return catalog.Result{Changed: a.placer.replicas > 0, More: a.full}, nil
+	return catalog.Result{Changed: len(tx.changes) > 0, More: a.full}, nil
 }
 
 // visitTables is like visitPending, but also ends a search that finds nothing to place. It does so only
@@ -186,10 +188,11 @@ func (s *State) placementFits(t *catalog.Table, buckets int32) bool {
 }
 
 // Assignable returns the first table for which AssignPending can place the table itself or a
-// partition, if any. It may scan all unassigned tables, so that the command does not have to.
+// partition, or else a table whose automatic replication factor it can raise. It may scan all
+// unassigned tables, so that the command does not have to.
 func (s *State) Assignable() catalog.Opt[catalog.TableID] {
 	if tree.Len(&s.unplacedTables)+tree.Len(&s.unplacedSets) == 0 {
-		return catalog.Opt[catalog.TableID]{}
+		return s.raisable()
 	}
 	pool := s.serverPool()
 	for _, list := range []*tree.Map[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
@@ -199,5 +202,5 @@ func (s *State) Assignable() catalog.Opt[catalog.TableID] {
 			}
 		}
 	}
-	return catalog.Opt[catalog.TableID]{}
+	return s.raisable()
 }

@@ -25,6 +25,7 @@ func (s *State) CheckPaced(pause func()) error {
 	c := checker{state: s, pause: pause}
 	c.usage()
 	c.health()
+	c.provisional()
 	c.hosts()
 	return errors.Join(c.errs...)
 }

@@ -512,11 +512,19 @@ func TestFailover_LeavesNoBucketUnsettled(t *testing.T) {
 func runRandomCommands(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 2))
 	storage := catalog.Storage(seed % 4)
-	h := manyPartitions(t, 6, 2, storage)
+	initial := storage
+	if storage == catalog.StorageUnreplicated { // such servers only have replicated buckets from an earlier registration
+		initial = catalog.StorageLocal
+	}
+	h := manyPartitions(t, 6, 2, initial)
 	for i, p := range [][]catalog.Property{
 		{replication(1)}, {replication(2)}, {replication(5)}, {replication(3), {Key: catalog.PropMinISR, Value: "1"}}, {replication(3), {Key: catalog.PropMinISR, Value: "3"}},
 	} {
 		h.must(plainTable(fmt.Sprint("d.x", i), 2, p...))
+	}
+
+	if storage != initial {
+		h.register(storage, 0, 1, 2, 3, 4, 5)
 	}
 
 	h.tx.stepWork = []int{0, 30, 80}[r.IntN(3)]
@@ -597,6 +605,8 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				h.env.Lease += 300_000
 				h.try(catalog.AlterTable{Table: fmt.Sprint("d.x", r.IntN(5)), Comment: catalog.Some(fmt.Sprint(h.rev))})
 			}
+		case n < 51:
+			h.try(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{replication(1 + r.IntN(4))}})
 		case n < 62:
 			h.must(StepFailover{})
 		case s.Leader == catalog.NoServer:

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"math"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -47,18 +49,58 @@ func (u *UnhealthyBuckets) add(o UnhealthyBuckets, sign int) {
 	u.BelowMinISR += sign * o.BelowMinISR
 }
 
+// count adds sign, which is 1 or -1, to the counts of a bucket's problem.
+func (u *UnhealthyBuckets) count(health catalog.BucketHealth, sign int) {
+	switch health {
+	case catalog.BucketLeaderless:
+		u.Leaderless += sign
+	case catalog.BucketBelowMinISR:
+		u.BelowMinISR += sign
+		u.UnderReplicated += sign
+	case catalog.BucketUnderReplicated:
+		u.UnderReplicated += sign
+	case catalog.BucketHealthy:
+	}
+}
+
 // countUnhealthy counts the unhealthy buckets of a placement, which may be nil.
 func countUnhealthy(p *catalog.Placement, replication int32) (u UnhealthyBuckets) {
 	for i := range p.Len() {
-		switch p.Health(i, replication) {
-		case catalog.BucketLeaderless:
-			u.Leaderless++
-		case catalog.BucketBelowMinISR:
-			u.BelowMinISR++
-			u.UnderReplicated++
-		case catalog.BucketUnderReplicated:
-			u.UnderReplicated++
-		case catalog.BucketHealthy:
+		u.count(p.Health(i, replication), 1)
+	}
+	return u
+}
+
+// healthCounts summarizes buckets for any replication factor, so that altering the factor does not have to visit them.
+type healthCounts struct {
+	// certain counts the buckets that are unhealthy regardless of the factor.
+	certain UnhealthyBuckets
+	// partial counts the other buckets that have a replica outside the ISR, by the size of the ISR.
+	partial tree.Map[int, int]
+}
+
+// add adds the buckets of a placement if sign is 1, and removes them if sign is -1.
+func (c *healthCounts) add(gen uint64, p *catalog.Placement, sign int) {
+	var space [stackServers]catalog.ServerID
+	for i := range p.Len() {
+		health := p.Health(i, math.MaxInt32)
+		if health != catalog.BucketUnderReplicated {
+			c.certain.count(health, sign)
+			continue
+		}
+
+		size := len(p.Unpack(i, space[:0]).ISR)
+		n, _ := tree.Get(&c.partial, size)
+		tree.Set(&c.partial, gen, size, n+sign)
+	}
+}
+
+// forFactor returns the counts for a table with the given replication factor.
+func (c *healthCounts) forFactor(replication int32) UnhealthyBuckets {
+	u := c.certain
+	for size, n := range tree.All(&c.partial) {
+		if size < int(replication) {
+			u.UnderReplicated += n
 		}
 	}
 	return u
@@ -72,7 +114,7 @@ func (s *State) UnhealthyBuckets(t *catalog.Table) UnhealthyBuckets {
 	}
 	u := countUnhealthy(t.Placement, t.Replication)
 	if set, ok := tree.Get(&s.parts, t.ID); ok {
-		u.add(set.unhealthy, 1)
+		u.add(set.unhealthy.forFactor(t.Replication), 1)
 	}
 	return u
 }
@@ -88,8 +130,7 @@ func (tx *Txn) recountTable(old, t *catalog.Table) {
 }
 
 // recountPartition adds the buckets of a partition to the counts if sign is 1, and removes them if
-// sign is -1. The addition and the removal always use the same replication factor, because a
-// table's replication factor cannot be altered.
+// sign is -1. If the table's replication factor changes in between, recountTable corrects the totals.
 func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign int) {
 	if p == nil || p.Placement == nil {
 		return
@@ -98,10 +139,9 @@ func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign in
 	if !ok {
 		return // the snapshot being loaded is invalid, which Check reports
 	}
-	u := countUnhealthy(p.Placement, t.Replication)
-	set.unhealthy.add(u, sign)
+	set.unhealthy.add(tx.state.gen, p.Placement, sign)
 	if !t.Dropped {
-		tx.state.unhealthy.add(u, sign)
+		tx.state.unhealthy.add(countUnhealthy(p.Placement, t.Replication), sign)
 	}
 }
 
@@ -126,8 +166,10 @@ func (c *checker) health() {
 			c.advance(1 + p.Placement.Len())
 			scanned.add(countUnhealthy(p.Placement, t.Replication), 1)
 		}
-		if set, ok := tree.Get(&s.parts, id); ok && set.unhealthy != scanned {
-			c.failf("I10: table %d has the cached bucket counts %+v, but a scan found %+v", id, set.unhealthy, scanned)
+		if set, ok := tree.Get(&s.parts, id); ok {
+			if cached := set.unhealthy.forFactor(t.Replication); cached != scanned {
+				c.failf("I10: table %d has the cached bucket counts %+v, but a scan found %+v", id, cached, scanned)
+			}
 		}
 		if !t.Dropped {
 			total.add(scanned, 1)

@@ -98,7 +98,7 @@ func TestCheck_ReportsWrongHealthCounts(t *testing.T) {
 	h := outageHistory(t)
 	for name, spoil := range map[string]func(*Txn){
 		"buckets": func(tx *Txn) { tx.state.unhealthy.Leaderless++ },
-		"table":   func(tx *Txn) { tx.ownPartitions(h.table("shop.orders").ID).unhealthy.BelowMinISR++ },
+		"table":   func(tx *Txn) { tx.ownPartitions(h.table("shop.orders").ID).unhealthy.certain.BelowMinISR++ },
 		"servers": func(tx *Txn) { tx.state.expiredServers++ },
 	} {
 		tx := h.last.Begin()

@@ -234,8 +234,8 @@ const maxImportedColumn = 1 << 30
 func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, *catalog.Error) {
 	n := &catalog.Table{
 		Path: t.Path, Comment: t.Comment, NextColumn: t.NextColumn, Buckets: t.Buckets, Epoch: t.Epoch,
-		LegacyCount: t.LegacyCount,
-		PrimaryKey:  slices.Clone(t.PrimaryKey), PartitionKeys: slices.Clone(t.PartitionKeys),
+		LegacyCount: t.LegacyCount, Replication: t.Replication,
+		PrimaryKey: slices.Clone(t.PrimaryKey), PartitionKeys: slices.Clone(t.PartitionKeys),
 		BucketKeys: slices.Clone(t.BucketKeys),
 	}
 
@@ -267,8 +267,8 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	}
 
 	// Do not apply the other defaults, because they would restore properties that were reset in the
-	// source cluster.
-	if _, ok := catalog.PropertyValue(n.Properties, catalog.PropReplication); !ok {
+	// source cluster. A table that states no replication factor at all has the default of Fluss.
+	if hasAutomaticReplication(n) && n.Replication == 0 {
 		n.Properties = setProperty(n.Properties, catalog.Property{Key: catalog.PropReplication, Value: "1"})
 	}
 	if err := checkLayout(t, limits); err != nil {

@@ -538,6 +538,15 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 		return outcome{}
 	}
 
+	raised := false
+	for _, t := range m.tables {
+		if rf := m.automaticFactor(); t.automatic && t.rf < rf {
+			t.rf = rf
+			t.rev = m.rev
+			raised = true
+		}
+	}
+
 	bound := min(m.limit("", 2), 65_536)
 	if c.MaxReplicas > 0 {
 		bound = min(bound, uint64(c.MaxReplicas))
@@ -589,7 +598,7 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 			}
 		}
 	}
-	return outcome{Changed: used > 0}
+	return outcome{Changed: used > 0 || raised}
 }
 
 func (m *model) byID() []string {

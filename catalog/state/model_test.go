@@ -49,6 +49,7 @@ type modelDB struct {
 type modelTable struct {
 	id          uint64
 	buckets, rf int
+	automatic   bool // rf follows the servers
 	epoch       uint64
 	legacy      int // 0 if not set
 	partitioned bool
@@ -385,6 +386,15 @@ func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 	return strings.Join(out, ""), catalog.Done
 }
 
+func (m *model) automaticFactor() int {
+	for _, rf := range []int{3, 2} {
+		if _, code := m.place(0, 1, rf); code == catalog.Done && len(m.servers) > 0 {
+			return rf
+		}
+	}
+	return 1
+}
+
 func (m *model) createTable(c catalog.CreateTable) outcome {
 	db, _, _ := strings.Cut(c.Table, ".")
 	if m.dbs[db] == nil {
@@ -398,7 +408,8 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 	}
 
 	t := &modelTable{
-		id: m.nextTable, buckets: int(c.Buckets.Or(1)), rf: 1, partitioned: len(c.PartitionKeys) > 0,
+		id: m.nextTable, buckets: int(c.Buckets.Or(1)), partitioned: len(c.PartitionKeys) > 0,
+		rf: m.automaticFactor(), automatic: true,
 		custom: map[string]string{},
 		parts:  map[string]*modelPart{}, rev: m.rev, comment: c.Comment,
 	}
@@ -406,6 +417,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 		switch p.Key {
 		case catalog.PropReplication:
 			fmt.Sscan(p.Value, &t.rf)
+			t.automatic = false
 		case catalog.PropLakeFormat:
 			t.lake = p.Value
 		case catalog.PropLakeEnabled:

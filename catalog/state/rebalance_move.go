@@ -156,7 +156,7 @@ func (e *elector) afterRollback(m *catalog.Move, b catalog.Bucket) catalog.Bucke
 	if awaitsRestore(&b.BucketState) {
 		return b
 	}
-	minISR := e.minISR(len(m.From))
+	minISR := min(b.MinISR, e.minISR(len(m.From))) // the table may have been altered to require more
 	if next, ok := e.withReplicas(b, m.From, minISR); ok {
 		return next
 	}

@@ -115,6 +115,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	replace(tx, old, t)
 	tx.recountTable(old, t)
 	g := tx.state.gen
+	tx.state.provisional.replace(g, old, t)
 	tree.Set(&tx.state.tableIDs, g, t.ID, t)
 	if t.Dropped {
 		if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
@@ -136,6 +137,7 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 	g := tx.state.gen
 	replace(tx, t, nil)
 	tx.recountTable(t, nil)
+	tx.state.provisional.replace(g, t, nil)
 	tx.rehost(objectID(t.ID), t.Placement, nil)
 	if set, ok := tree.Get(&tx.state.parts, t.ID); ok {
 		tx.state.hash -= set.pastHash

@@ -47,6 +47,7 @@ type State struct {
 	// The following indexes are derived from the rows, and verified by Check.
 	unplacedTables tree.Map[catalog.TableID, struct{}]    // unpartitioned tables that have no placement
 	unplacedSets   tree.Map[catalog.TableID, struct{}]    // tables that have partitions without a placement
+	provisional    provisionalTables                      // tables whose automatic replication factor can rise
 	unplacedParts  int                                    // number of partitions without a placement
 	purging        tree.Map[catalog.TableID, struct{}]    // dropped tables that still have partitions
 	unhealthy      UnhealthyBuckets                       // bucket counts of all tables that are not dropped
@@ -67,7 +68,7 @@ type partitionSet struct {
 	sealed   tree.Map[catalog.PartitionID, struct{}] // partitions that have an Expiry
 	// unhealthy counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
-	unhealthy UnhealthyBuckets
+	unhealthy healthCounts
 	// past holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
 	past     tree.Map[string, int32]
 	pastHash uint64 // sum of the hashes of those records

@@ -66,7 +66,13 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	// This command does not change the bucket count, so allow the current count even if the limit
 	// has since been lowered.
 	limits.Buckets = max(limits.Buckets, uint32(t.Buckets))
+	if hasAutomaticReplication(&n) && !hasAutomaticReplication(t) { // an outage must not lower the factor
+		n.Replication = max(tx.automaticReplication(), min(t.Replication, defaultReplication))
+	}
 	if err := validateTable(&n, limits); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.checkReplicationChange(t, &n, limits); err != nil {
 		return catalog.Result{}, err
 	}
 

@@ -38,7 +38,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	}
 
 	limits := tx.state.Limits(database)
-	t, err := newTable(c, limits)
+	t, err := newTable(c, limits, tx.automaticReplication())
 	if err != nil {
 		return catalog.Result{}, err
 	}
@@ -82,9 +82,9 @@ var reservedColumns = []string{
 }
 
 // newTable builds the row of a new table and runs all checks that do not depend on other rows. The
-// caller sets the ID, times and placement.
-func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *catalog.Error) {
-	t := &catalog.Table{Path: c.Table, Comment: c.Comment, Buckets: c.Buckets.Or(1)}
+// caller sets the ID, times and placement. The replication factor applies unless the command has one.
+func newTable(c catalog.CreateTable, limits catalog.Limits, replication int32) (*catalog.Table, *catalog.Error) {
+	t := &catalog.Table{Path: c.Table, Comment: c.Comment, Buckets: c.Buckets.Or(1), Replication: replication}
 	if err := checkString("comment", c.Comment, maxComment); err != nil {
 		return nil, err
 	}
@@ -121,22 +121,6 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 		return nil, err
 	}
 	return t, nil
-}
-
-// setReplication stores a nonzero replication factor as the property that Fluss reads.
-func setReplication(t *catalog.Table, factor int32) *catalog.Error {
-	if factor == 0 {
-		return nil
-	}
-	if v, ok := catalog.PropertyValue(t.Properties, catalog.PropReplication); ok {
-		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
-			return reject(catalog.ErrInvalidConfig,
-				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, catalog.PropReplication,
-				v)
-		}
-	}
-	t.Properties = setProperty(t.Properties, catalog.Property{Key: catalog.PropReplication, Value: itoa(int64(factor))})
-	return nil
 }
 
 // newColumns appends columns to a schema. It assigns consecutive column IDs, starting with the
@@ -304,7 +288,6 @@ func fillDefaults(t *catalog.Table) {
 			t.Properties = setProperty(t.Properties, catalog.Property{Key: key, Value: value})
 		}
 	}
-	def(catalog.PropReplication, "1")
 	if len(t.PrimaryKey) > 0 {
 		def(catalog.PropKVFormatVersion, "2")
 		def(catalog.PropStandby, "true")
@@ -332,23 +315,10 @@ func validateTable(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	if uint32(t.Buckets) > limits.Buckets {
 		return tooManyBuckets(t.Buckets, limits)
 	}
-
-	replication, err := strconv.ParseInt(t.Property(catalog.PropReplication), 10, 32)
-	if err != nil || replication < 1 {
-		return reject(catalog.ErrInvalidConfig, "'%s' must be greater than 0, but is %s", catalog.PropReplication,
-			t.Property(catalog.PropReplication))
-	}
-	if replication > maxReplication {
-		return rejectLimit(catalog.ErrInvalidConfig, maxReplication, uint64(replication), "'%s' %d exceeds the limit of %d",
-			catalog.PropReplication, replication, maxReplication)
+	if err := resolveReplication(t); err != nil {
+		return err
 	}
 
-	if n := t.IntProperty(catalog.PropMinISR, 0); n > int(replication) {
-		return rejectLimit(catalog.ErrInvalidConfig, uint64(replication), uint64(n),
-			"'%s' %d exceeds the replication factor %d", catalog.PropMinISR, n, replication)
-	}
-
-	t.Replication = int32(replication)
 	for _, check := range []func(*catalog.Table) *catalog.Error{
 		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition,
 		validateLake, validateLakeKey,
@@ -359,10 +329,6 @@ func validateTable(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	}
 	return nil
 }
-
-// maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
-// take time quadratic in this number.
-const maxReplication = 128
 
 func tooManyBuckets(count int32, limits catalog.Limits) *catalog.Error {
 	return rejectLimit(catalog.ErrBucketMaxNum, uint64(limits.Buckets), uint64(count),

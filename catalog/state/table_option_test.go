@@ -119,10 +119,14 @@ func TestProperties_EquivalentValues(t *testing.T) {
 
 	h.mustNotChange(catalog.AlterTable{Table: "shop.orders", Set: same})
 	h.must(with(same...))
-	for _, p := range []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"}, {Key: catalog.PropReplication, Value: "1ms"}} {
+	for _, p := range []catalog.Property{
+		{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"},
+	} {
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{p}},
 			"cannot be altered")
 	}
+	h.mustReject(catalog.ErrInvalidConfig,
+		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: catalog.PropReplication, Value: "1ms"}}})
 }
 
 // A column name or partition value is rejected if it is a noncanonical spelling that no row would

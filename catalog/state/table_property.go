@@ -39,8 +39,8 @@ type propertyRule struct {
 }
 
 var propertyRules = map[string]propertyRule{
-	catalog.PropReplication:                  {parse: parseInt32, alterable: false},
-	catalog.PropMinISR:                       {parse: parseRange(1, maxReplication)},
+	catalog.PropReplication:                  {parse: parseInt32, alterable: true},
+	catalog.PropMinISR:                       {parse: parseRange(1, maxReplication), alterable: true},
 	catalog.PropLakeEnabled:                  {parse: parseBool, alterable: true},
 	catalog.PropLakeFormat:                   {parse: oneOf("paimon", "iceberg", "hudi", "lance")},
 	propLakeFreshness:                        {parse: parseDuration, alterable: true},

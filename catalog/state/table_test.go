@@ -83,7 +83,6 @@ func TestCreateTable_Defaults(t *testing.T) {
 	want := []catalog.Property{
 		{Key: catalog.PropKVFormatVersion, Value: "2"},
 		{Key: catalog.PropStandby, Value: "true"},
-		{Key: catalog.PropReplication, Value: "1"},
 	}
 	if d := cmp.Diff(want, got.Properties); d != "" {
 		t.Errorf("properties: -want +got\n%s", d)
@@ -282,12 +281,10 @@ func TestAlterTable_Properties(t *testing.T) {
 	})
 
 	h.mustReject(catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{replication(3)}}, catalog.PropReplication)
-	h.mustReject(catalog.ErrInvalidAlterTable,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: catalog.PropAutoFormat, Value: "yyyy"}}},
 		catalog.PropAutoFormat)
 	h.mustReject(catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Reset: []string{catalog.PropReplication}}, catalog.PropReplication)
+		catalog.AlterTable{Table: "shop.orders", Reset: []string{catalog.PropKVFormatVersion}}, catalog.PropKVFormatVersion)
 	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.nonsense", Value: "3"}}},
 		"table.nonsense")
@@ -314,7 +311,7 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	before := h.table("shop.orders")
 	h.env.Wall += 10
 	h.mustNotChange(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
-		{Key: "k", Value: "v"}, {Key: catalog.PropReplication, Value: "1"},
+		{Key: "k", Value: "v"}, {Key: catalog.PropKVFormatVersion, Value: "2"},
 	}, Reset: []string{"absent"}, Comment: catalog.Some("c")})
 
 	if h.table("shop.orders") != before {

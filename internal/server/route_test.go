@@ -188,8 +188,8 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 			stream, err := s.Placement.ListServers(s.Ctx(), &pb.ListServersRequest{BucketCounts: count})
 			sum := uint32(0)
 			for _, l := range all(t, stream, err)[0].GetBucketCounts() {
-				if l.GetLeaders() != l.GetReplicas() {
-					t.Errorf("server counts = %v, want as many leaders as replicas at replication factor 1", l)
+				if 2*l.GetLeaders() != l.GetReplicas() {
+					t.Errorf("server counts = %v, want half as many leaders as replicas at replication factor 2", l)
 				}
 				sum += l.GetLeaders()
 			}

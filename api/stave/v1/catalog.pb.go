@@ -646,9 +646,9 @@ type CreateTableRequest struct {
 	CustomProperties map[string]string `protobuf:"bytes,10,rep,name=custom_properties,json=customProperties,proto3" json:"custom_properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	IfNotExists      bool              `protobuf:"varint,11,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
 	// replication_factor is the number of replicas of each bucket, from 1 to 128. It is stored as the
-	// property "table.replication.factor". If this field is 0, the property's value is used, or 1 if
-	// the property is not set. If both are set and they differ, the request fails with
-	// INVALID_CONFIG_EXCEPTION.
+	// property "table.replication.factor". If this field is 0, the property's value is used. If neither
+	// is set, the factor follows the number of tablet servers that can replicate, up to 3. If both are
+	// set and they differ, the request fails with INVALID_CONFIG_EXCEPTION.
 	ReplicationFactor int32 `protobuf:"varint,12,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache

@@ -32,12 +32,12 @@ func TestHealth_DataOutage(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
-	r.must(t, "table", "create", "shop.one", "--column", "a INT", "--buckets", "2")
+	r.must(t, "table", "create", "shop.one", "--column", "a INT", "--buckets", "2", "--replication-factor", "1")
 	wantLines(t, r.must(t, "health"), "^healthy: 1 node, 0 tablet servers;") // unassigned buckets are not a problem
 	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 	r.must(t, "table", "drop", "shop.one")
-	r.must(t, "table", "create", "shop.one", "--column", "a INT", "--buckets", "2")
+	r.must(t, "table", "create", "shop.one", "--column", "a INT", "--buckets", "2", "--replication-factor", "1")
 	r.must(t, "table", "create", "shop.two", "--column", "a INT", "--column", "dt STRING", "--partition-key", "dt",
 		"--buckets", "1", "--replication-factor", "2")
 	r.must(t, "partition", "create", "shop.two", "dt=x")

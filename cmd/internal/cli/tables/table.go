@@ -142,7 +142,8 @@ Stave. All others are stored as custom properties.`,
 		"comma-separated bucket key columns (default: the primary key without the partition keys)")
 	command.OptionalFlag(f, f.Int32Var, &r.Buckets, "buckets", 1,
 		"number of buckets in the table, or in each new partition")
-	command.OptionalFlag(f, f.Int32Var, &replication, "replication-factor", 1, "number of replicas per bucket")
+	command.OptionalFlag(f, f.Int32Var, &replication, "replication-factor", 0,
+		"number of replicas per bucket (default: one per tablet server, up to 3)")
 	propertyFlag(f, &r.CustomProperties, "set a property, as `KEY=VALUE` (can be repeated)")
 	f.StringVar(&r.Comment, "comment", "", "free-form description")
 	f.BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the table already exists")

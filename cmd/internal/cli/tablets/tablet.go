@@ -83,7 +83,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 		"address of the server, as HOST:PORT or NAME://HOST:PORT (can be repeated)")
 	c.Flags().StringVar(&rack, "rack", "", "rack of the server")
 	c.Flags().DurationVar(&ttl, "ttl", 10*time.Second, "time after which the lease expires unless it is renewed")
-	c.Flags().BoolVar(&shared, "shared-storage", false, "all servers access the same data, so any live replica can lead")
+	c.Flags().BoolVar(&shared, "shared-storage", false, "all servers access the same data, so any live server can lead")
 	c.Flags().BoolVar(&keep, "keep", false, "renew the lease three times per --ttl until interrupted")
 	c.Flags().BoolVar(&follow, "follow-restore", false, command.FollowUsage)
 	c.Flags().StringVar(&directory, "directory-id", "",

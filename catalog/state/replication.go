@@ -1,0 +1,184 @@
+package state
+
+import (
+	"strconv"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// This file decides Table.Replication, the replication factor of new buckets. Changing it never changes an existing
+// bucket, which keeps its replicas and its minimum ISR until it is moved.
+//
+// A table without the property PropReplication has an automatic factor. Applications often create their tables
+// before all servers have registered, so that factor rises with the servers. It never falls by itself, because a
+// missing server may return.
+
+const (
+	// defaultReplication is the highest automatic replication factor.
+	defaultReplication = 3
+	// maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
+	// take time quadratic in this number.
+	maxReplication = 128
+)
+
+func hasAutomaticReplication(t *catalog.Table) bool {
+	_, explicit := catalog.PropertyValue(t.Properties, catalog.PropReplication)
+	return !explicit
+}
+
+// automaticReplication returns the highest automatic factor for which the pool can place buckets, or else 1.
+func (p *serverPool) automaticReplication() int32 {
+	for factor := int32(defaultReplication); factor > 1; factor-- {
+		if p.covers(&catalog.Table{Replication: factor}) {
+			return factor
+		}
+	}
+	return 1
+}
+
+// automaticReplication charges for the server pool even if it is cached, as Txn.placer does.
+func (tx *Txn) automaticReplication() int32 {
+	tx.addWork(readRowWork * int64(tree.Len(&tx.state.servers)))
+	return tx.serverPool().automaticReplication()
+}
+
+// setReplication stores a nonzero replication factor as the property that Fluss reads.
+func setReplication(t *catalog.Table, factor int32) *catalog.Error {
+	if factor == 0 {
+		return nil
+	}
+	if v, ok := catalog.PropertyValue(t.Properties, catalog.PropReplication); ok {
+		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
+			return reject(catalog.ErrInvalidConfig,
+				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, catalog.PropReplication,
+				v)
+		}
+	}
+	t.Properties = setProperty(t.Properties, catalog.Property{Key: catalog.PropReplication, Value: itoa(int64(factor))})
+	return nil
+}
+
+// resolveReplication validates the replication factor, and copies an explicit one from its property to t.Replication.
+// The caller must have set t.Replication if the factor is automatic. The properties must be well-formed.
+func resolveReplication(t *catalog.Table) *catalog.Error {
+	factor := t.IntProperty(catalog.PropReplication, int(t.Replication))
+	if factor < 1 {
+		return reject(catalog.ErrInvalidConfig, "'%s' must be greater than 0, but is %d", catalog.PropReplication, factor)
+	}
+	if factor > maxReplication {
+		return rejectLimit(catalog.ErrInvalidConfig, maxReplication, uint64(factor), "'%s' %d exceeds the limit of %d",
+			catalog.PropReplication, factor, maxReplication)
+	}
+	if n := t.IntProperty(catalog.PropMinISR, 0); n > factor {
+		return rejectLimit(catalog.ErrInvalidConfig, uint64(factor), uint64(n),
+			"'%s' %d exceeds the replication factor %d; lower it, or raise '%s'", catalog.PropMinISR, n, factor,
+			catalog.PropReplication)
+	}
+
+	t.Replication = int32(factor)
+	return nil
+}
+
+// checkReplicationChange rejects new replication settings that could not take effect.
+func (tx *Txn) checkReplicationChange(old, t *catalog.Table, limits catalog.Limits) *catalog.Error {
+	changesMinISR := t.IntProperty(catalog.PropMinISR, 0) != old.IntProperty(catalog.PropMinISR, 0)
+	changesFactor := t.Replication != old.Replication
+	if changesMinISR && !changesFactor { // no rebalance would move the existing buckets
+		return reject(catalog.ErrInvalidAlterTable,
+			"'%s' of table %s can only be altered together with '%s', which is %d, "+
+				"because a bucket keeps its minimum ISR until its replicas change",
+			catalog.PropMinISR, t.Path, catalog.PropReplication, t.Replication)
+	}
+
+	// Lowering the factor is how an operator copes with too few servers, so that is always allowed.
+	if t.Replication <= old.Replication {
+		return nil
+	}
+	p := tx.placer(limits)
+	_, err := p.reserve(t, t.Buckets)
+	return err
+}
+
+// provisionalTables indexes the tables whose automatic replication factor can still rise. Element i has those with
+// the factor i+1, so that finding the next table to raise never needs a scan.
+type provisionalTables [defaultReplication - 1]tree.Map[catalog.TableID, struct{}]
+
+func isProvisional(t *catalog.Table) bool {
+	canRise := t.Replication >= 1 && t.Replication < defaultReplication
+	return canRise && hasAutomaticReplication(t) && !t.Dropped && !t.Importing()
+}
+
+// replace updates the index when a table row is replaced. Either row may be nil.
+func (x *provisionalTables) replace(gen uint64, old, t *catalog.Table) {
+	if old != nil && isProvisional(old) {
+		tree.Delete(&x[old.Replication-1], gen, old.ID)
+	}
+	if t != nil && isProvisional(t) {
+		tree.Set(&x[t.Replication-1], gen, t.ID, struct{}{})
+	}
+}
+
+// firstBelow returns a table whose factor is lower than the given automatic factor.
+func (x *provisionalTables) firstBelow(factor int32) (catalog.TableID, bool) {
+	for i := range factor - 1 {
+		if id, _, ok := tree.First(&x[i]); ok {
+			return id, true
+		}
+	}
+	return 0, false
+}
+
+// raisable returns a table whose replication factor raiseReplication would raise, if there is one.
+func (s *State) raisable() catalog.Opt[catalog.TableID] {
+	if _, ok := s.provisional.firstBelow(defaultReplication); !ok {
+		return catalog.Opt[catalog.TableID]{}
+	}
+	pool := s.serverPool()
+	id, ok := s.provisional.firstBelow(pool.automaticReplication())
+	return catalog.Opt[catalog.TableID]{V: id, Set: ok}
+}
+
+// raiseReplication raises automatic replication factors to what the servers allow, until the command is full.
+func (a *assigner) raiseReplication() {
+	tx := a.tx
+	factor := tx.serverPool().automaticReplication()
+	for {
+		id, ok := tx.state.provisional.firstBelow(factor)
+		if !ok {
+			return
+		}
+		if a.step.done() {
+			a.full = true
+			return
+		}
+
+		old, _ := tree.Get(&tx.state.tableIDs, id)
+		t := *old
+		t.Replication = factor
+		t.Revision = tx.rev
+		tx.putTable(old, &t)
+	}
+}
+
+// provisional compares the index of provisional tables with a scan.
+func (c *checker) provisional() {
+	s := c.state
+	var scanned [len(s.provisional)]int
+	for id, t := range tree.All(&s.tableIDs) {
+		c.advance(1)
+		if !isProvisional(t) {
+			continue
+		}
+		scanned[t.Replication-1]++
+		if !tree.Has(&s.provisional[t.Replication-1], id) {
+			c.failf("I10: table %s is missing from the index of automatic replication factors", t.Path)
+		}
+	}
+
+	for i, want := range scanned {
+		if got := tree.Len(&s.provisional[i]); got != want {
+			c.failf("I10: %d tables are indexed with the automatic replication factor %d, but a scan found %d", got, i+1, want)
+		}
+	}
+}

@@ -1,0 +1,241 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// register starts new servers with the given storage.
+func (h *history) register(storage catalog.Storage, ids ...catalog.ServerID) {
+	h.t.Helper()
+	for _, id := range ids {
+		c := h.restarted(id)
+		c.Storage = storage
+		h.must(c)
+	}
+}
+
+// withServers returns a cluster with the database "d", and servers that are numbered from 0.
+func withServers(t *testing.T, storage ...catalog.Storage) *history {
+	t.Helper()
+	h := newClusterAt(t, 1_000)
+	for id, s := range storage {
+		h.register(s, catalog.ServerID(id))
+	}
+	h.must(catalog.CreateDatabase{Name: "d"})
+	return h
+}
+
+func syncedServers(t *testing.T, n int) *history {
+	t.Helper()
+	return withServers(t, slices.Repeat([]catalog.Storage{catalog.StorageSynced}, n)...)
+}
+
+// assignAll does what the leader does while Assignable returns a table.
+func (h *history) assignAll() {
+	h.t.Helper()
+	for from := h.last.Assignable(); from.Set; from = h.last.Assignable() {
+		if !h.must(catalog.AssignPending{From: from}).Changed {
+			h.t.Fatalf("table %d is assignable, but AssignPending changed nothing", from.V)
+		}
+	}
+}
+
+func (h *history) wantFactor(path string, want int32) {
+	h.t.Helper()
+	if got := h.table(path).Replication; got != want {
+		h.t.Fatalf("the replication factor of %s is %d, want %d", path, got, want)
+	}
+}
+
+// wantCopies checks the first bucket of a partition of d.t.
+func (h *history) wantCopies(partition string, replicas int, minISR int32) {
+	h.t.Helper()
+	b := h.partition("d.t", partition).Placement.Bucket(0)
+	if len(b.Replicas) != replicas || b.MinISR != minISR {
+		h.t.Fatalf("partition %s has %+v, want %d replicas and a minimum ISR of %d", partition, b, replicas, minISR)
+	}
+}
+
+func partitionedTable(props ...catalog.Property) catalog.CreateTable {
+	c := ordersTable("d.t", 1)
+	c.Properties = props
+	return c
+}
+
+func setProperties(props ...catalog.Property) catalog.AlterTable {
+	return catalog.AlterTable{Table: "d.t", Set: props}
+}
+
+func minISRProperty(n int) catalog.Property {
+	return catalog.Property{Key: catalog.PropMinISR, Value: fmt.Sprint(n)}
+}
+
+func TestReplication_DefaultSurvivesOneOfThreeServers(t *testing.T) {
+	for _, storage := range []catalog.Storage{catalog.StorageLocal, catalog.StorageSynced, catalog.StorageShared} {
+		h := withServers(t, storage, storage, storage)
+		h.must(plainTable("d.t", 6))
+		h.expire(1)
+		h.wantHealth(fmt.Sprint("storage ", storage), UnhealthyBuckets{UnderReplicated: 6}, 1)
+	}
+}
+
+func TestReplication_DefaultDependsOnServers(t *testing.T) {
+	const synced, unreplicated = catalog.StorageSynced, catalog.StorageUnreplicated
+	for name, c := range map[string]struct {
+		storage []catalog.Storage
+		down    []catalog.ServerID
+		want    int32
+	}{
+		"no servers":        {want: 1},
+		"one server":        {storage: []catalog.Storage{synced}, want: 1},
+		"two servers":       {storage: []catalog.Storage{synced, synced}, want: 2},
+		"four servers":      {storage: []catalog.Storage{synced, synced, synced, synced}, want: 3},
+		"one of three down": {storage: []catalog.Storage{synced, synced, synced}, down: ids(0), want: 3},
+		"two of three down": {storage: []catalog.Storage{synced, synced, synced}, down: ids(0, 1), want: 1},
+		"none replicates":   {storage: []catalog.Storage{unreplicated, unreplicated, unreplicated}, want: 1},
+		"two replicate":     {storage: []catalog.Storage{synced, unreplicated, synced}, want: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := withServers(t, c.storage...)
+			h.expire(c.down...)
+			h.must(plainTable("d.t", 6))
+			h.wantFactor("d.t", c.want)
+		})
+	}
+}
+
+func TestReplication_AutomaticFactorRisesWithServers(t *testing.T) {
+	h := withServers(t)
+	h.must(partitionedTable())
+	h.must(plainTable("d.explicit", 1, replication(1)))
+	h.create("d.t", "early")
+	for id := range catalog.ServerID(4) {
+		h.register(catalog.StorageSynced, id)
+		h.assignAll()
+		h.wantFactor("d.t", min(int32(id)+1, 3))
+	}
+
+	h.create("d.t", "late")
+	h.wantCopies("early", 1, 1)
+	h.wantCopies("late", 3, 2)
+	h.wantFactor("d.explicit", 1)
+
+	h.expire(0, 1, 2)
+	h.assignAll()
+	h.must(catalog.AlterTable{Table: "d.t", Comment: catalog.Some("altered in an outage")})
+	h.wantFactor("d.t", 3)
+}
+
+func TestReplication_PendingBucketsGetTheRaisedFactor(t *testing.T) {
+	h := withServers(t)
+	h.must(partitionedTable())
+	h.create("d.t", "early")
+	h.register(catalog.StorageSynced, 0, 1, 2)
+	h.assignAll()
+	h.wantCopies("early", 3, 2)
+}
+
+func TestReplication_UnreplicatedServerOnlyGetsSingleReplicas(t *testing.T) {
+	h := syncedServers(t, 3)
+	h.register(catalog.StorageUnreplicated, 3)
+	h.must(plainTable("d.three", 8))
+	h.expire(0)
+	h.must(plainTable("d.offline", 8))
+	if n := h.last.hostedBy(3).replicas; n > 0 {
+		t.Fatalf("the server that cannot copy rows has %d replicas of replicated buckets", n)
+	}
+
+	h.must(plainTable("d.one", 3, replication(1)))
+	if n := h.last.hostedBy(3).replicas; n != 1 {
+		t.Fatalf("the server that cannot copy rows has %d of 3 unreplicated buckets, want 1", n)
+	}
+	h.mustReject(catalog.ErrInvalidReplicationFactor, plainTable("d.four", 1, replication(4)), "that replicate data")
+}
+
+func TestAlterReplication_AppliesToNewPartitions(t *testing.T) {
+	h := syncedServers(t, 3)
+	h.must(partitionedTable(replication(1)))
+	h.create("d.t", "one")
+	h.must(setProperties(replication(3), minISRProperty(3)))
+	h.create("d.t", "three")
+	h.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{replication(2)}, Reset: []string{catalog.PropMinISR}})
+	h.create("d.t", "two")
+
+	h.wantCopies("one", 1, 1)
+	h.wantCopies("three", 3, 3)
+	h.wantCopies("two", 2, 2)
+	h.wantHealth("with three factors", UnhealthyBuckets{}, 0)
+
+	h.must(catalog.AlterTable{Table: "d.t", Reset: []string{catalog.PropReplication}})
+	h.wantFactor("d.t", 3)
+}
+
+func TestAlterReplication_Rejections(t *testing.T) {
+	h := syncedServers(t, 4)
+	h.must(partitionedTable(replication(2), minISRProperty(2)))
+	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(0)), "greater than 0")
+	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(1)), catalog.PropMinISR, "exceeds")
+	h.mustReject(catalog.ErrInvalidAlterTable, setProperties(minISRProperty(1)), "together with")
+	h.mustReject(catalog.ErrInvalidReplicationFactor, setProperties(replication(5)), "4 available")
+
+	h.expire(0, 1, 2)
+	h.mustReject(catalog.ErrInvalidReplicationFactor, setProperties(replication(3)), "1 live")
+	h.expire(3)
+	h.must(setProperties(replication(1), minISRProperty(1)))
+}
+
+// The harness compares the cached counts with a scan after each command.
+func TestAlterReplication_KeepsHealthCounts(t *testing.T) {
+	h := syncedServers(t, 3)
+	h.must(partitionedTable())
+	h.create("d.t", "a", "b")
+	h.expire(0)
+	h.wantHealth("with factor 3", UnhealthyBuckets{UnderReplicated: 2}, 1)
+	h.must(setProperties(replication(2)))
+	h.wantHealth("with factor 2", UnhealthyBuckets{}, 1)
+	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("a")})
+	h.must(setProperties(replication(3)))
+	h.wantHealth("with factor 3 again", UnhealthyBuckets{UnderReplicated: 1}, 1)
+}
+
+func TestAlterReplication_DuringMove(t *testing.T) {
+	start := func(t *testing.T) (*history, catalog.BucketRef) {
+		h, ref := replicated(t, 5, catalog.StorageSynced)
+		h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 1, 3, 4)}}})
+		h.must(setProperties(replication(4), minISRProperty(3)))
+		h.wantCopies("p", 5, 2)
+		return h, ref
+	}
+
+	t.Run("completed", func(t *testing.T) {
+		h, ref := start(t)
+		h.inSync(ref, 0, 1, 2, 3, 4)
+		h.wantCopies("p", 4, 3)
+	})
+	t.Run("canceled", func(t *testing.T) {
+		h, _ := start(t)
+		h.must(catalog.CancelRebalance{})
+		h.wantCopies("p", 3, 2)
+	})
+}
+
+func TestImport_KeepsReplicationFactor(t *testing.T) {
+	source := syncedServers(t, 2)
+	source.must(plainTable("d.t", 1))
+	exported := *source.table("d.t")
+
+	got, err := newImportedTable(&exported, catalog.DefaultLimits)
+	if err != nil || got.Replication != 2 || !hasAutomaticReplication(got) {
+		t.Errorf("an automatic factor of 2 was imported as %+v, %v", got, err)
+	}
+
+	exported.Replication = 0
+	got, err = newImportedTable(&exported, catalog.DefaultLimits)
+	if err != nil || got.Replication != 1 || hasAutomaticReplication(got) {
+		t.Errorf("a table without a factor was imported as %+v, %v; want an explicit factor of 1", got, err)
+	}
+}
