@@ -6,7 +6,7 @@ package catalog
 //
 // Moves is sorted by bucket and has no duplicates. While the rebalance runs, each moved bucket has
 // one of three replica lists: Move.From, Move.To, or Move.To followed by the remaining servers of
-// Move.From.
+// Move.From. On shared storage, a failover can give it another list, and its move is then skipped.
 type Rebalance struct {
 	ID     string
 	Status RebalanceStatus
@@ -95,7 +95,7 @@ const (
 	MoveCopying
 	// MoveDone means that the bucket has only its new replicas.
 	MoveDone
-	// MoveDropped means that the bucket was dropped.
+	// MoveDropped means that the bucket was dropped, or that a failover on shared storage has changed its replicas.
 	MoveDropped
 )
 

@@ -61,7 +61,7 @@ const (
 	// StorageShared is storage that all servers access, so that every replica is always complete.
 	StorageShared
 	// StorageUnreplicated is a local disk whose data the server does not copy to other servers. Its
-	// buckets cannot be moved.
+	// buckets cannot be moved, and it only gets new buckets that have a single replica.
 	StorageUnreplicated
 )
 
@@ -174,4 +174,7 @@ type Failover struct {
 	Next uint64
 	// Wrapped is set once the pass has continued from the last position to the first.
 	Wrapped bool
+	// VisitsAll extends the first pass to all tables and partitions. On shared storage, it is set for the first server
+	// that registers after all were down, because that server can lead any bucket.
+	VisitsAll bool `since:"1"`
 }

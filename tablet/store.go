@@ -63,7 +63,7 @@ type Sealer interface {
 }
 
 // SharedStore is a Store that declares that all servers access the same data, for example in a
-// shared file system, an object store or a database. Any live replica can then lead a bucket, and
+// shared file system, an object store or a database. Any live server can then lead a bucket, and
 // there is no minimum ISR. Its methods do nothing. Use it as is, or embed it, implement [Claimer] and override
 // the methods that you need. Never use it for data on local disks.
 type SharedStore struct{}
@@ -74,7 +74,8 @@ func (SharedStore) Lead(context.Context, Replica) error { return nil }
 // Follow does nothing.
 func (SharedStore) Follow(context.Context, Replica) error { return nil }
 
-// Delete does nothing. A method that overrides it must keep the data if d.Moved() is true.
+// Delete does nothing. A method that overrides it must keep the data if d.Moved() is true. It is not called when
+// a server stops standing in for a bucket's failed replicas, so release the bucket's resources in Follow.
 func (SharedStore) Delete(context.Context, Deletion) error { return nil }
 
 func (SharedStore) sharedStorage() {}

@@ -182,7 +182,8 @@ func (c *checker) plan(r *catalog.Rebalance) {
 		if r.Status != catalog.RebalanceRunning || !ok || m.Bucket.Compare(r.Rollback.V.Next) < 0 {
 			continue
 		}
-		if !slices.Equal(replicas, m.From) && !moveInProgress(m, replicas) && !slices.Equal(replicas, m.To) {
+		followsMove := slices.Equal(replicas, m.From) || moveInProgress(m, replicas) || slices.Equal(replicas, m.To)
+		if !followsMove && !c.state.sharedStorage() { // there, a stand-in can change the replicas
 			c.failf("I12: %s has replicas %v during its move from %v to %v", m.Bucket, replicas, m.From, m.To)
 		}
 	}

@@ -116,7 +116,8 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		promote(&b.BucketState, id)
 		b.LeaderEpoch++
 	}
-	isNewLoss := c.AcceptDataLoss && len(b.ISR) < len(b.Replicas) && b.LossEpoch != b.LeaderEpoch
+	mayLoseRows := !tx.state.sharedStorage() && len(b.ISR) < len(b.Replicas)
+	isNewLoss := c.AcceptDataLoss && mayLoseRows && b.LossEpoch != b.LeaderEpoch
 	if isNewLoss {
 		b.LossEpoch = b.LeaderEpoch
 	}

@@ -21,17 +21,23 @@ func restartFailover(f *catalog.Failover) {
 	f.Wrapped = false
 }
 
-// nextFailover returns the next object to visit. It returns false at the end of a pass.
-func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
-	at, ok := objects.next(objectID(f.Next))
+// nextFailover returns the next object that the failover of a server visits. It returns false at the end of a pass.
+func (s *State) nextFailover(id catalog.ServerID, f *catalog.Failover) (objectID, bool) {
+	next := s.hostedBy(id).objects.next
+	if f.VisitsAll {
+		next = s.nextObject
+	}
+
+	at, ok := next(objectID(f.Next))
 	if !ok && !f.Wrapped {
-		at, ok = objects.next(0)
+		at, ok = next(0)
 		f.Wrapped = true
 	}
 
 	backAtStart := f.Wrapped && at >= objectID(f.Start)
 	if !ok || backAtStart {
 		f.Passes--
+		f.VisitsAll = false
 		f.Next = f.Start
 		f.Wrapped = false
 		return 0, false
@@ -101,7 +107,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 	v := *old
 	f := &v.Failover
 	for work > 0 {
-		at, ok := nextFailover(f, &tx.state.hostedBy(id).objects)
+		at, ok := tx.state.nextFailover(id, f)
 		if !ok {
 			break
 		}
@@ -151,7 +157,7 @@ func needsLeader(p *catalog.Placement, id catalog.ServerID) bool {
 // revision. It reports whether the placement changed.
 func (tx *Txn) settleRow(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) bool {
 	e := tx.state.elector(ref.Table)
-	q := tx.settlePlacement(&e, p, since)
+	q := tx.settlePlacement(&e, ref, p, since)
 	if q != p {
 		tx.setPlacement(ref, q)
 	}
@@ -166,8 +172,11 @@ func (tx *Txn) settleObject(ref catalog.BucketRef) {
 	}
 }
 
-// settlePlacement returns a placement with all buckets settled, or p if none changes.
-func (tx *Txn) settlePlacement(e *elector, p *catalog.Placement, since catalog.Revision) *catalog.Placement {
+// settlePlacement returns a placement with all buckets settled, or p if none changes. It belongs to the table or
+// partition of ref.
+func (tx *Txn) settlePlacement(
+	e *elector, ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision,
+) *catalog.Placement {
 	tx.addWork(settleWork * int64(p.ReplicaCount()))
 	edits := tx.touched[:0]
 	var space [stackServers]catalog.ServerID
@@ -175,9 +184,14 @@ func (tx *Txn) settlePlacement(e *elector, p *catalog.Placement, since catalog.R
 		if b := p.Unpack(i, space[:0]); e.isSettled(&b, since) {
 			continue
 		}
-		if b, changed := e.settle(p.Bucket(i), since); changed {
+
+		ref.Bucket = catalog.BucketID(i)
+		old := p.Bucket(i)
+		b, changed := e.settle(old, since)
+		replicasChanged := tx.settleStandIn(e, ref, &old, &b)
+		if changed || replicasChanged {
 			b.CoordinatorEpoch = tx.state.cluster.Coordinator
-			edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: b})
+			edits = append(edits, catalog.BucketEdit{ID: ref.Bucket, Bucket: b})
 		}
 	}
 

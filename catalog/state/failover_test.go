@@ -641,6 +641,9 @@ func runRandomCommands(t *testing.T, seed uint64) {
 			if !allIn(s.Standby, replicas) || slices.Contains(s.Standby, s.Leader) || int(s.MinISR) > len(replicas) {
 				t.Fatalf("%s: %+v %v", ref, s, replicas)
 			}
+			if e.shared && s.Leader == catalog.NoServer && len(e.standInCandidates()) > 0 {
+				t.Fatalf("%s has no leader, although servers %v could stand in", ref, e.standInCandidates())
+			}
 			// A draining leader that had no successor hands over when it repeats its drain request.
 			leaderDrains := s.Leader != catalog.NoServer && e.statusSince(s.Leader, since) == draining
 			if e.shared || leaderDrains {

@@ -114,6 +114,9 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 // set records the new value of a bucket, and increments its bucket epoch.
 func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 	e.tx.state.finishEdit(&b)
+	if e.dismissStandIn(ref, &b) {
+		b.AssignmentEpoch = b.BucketEpoch
+	}
 	e.buckets[ref] = b
 	if id := objectOf(ref); !e.rows[id] {
 		e.rows[id] = true

@@ -301,7 +301,7 @@ func (tx *Txn) mergeMoves(old *catalog.Rebalance, moves []catalog.Move) (*catalo
 		switch {
 		case !found:
 			r.Moves = slices.Insert(r.Moves, i, m)
-		case tx.state.Phase(r.Moves[i]) != catalog.MoveDone:
+		case tx.state.isUnfinished(r.Moves[i]):
 			return nil, reject(catalog.ErrRebalanceFailure,
 				"%s is being moved to %s by rebalance %s; wait for it or cancel it", m.Bucket, idList(r.Moves[i].To), old.ID)
 		default:

@@ -21,8 +21,15 @@ func (s *State) Phase(m catalog.Move) catalog.MovePhase {
 		return catalog.MoveDone
 	case slices.Equal(replicas, m.From):
 		return catalog.MoveWaiting
+	case s.sharedStorage() && !moveInProgress(&m, replicas): // a stand-in has come or gone
+		return catalog.MoveDropped
 	}
 	return catalog.MoveCopying
+}
+
+func (s *State) isUnfinished(m catalog.Move) bool {
+	phase := s.Phase(m)
+	return phase == catalog.MoveWaiting || phase == catalog.MoveCopying
 }
 
 // movesWork returns the work of examining moves, which compares their lists with each other.
@@ -119,7 +126,15 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		b.Degraded = true
 	}
 
-	b.Replicas = unionReplicas(m)
+	union := unionReplicas(m)
+	if e.shared && !allIn(b.ISR, union) { // settling the bucket has just appointed a stand-in
+		if !slices.ContainsFunc(union, e.isAlive) {
+			return b
+		}
+		demoteOne(&b.BucketState, b.Leader, wiped)
+	}
+
+	b.Replicas = union
 	b.Yield = false
 	if e.shared {
 		b, _ = e.settle(b, e.revision)

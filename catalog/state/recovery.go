@@ -263,7 +263,9 @@ func (s *State) isRegistered(id catalog.ServerID) bool {
 // leaderlessCause describes what a settled bucket without a leader is waiting for.
 func (s *State) leaderlessCause(b *catalog.Bucket) string {
 	switch {
-	case !b.Ready || s.sharedStorage():
+	case b.Ready && s.sharedStorage():
+		return "it waits for any live tablet server to take over"
+	case !b.Ready:
 		return "it waits for one of tablet servers " + idList(b.Replicas) + " to start"
 	case len(b.Eligible) == 1:
 		return "it waits for tablet server " + itoa(int64(b.Eligible[0])) + ", which has all rows, to start"

@@ -373,7 +373,7 @@ func TestRestore_TooManyLostDirectories(t *testing.T) {
 
 func TestSharedStorage_AnyLiveReplicaLeads(t *testing.T) {
 	h, ref := replicated(t, 4, catalog.StorageShared)
-	h.expire(0, 1, 2, 3)
+	h.expire(3, 0, 1, 2)
 	h.must(h.wiped(0))
 	h.wantBucket(ref, 0, 4, ids(0), ids(0, 1, 2))
 	h.create("d.t", "q") // one of three servers is enough

@@ -109,7 +109,7 @@ func (r *placementRestorer) restoreTable(t *catalog.Table) {
 			_, p, since = from.findPlacement(objectOf(ref))
 		}
 		if p != nil {
-			r.tx.setPlacement(ref, r.restorePlacement(from, t.ID, p, since))
+			r.tx.setPlacement(ref, r.restorePlacement(from, ref, p, since))
 		}
 	}
 
@@ -137,12 +137,12 @@ func (r *placementRestorer) keepsPlacement(ref catalog.BucketRef) bool {
 
 // restorePlacement returns the restored form of a placement of the given state.
 func (r *placementRestorer) restorePlacement(
-	from *State, table catalog.TableID, p *catalog.Placement, since catalog.Revision,
+	from *State, ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision,
 ) *catalog.Placement {
-	e := from.elector(table)
+	e := from.elector(ref.Table)
 	cl := &r.tx.state.cluster
 	if from.FailingOver() {
-		p = r.tx.settlePlacement(&e, p, since)
+		p = r.tx.settlePlacement(&e, ref, p, since)
 	}
 
 	q := new(catalog.Placement)

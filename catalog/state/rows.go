@@ -108,7 +108,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	}
 	if was != nil && was == t.Placement && tree.Len(&tx.state.failing) > 0 { // the new revision marks it as settled
 		e := tx.state.elector(t.ID)
-		t.Placement = tx.settlePlacement(&e, was, old.Revision)
+		t.Placement = tx.settlePlacement(&e, catalog.BucketRef{Table: t.ID}, was, old.Revision)
 	}
 
 	tx.rehost(objectID(t.ID), was, t.Placement)

@@ -89,6 +89,9 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if old != nil {
 		tx.recordRestart(&v.Failover, old, &c)
 	}
+	if tx.endsOutage(v) {
+		v.Failover.VisitsAll = true
+	}
 	v.Failover.Registered = tx.rev
 	restartFailover(&v.Failover)
 

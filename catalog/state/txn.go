@@ -42,6 +42,7 @@ type Txn struct {
 	// is written.
 	pool      serverPool
 	poolKnown bool
+	standIns  standInPool
 	// stepWork, if not 0, replaces failoverStepWork, so that tests can stop a small failover halfway.
 	stepWork int
 }
