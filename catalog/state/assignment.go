@@ -203,6 +203,7 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 	start := int(id % n)
 	shift := int((id / n) % max(1, n-1))
 	replicas := p.tx.assigned.assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
+	p.tx.repairAssignment(pool, t, replicas)
 	isr := replicas
 	if uint64(t.Replication) > n {
 		replicas, isr = p.tx.addOffline(replicas, int(t.Replication), id)

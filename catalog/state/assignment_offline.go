@@ -39,6 +39,8 @@ type serverPool struct {
 	// the others.
 	unreplicated int
 	replicating  *serverPool
+	// topology is nil until an assignment is repaired.
+	topology *topology
 }
 
 func (s *State) serverPool() serverPool {

@@ -87,6 +87,7 @@ func TestPlacement_StartAndShift(t *testing.T) {
 				t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, b)
 			}
 		}
+		h.must(catalog.DropTable{Table: "d.t" + utoa(id)}) // its load would cause a repair of later tables
 	}
 }
 

@@ -27,6 +27,7 @@ func (s *State) CheckPaced(pause func()) error {
 	c.health()
 	c.provisional()
 	c.hosts()
+	c.loads()
 	return errors.Join(c.errs...)
 }
 

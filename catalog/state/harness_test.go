@@ -47,7 +47,7 @@ func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 	h.rev++
 	res, ev := h.tx.Apply(h.rev, h.env, cmd)
 	now := h.tx.Publish()
-	if err := errors.Join(now.Check(), checkStep(h.last, now)); err != nil {
+	if err := errors.Join(now.Check(), checkStep(h.last, now), checkMemo(now)); err != nil {
 		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
 	if res.Rejection.Code != catalog.Done && (ev != nil || res.Changed) {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"maps"
 	"math/bits"
 	"slices"
 
@@ -99,6 +100,8 @@ type hostIndex struct {
 type hostedCounts struct {
 	replicas int
 	leaders  int
+	// preferred counts the buckets of which the server is the preferred leader.
+	preferred int
 	// sole counts the buckets of which the server is the only holder.
 	sole int
 	// displaced counts the buckets that the server could lead as their preferred replica, but does not.
@@ -109,6 +112,9 @@ type hostedCounts struct {
 // -1.
 func (c *hostedCounts) count(id catalog.ServerID, b *catalog.Bucket, sign int) {
 	c.replicas += sign
+	if id == b.Replicas[0] {
+		c.preferred += sign
+	}
 	if id == b.Leader {
 		c.leaders += sign
 	} else if id == b.Replicas[0] && isDisplaced(b) {
@@ -187,6 +193,38 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 	}
 }
 
+// serverLoad counts the replicas that one server has of the partitions of one table.
+type serverLoad struct{ replicas, preferred int32 }
+
+// recountLoads updates the loads of a table when the placement of a partition is replaced. Either
+// placement may be nil.
+func (tx *Txn) recountLoads(set *partitionSet, old, p *catalog.Placement) {
+	if old.Len() == p.Len() && sameReplicas(p, old) {
+		return
+	}
+	set.countLoads(tx.state.gen, old, -1)
+	set.countLoads(tx.state.gen, p, 1)
+}
+
+func (set *partitionSet) countLoads(gen uint64, p *catalog.Placement, sign int32) {
+	var space [stackServers]catalog.ServerID
+	for i := range p.Len() {
+		for slot, id := range p.Unpack(i, space[:0]).Replicas {
+			n, _ := tree.Get(&set.loads, id)
+			n.replicas += sign
+			if slot == 0 {
+				n.preferred += sign
+			}
+
+			if n.replicas == 0 {
+				tree.Delete(&set.loads, gen, id)
+			} else {
+				tree.Set(&set.loads, gen, id, n)
+			}
+		}
+	}
+}
+
 // sameReplicas reports whether two placements of equal length have the same replica lists.
 func sameReplicas(p *catalog.Placement, q *catalog.Placement) bool {
 	var a, b [stackServers]catalog.ServerID
@@ -231,6 +269,20 @@ func (c *checker) hosts() {
 				c.failf("I10: the next object of server %d is %#x in the index, but %#x in a scan", id, indexed, at)
 				break
 			}
+		}
+	}
+}
+
+// loads compares the loads of each table with a scan.
+func (c *checker) loads() {
+	for id, set := range tree.All(&c.state.parts) {
+		var scanned partitionSet
+		for p := range tree.Values(&set.byName) {
+			c.advance(1 + p.Placement.Len())
+			scanned.countLoads(1, p.Placement, 1)
+		}
+		if !maps.Equal(maps.Collect(tree.All(&set.loads)), maps.Collect(tree.All(&scanned.loads))) {
+			c.failf("I10: the cached server loads of table %d differ from a scan", id)
 		}
 	}
 }

@@ -63,6 +63,7 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 
 	before := tx.clusterRow()
 	tx.state.cluster.Limits = l
+	tx.forgetViolations()
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }
@@ -114,6 +115,7 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 
 	n := *d
 	n.Limits = l
+	tx.forgetViolations()
 	n.Revision = tx.rev
 	n.UpdateTime = tx.state.cluster.Wall
 	tx.putDatabase(d, &n)

@@ -5,7 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"regexp"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -134,6 +137,8 @@ func (r *modelRun) apply(cmd catalog.Command) {
 		r.followElections(now)
 	}
 
+	r.followRepairs(now)
+
 	err := now.Check()
 	if r.last != nil { // the state before this command was published
 		err = errors.Join(err, checkStep(r.last, now))
@@ -162,6 +167,42 @@ func (r *modelRun) followElections(now *State) {
 		}
 	}
 }
+
+// followRepairs copies new placements from the catalog into the model, if they differ from the model's
+// only in the choice of online servers. The model does not implement the goals; other tests cover them.
+func (r *modelRun) followRepairs(now *State) {
+	maskOnline := func(placement string) string {
+		return serverNumber.ReplaceAllStringFunc(placement, func(number string) string {
+			id, _ := strconv.Atoi(number)
+			if v := r.m.servers[id]; v != nil && v.online() {
+				return "online"
+			}
+			return number
+		})
+	}
+	follow := func(modeled *string, p *catalog.Placement) {
+		want, isNew := strings.CutPrefix(*modeled, unrepaired)
+		got := dumpReplicas(p)
+		if isNew && maskOnline(got) == maskOnline(want) {
+			*modeled = got
+		}
+	}
+
+	for path, t := range r.m.tables {
+		row, ok := now.Table(path)
+		if !ok {
+			continue
+		}
+		follow(&t.placement, row.Placement)
+		for name, p := range t.parts {
+			if partition, ok := now.Partition(row.ID, name); ok {
+				follow(&p.placement, partition.Placement)
+			}
+		}
+	}
+}
+
+var serverNumber = regexp.MustCompile(`\d+`)
 
 // envelope picks a random client, sequence number, watermark and fence. The values often represent
 // a retry or a client error.
@@ -471,24 +512,15 @@ func dump(s *State) []string {
 			d.Revision, d.CreateTime))
 	}
 
-	replicas := func(p *catalog.Placement) (text string) {
-		if p != nil {
-			for _, l := range replicaLists(p) {
-				text += fmt.Sprint(l)
-			}
-		}
-		return text
-	}
-
 	for t := range s.Tables("") {
 		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path,
 			t.ID, t.Buckets, t.Epoch,
-			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, replicas(t.Placement), s.LakeSnapshot(t.ID).ID,
+			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, dumpReplicas(t.Placement), s.LakeSnapshot(t.ID).ID,
 			dumpStored(s, t.ID, catalog.Opt[catalog.PartitionID]{})))
 		for p := range s.Partitions(t.ID, "") {
 			n, err := catalog.EffectiveCount(t, p)
 			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch,
-				replicas(p.Placement),
+				dumpReplicas(p.Placement),
 				dumpStored(s, t.ID, catalog.Some(p.ID))))
 		}
 	}
@@ -518,6 +550,13 @@ func dump(s *State) []string {
 			v.ActiveRevision, n))
 	}
 	return out
+}
+
+func dumpReplicas(p *catalog.Placement) (text string) {
+	for i := range p.Len() {
+		text += fmt.Sprint(p.Bucket(i).Replicas)
+	}
+	return text
 }
 
 func properties(m map[string]string) (out []catalog.Property) {

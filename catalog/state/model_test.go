@@ -342,6 +342,9 @@ func (m *model) drop(path string) {
 	delete(m.importing, t.imp) // the import is abandoned
 }
 
+// unrepaired marks a placement that followRepairs has not seen yet.
+const unrepaired = "unrepaired "
+
 // place returns a description of the expected placement, or the code of the expected rejection.
 func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 	if len(m.servers) == 0 {
@@ -383,7 +386,7 @@ func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 		}
 		out = append(out, fmt.Sprint(list))
 	}
-	return strings.Join(out, ""), catalog.Done
+	return unrepaired + strings.Join(out, ""), catalog.Done
 }
 
 func (m *model) automaticFactor() int {

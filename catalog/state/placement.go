@@ -196,20 +196,12 @@ func (s *State) BucketCounts() map[catalog.ServerID]BucketCounts {
 
 // eachBucket calls f for every bucket that can be moved, in order.
 func (s *State) eachBucket(f func(catalog.BucketRef, catalog.BucketState, []catalog.ServerID)) {
-	object := func(ref catalog.BucketRef, p *catalog.Placement) {
-		for i, b := range p.Buckets() {
-			ref.Bucket = catalog.BucketID(i)
-			f(ref, b.BucketState, b.Replicas)
-		}
-	}
-
-	for id, t := range tree.All(&s.tableIDs) {
-		if t.Dropped || t.Importing() {
-			continue
-		}
-		object(catalog.BucketRef{Table: id}, t.Placement)
-		for q := range s.Partitions(id, "") {
-			object(catalog.BucketRef{Table: id, Partition: catalog.Some(q.ID)}, q.Placement)
+	for _, t := range s.placedTables() {
+		for ref, p := range s.placements(t) {
+			for i, b := range p.Buckets() {
+				ref.Bucket = catalog.BucketID(i)
+				f(ref, b.BucketState, b.Replicas)
+			}
 		}
 	}
 }

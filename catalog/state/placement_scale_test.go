@@ -150,3 +150,13 @@ func TestPlacement_Even(t *testing.T) {
 		})
 	}
 }
+
+// BenchmarkViolations evaluates the goals for 1,000,000 buckets.
+func BenchmarkViolations(b *testing.B) {
+	s := million(b)
+	for b.Loop() {
+		if got := s.findViolations(); len(got) > 0 {
+			b.Fatalf("violations = %v, want none", got)
+		}
+	}
+}

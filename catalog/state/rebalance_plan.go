@@ -4,34 +4,23 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// serverLoad tracks the load of one server during planning.
-type serverLoad struct {
-	catalog.ServerLoad
-	replicas int // number of replicas, with the moves so far
-	leaders  int // number of those that are preferred leaders
-	rack     int // index of the server's rack
-	server   *catalog.Server
-}
-
-// PlanRebalance computes moves that achieve these goals:
+// PlanRebalance computes moves that achieve the placement goals, in their order; see [Goal]. It leaves
+// a goal that holds alone, but evens out a violated one exactly, so that the next small change does not
+// violate it again. Where it can, it also makes each partition even in itself.
 //
-//  1. Servers that are unregistered or tagged PermanentOffline host no replicas, and no tagged
-//     server is a preferred leader.
-//  2. Each eligible server is within 5% of an even share of replicas.
-//  3. Each eligible server is within 5% of an even share of preferred leaders.
+// The plan then balances preferred leaders, which copies no data: no tagged server is one, and each
+// eligible server is within 5% of an even share.
 //
-// The planner is greedy and never reduces the number of racks that a bucket spans. The limit
-// argument is the maximum number of moves. If it is 0 or exceeds MaxMoves, MaxMoves is used.
-// Replicas stay on servers that are down but not tagged. Buckets that have no remaining copy of
-// their data are planned last, and MoveProblem reports why their moves fail. Buckets are visited in
-// a scattered order, so that no table ends up on a single server.
+// The limit argument is the maximum number of moves. If it is 0 or exceeds MaxMoves, MaxMoves is used.
+// Replicas stay on servers that are down but not tagged, unless their bucket has too many. Buckets that
+// are not movable are only moved off retired servers. Those that have no remaining copy of their data are
+// planned last, and MoveProblem reports why their moves fail.
 //
-// The plan depends only on the state. Time and memory are linear in the number of buckets. The
-// error is an *Error with code ErrRebalanceFailure if a rebalance is running, or
-// ErrInvalidReplicationFactor if no server can take the replicas that must move.
+// The plan depends only on the state. Memory is linear in the number of buckets. The error is an *Error
+// with code ErrRebalanceFailure if a rebalance is running, or ErrInvalidReplicationFactor if no server
+// can take the replicas that must move.
 func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	if r := s.runningRebalance(); r != nil {
 		return nil, reject(catalog.ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
@@ -41,402 +30,368 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	}
 
 	p := newPlanner(s, limit)
-	stuck := p.drain(false)
-	p.evenReplicas()
+	p.visit(p.tables, p.fixReplicaCount)
+	p.demoteTagged()
+	p.balanceReplicas()
 	p.evenLeaders()
-	lostErr := p.drain(true)
-	if lostErr != nil && stuck == nil {
-		stuck = lostErr
-		stuck.Message += "; no copy of it is left, so unregister its servers and abandon the data"
-		stuck.Reason = catalog.ReasonAbandonRequired
-	}
-	if stuck != nil && p.changed == 0 {
-		return nil, stuck
-	}
-
-	if stuck != nil {
-		p.more = true
+	p.visit(p.tables, p.drainLost)
+	if p.stuck != nil && p.changed == 0 {
+		return nil, p.stuck
 	}
 	return p.plan(), nil
 }
 
-// planBucket tracks one bucket during planning. Its new replica list is nil until the plan changes
-// the bucket.
+// planBucket tracks one bucket during planning.
 type planBucket struct {
 	ref       catalog.BucketRef
-	from, to  []catalog.ServerID
+	hosts     []*host // with the moves so far
+	edited    bool
+	movable   bool
 	lost      bool // true if no server can supply the bucket's data
 	displaced bool
 }
 
-func (b *planBucket) replicas() []catalog.ServerID {
-	if b.to != nil {
-		return b.to
-	}
-	return b.from
+// planObject is a table without partitions, or a partition.
+type planObject struct {
+	want    replicaRange
+	buckets []planBucket
+}
+
+type planTable struct {
+	table   *catalog.Table
+	objects []planObject
 }
 
 type planner struct {
-	buckets []planBucket
-	servers map[catalog.ServerID]*serverLoad
-	all     []*serverLoad // sorted by ID
-	free    []*serverLoad // servers that are eligible for new replicas, sorted by ID
-	racks   int           // number of racks, or 0 if some server has no rack
-	changed int
+	*topology
+	state   *State
+	tables  []planTable
+	buckets []*planBucket // of all tables
+	before  []catalog.ServerLoad
+	changed int // buckets
+	steps   int // changes to replica lists
 	limit   int
-	work    int64 // of examining the changed buckets
-	more    bool
-	scans   int // remaining number of scans over all servers
+	work    int64          // of examining the changed buckets
+	full    bool           // the plan has reached its limit
+	stuck   *catalog.Error // the first replica that must move, but has no target
 }
 
-// maxPlanWork limits the total number of servers examined while balancing replicas. Without the
-// limit, rack constraints could cause a long search that finds no move.
-const maxPlanWork = 100_000_000
-
 func newPlanner(s *State, limit int) *planner {
-	p := &planner{servers: make(map[catalog.ServerID]*serverLoad, tree.Len(&s.servers)), limit: limit}
-	racks := map[string]int{}
-	var anyWithoutRack, anyUnreplicated bool
-	for id, v := range tree.All(&s.servers) {
-		l := &serverLoad{ServerLoad: catalog.ServerLoad{ID: id}, server: v}
-		p.servers[id] = l
-		p.all = append(p.all, l)
-		if _, ok := racks[v.Rack]; !ok {
-			racks[v.Rack] = len(racks)
-		}
-		l.rack = racks[v.Rack]
-		if v.Storage == catalog.StorageUnreplicated {
-			anyUnreplicated = true
-		}
-		if isAssignable(v) {
-			p.free = append(p.free, l)
-			if v.Rack == "" {
-				anyWithoutRack = true
-			}
-		}
+	p := &planner{topology: s.newTopology(isEligible), state: s, limit: limit}
+	if len(p.eligible) == 0 {
+		// Servers that do not replicate can still take buckets whose data was abandoned.
+		p.topology = s.newTopology(isAssignable)
 	}
 
-	if !anyWithoutRack {
-		p.racks = len(racks)
-	}
-
-	p.scans = maxPlanWork / max(1, len(p.free))
-	s.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-		pinned := anyUnreplicated && b.Ready && s.anyUnreplicated(replicas)
-		lost := s.sourceObstacle(&b, s.cluster.Lease).final || pinned
-		displaced := isDisplaced(&catalog.Bucket{BucketState: b, Replicas: replicas})
-		p.buckets = append(p.buckets, planBucket{ref: ref, from: replicas, lost: lost, displaced: displaced})
-	})
-
-	for i := range p.buckets {
-		for j, id := range p.buckets[i].from {
-			l, ok := p.servers[id]
-			if !ok {
-				continue
-			}
-			l.replicas++
-			if j == 0 {
-				l.leaders++
-			}
+	for _, t := range s.placedTables() {
+		table := planTable{table: t}
+		for ref, placement := range s.placements(t) {
+			table.objects = append(table.objects, planObject{
+				want: s.replicaRange(t, placement), buckets: p.addBuckets(ref, placement),
+			})
 		}
+		p.tables = append(p.tables, table)
 	}
 
-	for _, l := range p.all {
-		l.Replicas = l.replicas
-		l.Leaders = l.leaders
+	for v := range s.Servers() {
+		h := p.host(v.ID)
+		p.before = append(p.before, catalog.ServerLoad{
+			ID: v.ID, Replicas: h.replicas[clusterScope], Leaders: h.leaders[clusterScope],
+		})
 	}
+	p.clearScope(objectScope)
 	return p
 }
 
-// visitScattered calls f for each bucket until f returns false. It uses a large stride, so that adjacent
-// buckets are not visited consecutively.
-func (p *planner) visitScattered(f func(*planBucket) bool) {
-	n := len(p.buckets)
-	step := max(1, n*618/1000)
-	for gcd(step, n) != 1 {
-		step++
-	}
+func (p *planner) addBuckets(ref catalog.BucketRef, placement *catalog.Placement) []planBucket {
+	buckets := make([]planBucket, placement.Len())
+	var space [stackServers]catalog.ServerID
+	for i := range buckets {
+		b := placement.Unpack(i, space[:0])
+		hosts := p.appendHosts(make([]*host, 0, len(b.Replicas)), b.Replicas)
+		countBucket(hosts, 1)
 
-	at := 0
-	for range n {
-		if !f(&p.buckets[at]) {
-			return
+		ref.Bucket = catalog.BucketID(i)
+		pinned := b.Ready && slices.ContainsFunc(hosts, (*host).isUnreplicated)
+		buckets[i] = planBucket{
+			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState, hosts), displaced: isDisplaced(&b),
+			lost: pinned || p.state.sourceObstacle(&b.BucketState, p.state.cluster.Lease).final,
 		}
-		at = (at + step) % n
+		p.buckets = append(p.buckets, &buckets[i])
+	}
+	return buckets
+}
+
+// visit calls f for each bucket of the tables, with the loads of the bucket's table and object in place.
+// It stops when the plan is full, and reports whether f changed anything.
+func (p *planner) visit(tables []planTable, f func(*planBucket, replicaRange)) bool {
+	steps := p.steps
+	for _, t := range tables {
+		p.clearScope(tableScope)
+		for _, o := range t.objects {
+			o.addLoad(tableScope)
+		}
+		p.updateLeast()
+
+		for _, o := range t.objects {
+			if p.full {
+				return p.steps > steps
+			}
+
+			o.addLoad(objectScope)
+			for i := range o.buckets {
+				f(&o.buckets[i], o.want)
+			}
+			p.clearObjectLoad(o)
+		}
+	}
+	return p.steps > steps
+}
+
+func (o planObject) addLoad(s scope) {
+	for i := range o.buckets {
+		for _, h := range o.buckets[i].hosts {
+			h.replicas[s]++
+		}
 	}
 }
 
-func gcd(a, b int) int {
-	for b != 0 {
-		a, b = b, a%b
+// clearObjectLoad is like clearScope, but its cost does not depend on the number of servers.
+func (p *planner) clearObjectLoad(o planObject) {
+	p.least[objectScope] = 0
+	for i := range o.buckets {
+		for _, h := range o.buckets[i].hosts {
+			h.replicas[objectScope] = 0
+			if h.eligible {
+				h.rack.least[objectScope] = 0
+			}
+		}
 	}
-	return a
 }
 
-// tryEdit makes a bucket's replica list writable. It returns false if the plan has reached its move
-// limit.
-func (p *planner) tryEdit(b *planBucket) bool {
-	if b.to != nil {
-		return true
+// tryEdit must precede a change to a bucket's replica list, which may grow to the given length. It
+// returns false if the plan has reached its move limit.
+func (p *planner) tryEdit(b *planBucket, length int) bool {
+	if !b.edited {
+		work := moveWork(len(b.hosts) + max(len(b.hosts), length))
+		if p.changed == p.limit || p.work+work > maxMovesWork { // see checkPlanSize
+			p.full = true
+			return false
+		}
+		p.changed++
+		p.work += work
+		b.edited = true
 	}
-	work := moveWork(2 * len(b.from))
-	if p.changed == p.limit || p.work+work > maxMovesWork { // see checkPlanSize
-		p.more = true
-		return false
-	}
-	p.changed++
-	p.work += work
-	b.to = slices.Clone(b.from)
+	p.steps++
 	return true
 }
 
-// place puts a server at the given index in the bucket's replica list.
-func (p *planner) place(b *planBucket, slot int, l *serverLoad) {
-	if old, ok := p.servers[b.to[slot]]; ok {
-		old.replicas--
-		if slot == 0 {
-			old.leaders--
-		}
-	}
-	b.to[slot] = l.ID
-	l.replicas++
-	if slot == 0 {
-		l.leaders++
+func (p *planner) tryMove(b *planBucket, m replicaMove) {
+	if p.tryEdit(b, len(b.hosts)) {
+		p.move(b.hosts, m)
 	}
 }
 
-// prefer makes the server at the given index in the replica list the preferred leader.
-func (p *planner) prefer(b *planBucket, slot int) {
-	if old, ok := p.servers[b.to[0]]; ok {
-		old.leaders--
+func (p *planner) setHosts(b *planBucket, hosts []*host) {
+	countBucket(b.hosts, -1)
+	b.hosts = hosts
+	countBucket(b.hosts, 1)
+}
+
+// fixReplicaCount achieves GoalReplicaCount for one bucket.
+func (p *planner) fixReplicaCount(b *planBucket, want replicaRange) {
+	if b.lost {
+		return
 	}
-	p.servers[b.to[slot]].leaders++
-	b.to[0], b.to[slot] = b.to[slot], b.to[0]
-}
-
-// rackConflicts counts the bucket's other replicas that are on the same rack as server l.
-func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
-	n := 0
-	for i, id := range b.replicas() {
-		if o, ok := p.servers[id]; i != slot && p.racks > 0 && ok && o.rack == l.rack {
-			n++
-		}
+	if !b.movable {
+		p.drain(b)
+		return
 	}
-	return n
-}
-
-// chooseReplacement returns the best server to replace the replica at the given index. It considers
-// only servers that do not host the bucket yet. It prefers the racks that have the fewest replicas
-// of the bucket, and then the least loaded server.
-func (p *planner) chooseReplacement(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
-	var out *serverLoad
-	least := 0
-	for _, l := range p.free {
-		if slices.Contains(b.replicas(), l.ID) || !ok(l) {
-			continue
-		}
-		c := p.rackConflicts(b, slot, l)
-		winsTie := out != nil && c == least && l.replicas < out.replicas
-		if out == nil || c < least || winsTie {
-			out = l
-			least = c
-		}
-	}
-	return out
-}
-
-// drain moves replicas off servers that are permanently gone, and moves preferred leadership off
-// all tagged servers. If the lost argument is true, drain handles only the buckets that have no
-// remaining copy of their data. If it is false, drain handles only the other buckets.
-func (p *planner) drain(lost bool) *catalog.Error {
-	anyServer := func(*serverLoad) bool { return true }
-	var failed *catalog.Error
-	p.visitScattered(func(b *planBucket) bool {
-		if b.lost != lost {
-			return true
-		}
-
-		for slot, id := range b.from {
-			if l, ok := p.servers[id]; ok && l.server.Tag != catalog.PermanentOffline {
-				continue
-			}
-
-			to := p.chooseReplacement(b, slot, anyServer)
-			if to == nil && failed == nil {
-				failed = rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
-					"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
-						"but there are %d; register another server, or reassign the bucket to fewer replicas",
-					b.ref, id, len(b.from), len(p.free))
-			}
-			if to == nil {
-				continue
-			}
-			if !p.tryEdit(b) {
-				return false
-			}
-			p.place(b, slot, to)
-		}
-
-		if l, ok := p.servers[b.replicas()[0]]; ok && l.server.Tag != catalog.NoTag {
-			slot := p.successor(b, anyServer)
-			if slot == 0 {
-				return true
-			}
-			if p.tryEdit(b) {
-				p.prefer(b, slot)
-			}
-		}
-		return true
-	})
-	return failed
-}
-
-// successor chooses a bucket's next preferred leader: the eligible follower that is the preferred
-// leader of the fewest buckets. It returns the follower's index in the replica list, or 0 if there
-// is none.
-func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
-	out := 0
-	for slot, id := range b.replicas() {
-		l, known := p.servers[id]
-		if slot == 0 || !known || !isAssignable(l.server) || !ok(l) {
-			continue
-		}
-		if out == 0 || l.leaders < p.servers[b.replicas()[out]].leaders {
-			out = slot
-		}
-	}
-	return out
-}
-
-// share is the acceptable load range for a server, which is within 5% of an even share. The range
-// is rounded so that a small number of replicas is also spread evenly.
-type share struct{ low, even, high int }
-
-func (p *planner) share(count func(*serverLoad) int) share {
-	n := len(p.free)
-	total := 0
-	for _, l := range p.free {
-		total += count(l)
-	}
-	return share{
-		low:  min(total/n, (total*95+100*n-1)/(100*n)),
-		even: total / n,
-		high: max((total+n-1)/n, total*105/(100*n)),
-	}
-}
-
-// anyOutside reports whether the load of any eligible server is outside the accepted range.
-func (p *planner) anyOutside(band share, count func(*serverLoad) int) bool {
-	return slices.ContainsFunc(p.free, func(l *serverLoad) bool { return count(l) < band.low || count(l) > band.high })
-}
-
-// improves reports whether moving one replica between two servers would improve the balance. The
-// arguments are the loads of the source and the target. A move is an improvement if it brings one
-// server closer to the acceptable range and pushes neither server out of that range.
-func (b share) improves(from, to int) bool {
-	relievesSource := from > b.high && to < b.high
-	fillsTarget := to < b.low && from > b.even
-	return from-to >= 2 && (relievesSource || fillsTarget)
-}
-
-func countReplicas(l *serverLoad) int { return l.replicas }
-func countLeaders(l *serverLoad) int  { return l.leaders }
-
-func (p *planner) evenReplicas() {
-	if len(p.free) < 2 {
+	if p.violatesReplicaCount(b.hosts, want) && !p.tryEdit(b, want.low) {
 		return
 	}
 
-	band := p.share(countReplicas)
-	least := p.leastReplicas()
-	p.visitScattered(func(b *planBucket) bool {
-		for slot, id := range b.replicas() {
-			l, ok := p.servers[id]
-			if !ok || b.lost || !isAssignable(l.server) || !band.improves(l.replicas, least) {
-				continue
-			}
+	for len(b.hosts) > want.high {
+		slot := p.chooseSurplus(b)
+		p.setHosts(b, slices.Concat(b.hosts[:slot], b.hosts[slot+1:]))
+	}
+	p.drain(b)
+	for len(b.hosts) < want.low && p.hasTarget(b.hosts) {
+		p.setHosts(b, append(b.hosts, p.chooseTarget(b.hosts, nil)))
+	}
+}
 
-			p.scans--
-			clash := p.rackConflicts(b, slot, l)
-			to := p.chooseReplacement(b, slot, func(o *serverLoad) bool {
-				return band.improves(l.replicas, o.replicas) && p.rackConflicts(b, slot, o) <= clash
-			})
-			if to == nil {
-				continue
-			}
-			if !p.tryEdit(b) {
-				return false
-			}
-
-			p.place(b, slot, to)
-			least = p.leastReplicas()
+// chooseSurplus returns the index of the replica that a bucket needs least.
+func (p *planner) chooseSurplus(b *planBucket) int {
+	state, _, _ := p.state.Bucket(b.ref)
+	rank := func(h *host) []int {
+		retired := 0
+		if h.isRetired() {
+			retired = 1
 		}
-		return p.scans > 0 && p.anyOutside(band, countReplicas)
-	})
-}
-
-func (p *planner) leastReplicas() int {
-	least := p.free[0].replicas
-	for _, l := range p.free {
-		least = min(least, l.replicas)
-	}
-	return least
-}
-
-// evenLeaders balances preferred leaders by reordering replica lists. It makes several passes,
-// because one change can make another possible.
-func (p *planner) evenLeaders() {
-	if len(p.free) < 2 {
-		return
+		return append([]int{staleness(&state, h.id), retired, countInRack(b.hosts, h.rack)}, h.replicas[:]...)
 	}
 
-	band := p.share(countLeaders)
-	for range 3 {
-		if !p.anyOutside(band, countLeaders) {
+	best := 0
+	for slot, h := range b.hosts {
+		if slices.Compare(rank(h), rank(b.hosts[best])) >= 0 {
+			best = slot
+		}
+	}
+	return best
+}
+
+// staleness ranks a replica by its data. Because the stalest replicas are removed first, the last replica
+// that is in sync always remains, and the move does not wait for a server to catch up.
+func staleness(b *catalog.BucketState, id catalog.ServerID) int {
+	switch {
+	case slices.Contains(b.ISR, id):
+		return 0
+	case isComplete(b, id):
+		return 1
+	}
+	return 2
+}
+
+// drain moves a bucket's replicas off retired servers.
+func (p *planner) drain(b *planBucket) {
+	for slot, h := range b.hosts {
+		if !h.isRetired() {
+			continue
+		}
+		if to := p.chooseTarget(b.hosts, h); to != nil {
+			p.tryMove(b, replicaMove{slot: slot, to: to})
+		} else if p.stuck == nil {
+			p.stuck = p.noTarget(b, h)
+		}
+	}
+}
+
+func (p *planner) drainLost(b *planBucket, _ replicaRange) {
+	if b.lost {
+		p.drain(b)
+	}
+}
+
+func (p *planner) noTarget(b *planBucket, from *host) *catalog.Error {
+	err := rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(p.eligible)), uint64(len(b.hosts)),
+		"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
+			"but there are %d; register another server, or reassign the bucket to fewer replicas",
+		b.ref, from.id, len(b.hosts), len(p.eligible))
+	if b.lost {
+		err.Message += "; no copy of it is left, so unregister its servers and abandon the data"
+		err.Reason = catalog.ReasonAbandonRequired
+	}
+	return err
+}
+
+// balanceReplicas achieves the goals after GoalReplicaCount. It repeats them, because a move can make
+// a move for an earlier goal possible.
+func (p *planner) balanceReplicas() {
+	evenTotal := p.state.tolerantly(clusterScope, p.state.placedTables()...)
+	for !p.full {
+		steps := p.steps
+		p.visit(p.tables, p.spreadOverRacks)
+		for i, t := range p.tables {
+			p.even(p.tables[i:i+1], p.state.tolerantly(tableScope, t.table))
+		}
+		p.even(p.tables, evenTotal)
+		if p.steps == steps {
 			return
 		}
+	}
+}
 
-		p.visitScattered(func(b *planBucket) bool {
-			l, ok := p.servers[b.replicas()[0]]
-			if !ok || b.lost || !isAssignable(l.server) || l.leaders <= band.even {
-				return true
-			}
-			if slot := p.successor(b, func(o *serverLoad) bool { return band.improves(l.leaders, o.leaders) }); slot > 0 {
-				if !p.tryEdit(b) {
-					return false
-				}
-				p.prefer(b, slot)
-			}
-			return true
-		})
+func (p *planner) spreadOverRacks(b *planBucket, _ replicaRange) {
+	for b.movable && !p.full {
+		m, ok := p.findRackMove(b.hosts)
+		if !ok {
+			return
+		}
+		p.tryMove(b, m)
+	}
+}
+
+// even evens out the tables in the scope of a goal, if they violate the goal.
+func (p *planner) even(tables []planTable, goal evenness) {
+	violated := false
+	p.visit(tables, func(b *planBucket, _ replicaRange) {
+		if b.movable && !violated {
+			_, violated = p.findEvenMove(b.hosts, &goal)
+		}
+	})
+	if !violated {
+		return
+	}
+
+	total := 0
+	for _, h := range p.eligible {
+		total += h.replicas[goal.scope]
+	}
+
+	// A server below the average would have to be refilled, so it is a source only if the racks leave no choice.
+	for _, floor := range []int{total / len(p.eligible), 0} {
+		// Even partitions keep the table even when they are dropped.
+		for _, objectGap := range []int{2, 1, anyGap} {
+			e := exactly(goal.scope, objectGap)
+			e.floor = floor
+			p.exhaust(tables, &e)
+		}
+	}
+}
+
+// exhaust makes the moves that an evenness admits, until none is left.
+func (p *planner) exhaust(tables []planTable, e *evenness) {
+	moveOnce := func(b *planBucket, _ replicaRange) {
+		if !b.movable {
+			return
+		}
+		if m, ok := p.findEvenMove(b.hosts, e); ok {
+			p.tryMove(b, m)
+		}
+	}
+	for p.visit(tables, moveOnce) {
 	}
 }
 
 func (p *planner) plan() *catalog.RebalancePlan {
-	out := &catalog.RebalancePlan{More: p.more}
-	for i := range p.buckets {
-		b := &p.buckets[i]
-		if b.to == nil || slices.Equal(b.from, b.to) {
-			if l := p.servers[b.from[0]]; b.displaced && l != nil && isAssignable(l.server) {
-				if len(out.Elections) < catalog.MaxMoves {
-					out.Elections = append(out.Elections, b.ref)
-				} else {
-					out.More = true
-				}
-			}
+	out := &catalog.RebalancePlan{More: p.full || p.stuck != nil, Load: p.before}
+	for _, b := range p.buckets {
+		if m, ok := p.moveOf(b); ok {
+			out.Moves = append(out.Moves, m)
+			out.Copies += len(addedReplicas(&m))
+			continue
+		}
+		if !b.displaced || !b.hosts[0].eligible {
 			continue
 		}
 
-		m := catalog.Move{Bucket: b.ref, From: b.from, To: b.to}
-		out.Moves = append(out.Moves, m)
-		out.Copies += len(addedReplicas(&m))
+		if len(out.Elections) < catalog.MaxMoves {
+			out.Elections = append(out.Elections, b.ref)
+		} else {
+			out.More = true
+		}
 	}
 
 	slices.SortFunc(out.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
-	for _, l := range p.all {
-		l.ReplicasAfter = l.replicas
-		l.LeadersAfter = l.leaders
-		out.Load = append(out.Load, l.ServerLoad)
+	for i := range out.Load {
+		h := p.host(out.Load[i].ID)
+		out.Load[i].ReplicasAfter = h.replicas[clusterScope]
+		out.Load[i].LeadersAfter = h.leaders[clusterScope]
 	}
 	return out
+}
+
+// moveOf returns the move of a bucket, if the plan changes its replica list.
+func (p *planner) moveOf(b *planBucket) (catalog.Move, bool) {
+	if !b.edited {
+		return catalog.Move{}, false
+	}
+
+	m := catalog.Move{Bucket: b.ref}
+	_, m.From, _ = p.state.Bucket(b.ref)
+	for _, h := range b.hosts {
+		m.To = append(m.To, h.id)
+	}
+	return m, !slices.Equal(m.From, m.To)
 }

@@ -27,7 +27,7 @@ func spread(t *testing.T, racks []int, replicas [][]catalog.ServerID) *history {
 		h.must(c)
 	}
 
-	h.must(ordersTable("d.t", int32(len(replicas))))
+	h.dailyTable("d.t", len(replicas), len(replicas[0]))
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: replicas})
 	return h
 }
@@ -65,10 +65,9 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 				continue
 			}
 			s, replicas := h.bucket(m.Bucket)
+			canBeInSync := func(id catalog.ServerID) bool { return id == s.Leader || h.last.isAlive(id) }
 			if s.Leader != catalog.NoServer {
-				h.inSync(
-					m.Bucket,
-					filter(replicas, func(id catalog.ServerID) bool { v, ok := h.last.Server(id); return ok && v.Live })...)
+				h.inSync(m.Bucket, filter(replicas, canBeInSync)...)
 			}
 		}
 
@@ -78,6 +77,12 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 	}
 
 	if r := h.last.Rebalance(); r.Status != catalog.RebalanceCompleted {
+		for _, m := range r.Moves {
+			if h.last.Phase(m) != catalog.MoveDone {
+				b, _ := h.bucket(m.Bucket)
+				h.t.Logf("move %v of %+v is not done: %s", m, b, h.last.MoveProblem(m))
+			}
+		}
 		h.t.Fatalf("plan %s has status %d after all replicas caught up", id, r.Status)
 	}
 }
@@ -270,9 +275,9 @@ func TestPlan_MoveLimit(t *testing.T) {
 	for left := 30; left > 0; left -= 8 {
 		p := mustPlan(t, h.last, 8)
 		stopsEarly := left > 8 && !p.More
-		if len(p.Moves) != 8 || stopsEarly {
+		if len(p.Moves) != min(8, left) || stopsEarly {
 			t.Fatalf("plan has %d moves and More = %v, and %d replicas are left to move; "+
-				"want 8 moves, and More = true except in the last plan",
+				"want 8 moves and More = true, except in the last plan",
 				len(p.Moves), p.More, left)
 		}
 		h.executePlan(p)

@@ -113,6 +113,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 
 	tx.rehost(objectID(t.ID), was, t.Placement)
 	replace(tx, old, t)
+	tx.forgetViolations()
 	tx.recountTable(old, t)
 	g := tx.state.gen
 	tx.state.provisional.replace(g, old, t)
@@ -136,6 +137,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 func (tx *Txn) deleteTable(t *catalog.Table) {
 	g := tx.state.gen
 	replace(tx, t, nil)
+	tx.forgetViolations()
 	tx.recountTable(t, nil)
 	tx.state.provisional.replace(g, t, nil)
 	tx.rehost(objectID(t.ID), t.Placement, nil)
@@ -173,15 +175,19 @@ func (tx *Txn) ownPartitions(id catalog.TableID) *partitionSet {
 func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	g := tx.state.gen
 	replace(tx, old, p)
+	tx.forgetViolations()
 	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, old, -1)
 	tx.recountPartition(set, p, 1)
 
-	id := partitionBit | objectID(p.ID)
+	var was *catalog.Placement
 	if old != nil {
-		tx.rehost(id, old.Placement, p.Placement)
-	} else {
-		tx.rehost(id, nil, p.Placement)
+		was = old.Placement
+	}
+	tx.rehost(partitionBit|objectID(p.ID), was, p.Placement)
+	tx.recountLoads(set, was, p.Placement)
+
+	if old == nil {
 		if p.Legacy {
 			set.legacy++
 		}
@@ -224,9 +230,11 @@ func (tx *Txn) unindexUnplaced(set *partitionSet, p *catalog.Partition) {
 func (tx *Txn) deletePartition(p *catalog.Partition) {
 	g := tx.state.gen
 	replace(tx, p, nil)
+	tx.forgetViolations()
 	set := tx.ownPartitions(p.Table)
 	tx.recountPartition(set, p, -1)
 	tx.rehost(partitionBit|objectID(p.ID), p.Placement, nil)
+	tx.recountLoads(set, p.Placement, nil)
 	tree.Delete(&set.byName, g, p.Name)
 	if p.Legacy {
 		set.legacy--
@@ -255,6 +263,10 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 		replace(tx, old, v)
 	}
 
+	if !sameForGoals(old, v) {
+		tx.forgetViolations()
+	}
+
 	tx.recountServer(old, v)
 	tree.Set(&tx.state.servers, tx.state.gen, v.ID, v)
 	if v.Failover.Passes > 0 {
@@ -267,6 +279,7 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 
 func (tx *Txn) deleteServer(v *catalog.Server) {
 	replace(tx, v, nil)
+	tx.forgetViolations()
 	tx.recountServer(v, nil)
 	tree.Delete(&tx.state.servers, tx.state.gen, v.ID)
 	tree.Delete(&tx.state.failing, tx.state.gen, v.ID)

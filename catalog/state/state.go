@@ -19,6 +19,8 @@ type State struct {
 	restore   *Restore // not part of the hash
 	hash      uint64   // sum of the hashes of all rows except the cluster row
 	usage     usage
+	// violations is nil from a change to an input of the goals until the state is published.
+	violations *violationMemo
 
 	databases tree.Map[string, *catalog.Database]
 	tables    tree.Map[string, *catalog.Table] // tables that are not dropped, keyed by path
@@ -69,6 +71,8 @@ type partitionSet struct {
 	// unhealthy counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
 	unhealthy healthCounts
+	// loads has an entry for each server that hosts a replica of these partitions.
+	loads tree.Map[catalog.ServerID, serverLoad]
 	// past holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
 	past     tree.Map[string, int32]
 	pastHash uint64 // sum of the hashes of those records

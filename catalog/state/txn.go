@@ -31,6 +31,7 @@ type Txn struct {
 	hash        hasher
 	touched     []catalog.BucketEdit // scratch space for the buckets that a command changed in one row
 	assigned    assignment           // scratch space for new placements
+	repair      assignmentRepair     // scratch space for repairAssignment
 	plan        []plannedPartition   // scratch space for createPartitions
 	// grownDatabases is the set of databases whose usage the current command has increased. It is nil
 	// outside of applyMeasured.
@@ -57,6 +58,10 @@ func (s *State) Begin() *Txn {
 // Publish returns a state that includes all commands applied so far. The transaction can continue;
 // later changes do not affect the published state.
 func (tx *Txn) Publish() *State {
+	if tx.state.violations == nil {
+		tx.state.violations = new(violationMemo)
+	}
+
 	s := tx.state
 	tx.state.gen++
 	tx.replaced = 0

@@ -1,0 +1,225 @@
+package state
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// scope is a set of buckets over which loads are counted.
+type scope uint8
+
+const (
+	objectScope scope = iota // one partition, or one table without partitions
+	tableScope
+	clusterScope
+	scopeCount
+)
+
+// load counts the replicas or the preferred leaders of one server in each scope.
+type load [scopeCount]int
+
+func (l *load) add(n int) {
+	for s := range l {
+		l[s] += n
+	}
+}
+
+// compare orders loads by the given scope, and then by all scopes from the narrowest.
+func (l *load) compare(o *load, first scope) int {
+	if l[first] != o[first] {
+		return cmp.Compare(l[first], o[first])
+	}
+	return slices.Compare(l[:], o[:])
+}
+
+// lower reduces each count to that of o.
+func (l *load) lower(o *load) {
+	for s := range l {
+		l[s] = min(l[s], o[s])
+	}
+}
+
+// host is a tablet server as the goals see it.
+type host struct {
+	id       catalog.ServerID
+	server   *catalog.Server // nil if the server is not registered
+	rack     *rackGroup      // nil if the server is not registered
+	eligible bool
+	replicas load
+	leaders  load
+}
+
+func (h *host) isRetired() bool { return h.server == nil || h.server.Tag == catalog.PermanentOffline }
+
+// isAway reports whether a server cannot follow a leader.
+func (h *host) isAway() bool { return h.server == nil || !h.server.Live || h.server.ShuttingDown }
+
+func (h *host) isUnreplicated() bool {
+	return h.server != nil && h.server.Storage == catalog.StorageUnreplicated
+}
+
+// isMovable reports whether the goals apply to a bucket.
+func isMovable(b *catalog.BucketState, bucket []*host) bool {
+	return b.Leader != catalog.NoServer && !slices.ContainsFunc(bucket, (*host).isUnreplicated)
+}
+
+// rackGroup holds the eligible servers of a rack.
+type rackGroup struct {
+	hosts []*host
+	least load // see topology.least
+}
+
+func countInRack(bucket []*host, rack *rackGroup) (n int) {
+	for _, h := range bucket {
+		if h.rack == rack {
+			n++
+		}
+	}
+	return n
+}
+
+// topology holds the servers, racks and loads on which the goals are evaluated.
+type topology struct {
+	hosts    map[catalog.ServerID]*host
+	eligible []*host      // sorted by ID
+	racks    []*rackGroup // that have an eligible server
+	// least is a lower bound of the replicas of the eligible servers. It lets a search skip an even cluster,
+	// and the same bound of a rack lets it skip the rack.
+	least load
+	// examined measures the work of all searches, in comparisons.
+	examined int
+}
+
+// newTopology returns a topology without any load.
+func (s *State) newTopology(isEligible func(*catalog.Server) bool) *topology {
+	usesRacks := true
+	for v := range s.Servers() {
+		if isEligible(v) && v.Rack == "" {
+			usesRacks = false
+		}
+	}
+
+	t := &topology{hosts: make(map[catalog.ServerID]*host, tree.Len(&s.servers))}
+	racks := map[string]*rackGroup{}
+	for v := range s.Servers() {
+		name := ""
+		if usesRacks {
+			name = v.Rack
+		}
+		if racks[name] == nil {
+			racks[name] = &rackGroup{}
+		}
+
+		h := &host{id: v.ID, server: v, rack: racks[name], eligible: isEligible(v)}
+		t.hosts[v.ID] = h
+		if !h.eligible {
+			continue
+		}
+		if len(h.rack.hosts) == 0 {
+			t.racks = append(t.racks, h.rack)
+		}
+		h.rack.hosts = append(h.rack.hosts, h)
+		t.eligible = append(t.eligible, h)
+	}
+	return t
+}
+
+// isEligible reports whether existing replicas can be moved to and from a server.
+func isEligible(v *catalog.Server) bool {
+	return isAssignable(v) && v.Storage != catalog.StorageUnreplicated
+}
+
+// host returns the host of a server, which need not be registered.
+func (t *topology) host(id catalog.ServerID) *host {
+	h, ok := t.hosts[id]
+	if !ok {
+		h = &host{id: id}
+		t.hosts[id] = h
+	}
+	return h
+}
+
+func (t *topology) appendHosts(bucket []*host, ids []catalog.ServerID) []*host {
+	for _, id := range ids {
+		bucket = append(bucket, t.host(id))
+	}
+	return bucket
+}
+
+// updateLeast recomputes the lower bounds. It must be called after the loads have changed.
+func (t *topology) updateLeast() {
+	t.examined += len(t.eligible)
+	t.least = load{math.MaxInt32, math.MaxInt32, math.MaxInt32}
+	for _, rack := range t.racks {
+		rack.least = rack.hosts[0].replicas
+		for _, h := range rack.hosts[1:] {
+			rack.least.lower(&h.replicas)
+		}
+		t.least.lower(&rack.least)
+	}
+}
+
+// clearScope sets the replicas of all servers in one scope to 0.
+func (t *topology) clearScope(s scope) {
+	for _, h := range t.hosts {
+		h.replicas[s] = 0
+	}
+}
+
+func (t *topology) hasTarget(bucket []*host) bool {
+	return slices.ContainsFunc(t.eligible, func(h *host) bool { return !slices.Contains(bucket, h) })
+}
+
+// chooseTarget returns the best target for a new replica, or nil. It prefers the racks that have the
+// fewest replicas of the bucket, and then the least loaded server. The new replica replaces the one on
+// the leaving server, which may be nil.
+func (t *topology) chooseTarget(bucket []*host, leaving *host) *host {
+	t.examined += len(t.eligible) * len(bucket)
+	var best *host
+	fewest := math.MaxInt
+	for _, rack := range t.racks {
+		n := countInRack(bucket, rack)
+		if leaving != nil && leaving.rack == rack {
+			n--
+		}
+		if n > fewest {
+			continue
+		}
+
+		for _, h := range rack.hosts {
+			isBetter := n < fewest || h.replicas.compare(&best.replicas, objectScope) < 0
+			if isBetter && !slices.Contains(bucket, h) {
+				best = h
+				fewest = n
+			}
+		}
+	}
+	return best
+}
+
+// countBucket adds a bucket to the loads in all scopes if sign is 1, and removes it if sign is -1.
+func countBucket(bucket []*host, sign int) {
+	bucket[0].leaders.add(sign)
+	for _, h := range bucket {
+		h.replicas.add(sign)
+	}
+}
+
+// move changes a bucket's replica list and the loads.
+func (t *topology) move(bucket []*host, m replicaMove) {
+	countBucket(bucket, -1)
+	bucket[m.slot] = m.to
+	countBucket(bucket, 1)
+	t.updateLeast()
+}
+
+// prefer makes the replica at the given index the preferred leader.
+func prefer(bucket []*host, slot int) {
+	bucket[0].leaders.add(-1)
+	bucket[slot].leaders.add(1)
+	bucket[0], bucket[slot] = bucket[slot], bucket[0]
+}
