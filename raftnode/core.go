@@ -20,7 +20,8 @@ type core struct {
 	log *slog.Logger
 	fsm *fsm.FSM
 	// replica also runs the components' goroutines, and waits for them when it is closed.
-	replica *consensus.Replica
+	replica    *consensus.Replica
+	violations violationScanner
 }
 
 // retryInterval is the delay between retries.

@@ -169,6 +169,10 @@ func (c *collector) values() []metricValue {
 			float64(counts.Unhealthy.BelowMinISR),
 		},
 		{
+			"stave_catalog_violated_placement_goals", "Number of placement goals that a rebalance would improve.",
+			float64(len(c.violations.scan(c.fsm.State()))),
+		},
+		{
 			"stave_catalog_expired_servers", "Number of tablet servers whose lease has expired.", float64(counts.ExpiredServers),
 		},
 		{

@@ -41,6 +41,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.Counts.PendingRescales = uint64(backlog.PendingRescales)
 		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
 		out.Counts.OverduePartitions = uint64(backlog.Overdue)
+		out.PlacementProblems = placementProblems(ctx, v.State, s.node.Violations(v.State))
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}

@@ -342,11 +342,11 @@ type StateCounts struct {
 	// servers_with_warnings is the number of tablet servers with Server.warnings. It is included if query_members is set.
 	ServersWithWarnings uint64 `protobuf:"varint,16,opt,name=servers_with_warnings,json=serversWithWarnings,proto3" json:"servers_with_warnings,omitempty"`
 	// pending_rescales is the number of tables with a pending rescale. It is included if query_members is set.
-	PendingRescales uint64 `protobuf:"varint,20,opt,name=pending_rescales,json=pendingRescales,proto3" json:"pending_rescales,omitempty"`
+	PendingRescales uint64 `protobuf:"varint,17,opt,name=pending_rescales,json=pendingRescales,proto3" json:"pending_rescales,omitempty"`
 	// untiered_partitions is the number of expired partitions that wait for the lake. overdue_partitions is the number
 	// of those that have waited for more than twice table.datalake.freshness. They are included if query_members is set.
-	UntieredPartitions uint64 `protobuf:"varint,21,opt,name=untiered_partitions,json=untieredPartitions,proto3" json:"untiered_partitions,omitempty"`
-	OverduePartitions  uint64 `protobuf:"varint,22,opt,name=overdue_partitions,json=overduePartitions,proto3" json:"overdue_partitions,omitempty"`
+	UntieredPartitions uint64 `protobuf:"varint,18,opt,name=untiered_partitions,json=untieredPartitions,proto3" json:"untiered_partitions,omitempty"`
+	OverduePartitions  uint64 `protobuf:"varint,19,opt,name=overdue_partitions,json=overduePartitions,proto3" json:"overdue_partitions,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -557,9 +557,12 @@ type StatusResponse struct {
 	// between a removed node that is still running and its replacement.
 	DirectoryId string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
 	// backup is included if query_backups is set and the responding node has a backup destination.
-	Backup        *BackupStatus `protobuf:"bytes,19,opt,name=backup,proto3" json:"backup,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Backup *BackupStatus `protobuf:"bytes,19,opt,name=backup,proto3" json:"backup,omitempty"`
+	// placement_problems has one condition for each placement goal that does not hold, in the order of
+	// the goals. It names only tables that the caller can read. It is included if query_members is set.
+	PlacementProblems []*Condition `protobuf:"bytes,20,rep,name=placement_problems,json=placementProblems,proto3" json:"placement_problems,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -721,6 +724,13 @@ func (x *StatusResponse) GetDirectoryId() string {
 func (x *StatusResponse) GetBackup() *BackupStatus {
 	if x != nil {
 		return x.Backup
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetPlacementProblems() []*Condition {
+	if x != nil {
+		return x.PlacementProblems
 	}
 	return nil
 }
@@ -2096,9 +2106,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\x120\n" +
 	"\x14servers_with_orphans\x18\x0f \x01(\x04R\x12serversWithOrphans\x122\n" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
-	"\x10pending_rescales\x18\x14 \x01(\x04R\x0fpendingRescales\x12/\n" +
-	"\x13untiered_partitions\x18\x15 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x16 \x01(\x04R\x11overduePartitions\"\xe6\x06\n" +
+	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
+	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xaa\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2122,7 +2132,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12/\n" +
 	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListening\x12!\n" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
-	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backupB\n" +
+	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12B\n" +
+	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblemsB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"\x96\x01\n" +
@@ -2307,58 +2318,59 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	7,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
 	7,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
 	6,  // 12: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
-	2,  // 13: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	31, // 14: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	9,  // 15: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	31, // 16: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	12, // 17: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	31, // 18: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 19: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 20: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 21: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	31, // 22: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	31, // 23: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 24: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	8,  // 25: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	11, // 26: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	14, // 27: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	16, // 28: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	18, // 29: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	33, // 30: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	20, // 31: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	21, // 32: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	22, // 33: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	24, // 34: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	23, // 35: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	34, // 36: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	35, // 37: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	25, // 38: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	27, // 39: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	36, // 40: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	37, // 41: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 42: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	10, // 43: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	13, // 44: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	15, // 45: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	17, // 46: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	19, // 47: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	38, // 48: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 49: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 50: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 51: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 52: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	5,  // 53: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	38, // 54: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	38, // 55: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	26, // 56: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	28, // 57: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	39, // 58: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	40, // 59: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	42, // [42:60] is the sub-list for method output_type
-	24, // [24:42] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	2,  // 13: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
+	2,  // 14: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	31, // 15: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	9,  // 16: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	31, // 17: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	12, // 18: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	31, // 19: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 20: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 21: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 22: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	31, // 23: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	31, // 24: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 25: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	8,  // 26: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	11, // 27: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	14, // 28: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	16, // 29: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	18, // 30: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	33, // 31: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	20, // 32: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	21, // 33: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	22, // 34: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	24, // 35: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	23, // 36: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	34, // 37: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	35, // 38: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	25, // 39: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	27, // 40: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	36, // 41: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	37, // 42: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 43: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	10, // 44: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	13, // 45: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	15, // 46: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	17, // 47: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	19, // 48: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	38, // 49: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 50: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 51: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 52: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 53: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	5,  // 54: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	38, // 55: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	38, // 56: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	26, // 57: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	28, // 58: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	39, // 59: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	40, // 60: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	43, // [43:61] is the sub-list for method output_type
+	25, // [25:43] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }

@@ -112,7 +112,7 @@ function conditions(status, activity) {
     const own = node === status.node_id ? status.conditions : activity?.members.find((m) => m.node_id === node)?.conditions;
     return (own ?? []).map(({ code, message }) => ({ node, code, sentence: message.replace(`node ${node} `, '') }));
   });
-  const data = dataProblems(status.counts).map(({ kind, text }) => h('li', null, h('a', { href: '#/servers' }, badge(kind, text))));
+  const data = dataProblems(status).map(({ kind, text }) => h('li', null, h('a', { href: '#/servers' }, badge(kind, text))));
   return h('section', null, h('h2', null, 'Conditions'), rows.length + data.length > 0
     ? h('ul.conditions', null, data, rows.map(({ node, code, sentence }) => h('li', null, h('b', null, node), ' ', sentence, ' ', code && h('code', null, code))))
     : h('p.empty', null, 'All nodes are healthy. Problems such as a leaderless bucket, a full disk, clock skew or an expiring certificate will be listed here.'));

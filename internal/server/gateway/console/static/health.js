@@ -42,9 +42,9 @@ export function serverState(s) {
   return { SERVER_TAG_PERMANENT_OFFLINE: 'permanent-offline', SERVER_TAG_TEMPORARY_OFFLINE: 'temporary-offline' }[s.tag] ?? 'live';
 }
 
-// dataProblems describes the problems in the counts of a cluster status, worst first.
-export function dataProblems(counts) {
-  return [
+// dataProblems describes the problems of the buckets and tablet servers in a cluster status, worst first.
+export function dataProblems({ counts, placement_problems: placement = [] }) {
+  const counted = [
     ['bad', counts.leaderless_buckets, 'leaderless bucket', 'cannot be read or written'],
     ['bad', counts.below_min_isr_buckets, 'bucket', 'below the minimum ISR'],
     ['warn', counts.under_replicated_buckets, 'under-replicated bucket', ''],
@@ -54,6 +54,7 @@ export function dataProblems(counts) {
     ['warn', counts.overdue_partitions, 'expired partition', 'waiting for the lake'],
     ['warn', counts.servers === '0' ? 0 : counts.unassigned, 'unassigned object', '(tables or partitions without replicas)'],
   ].filter(([, n]) => Number(n) > 0).map(([kind, n, noun, rest]) => ({ kind, text: `${plural(n, noun)} ${rest}`.trim() }));
+  return [...counted, ...placement.map(({ message }) => ({ kind: 'warn', text: message[0].toUpperCase() + message.slice(1) }))];
 }
 
 // openUnhealthyBuckets returns a section that lists the first unhealthy buckets, leaderless ones

@@ -66,7 +66,7 @@ function showNotice() {
       age ? `The data shown is ${span(Number(age))} old. ` : 'The data shown may be out of date. ',
       'Writes are blocked until a quorum of voters is available.'));
   } else {
-    const [worst] = dataProblems(status.counts);
+    const [worst] = dataProblems(status);
     show($('notice'), worst && h(`p.${worst.kind}`, null, h('b', null, `${worst.text}. `), h('a', { href: '#/servers' }, 'Show the tablet servers and buckets')));
   }
 }

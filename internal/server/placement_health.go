@@ -1,0 +1,71 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+)
+
+// maxNamedTables limits the tables that the description of a violation names.
+const maxNamedTables = 3
+
+// placementProblems describes violated placement goals to the caller.
+func placementProblems(ctx context.Context, st *state.State, violations []state.Violation) (out []*pb.Condition) {
+	nextStep := "; run 'stave rebalance apply'"
+	if r := st.Rebalance(); r != nil && r.Status == catalog.RebalanceRunning {
+		nextStep = "; a rebalance is running, see 'stave rebalance status'"
+	}
+
+	for _, v := range violations {
+		code, message := describeViolation(v, nameTables(ctx, v.Tables))
+		out = append(out, &pb.Condition{Code: code, Message: message + nextStep})
+	}
+	return out
+}
+
+func describeViolation(v state.Violation, tables string) (code, message string) {
+	buckets := countOf(v.Buckets, "bucket") + " of " + tables
+	switch v.Goal {
+	case state.GoalReplicaCount:
+		return "PLACEMENT_REPLICA_COUNT",
+			buckets + " with more or fewer replicas than the replication factor, or a replica on a retired server"
+	case state.GoalRacks:
+		return "PLACEMENT_RACKS", buckets + " with more replicas in one rack than necessary"
+	case state.GoalEvenTable:
+		return "PLACEMENT_UNEVEN_TABLE", "the replicas of " + tables + " are spread unevenly over the tablet servers"
+	default:
+		return "PLACEMENT_UNEVEN_TOTAL", "some tablet servers have more replicas in total than others"
+	}
+}
+
+// nameTables returns a phrase such as "5 tables (a.b, a.c, a.d, ...)". It names only tables that the
+// caller can read.
+func nameTables(ctx context.Context, tables []*catalog.Table) string {
+	permissions := CallerPermissions(ctx)
+	var names []string
+	for _, t := range tables {
+		if len(names) < maxNamedTables && permissions.Allows(catalog.Reader, t.Database()) {
+			names = append(names, t.Path)
+		}
+	}
+
+	count := countOf(len(tables), "table")
+	if len(names) == 0 {
+		return count
+	}
+	if len(names) < len(tables) {
+		names = append(names, "...")
+	}
+	return fmt.Sprintf("%s (%s)", count, strings.Join(names, ", "))
+}
+
+func countOf(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
