@@ -28,6 +28,32 @@ func wantLines(t *testing.T, out string, patterns ...string) {
 	}
 }
 
+func TestHealth_PlacementGoals(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	register := func(id, rack string) {
+		r.must(t, "tablet", "register", id, "--listener", "h:"+id, "--rack", rack, "--ttl", "5m")
+	}
+	register("1", "a")
+	register("2", "a")
+	register("3", "b")
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "a INT", "--buckets", "12", "--replication-factor", "3")
+	r.must(t, "health")
+
+	register("4", "c")
+	o := r.run(t.Context(), "health")
+	if o.code != command.ExitFailure {
+		t.Errorf("health: exit code = %d, want 1", o.code)
+	}
+	wantLines(t, o.out, `^PLACEMENT_RACKS - 12 buckets of 1 table \(shop.t\) .*; run 'stave rebalance apply'$`,
+		`^PLACEMENT_UNEVEN_TABLE - .*\(shop.t\)`, "^PLACEMENT_UNEVEN_TOTAL - ")
+
+	status := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
+	wantLines(t, scrape(t, status.GetMembers()[0].GetMember().GetHttpAddress()),
+		"^stave_catalog_violated_placement_goals{.*} 3$")
+}
+
 func TestHealth_DataOutage(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)

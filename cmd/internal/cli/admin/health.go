@@ -41,10 +41,11 @@ func HealthCommand(inv *command.Invocation) *cobra.Command {
 		Use: "health", Short: "Check the nodes, tablet servers and buckets, and list all problems",
 		Long: `Check the nodes, tablet servers and buckets. The cluster is unhealthy if a node is unreachable
 or reports a condition, there are several nodes but one more failure would stop writes,
-a tablet server's lease has expired, its failover is in progress or it has orphaned replicas, or
-a bucket is leaderless or under-replicated, a rescale is pending, or an expired partition has
-waited for the lake for more than twice its table.datalake.freshness. If any tablet server is registered, it is also
-unhealthy while buckets are waiting for replicas. An upgrade that is not finalized is reported, but is healthy.
+a tablet server's lease has expired, its failover is in progress or it has orphaned replicas,
+a bucket is leaderless or under-replicated, a rebalance would improve a placement goal, a rescale
+is pending, or an expired partition has waited for the lake for twice its table.datalake.freshness.
+If any tablet server is registered, it is also unhealthy while buckets are waiting for replicas.
+An upgrade that is not finalized is reported, but is healthy.
 
 The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no node responds.`,
 		Example: "  stave health",
@@ -54,7 +55,7 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 			return err
 		}
 
-		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
+		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()), placementProblems(r))
 		report := healthReport{
 			Healthy:          len(problems) == 0,
 			ServedBy:         r.GetNodeId(),
@@ -226,6 +227,13 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	if n.GetServers() > 0 { // a cluster that has no tablet servers only routes rows and never assigns replicas
 		add("UNASSIGNED", n.GetUnassigned(), "object",
 			"(tables or partitions) without replicas; check 'stave tablet list' and the quota")
+	}
+	return out
+}
+
+func placementProblems(r *pb.StatusResponse) (out []healthProblem) {
+	for _, c := range r.GetPlacementProblems() {
+		out = append(out, healthProblem{Code: c.GetCode(), Message: c.GetMessage()})
 	}
 	return out
 }

@@ -27,10 +27,10 @@ func rebalancePlan(inv *command.Invocation) *cobra.Command {
 		Use: "plan", Short: "Preview a rebalance without changing anything",
 		Annotations: command.ReadsCluster(),
 		Long: `Compute a rebalance plan without applying it. The plan moves all replicas off tablet servers
-tagged permanent-offline, moves leadership off servers with any tag, and balances replicas
-and preferred leaders across the remaining servers. It keeps the number of moves low and
-never reduces the number of racks that a bucket spans. Replicas on untagged servers that
-are down are not moved.`,
+tagged permanent-offline, and adds or removes replicas until each bucket has its table's
+replication factor. It then spreads each bucket over the racks, evens out each table, and evens
+out the totals, in that order. It also balances preferred leaders, and moves leadership off
+servers with any tag. Replicas on untagged servers that are down are not moved.`,
 		Example: "  stave rebalance plan --moves",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		r, err := conn.Placement.PlanRebalance(ctx,

@@ -79,7 +79,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has too few tablet servers for its tables; remove this rule if you do not run tablet servers"}
       - alert: StaveBucketsLeaderless
-        # This rule and the next three use the leader's counts, because a partitioned node keeps
+        # This rule and the next four use the leader's counts, because a partitioned node keeps
         # reporting the counts that it last knew.
         expr: max by (cluster_id) (stave_catalog_leaderless_buckets and on (cluster_id, node) stave_raft_leading == 1) > 0
         for: 1m
@@ -110,6 +110,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tablet servers with an expired lease; run 'stave tablet list'"}
+      - alert: StavePlacementGoalViolated
+        expr: max by (cluster_id) (stave_catalog_violated_placement_goals and on (cluster_id, node) stave_raft_leading == 1) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} violates {{ $value }} placement goals; 'stave health' names them, and 'stave rebalance apply' repairs them"}
       - alert: StaveRejectingWrites
         expr: sum by (cluster_id, code) (rate(stave_server_requests_total{code=~"BUSY|OUTCOME_UNKNOWN"}[5m])) > 0
         for: 1m
