@@ -25,6 +25,7 @@ type serverPool struct {
 	live []candidate
 	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
 	racks int
+	// topology describes the live servers. It is nil until an assignment is repaired.
 	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
 	// assigned replicas only if there are not enough live servers.
 	offline []candidate

@@ -6,11 +6,14 @@ import (
 )
 
 const (
-	// maxRepairWork is the work after which a command stops repairing its assignments. The remaining
+	// maxRepairWork limits the work that one command spends on repairing its assignments. The remaining
 	// partitions have consecutive IDs, which Fluss's algorithm spreads well.
-	maxRepairWork = maxAtomicWork
+	maxRepairWork = maxAtomicWork / 2
+	// maxRepairServers is the largest pool whose assignments are repaired. Every repair reads the loads of all
+	// servers, which would otherwise dominate the cost of a small command.
+	maxRepairServers = 4096
 	// readLoadWork is the work of looking up the loads of one server.
-	readLoadWork = 16
+	readLoadWork = 32
 )
 
 // repairOrder lists the steps of a repair that follow GoalRacks.
@@ -32,7 +35,8 @@ type assignmentRepair struct {
 // improves a goal. It then evens out the preferred leaders in the same way. The lists must have the same
 // length, and contain only live servers of the pool.
 func (tx *Txn) repairAssignment(pool *serverPool, t *catalog.Table, lists [][]catalog.ServerID) {
-	if tx.work >= maxRepairWork {
+	tooManyServers := len(pool.live) > maxRepairServers
+	if tooManyServers || tx.repairWork >= maxRepairWork {
 		return
 	}
 
@@ -57,13 +61,13 @@ func (tx *Txn) repairAssignment(pool *serverPool, t *catalog.Table, lists [][]ca
 	}
 }
 
-// poolTopology returns a topology in which the live servers of a pool are eligible.
+// poolTopology returns a topology of the live servers of a pool.
 func (s *State) poolTopology(pool *serverPool) *topology {
-	live := make(map[catalog.ServerID]bool, len(pool.live))
-	for _, c := range pool.live {
-		live[c.ID] = true
+	servers := make([]*catalog.Server, len(pool.live))
+	for i, c := range pool.live {
+		servers[i], _ = s.Server(c.ID)
 	}
-	return s.newTopology(func(v *catalog.Server) bool { return live[v.ID] })
+	return newTopology(servers, isAssignable)
 }
 
 func (r *assignmentRepair) readLoads(t *catalog.Table) {
@@ -98,9 +102,11 @@ func (r *assignmentRepair) addBuckets(lists [][]catalog.ServerID) {
 
 // charge records the work so far and the given work, and reports whether the repair may continue.
 func (r *assignmentRepair) charge(work int) bool {
-	r.tx.addWork(int64(r.examined + work))
+	done := int64(r.examined + work)
 	r.examined = 0
-	return r.tx.work < maxRepairWork
+	r.tx.addWork(done)
+	r.tx.repairWork += done
+	return r.tx.repairWork < maxRepairWork
 }
 
 // moveReplicas visits each bucket once for each step. It reports whether another call is needed.

@@ -97,7 +97,7 @@ type goalScan struct {
 
 func (s *State) findViolations() []Violation {
 	tables := s.placedTables()
-	scan := goalScan{topology: s.newTopology(isEligible), state: s, evenTotal: s.tolerantly(clusterScope, tables...)}
+	scan := goalScan{topology: s.topology(isEligible), state: s, evenTotal: s.tolerantly(clusterScope, tables...)}
 	for _, t := range tables {
 		s.addTableLoad(scan.topology, t, clusterScope)
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
@@ -210,6 +211,19 @@ func TestGoals_BackfillOnUnevenRacks(t *testing.T) {
 	}
 	h.create("d.t", days...)
 	h.wantViolations("after the backfill")
+}
+
+func TestGoals_RepairWorkIsLimited(t *testing.T) {
+	h := rackedHistory(t, strings.Repeat("abcdefg", 20))
+	h.dailyTable("d.t", 1, 3)
+	var days []string
+	for day := range 2000 {
+		days = append(days, fmt.Sprint(day))
+	}
+	h.create("d.t", days...)
+	if work := h.tx.repairWork; work < maxRepairWork || work > maxRepairWork*101/100 {
+		t.Errorf("the repairs did %d units of work, want them to stop at %d", work, maxRepairWork)
+	}
 }
 
 func TestGoals_UnevenTablesWithEvenTotals(t *testing.T) {

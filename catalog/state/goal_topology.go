@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // scope is a set of buckets over which loads are counted.
@@ -85,7 +84,7 @@ func countInRack(bucket []*host, rack *rackGroup) (n int) {
 // topology holds the servers, racks and loads on which the goals are evaluated.
 type topology struct {
 	hosts    map[catalog.ServerID]*host
-	eligible []*host      // sorted by ID
+	eligible []*host
 	racks    []*rackGroup // that have an eligible server
 	// least is a lower bound of the replicas of the eligible servers. It lets a search skip an even cluster,
 	// and the same bound of a rack lets it skip the rack.
@@ -94,38 +93,41 @@ type topology struct {
 	examined int
 }
 
-// newTopology returns a topology without any load.
-func (s *State) newTopology(isEligible func(*catalog.Server) bool) *topology {
-	usesRacks := true
-	for v := range s.Servers() {
-		if isEligible(v) && v.Rack == "" {
-			usesRacks = false
-		}
-	}
-
-	t := &topology{hosts: make(map[catalog.ServerID]*host, tree.Len(&s.servers))}
-	racks := map[string]*rackGroup{}
-	for v := range s.Servers() {
+// newTopology returns a topology without any load. The order of the servers breaks ties.
+func newTopology(servers []*catalog.Server, isEligible func(*catalog.Server) bool) *topology {
+	usesRacks := !slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack == "" && isEligible(v) })
+	t := &topology{hosts: make(map[catalog.ServerID]*host, len(servers)), eligible: make([]*host, 0, len(servers))}
+	hosts := make([]host, len(servers))
+	racks := make(map[string]*rackGroup, len(servers))
+	for i, v := range servers {
 		name := ""
 		if usesRacks {
 			name = v.Rack
 		}
-		if racks[name] == nil {
-			racks[name] = &rackGroup{}
+		rack, ok := racks[name]
+		if !ok {
+			rack = &rackGroup{}
+			racks[name] = rack
 		}
 
-		h := &host{id: v.ID, server: v, rack: racks[name], eligible: isEligible(v)}
+		h := &hosts[i]
+		*h = host{id: v.ID, server: v, rack: rack, eligible: isEligible(v)}
 		t.hosts[v.ID] = h
 		if !h.eligible {
 			continue
 		}
-		if len(h.rack.hosts) == 0 {
-			t.racks = append(t.racks, h.rack)
+		if len(rack.hosts) == 0 {
+			t.racks = append(t.racks, rack)
 		}
-		h.rack.hosts = append(h.rack.hosts, h)
+		rack.hosts = append(rack.hosts, h)
 		t.eligible = append(t.eligible, h)
 	}
 	return t
+}
+
+// topology returns a topology of all registered servers.
+func (s *State) topology(isEligible func(*catalog.Server) bool) *topology {
+	return newTopology(slices.Collect(s.Servers()), isEligible)
 }
 
 // isEligible reports whether existing replicas can be moved to and from a server.

@@ -197,7 +197,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 type serverLoad struct{ replicas, preferred int32 }
 
 // recountLoads updates the loads of a table when the placement of a partition is replaced. Either
-// placement may be nil.
+// placement may be nil. The work that rehost records for each replica covers this too.
 func (tx *Txn) recountLoads(set *partitionSet, old, p *catalog.Placement) {
 	if old.Len() == p.Len() && sameReplicas(p, old) {
 		return

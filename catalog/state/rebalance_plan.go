@@ -77,10 +77,10 @@ type planner struct {
 }
 
 func newPlanner(s *State, limit int) *planner {
-	p := &planner{topology: s.newTopology(isEligible), state: s, limit: limit}
+	p := &planner{topology: s.topology(isEligible), state: s, limit: limit}
 	if len(p.eligible) == 0 {
 		// Servers that do not replicate can still take buckets whose data was abandoned.
-		p.topology = s.newTopology(isAssignable)
+		p.topology = s.topology(isAssignable)
 	}
 
 	for _, t := range s.placedTables() {

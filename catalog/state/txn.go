@@ -38,6 +38,7 @@ type Txn struct {
 	grownDatabases map[string]bool
 	replaced       int64 // see Replaced
 	work           int64 // done by the command itself; see Work
+	repairWork     int64 // the part of work that repairAssignment did
 	overhead       int64 // work for the command's envelope, result and event, which no limit on a command counts
 	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
 	// is written.
@@ -86,6 +87,7 @@ func (tx *Txn) Apply(
 	tx.actor = env.Actor
 	tx.account = cmp.Or(env.Account, env.Actor)
 	tx.work = 0
+	tx.repairWork = 0
 	tx.overhead = 0
 	tx.changes = nil
 	tx.znodeEvents = nil
