@@ -144,7 +144,7 @@ func Example_shardedServer() {
 	}
 	defer ts.Close()
 
-	handle := func(req routing.Request) error { // your request handler
+	handle := func(req routing.Request) error { // your handler for writes; reads use ts.CheckRead
 		if err := ts.Check(req); err != nil {
 			return err
 		}

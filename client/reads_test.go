@@ -146,8 +146,8 @@ func TestReads_Kinds(t *testing.T) {
 		from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
 		for k := range from.Descriptor().Fields().Len() {
 			switch f := from.Descriptor().Fields().Get(k); {
-			// Skip the header, which is set per batch, and the result, which only writes use.
-			case f.Name() == "header", f.Name() == "result":
+			// Skip the header, which is set per batch, and the fields that only writes use.
+			case f.Name() == "header", f.Name() == "result", f.Name() == "first_partition":
 			case f.IsList():
 				from.Mutable(f).List().AppendMutable()
 			case f.Kind() == protoreflect.Uint32Kind:

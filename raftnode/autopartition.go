@@ -244,3 +244,11 @@ func (a *autoPartitions) failureSummary(st *state.State) error {
 	}
 	return errors.New(strings.Join(errs, "; "))
 }
+
+// LakeBacklog returns what waits for a lake in a state of this node. It uses the node's clock, because the state's own
+// does not advance while the cluster is idle.
+func (n *Node) LakeBacklog(st *state.State) state.LakeBacklog { return n.lakeBacklog(st) }
+
+func (c *core) lakeBacklog(st *state.State) state.LakeBacklog {
+	return st.LakeBacklog(catalog.Millis(c.cfg.Clock.Wall().UnixMilli()))
+}

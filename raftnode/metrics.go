@@ -59,7 +59,7 @@ type metricValue struct {
 func (c *collector) values() []metricValue {
 	s := c.status()
 	counts := c.fsm.State().Counts()
-	backlog := c.fsm.State().LakeBacklog()
+	backlog := c.lakeBacklog(c.fsm.State())
 	flag := func(b bool) float64 {
 		if b {
 			return 1

@@ -227,7 +227,11 @@ func (g *group) leading() *replog.Server { return g.leaderOf(g.requests[0]) }
 
 func (g *group) leaderOf(req routing.Request) *replog.Server {
 	for i := range g.machines {
-		if m := g.machines[i].Load(); m != nil && m.ts.Load() != nil && m.ts.Load().Check(req) == nil {
+		m := g.machines[i].Load()
+		if m == nil || m.ts.Load() == nil {
+			continue
+		}
+		if _, err := m.ts.Load().CheckRead(req); err == nil {
 			return m.ts.Load()
 		}
 	}

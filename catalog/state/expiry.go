@@ -268,8 +268,8 @@ type LakeBacklog struct {
 	Overdue int
 }
 
-// LakeBacklog returns the backlog as of the last command. It visits every table and every sealed partition.
-func (s *State) LakeBacklog() (backlog LakeBacklog) {
+// LakeBacklog returns the backlog at the given Unix time. It visits every table and every sealed partition.
+func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 	for t := range s.Tables("") {
 		if !t.LakeEnabled() {
 			continue
@@ -284,7 +284,7 @@ func (s *State) LakeBacklog() (backlog LakeBacklog) {
 				continue
 			}
 			backlog.Untiered++
-			if duration(s.cluster.Wall-p.Expiry.SealTime)/2 > freshness {
+			if duration(now-p.Expiry.SealTime)/2 > freshness {
 				backlog.Overdue++
 			}
 		}

@@ -119,6 +119,9 @@ func TestProperties_EquivalentValues(t *testing.T) {
 
 	h.mustNotChange(catalog.AlterTable{Table: "shop.orders", Set: same})
 	h.must(with(same...))
+	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
+		{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoRetention, Value: "-1"},
+	}})
 	for _, p := range []catalog.Property{
 		{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"},
 	} {

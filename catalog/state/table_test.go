@@ -280,7 +280,7 @@ func TestAlterTable_Properties(t *testing.T) {
 		Set:        []catalog.Property{{Key: "k", Value: "v"}},
 	})
 
-	h.mustReject(catalog.ErrInvalidAlterTable,
+	h.mustReject(catalog.ErrInvalidTable,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: catalog.PropAutoFormat, Value: "yyyy"}}},
 		catalog.PropAutoFormat)
 	h.mustReject(catalog.ErrInvalidAlterTable,

@@ -157,7 +157,11 @@ func (s *shard) serve(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	if err := s.tablet.Check(req); err != nil {
+	check := s.tablet.CheckRead
+	if r.Method == http.MethodPut {
+		check = s.tablet.CheckEpoch
+	}
+	if _, err := check(req); err != nil {
 		http.Error(w, routing.FormatError(err), http.StatusMisdirectedRequest)
 		return
 	}

@@ -28,15 +28,14 @@ const (
 	lockFile       = "LOCK"
 	logDir         = "raft"
 	snapshotDir    = "snapshots"
-	identityFormat = 2
-	// prereleaseFormat marks the directories of development builds, in whose logs some commands had another effect.
-	prereleaseFormat = 1
+	// Lower formats mark the directories of development builds, in whose logs some commands had another effect.
+	identityFormat = 3
 )
 
 var errPrerelease = errors.New("the directory is from a development build, whose log this build would apply " +
 	"differently; save a snapshot with that build, and restore it into a new cluster that awaits a restore")
 
-// identity records which node and cluster a directory belongs to. It is part of directory format v2
+// identity records which node and cluster a directory belongs to. It is part of directory format v3
 // and must not change.
 //
 // The identity is first written without a cluster ID, before the node contacts any peer, so that
@@ -96,7 +95,7 @@ func decodeIdentity(data []byte) (identity, error) {
 	if err := d.Decode(&i); err != nil {
 		return identity{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	if i.Format != identityFormat && i.Format != prereleaseFormat {
+	if i.Format < 1 || i.Format > identityFormat {
 		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt,
 			i.Format, identityFormat)
 	}
@@ -109,7 +108,7 @@ func decodeIdentity(data []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: checksum %q does not match the content", ErrCorrupt, i.Sum)
 	case i.Directory == "" || i.Node == "":
 		return identity{}, fmt.Errorf("%w: node ID or directory ID is missing", ErrCorrupt)
-	case i.Format == prereleaseFormat:
+	case i.Format < identityFormat:
 		return identity{}, errPrerelease
 	}
 	return i, nil
@@ -334,7 +333,7 @@ func IsNew(dir string) bool {
 	return !id.isBound()
 }
 
-// isPrerelease reports whether a data directory has an intact identity in prereleaseFormat.
+// isPrerelease reports whether a data directory has an intact identity in an earlier format.
 func isPrerelease(dir string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, identityFile))
 	if err != nil {

@@ -37,7 +37,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
 		out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
-		backlog := v.LakeBacklog()
+		backlog := s.node.LakeBacklog(v.State)
 		out.Counts.PendingRescales = uint64(backlog.PendingRescales)
 		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
 		out.Counts.OverduePartitions = uint64(backlog.Overdue)

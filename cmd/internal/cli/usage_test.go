@@ -18,7 +18,7 @@ func TestUsage_InvalidInput(t *testing.T) {
 		{"table rescale a.b --buckets 4294967296", []string{"--buckets", `"4294967296"`, "2147483647"}},
 		{"table rescale a.b --buckets many", []string{"--buckets", `"many"`, "an integer"}},
 		{"table rescale a.b --buckets 4 --expect-epoch -1", []string{"--expect-epoch", `"-1"`, "from 0"}},
-		{"table rescale a.b --buckets 4 --no-propagate=maybe", []string{"--no-propagate", `"maybe"`, "true or false"}},
+		{"table rescale a.b --buckets 4 --prepare=maybe", []string{"--prepare", `"maybe"`, "true or false"}},
 		{"tablet register 1 --listener h:1 --ttl 10", []string{"--ttl", `"10"`, "10s"}},
 		{"tablet register x --listener h:1", []string{"server ID", `"x"`, "0 to 2147483647"}},
 		{"tablet tag 7 1", []string{"tag", `"7"`, "permanent-offline"}},

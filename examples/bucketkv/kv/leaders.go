@@ -30,7 +30,7 @@ func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse
 }
 
 func (s *Server) stats(req routing.Request) (*pb.BucketStats, error) {
-	f, err := s.checkedFile(req)
+	f, err := s.checkedFile(req, s.tablet.CheckRead)
 	if err != nil {
 		return nil, err
 	}

@@ -109,9 +109,11 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-// checkedFile checks that this server may execute req, and returns the file of the requested bucket.
-func (s *Server) checkedFile(req routing.Request) (*bucketFile, error) {
-	epoch, err := s.tablet.CheckEpoch(req)
+// checkedFile runs one of the tablet server's checks, and returns the file of the requested bucket.
+func (s *Server) checkedFile(
+	req routing.Request, check func(routing.Request) (catalog.LeaderEpoch, error),
+) (*bucketFile, error) {
+	epoch, err := check(req)
 	if err != nil {
 		return nil, err
 	}

@@ -20,9 +20,9 @@ type service struct {
 }
 
 // ledFile returns the file of the requested bucket. It returns a gRPC status error if this server
-// may not serve the bucket.
+// may not read the bucket.
 func (v service) ledFile(b *pb.Bucket) (*bucketFile, error) {
-	f, err := v.server.checkedFile(requestOf(b))
+	f, err := v.server.checkedFile(requestOf(b), v.server.tablet.CheckRead)
 	if err != nil {
 		return nil, statusError(err)
 	}
@@ -72,7 +72,7 @@ func outcomeOf(err error) *pb.Outcome {
 
 // put validates a request and stores its rows.
 func (s *Server) put(req routing.Request, rows []*pb.Row) error {
-	f, err := s.checkedFile(req)
+	f, err := s.checkedFile(req, s.tablet.CheckEpoch)
 	if err != nil {
 		return err
 	}

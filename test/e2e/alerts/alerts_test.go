@@ -93,7 +93,8 @@ func allSeries() (out []series) {
 		"stave_catalog_leaderless_buckets": {""}, "stave_catalog_under_replicated_buckets": {""},
 		"stave_catalog_below_min_isr_buckets": {""}, "stave_catalog_expired_servers": {""},
 		"stave_catalog_violated_placement_goals": {""},
-		"stave_raft_quota_bytes":                 {""}, "stave_raft_quota_used_bytes": {""},
+		"stave_catalog_pending_rescales":         {""}, "stave_catalog_overdue_partitions": {""},
+		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
 		"stave_catalog_znode_quota_bytes": {""}, "stave_catalog_znode_bytes": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
@@ -329,6 +330,8 @@ func TestAlerts(t *testing.T) {
 		{"leaderless buckets", only("stave_catalog_leaderless_buckets", two), "StaveBucketsLeaderless c1"},
 		{"under-replicated buckets", only("stave_catalog_under_replicated_buckets", two), "StaveBucketsUnderReplicated c1"},
 		{"buckets below the minimum ISR", only("stave_catalog_below_min_isr_buckets", two), "StaveBucketsBelowMinISR c1"},
+		{"pending rescales", only("stave_catalog_pending_rescales", two), "StaveRescalePending c1"},
+		{"overdue partitions", only("stave_catalog_overdue_partitions", two), "StavePartitionsUntiered c1"},
 		{"expired tablet servers", only("stave_catalog_expired_servers", two), "StaveTabletServerExpired c1"},
 		{"violated placement goals", only("stave_catalog_violated_placement_goals", two), "StavePlacementGoalViolated c1"},
 		{
