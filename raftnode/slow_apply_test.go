@@ -79,6 +79,28 @@ func TestNode_SlowLeaderStepsDownDespiteSlowFollower(t *testing.T) {
 	})
 }
 
+// The leader is idle while each write is replicated, but is still the reason why writes are slow.
+func TestNode_SlowLeaderStepsDownDespitePauses(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, 3, &delays)
+		leader := c.leader()
+		c.converge()
+
+		for _, follower := range c.followers() {
+			c.net.Delay(follower.cfg.ID, leader.cfg.ID, 10*time.Millisecond)
+		}
+		delays.Store(leader.cfg.ID, 18*time.Millisecond)
+
+		for start := time.Now(); time.Since(start) < 5*time.Second; {
+			if _, err := leader.Propose(c.timeout(5*time.Second), catalog.PutKV{Key: "k"}); err != nil || !leader.Leads() {
+				return
+			}
+		}
+		t.Error("the slow leader was not replaced")
+	})
+}
+
 // With one node down, no majority does better than a slow follower, so it keeps serving its host.
 func TestNode_NeededFollowerKeepsServing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -126,10 +126,12 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 	}
 
 	reached := i.finished()[s]
+	busyShare := float64(reached.Sub(own.Usage).Busy) / float64(time.Since(start))
+	idleLimit := time.Duration(min(busyShare/4, 1.0/6) * float64(time.Since(overtaken)))
 	better := i.findQuorum(func(m Member, done workDone) bool {
 		earlier, ok := before[m]
 		keepsUp := ok && done[s].Last >= reached.Last
-		mostlyIdle := done[s].Sub(earlier[s].Usage).Busy < time.Since(overtaken)/6
+		mostlyIdle := done[s].Sub(earlier[s].Usage).Busy < idleLimit
 		faster := done[s].Latest < reached.Latest/2 // it may be idle only because it started on a backlog earlier
 		return keepsUp && mostlyIdle && faster
 	})
@@ -137,13 +139,14 @@ func (i *instance) isBottleneck(s stage, term uint64) bool {
 }
 
 // isSaturated reports whether a stage was busy for most of a period. Because of batching, a healthy disk is
-// busy all the time under load too, so only slow syncs count.
+// busy all the time under load too, so only slow syncs count. More than half is enough, because a stage that limits
+// the cluster still pauses while the entries that it has released are replicated.
 func (r *Replica) isSaturated(s stage, usage latency.Usage, period time.Duration) bool {
 	slowSync := r.cfg.Timeout / 8
 	if s == stageSync && usage.Busy < time.Duration(usage.Operations)*slowSync {
 		return false
 	}
-	return usage.Busy >= period*3/4
+	return usage.Busy > period/2
 }
 
 // queryProgress yields the progress of each other voter that responds within the timeout.
