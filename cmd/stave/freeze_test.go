@@ -193,7 +193,7 @@ func (r *recorder) restore() {
 
 func (r *recorder) expiry() {
 	r.do(catalog.UnregisterClient{ID: r.do(catalog.RegisterClient{}).Client}, catalog.RegisterClient{Name: "idle"})
-	r.wait(2 * catalog.ClientTTL)
+	r.wait(max(2*catalog.ClientTTL, state.AgeHold)) // partitions do not expire right after a restore
 	r.do(state.ExpireClients{Clients: r.State().ExpiredClients(r.env.Lease, 10)})
 }
 
@@ -310,6 +310,8 @@ func (r *recorder) drops() {
 	id := r.do(lake).Table.V
 	r.do(catalog.CreatePartitions{Table: lake.Table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "20260921"}}}})
 	p, _ := r.State().Partition(id, "20260921")
+	table, _ := r.State().TableByID(id)
+	r.do(state.ExpirePartitions{Table: id, Revision: table.Revision, Expired: []catalog.PartitionID{p.ID}})
 	holder, _ := r.State().Server(p.Placement.Bucket(0).Replicas[0])
 	r.do(catalog.DropPartitions{Table: lake.Table, IDs: []catalog.PartitionID{p.ID}},
 		catalog.AckDeletion{
