@@ -21,7 +21,6 @@ import org.apache.paimon.data.InternalRow;
 import org.apache.paimon.flink.utils.InternalTypeInfo;
 import org.apache.paimon.options.Options;
 import org.apache.paimon.schema.Schema;
-import org.apache.paimon.schema.SchemaChange;
 import org.apache.paimon.table.FileStoreTable;
 import org.apache.paimon.types.DataTypes;
 
@@ -30,11 +29,12 @@ public final class Orders {
     public static final String PATH = "shop.orders";
 
     private static final Identifier LAKE_TABLE = Identifier.fromString(PATH);
-    private static final int RESCALE_ATTEMPTS = 3;
     private static final String USAGE = """
             usage: COMMAND --stave URL[,URL...] --warehouse DIR
               create --buckets N
               rescale --buckets N
+              finish-rescale
+              cancel-rescale
               run --input DIR [--FLINK_OPTION VALUE]...""";
 
     private Orders() {}
@@ -50,7 +50,9 @@ public final class Orders {
         try (Catalog lake = CatalogFactory.createCatalog(CatalogContext.create(options))) {
             switch (args[0]) {
                 case "create" -> create(stave, lake, flags.getInt("buckets"));
-                case "rescale" -> rescale(stave, lake, flags.getInt("buckets"));
+                case "rescale" -> rescaler(stave, lake).rescale(flags.getInt("buckets"));
+                case "finish-rescale" -> rescaler(stave, lake).finish();
+                case "cancel-rescale" -> rescaler(stave, lake).cancel();
                 case "run" -> run(stave, (FileStoreTable) lake.getTable(LAKE_TABLE), flags);
                 default -> throw new IllegalArgumentException(USAGE);
             }
@@ -127,30 +129,7 @@ public final class Orders {
         lake.createTable(LAKE_TABLE, schema.build(), true);
     }
 
-    /**
-     * Sets the bucket count of new partitions, first in Paimon and then in Stave. If it is
-     * interrupted, run it again. The job is correct in the meantime, because it uses only Stave's
-     * counts.
-     */
-    private static void rescale(StaveClient stave, Catalog lake, int buckets) throws Exception {
-        if (buckets < 1) {
-            throw new IllegalArgumentException("--buckets is " + buckets + ", must be at least 1");
-        }
-        long id = StavePartitioner.tableId((FileStoreTable) lake.getTable(LAKE_TABLE));
-        String url = "/v1/tables/" + PATH;
-        for (int attempt = 1; ; attempt++) {
-            String epoch = stave.get(url + "?table_id=" + id).requiredAt("/table/layout_epoch").asText();
-            lake.alterTable(LAKE_TABLE, SchemaChange.setOption("bucket", Integer.toString(buckets)), false);
-            try {
-                stave.post(url + ":rescale", Map.of(
-                        "table_id", id, "buckets", buckets, "expected_epoch", epoch, "propagated", true));
-                return;
-            } catch (StaveClient.RejectedException e) {
-                // A concurrent rescale may have overwritten Paimon's option, so repeat both steps.
-                if (!e.code.equals("VERSION_CONFLICT") || attempt == RESCALE_ATTEMPTS) {
-                    throw e;
-                }
-            }
-        }
+    private static Rescaler rescaler(StaveClient stave, Catalog lake) throws Exception {
+        return new Rescaler(stave, PATH, (FileStoreTable) lake.getTable(LAKE_TABLE));
     }
 }
