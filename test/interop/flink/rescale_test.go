@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -163,29 +160,15 @@ func (s *scenario) rescale(buckets int) error {
 	if err := s.Exec(s.ctx, "rescale", "--buckets", fmt.Sprint(buckets)); err != nil {
 		return err
 	}
-	return s.checkTableCounts(buckets, buckets)
+	return checkCounts(s.ctx, s.Example, settled(buckets))
 }
 
 // interruptRescale kills the rescale command when it tries to commit in Stave.
 func (s *scenario) interruptRescale() error {
-	ctx, kill := context.WithCancel(s.ctx)
-	defer kill()
-
-	stave := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Stave.HTTPAddr(0)})
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == table+":rescale" {
-			kill()
-			panic(http.ErrAbortHandler)
-		}
-		stave.ServeHTTP(w, r)
-	}))
-	defer proxy.Close()
-
-	err := s.Exec(ctx, "rescale", "--buckets", "5", "--stave", proxy.URL)
-	if ctx.Err() == nil {
-		return errors.Join(errors.New("the rescale exited before its commit"), err)
+	if err := killAt(s.ctx, s.Example, beforeConfirm, "rescale", "--buckets", "5"); err != nil {
+		return err
 	}
-	return s.checkTableCounts(5, 6)
+	return checkCounts(s.ctx, s.Example, tableCounts{lake: 5, stave: 6, pending: 5})
 }
 
 func (s *scenario) rescaleAndKillLeader() error {
@@ -215,25 +198,6 @@ func (s *scenario) restore() error {
 	}
 	return s.flink.submit(s.ctx, slices.Concat([]string{"--parallelism", "5", "--fromSavepoint", savepoint}, s.options),
 		s.flags)
-}
-
-// checkTableCounts checks the bucket count for new partitions in both systems.
-func (s *scenario) checkTableCounts(wantLake, wantStave int) error {
-	var stave struct {
-		Table struct {
-			Count int `json:"bucket_count"`
-		} `json:"table"`
-	}
-
-	lake, err := s.Read(s.ctx)
-	if err := errors.Join(err, s.Call(s.ctx, http.MethodGet, table, "", &stave)); err != nil {
-		return err
-	}
-	if lake.Buckets != wantLake || stave.Table.Count != wantStave {
-		return fmt.Errorf("the table has %d buckets in Paimon and %d in Stave, want %d and %d",
-			lake.Buckets, stave.Table.Count, wantLake, wantStave)
-	}
-	return nil
 }
 
 // start starts the example. If the test fails, its files are kept.

@@ -114,11 +114,12 @@ func (e *Example) Args(ctx context.Context, command string, flags ...string) ([]
 		endpoints = append(endpoints, "http://"+e.Stave.HTTPAddr((leader+i)%Nodes))
 	}
 	return append([]string{
-		command, "--stave", strings.Join(endpoints, ","), "--warehouse", e.warehouse(), "--input", e.Orders.dir,
+		command, "--stave", strings.Join(endpoints, ","), "--warehouse", e.Warehouse(), "--input", e.Orders.dir,
 	}, flags...), nil
 }
 
-func (e *Example) warehouse() string { return filepath.Join(e.Dir, "warehouse") }
+// Warehouse returns the directory of the Paimon warehouse.
+func (e *Example) Warehouse() string { return filepath.Join(e.Dir, "warehouse") }
 
 // Launch starts one of the example's commands. The output goes to a log file that is named after
 // the command. If a flag is repeated, the last value is used. The process is killed when ctx is

@@ -222,7 +222,7 @@ func (e *Example) startReader(ctx context.Context) (*reader, error) {
 		return nil, err
 	}
 
-	cmd := e.Java(context.WithoutCancel(ctx), classPath, "LakeReader", e.warehouse())
+	cmd := e.Java(context.WithoutCancel(ctx), classPath, "LakeReader", e.Warehouse())
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
