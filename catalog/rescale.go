@@ -77,7 +77,7 @@ type PendingRescale struct {
 	// or repaired.
 	Buckets int32
 	// Token is a fencing token, which increases with each pending rescale. Store it in the lake table together with the
-	// count, and skip the write if the lake table has a higher token.
+	// count, and neither write nor confirm if the lake table has a higher token.
 	Token Revision
 }
 

@@ -116,7 +116,8 @@ func ExampleClient_Rescale() {
 	res, err := c.Rescale(context.Background(), client.Rescale{
 		Table: "shop.orders", Buckets: 8,
 		Propagate: func(_ context.Context, t *catalog.Table, pending catalog.PendingRescale) error {
-			fmt.Println("unless", t.Path, "has a token above", pending.Token, "set its bucket option to", pending.Buckets)
+			// Return client.ErrLakeFenced instead if the lake table has a higher token.
+			fmt.Println("store", pending.Buckets, "buckets and token", pending.Token, "in the lake table of", t.Path)
 			return nil
 		},
 	})

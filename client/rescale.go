@@ -15,12 +15,15 @@ import (
 // reportTimeout is how long a rescale outlasts its context to report a write to the lake.
 const reportTimeout = 5 * time.Second
 
+// ErrLakeFenced is what a PropagateFunc returns if the lake table has a higher token than the pending rescale.
+var ErrLakeFenced = errors.New("the lake table has a higher rescale token")
+
 // PropagateFunc writes pending.Buckets to the lake table of t, which it must not modify. It may be called several
 // times, and with another caller's count, and the lake table may have the count already.
 //
-// It must store pending.Token atomically with the count, and do nothing if the lake table has a higher token. Otherwise,
-// a write that arrives late can overwrite the count of a later rescale. Stave detects and repairs that, but only if the
-// writer survives to report its write.
+// It must store pending.Token atomically with the count. If the lake table has a higher token, it must write nothing and
+// return ErrLakeFenced. Otherwise, a write that arrives late can overwrite the count of a later rescale. Stave detects
+// and repairs that, but only if the writer survives to report its write.
 type PropagateFunc func(ctx context.Context, t *catalog.Table, pending catalog.PendingRescale) error
 
 // Rescale is a request to change the bucket count of a table's new partitions.
@@ -74,7 +77,7 @@ func (c *Client) FinishRescale(ctx context.Context, table string, propagate Prop
 	if err != nil {
 		return RescaleResult{}, err
 	}
-	return c.propagatePending(ctx, rescaleProgress{table: t, pending: t.PendingRescale, layout: layoutOf(t)}, propagate)
+	return c.propagatePending(ctx, progressOf(t), propagate)
 }
 
 // CancelRescale abandons the pending rescale of a table, and writes the table's count back to its lake table. If none is
@@ -88,7 +91,7 @@ func (c *Client) CancelRescale(ctx context.Context, table string, propagate Prop
 		return RescaleResult{}, err
 	}
 	if t.PendingRescale.IsZero() {
-		return layoutOf(t), nil
+		return progressOf(t).layout, nil
 	}
 
 	return c.rescale(ctx, catalog.RescaleTable{
@@ -105,15 +108,16 @@ func (c *Client) tableToRescale(ctx context.Context, table string, propagate Pro
 	return t, err
 }
 
-func layoutOf(t *catalog.Table) RescaleResult {
-	return RescaleResult{BucketCount: t.Buckets, LayoutEpoch: t.Epoch}
-}
-
 // rescaleProgress is the outcome of one step of a rescale.
 type rescaleProgress struct {
 	table   *catalog.Table // set if a rescale is pending
 	pending catalog.PendingRescale
 	layout  RescaleResult
+}
+
+func progressOf(t *catalog.Table) rescaleProgress {
+	layout := RescaleResult{BucketCount: t.Buckets, LayoutEpoch: t.Epoch}
+	return rescaleProgress{table: t, pending: t.PendingRescale, layout: layout}
 }
 
 // rescale sends the first step of a rescale, and completes it.
@@ -146,30 +150,59 @@ func (c *Client) propagatePending(
 	ctx context.Context, progress rescaleProgress, propagate PropagateFunc,
 ) (RescaleResult, error) {
 	for !progress.pending.IsZero() {
-		t := progress.table
-		report := catalog.RescaleTable{
-			Table: t.Path, TableID: catalog.Some(t.ID), Buckets: progress.pending.Buckets, Token: progress.pending.Token,
-			Step: catalog.RescaleConfirm,
-		}
-		if err := context.Cause(ctx); err != nil {
-			return RescaleResult{}, fmt.Errorf("rescale of %s to %d buckets is pending: %w", t.Path, report.Buckets, err)
-		}
-
-		if lakeErr := propagate(ctx, t, progress.pending); lakeErr != nil {
-			report.Step = catalog.RescaleFail
-			_, reportErr := c.reportLakeWrite(ctx, report)
-			return RescaleResult{}, fmt.Errorf("rescale of %s may be pending: write %d buckets to the lake: %w",
-				t.Path, report.Buckets, errors.Join(lakeErr, reportErr))
-		}
-
-		var err error
-		progress, err = c.reportLakeWrite(ctx, report)
+		next, err := c.propagateOnce(ctx, progress, propagate)
 		if err != nil {
-			return RescaleResult{}, fmt.Errorf("rescale of %s may be pending: confirm %d buckets: %w",
-				t.Path, report.Buckets, err)
+			return RescaleResult{}, fmt.Errorf("rescale of %s to %d buckets may be pending: %w",
+				progress.table.Path, progress.pending.Buckets, err)
 		}
+		progress = next
 	}
 	return progress.layout, nil
+}
+
+// propagateOnce writes a pending count to the lake table, and reports the outcome to the cluster.
+func (c *Client) propagateOnce(
+	ctx context.Context, progress rescaleProgress, propagate PropagateFunc,
+) (rescaleProgress, error) {
+	if err := context.Cause(ctx); err != nil {
+		return rescaleProgress{}, err
+	}
+
+	t := progress.table
+	report := catalog.RescaleTable{
+		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: progress.pending.Buckets, Token: progress.pending.Token,
+		Step: catalog.RescaleConfirm,
+	}
+
+	lakeErr := propagate(ctx, t, progress.pending)
+	if errors.Is(lakeErr, ErrLakeFenced) {
+		return c.findSuccessor(ctx, progress)
+	}
+	if lakeErr != nil {
+		report.Step = catalog.RescaleFail
+		_, reportErr := c.reportLakeWrite(ctx, report)
+		return rescaleProgress{}, fmt.Errorf("write to the lake: %w", errors.Join(lakeErr, reportErr))
+	}
+	return c.reportLakeWrite(ctx, report)
+}
+
+// findSuccessor returns the state of the rescale whose token has fenced an earlier one.
+func (c *Client) findSuccessor(ctx context.Context, fenced rescaleProgress) (rescaleProgress, error) {
+	t, _, err := c.Table(ctx, fenced.table.Path)
+	switch {
+	case err != nil:
+		return rescaleProgress{}, err
+	case t.ID != fenced.table.ID:
+		return rescaleProgress{}, droppedDuringRescale(t.Path)
+	case t.PendingRescale == fenced.pending:
+		return rescaleProgress{}, fmt.Errorf("%w than %d, which this cluster did not issue; "+
+			"if the table was imported, remove the token from the lake table", ErrLakeFenced, fenced.pending.Token)
+	}
+	return progressOf(t), nil
+}
+
+func droppedDuringRescale(table string) error {
+	return &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + table + " was dropped during its rescale"}
 }
 
 // reportLakeWrite sends a step even if the write to the lake has used up the caller's time.
@@ -201,9 +234,7 @@ func (c *Client) sendRescaleStep(ctx context.Context, cmd catalog.RescaleTable) 
 	}
 
 	if resp.GetTable() == nil {
-		return rescaleProgress{}, &catalog.Error{
-			Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s was dropped during its rescale", cmd.Table),
-		}
+		return rescaleProgress{}, droppedDuringRescale(cmd.Table)
 	}
 	progress.table, err = wire.TableFromProto(resp.GetTable())
 	return progress, err

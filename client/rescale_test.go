@@ -177,6 +177,26 @@ func TestRescale_Races(t *testing.T) {
 	}
 }
 
+func TestRescale_FencedByLake(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{buckets: 4}
+		lake.beforeWrite = func(ctx context.Context) error {
+			return errors.Join(lake.rescale(ctx, f.client(), 6), ErrLakeFenced)
+		}
+		wantCode(t, "replaced rescale", lake.rescale(t.Context(), f.client(), 8), catalog.ErrVersionConflict)
+		f.wantAgreement(lake, 6)
+
+		// The token is from another cluster, so no rescale here has written the count.
+		lake.beforeWrite = func(context.Context) error { return ErrLakeFenced }
+		err := lake.rescale(t.Context(), f.client(), 8)
+		if table := f.table(); !errors.Is(err, ErrLakeFenced) || table.Buckets != 6 || table.PendingRescale.Buckets != 8 {
+			t.Errorf("Rescale() = %v with %d buckets and %+v pending, want ErrLakeFenced, 6 and 8",
+				err, table.Buckets, table.PendingRescale)
+		}
+	})
+}
+
 func TestRescale_TableDroppedConcurrently(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(4)

@@ -1630,8 +1630,8 @@ type PendingRescale struct {
 	// buckets is the count to write to the lake table. It is the table's current count if a rescale is being canceled
 	// or repaired.
 	Buckets int32 `protobuf:"varint,1,opt,name=buckets,proto3" json:"buckets,omitempty"`
-	// token is a fencing token. Store it in the lake table together with the count, and skip the write if the lake
-	// table has a higher token.
+	// token is a fencing token. Store it in the lake table together with the count, and neither write nor confirm
+	// if the lake table has a higher token.
 	Token         uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
