@@ -192,12 +192,8 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	n.CreateRevision = im.tx.rev
 	n.Revision = im.tx.rev
 
-	if count := t.PendingRescale.Buckets; count != 0 {
-		if !n.PropagatesRescale() || n.CheckRescale(count, catalog.MaxLimits.Buckets) != nil {
-			return nil, reject(catalog.ErrInvalidTable,
-				"imported table %s cannot have a pending rescale to %d buckets", t.Path, count)
-		}
-		im.tx.setPending(n, count)
+	if err := importRescale(n, t); err != nil {
+		return nil, err
 	}
 
 	n.Import = im.batch.Import

@@ -79,8 +79,14 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 // invalidate each other's work.
 func (tx *Txn) setPending(t *catalog.Table, buckets int32) {
 	if t.PendingRescale.Buckets != buckets {
-		t.PendingRescale = catalog.PendingRescale{Buckets: buckets, Token: tx.rev}
+		tx.renewPending(t, buckets)
 	}
+}
+
+// renewPending makes a rescale pending with a token that exceeds all earlier ones.
+func (tx *Txn) renewPending(t *catalog.Table, buckets int32) {
+	t.LastRescaleToken = max(t.LastRescaleToken+1, tx.rev)
+	t.PendingRescale = catalog.PendingRescale{Buckets: buckets, Token: t.LastRescaleToken}
 }
 
 // recordLakeWrite updates t after a write to its lake table. The write cannot be undone, so no quota or limit applies.
@@ -100,7 +106,7 @@ func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalo
 	switch {
 	case c.Buckets != wanted:
 		// This write may have overwritten the right count. The new token makes every caller write that count again.
-		t.PendingRescale = catalog.PendingRescale{Buckets: wanted, Token: tx.rev}
+		tx.renewPending(t, wanted)
 	case confirmsPending:
 		t.PendingRescale = catalog.PendingRescale{}
 		tx.changeLayout(t, wanted)
@@ -167,9 +173,46 @@ func (tx *Txn) restoreRescale(id catalog.TableID, later *State) {
 	}
 
 	next := *t
-	next.PendingRescale = catalog.PendingRescale{Buckets: cmp.Or(t.PendingRescale.Buckets, t.Buckets), Token: tx.rev}
+	tx.renewPending(&next, cmp.Or(t.PendingRescale.Buckets, t.Buckets))
 	next.Revision = tx.rev
 	tx.putTable(t, &next)
+}
+
+// skipRescaleTokens skips the tokens that a restored table may have issued since the snapshot. Only an imported table
+// can have tokens that are ahead of the revision.
+func (tx *Txn) skipRescaleTokens(id catalog.TableID, b restoreBump) {
+	t, _ := tree.Get(&tx.state.tableIDs, id)
+	last := t.LastRescaleToken + catalog.Revision(b.ids)
+	if t.Dropped || last <= tx.rev {
+		return
+	}
+
+	next := *t
+	next.LastRescaleToken = last
+	next.Revision = tx.rev
+	tx.putTable(t, &next)
+}
+
+// importRescale copies the rescale state of an exported row to table t.
+func importRescale(t, exported *catalog.Table) *catalog.Error {
+	pending := exported.PendingRescale
+	last := max(exported.LastRescaleToken, pending.Token)
+	if last > maxImportedID {
+		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(last),
+			"rescale token %d of imported table %s exceeds the limit of %d", last, t.Path, uint64(maxImportedID))
+	}
+
+	t.LastRescaleToken = last
+	if pending.Buckets == 0 {
+		return nil
+	}
+	if !t.PropagatesRescale() || t.CheckRescale(pending.Buckets, catalog.MaxLimits.Buckets) != nil {
+		return reject(catalog.ErrInvalidTable,
+			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)
+	}
+
+	t.PendingRescale = catalog.PendingRescale{Buckets: pending.Buckets, Token: last}
+	return nil
 }
 
 // appendHistory returns the layout history with e appended. If the history already has maxHistory

@@ -55,6 +55,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, epochBump: int32(by)}
 	for t := range snapshot.TablesByID() {
 		r.restoreTable(t)
+		tx.skipRescaleTokens(t.ID, b)
 		tx.restoreRescale(t.ID, current)
 		tx.unsealRestored(snapshot, t.ID)
 	}

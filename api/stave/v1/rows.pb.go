@@ -1429,8 +1429,11 @@ type Table struct {
 	Assignment *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
 	// pending_rescale is set while the lake table may have another bucket count.
 	PendingRescale *PendingRescale `protobuf:"bytes,23,opt,name=pending_rescale,json=pendingRescale,proto3" json:"pending_rescale,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// last_rescale_token is the highest PendingRescale.token so far. An import continues from it, because the lake
+	// table would skip a lower one.
+	LastRescaleToken uint64 `protobuf:"varint,24,opt,name=last_rescale_token,json=lastRescaleToken,proto3" json:"last_rescale_token,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Table) Reset() {
@@ -1622,6 +1625,13 @@ func (x *Table) GetPendingRescale() *PendingRescale {
 		return x.PendingRescale
 	}
 	return nil
+}
+
+func (x *Table) GetLastRescaleToken() uint64 {
+	if x != nil {
+		return x.LastRescaleToken
+	}
+	return 0
 }
 
 // PendingRescale is a rescale that waits for the lake table; see RescaleTableRequest.
@@ -3301,7 +3311,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\"=\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xda\b\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\x88\t\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -3332,7 +3342,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"assignment\x18\x16 \x01(\v2\x14.stave.v1.AssignmentR\n" +
 	"assignment\x12A\n" +
-	"\x0fpending_rescale\x18\x17 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x1a=\n" +
+	"\x0fpending_rescale\x18\x17 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x12,\n" +
+	"\x12last_rescale_token\x18\x18 \x01(\x04R\x10lastRescaleToken\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aC\n" +

@@ -42,7 +42,7 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		Import:           importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime),
 		UpdateTimeMs:   int64(t.UpdateTime),
 		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementToProto(t.Placement),
-		PendingRescale: pendingRescaleToProto(t.PendingRescale),
+		PendingRescale: pendingRescaleToProto(t.PendingRescale), LastRescaleToken: uint64(t.LastRescaleToken),
 	}
 }
 
@@ -68,6 +68,7 @@ func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
 		Placement: placementFromProto(p.GetAssignment()), PendingRescale: pendingRescaleFromProto(p.GetPendingRescale()),
+		LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
 	}
 	if p != nil {
 		t.LegacyCount = optFromProto[int32](p.LegacyCount)
