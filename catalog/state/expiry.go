@@ -136,7 +136,9 @@ func durationProperty(t *catalog.Table, key string, def time.Duration) time.Dura
 
 // awaitsLake reports whether t is tiered, and nothing shows that the lake has all rows of partition p.
 func (s *State) awaitsLake(t *catalog.Table, p *catalog.Partition) bool {
-	if !t.LakeEnabled() || p.Placement == nil { // without replicas, no server has ever accepted a row
+	// A partition without replicas has never accepted a row, unless it had replicas in another cluster.
+	isEmpty := p.Placement == nil && !p.Imported
+	if !t.LakeEnabled() || isEmpty {
 		return false
 	}
 	if p.Expiry == nil || p.Expiry.Ends == nil {
