@@ -102,6 +102,30 @@ func TestBudget_AssignmentPassesUnplaceablePartitions(t *testing.T) {
 	}
 }
 
+// A row that exceeds a step is written once for all of its ends, not once for each.
+func TestBudget_EndsOfLargePartitionShareOneWrite(t *testing.T) {
+	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
+	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+
+	h := newPlacedHistory(t, 1, "1", 2)
+	h.create("d.t", "p", "q")
+	table := h.table("d.t")
+	report := catalog.ReportLogs{Server: 0, Incarnation: h.incarnation(0)}
+	for _, name := range []string{"p", "q"} {
+		expired := []catalog.PartitionID{h.partition("d.t", name).ID}
+		h.must(ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: expired})
+		seal := h.partition("d.t", name).Seal()
+		report.Logs = append(report.Logs,
+			catalog.LogReport{Bucket: partitionRef(h, name, 0), Seal: seal},
+			catalog.LogReport{Bucket: partitionRef(h, name, 1), Seal: seal})
+	}
+
+	want := []catalog.Code{catalog.Done, catalog.Done, catalog.ErrBusy, catalog.ErrBusy}
+	if got := h.must(report).Buckets; !slices.Equal(got, want) {
+		t.Errorf("codes = %v, want %v", got, want)
+	}
+}
+
 // nextJobStep returns a command that a leader would propose to continue a long job, or nil.
 func nextJobStep(s *State) catalog.Command {
 	if s.FailingOver() {

@@ -203,7 +203,7 @@ func (tx *Txn) recordEnd(
 			list = slices.Repeat([]catalog.LogOffset{unknownEnd}, p.Placement.Len())
 		}
 		ends[p.ID] = list
-		edits.writing += 2 * sizeOf(p)
+		edits.reserveWrite(l.Bucket)
 	}
 	list[l.Bucket.Bucket] = l.End
 	return catalog.Done

@@ -118,14 +118,22 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 		b.AssignmentEpoch = b.BucketEpoch
 	}
 	e.buckets[ref] = b
-	if id := objectOf(ref); !e.rows[id] {
-		e.rows[id] = true
-		if p, ok := tree.Get(&e.tx.state.partIDs, ref.Partition.V); ok && ref.Partition.Set {
-			e.writing += 2 * sizeOf(p)
-		} else {
-			t, _ := tree.Get(&e.tx.state.tableIDs, ref.Table)
-			e.writing += 2 * sizeOf(t)
-		}
+	e.reserveWrite(ref)
+}
+
+// reserveWrite records that the command will write the row of a bucket. The row's other buckets then cost no more.
+func (e *bucketEdits) reserveWrite(ref catalog.BucketRef) {
+	id := objectOf(ref)
+	if e.rows[id] {
+		return
+	}
+
+	e.rows[id] = true
+	if p, ok := tree.Get(&e.tx.state.partIDs, ref.Partition.V); ok && ref.Partition.Set {
+		e.writing += 2 * sizeOf(p)
+	} else {
+		t, _ := tree.Get(&e.tx.state.tableIDs, ref.Table)
+		e.writing += 2 * sizeOf(t)
 	}
 }
 
