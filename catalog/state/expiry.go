@@ -147,8 +147,16 @@ func (s *State) awaitsLake(t *catalog.Table, p *catalog.Partition) bool {
 
 	stored, _ := s.stored(t.ID, catalog.Some(p.ID))
 	tiered := stored.offsets()
+	var space [stackServers]catalog.ServerID
 	for b, end := range p.Expiry.Ends {
-		if end == unknownEnd || tiered.at(catalog.BucketID(b)) < end {
+		offset := tiered.at(catalog.BucketID(b))
+		if end == unknownEnd || offset < end {
+			return true
+		}
+
+		// An offset beyond the end may be from before a data loss, after which other rows reused the offsets.
+		isBeyondRows := offset > end && end > 0
+		if isBeyondRows && p.Placement.Unpack(b, space[:0]).LossEpoch != 0 {
 			return true
 		}
 	}
