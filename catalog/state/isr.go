@@ -37,6 +37,7 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 			hasStalled = true
 		} else {
 			changeISR(&b, ch)
+			tx.state.raiseMinISR(ch.Bucket.Table, &b)
 		}
 		edits.set(ch.Bucket, b)
 	}

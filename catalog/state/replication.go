@@ -100,6 +100,19 @@ func (tx *Txn) checkReplicationChange(old, t *catalog.Table, limits catalog.Limi
 	return err
 }
 
+// raiseMinISR gives a bucket the minimum ISR of its table once it has the table's factor, and all replicas are in sync.
+// A move normally does that, but a canceled move can leave its replicas behind, and no goal would move them again.
+func (s *State) raiseMinISR(table catalog.TableID, b *catalog.Bucket) {
+	if len(b.ISR) < len(b.Replicas) {
+		return
+	}
+
+	e := s.elector(table)
+	if len(b.Replicas) == int(e.table.Replication) {
+		b.MinISR = max(b.MinISR, e.minISR(len(b.Replicas)))
+	}
+}
+
 // provisionalTables indexes the tables whose automatic replication factor can still rise. Element i has those with
 // the factor i+1, so that finding the next table to raise never needs a scan.
 type provisionalTables [defaultReplication - 1]tree.Map[catalog.TableID, struct{}]

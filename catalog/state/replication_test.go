@@ -223,6 +223,26 @@ func TestAlterReplication_DuringMove(t *testing.T) {
 	})
 }
 
+// A canceled move can leave the new replicas in place. No later rebalance moves such a bucket.
+func TestAlterReplication_CanceledMoveStillRaisesMinISR(t *testing.T) {
+	h := syncedServers(t, 3)
+	h.must(partitionedTable(replication(1)))
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}}})
+	ref := partitionRef(h, "p", 0)
+	h.must(setProperties(replication(3)))
+	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 1, 2)}}})
+
+	h.must(h.crashed(0))
+	h.must(catalog.CancelRebalance{})
+	h.report(ref, 0, 10)
+	h.inSync(ref, 0, 1)
+	h.wantCopies("p", 3, 1)
+
+	h.inSync(ref, 0, 1, 2)
+	h.wantViolations("with all replicas in sync")
+	h.wantCopies("p", 3, 2)
+}
+
 func TestImport_KeepsReplicationFactor(t *testing.T) {
 	source := syncedServers(t, 2)
 	source.must(plainTable("d.t", 1))
