@@ -53,6 +53,14 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.DropTable:        func(g *gen) Command { return DropTable{Table: g.table().Path} },
 	opcode.CreatePartitions: func(g *gen) Command { return g.createPartitions() },
+	opcode.ExpirePartitions: func(g *gen) Command {
+		t := g.table()
+		ids := each(g, g.partitions(t, g.count(2048)), func(p *Partition) PartitionID { return p.ID })
+		if g.n("variant", 0, 1) == 1 {
+			return state.ExpirePartitions{Table: t.ID, Revision: t.Revision, Retained: ids}
+		}
+		return state.ExpirePartitions{Table: t.ID, Revision: t.Revision, Expired: ids}
+	},
 	opcode.DropPartitions: func(g *gen) Command {
 		t := g.table()
 		return DropPartitions{Table: t.Path, IDs: each(g, g.partitions(t, g.count(16_384)), func(p *Partition) PartitionID {
@@ -126,6 +134,10 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.ReportLogs: func(g *gen) Command {
 		v := g.server()
+		if g.on("sealed") {
+			return g.reportEnds(v)
+		}
+
 		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
 		return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) LogReport {
 			return LogReport{
@@ -287,6 +299,15 @@ func (g *gen) keyOp() Op {
 		op.Session = g.client().ID
 	}
 	return op
+}
+
+// reportEnds reports the ends of buckets that a server leads, with the seals of their partitions.
+func (g *gen) reportEnds(v *Server) ReportLogs {
+	led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID && b.ref.Partition.Set })
+	return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, led, func(b bucket) LogReport {
+		p, _ := g.s.PartitionByID(b.ref.Partition.V)
+		return LogReport{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: LogOffset(g.repetition), Seal: p.Seal()}
+	})}
 }
 
 func (g *gen) createPartitions() CreatePartitions {

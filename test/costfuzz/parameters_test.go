@@ -308,6 +308,9 @@ func (g *gen) newTable() catalog.CreateTable {
 	c.PrimaryKey = keys[:min(primary, len(keys))]
 	if format := []string{"", "paimon", "iceberg", "hudi"}[g.n("lake", 0, 3)]; format != "" {
 		c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: format})
+		if g.on("tiered") {
+			c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"})
+		}
 	}
 	if g.on("minISROne") {
 		c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropMinISR, Value: "1"})
