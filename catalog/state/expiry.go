@@ -231,10 +231,16 @@ func (tx *Txn) putEnds(ends sealedEnds) {
 	}
 }
 
-// checkRetentionGiven rejects a change that would apply the default retention to an existing table.
-func checkRetentionGiven(old, t *catalog.Table) *catalog.Error {
-	enables := t.AutoPartitioned() && !old.AutoPartitioned()
-	if !enables || t.Property(catalog.PropAutoRetention) != "" {
+// checkNewSchedule checks a change that enables automatic partitioning. The default retention must not apply to a
+// table that may have partitions already.
+func checkNewSchedule(old, t *catalog.Table) *catalog.Error {
+	if old.AutoPartitioned() || !t.AutoPartitioned() {
+		return nil
+	}
+	if err := checkAutoKeyType(t); err != nil {
+		return err
+	}
+	if t.Property(catalog.PropAutoRetention) != "" {
 		return nil
 	}
 	return reject(catalog.ErrInvalidAlterTable,

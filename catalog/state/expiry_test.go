@@ -40,6 +40,16 @@ func TestAutoPartition_KeyType(t *testing.T) {
 				h.must(create)
 			} else {
 				h.mustReject(catalog.ErrInvalidTable, create, "auto partition key 'dt'")
+				enable := catalog.AlterTable{Table: "d.t", Set: create.Properties}
+				create.Properties = nil
+				h.must(create)
+				h.mustReject(catalog.ErrInvalidTable, enable, "auto partition key 'dt'")
+
+				exported := *h.table("d.t")
+				exported.Properties = enable.Set
+				if _, err := newImportedTable(&exported, catalog.MaxLimits); err != nil {
+					t.Errorf("import: %v", err)
+				}
 			}
 		})
 	}

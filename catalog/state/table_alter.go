@@ -76,7 +76,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, err
 	}
 
-	if err := checkRetentionGiven(t, &n); err != nil {
+	if err := checkNewSchedule(t, &n); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -103,7 +103,7 @@ func (*State) PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Tab
 	if alterTableProperties(&altered, c.Set, c.Reset) != nil || validateTable(&altered, catalog.MaxLimits) != nil {
 		return nil, false
 	}
-	return &altered, checkRetentionGiven(t, &altered) == nil
+	return &altered, checkNewSchedule(t, &altered) == nil
 }
 
 // maxTableBytes limits the size of a table row, which grows by a copy of all columns with each schema

@@ -120,6 +120,9 @@ func newTable(c catalog.CreateTable, limits catalog.Limits, replication int32) (
 	if err := validateTable(t, limits); err != nil {
 		return nil, err
 	}
+	if err := checkAutoKeyType(t); err != nil {
+		return nil, err
+	}
 	return t, nil
 }
 
@@ -384,8 +387,7 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 
 	unit := t.AutoUnit()
 	format := t.Property(catalog.PropAutoFormat)
-	pattern, err := datatype.NewTimePattern(unit, format)
-	if err != nil {
+	if _, err := datatype.NewTimePattern(unit, format); err != nil {
 		return reject(catalog.ErrInvalidTable, "property '%s': %s", catalog.PropAutoFormat, err)
 	}
 	if !auto {
@@ -411,15 +413,21 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 		return reject(catalog.ErrInvalidTable, "'%s' is '%s', which is not in the partition keys [%s]", catalog.PropAutoKey,
 			key, strings.Join(t.PartitionKeys, ", "))
 	}
-
-	columns := t.Schema().Columns
-	keyType := columns[columnIndex(columns, t.AutoKey())].Type
-	return checkAutoKeyType(t.AutoKey(), keyType, pattern)
+	return nil
 }
 
-// checkAutoKeyType rejects a key type whose values are not written like the pattern's names. Routing finds partitions
-// by name, so no row would reach the generated ones.
-func checkAutoKeyType(key string, typ datatype.Type, pattern datatype.TimePattern) *catalog.Error {
+// checkAutoKeyType rejects a valid table if the values of its auto partition key are not written like the generated
+// names. Routing finds partitions by name, so no row would reach them. An import skips this check, because one such
+// table must not prevent a migration.
+func checkAutoKeyType(t *catalog.Table) *catalog.Error {
+	if !t.AutoPartitioned() {
+		return nil
+	}
+
+	key := t.AutoKey()
+	columns := t.Schema().Columns
+	typ := columns[columnIndex(columns, key)].Type
+	pattern, _ := datatype.NewTimePattern(t.AutoUnit(), t.Property(catalog.PropAutoFormat))
 	name, _ := pattern.Format(datatype.TimeValue{Year: 2099, Quarter: 4, Month: 12, Day: 31, Hour: 23})
 	integerBits := map[datatype.Root]int{datatype.TinyInt: 8, datatype.SmallInt: 16, datatype.Int: 32, datatype.BigInt: 64}
 
