@@ -16,7 +16,7 @@ func TestExpiry_ImportedPartitionWaitsForLake(t *testing.T) {
 	table := h.table("d.t")
 	expired := []catalog.PartitionID{h.partition("d.t", "20200101").ID}
 	h.must(ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: expired})
-	if got := h.last.LakeBacklog().Untiered; got != 1 {
+	if got := h.last.LakeBacklog(0).Untiered; got != 1 {
 		t.Errorf("%d of %d partitions wait for the lake, want 1 of 1", got, h.last.PartitionCount(table.ID))
 	}
 }

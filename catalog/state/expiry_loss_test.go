@@ -49,7 +49,7 @@ func TestExpiry_LakeOffsetFromBeforeDataLoss(t *testing.T) {
 			h.must(report)
 			h.must(expire)
 
-			if kept := h.last.LakeBacklog().Untiered == 1; kept != c.kept {
+			if kept := h.last.LakeBacklog(0).Untiered == 1; kept != c.kept {
 				t.Errorf("kept = %t, want %t", kept, c.kept)
 			}
 		})
