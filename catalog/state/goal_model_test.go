@@ -8,127 +8,28 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testgoals"
 )
 
-// goalOracle evaluates the documentation of Goal by trying every move. It shares no code with the goals.
-type goalOracle struct {
-	state    *State
-	eligible []catalog.ServerID
-	racks    map[catalog.ServerID]string
-	total    map[catalog.ServerID]int
-	ofTable  map[catalog.TableID]map[catalog.ServerID]int
-}
-
-func newGoalOracle(s *State) *goalOracle {
-	o := &goalOracle{
-		state: s, racks: map[catalog.ServerID]string{}, total: map[catalog.ServerID]int{},
-		ofTable: map[catalog.TableID]map[catalog.ServerID]int{},
+func newGoalOracle(s *State) *testgoals.Oracle {
+	var tables []testgoals.Table
+	for t := range s.TablesByID() {
+		tables = append(tables, testgoals.Table{Table: t, Partitions: slices.Collect(s.Partitions(t.ID, ""))})
 	}
-
-	oneRack := false
-	for v := range s.Servers() {
-		if v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag {
-			o.eligible = append(o.eligible, v.ID)
-			oneRack = oneRack || v.Rack == ""
-		}
-	}
-	for v := range s.Servers() {
-		o.racks[v.ID] = "rack " + v.Rack
-		if oneRack {
-			o.racks[v.ID] = "all"
-		}
-	}
-
-	s.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, replicas []catalog.ServerID) {
-		if o.ofTable[ref.Table] == nil {
-			o.ofTable[ref.Table] = map[catalog.ServerID]int{}
-		}
-		for _, id := range replicas {
-			o.total[id]++
-			o.ofTable[ref.Table][id]++
-		}
-	})
-	return o
-}
-
-func (o *goalOracle) isRetired(id catalog.ServerID) bool {
-	v, ok := o.state.Server(id)
-	return !ok || v.Tag == catalog.PermanentOffline
-}
-
-func (o *goalOracle) isAway(id catalog.ServerID) bool {
-	v, ok := o.state.Server(id)
-	return !ok || !v.Live || v.ShuttingDown
-}
-
-// violated reports for each goal whether a movable bucket violates it.
-func (o *goalOracle) violated(t *catalog.Table, replicas []catalog.ServerID) (out [4]bool) {
-	inRackOf := func(id catalog.ServerID) int {
-		return len(filter(replicas, func(other catalog.ServerID) bool { return o.racks[other] == o.racks[id] }))
-	}
-	beyond := func(from, to, least int) bool { return float64(from-to) > max(float64(least), float64(to)/20) }
-
-	tableSlack := min(2, max(1, o.state.PartitionCount(t.ID)))
-	totalSlack := 1
-	for other := range o.state.Tables("") {
-		if o.state.PartitionCount(other.ID) > 1 && totalSlack < 5 {
-			totalSlack++
-		}
-	}
-
-	targets := filter(o.eligible, func(id catalog.ServerID) bool { return !slices.Contains(replicas, id) })
-	lacksReplica := len(replicas) < int(t.Replication) || slices.ContainsFunc(replicas, o.isRetired)
-	canGrow := lacksReplica && len(targets) > 0
-	out[GoalReplicaCount] = canGrow || len(replicas) > int(t.Replication)
-
-	if slices.ContainsFunc(replicas, o.isAway) {
-		return out
-	}
-
-	own := o.ofTable[t.ID]
-	for _, from := range filter(replicas, func(id catalog.ServerID) bool { return slices.Contains(o.eligible, id) }) {
-		for _, to := range targets {
-			if o.racks[from] != o.racks[to] && inRackOf(from) <= inRackOf(to) {
-				continue
-			}
-			if inRackOf(from) >= inRackOf(to)+2 {
-				out[GoalRacks] = true
-			}
-			if beyond(own[from], own[to], tableSlack) {
-				out[GoalEvenTable] = true
-			}
-			if own[from] > own[to] && beyond(o.total[from], o.total[to], totalSlack) {
-				out[GoalEvenTotal] = true
-			}
-		}
-	}
-	return out
+	return testgoals.New(slices.Collect(s.Servers()), tables)
 }
 
 // expectedViolations is the oracle's counterpart of describeViolations.
 func expectedViolations(s *State) (out []string) {
-	o := newGoalOracle(s)
-	var buckets [4]int
-	var paths [4][]string
-	s.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-		t, _ := s.TableByID(ref.Table)
-		for goal, violated := range o.violated(t, replicas) {
-			if violated && b.Leader != catalog.NoServer {
-				buckets[goal]++
-				paths[goal] = slices.Compact(append(paths[goal], t.Path))
-			}
-		}
-	})
-
-	for goal := range GoalEvenTotal + 1 {
-		switch {
-		case buckets[goal] == 0:
+	for i, v := range newGoalOracle(s).Violations() {
+		switch goal := Goal(i); {
+		case v.Buckets == 0:
 		case goal == GoalEvenTotal:
 			out = append(out, "even-total 0 []")
 		case goal == GoalEvenTable:
-			out = append(out, fmt.Sprint("even-table 0 ", paths[goal]))
+			out = append(out, fmt.Sprint("even-table 0 ", v.Tables))
 		default:
-			out = append(out, fmt.Sprint(goal, " ", buckets[goal], " ", paths[goal]))
+			out = append(out, fmt.Sprint(goal, " ", v.Buckets, " ", v.Tables))
 		}
 	}
 	return out
@@ -182,8 +83,8 @@ func planOnce(t *testing.T, h *history, limit int) bool {
 	// Only the move of a replica off a retired server may wait for another server. The operator must then act.
 	oracle := newGoalOracle(h.last)
 	for _, m := range p.Moves {
-		evacuates := slices.ContainsFunc(removedReplicas(&m), oracle.isRetired)
-		mayWait := h.last.MoveProblem(m) != "" || slices.ContainsFunc(m.To, oracle.isAway)
+		evacuates := slices.ContainsFunc(removedReplicas(&m), oracle.IsRetired)
+		mayWait := h.last.MoveProblem(m) != "" || slices.ContainsFunc(m.To, oracle.IsAway)
 		if evacuates && mayWait {
 			return false
 		}
