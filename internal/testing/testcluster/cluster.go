@@ -38,6 +38,8 @@ type Options struct {
 	Loopback bool
 	// LookupHost, if set, resolves names on the in-memory network.
 	LookupHost func(context.Context, string) ([]string, error)
+	// Clock, if set, is the time source of all nodes.
+	Clock raftnode.Clock
 	// Faults, if set, intercepts the disk writes of all nodes.
 	Faults raftnode.Faults
 	// Observer, if set, observes the state machines of all nodes.
@@ -167,7 +169,9 @@ func (c *Cluster) StartNodes(ids ...string) {
 
 func (c *Cluster) start(id string) {
 	c.t.Helper()
-	environment := seams.Set{LookupHost: c.options.LookupHost, Faults: c.options.Faults, Observer: c.options.Observer}
+	environment := seams.Set{
+		LookupHost: c.options.LookupHost, Clock: c.options.Clock, Faults: c.options.Faults, Observer: c.options.Observer,
+	}
 	if disk := c.options.Disks[id]; disk != nil {
 		environment.Faults = disk
 	}
