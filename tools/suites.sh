@@ -37,6 +37,7 @@ suite  netns           nightly  1m    ip,nft                   three partition s
 suite  shared-storage  nightly  2m    -                        the scripts with tablet servers on shared storage
 suite  upgrades        nightly  2m    -                        upgrades and rollbacks during partitions (Linux)
 suite  simulate        nightly  5m    -                        SEEDS simulations of each kind, or only that of SEED
+suite  year            nightly  10m   -                        SEEDS years in the life of several tables, or only that of SEED
 suite  model           nightly  4m    -                        the model checker with large bounds
 suite  race            nightly  30m   cc                       all tests with the race detector
 suite  mutants         nightly  1h    -                        the tests detect every bug in testdata/mutants
@@ -211,6 +212,10 @@ suite_simulate_short() { SEEDS=30 suite_simulate; }
 suite_simulate() {
 	suite_simulate_nodes
 	suite_simulate_rows
+}
+
+suite_year() {
+	go_test_in . -timeout 0 ./test/lifecycle -seed "$SEED" -seeds "$SEEDS"
 }
 
 suite_soak() {
