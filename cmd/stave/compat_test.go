@@ -5,6 +5,7 @@ package main
 import (
 	"archive/zip"
 	"bytes"
+	"context"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli"
 	"github.com/stavedb/stave/fsm"
@@ -137,6 +139,7 @@ func verifySnapshotAndExport(t *testing.T, dir string) {
 		}
 		srv := start(t, t.TempDir())
 		run(t, srv, "snapshot", "restore", "--yes", "--as-copy", filepath.Join(dir, snapshotFile))
+		confirmRescales(t, srv)
 		expectRows(t, srv, want)
 	})
 
@@ -207,9 +210,20 @@ func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 		if c := got[i].GetCounter(); c != nil {
 			c.Next = min(c.GetNext(), want[i].GetCounter().GetNext())
 		}
+		if table := got[i].GetTable().GetTable(); table != nil { // a restore issues new tokens
+			table.LastRescaleToken = min(table.GetLastRescaleToken(), want[i].GetTable().GetTable().GetLastRescaleToken())
+		}
 		if !proto.Equal(want[i], got[i]) {
 			t.Fatalf("row %d (-want +got):\n%s", i, cmp.Diff(want[i], got[i], protocmp.Transform()))
 		}
 	}
 	testkit.Must(srv.Client().Put(t.Context(), "after", nil))(t)
+}
+
+// confirmRescales finishes the rescales that a restore has made pending.
+func confirmRescales(t *testing.T, srv *stave.Server) {
+	noLake := func(context.Context, *catalog.Table, catalog.PendingRescale) error { return nil }
+	for table := range srv.Node().State().Tables("") {
+		testkit.Must(srv.Client().FinishRescale(t.Context(), table.Path, noLake))(t)
+	}
 }

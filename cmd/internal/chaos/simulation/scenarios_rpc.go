@@ -53,7 +53,7 @@ func (u *user) createTable() string {
 		PartitionKeys:     []string{"day"},
 		Buckets:           proto.Int32(2),
 		ReplicationFactor: 2,
-		Properties:        map[string]string{catalog.PropLakeEnabled: "true", catalog.PropLakeFormat: "paimon"},
+		Properties:        map[string]string{catalog.PropLakeFormat: "paimon"},
 		IfNotExists:       true,
 	})
 	return path
@@ -72,10 +72,13 @@ func partitionSpecs(days ...string) (specs []*structpb.Struct) {
 
 func useTableRPCs(u *user) {
 	table := u.createTable()
+	u.rpc(&pb.AlterTableRequest{Table: table, Set: map[string]string{catalog.PropLakeEnabled: "true"}})
 	u.rpc(&pb.CreatePartitionsRequest{Table: table, Partitions: partitionSpecs("old"), IfNotExists: true})
 	u.linger()
 
-	u.rpc(&pb.RescaleTableRequest{Table: table, Buckets: 3})
+	prepare := &pb.RescaleTableRequest{Table: table, Buckets: 3, Step: pb.RescaleStep_RESCALE_STEP_PREPARE}
+	token := u.rpc(prepare).(*pb.TableResponse).GetResult().GetPendingRescale().GetToken()
+	u.rpc(&pb.RescaleTableRequest{Table: table, Buckets: 3, Step: pb.RescaleStep_RESCALE_STEP_CONFIRM, Token: token})
 	created := u.rpc(&pb.RoutePartitionRequest{Table: table, Name: "new", Create: true}).(*pb.RoutePartitionResponse)
 	u.expect(created.GetBucketCount() == 3, "a partition that is newer than the rescale has the route %v", created)
 	old := u.rpc(&pb.GetPartitionRequest{Table: table, Name: "old"}).(*pb.PartitionResponse).GetPartition()
