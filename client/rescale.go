@@ -121,7 +121,11 @@ func progressOf(t *catalog.Table) rescaleProgress {
 }
 
 // rescale sends the first step of a rescale, and completes it.
-func (c *Client) rescale(ctx context.Context, cmd catalog.RescaleTable, propagate PropagateFunc) (RescaleResult, error) {
+func (c *Client) rescale(
+	ctx context.Context,
+	cmd catalog.RescaleTable,
+	propagate PropagateFunc,
+) (RescaleResult, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 

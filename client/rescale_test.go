@@ -250,11 +250,17 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 				c := f.client()
 				propagated := 0
 				rescale := func(n int32) error {
-					_, err := c.Rescale(t.Context(),
-						Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
-							propagated++
-							return nil
-						}})
+					_, err := c.Rescale(
+						t.Context(),
+						Rescale{
+							Table:   orders,
+							Buckets: n,
+							Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
+								propagated++
+								return nil
+							},
+						},
+					)
 					return err
 				}
 

@@ -391,7 +391,9 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 		} {
 			propagated := 0
 			_, err := c.Rescale(t.Context(), Rescale{
-				Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
+				Table:   tc.table,
+				Buckets: tc.buckets,
+				Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
 					propagated++
 					return nil
 				},

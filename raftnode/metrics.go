@@ -177,7 +177,7 @@ func (c *collector) values() []metricValue {
 		},
 		{
 			"stave_catalog_pending_rescales", "Number of tables whose lake table may have another bucket count.",
-			float64(backlog.PendingRescales),
+			float64(len(backlog.PendingRescales)),
 		},
 		{
 			"stave_catalog_untiered_partitions", "Number of expired partitions that wait for the lake.",

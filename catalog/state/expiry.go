@@ -276,12 +276,14 @@ func (s *State) UnsealedCount(table catalog.TableID) int {
 
 // LakeBacklog counts what waits for a lake.
 type LakeBacklog struct {
-	// PendingRescales is the number of tables with a catalog.PendingRescale.
-	PendingRescales int
+	// PendingRescales lists the tables with a catalog.PendingRescale.
+	PendingRescales []*catalog.Table
 	// Untiered is the number of expired partitions that are kept because the lake may lack some of their rows.
 	Untiered int
 	// Overdue is the number of those that were sealed more than twice their table's table.datalake.freshness ago.
 	Overdue int
+	// OverdueTables lists the tables of the overdue partitions.
+	OverdueTables []*catalog.Table
 }
 
 // LakeBacklog returns the backlog at the given Unix time. It visits every table and every sealed partition.
@@ -291,9 +293,10 @@ func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 			continue
 		}
 		if !t.PendingRescale.IsZero() {
-			backlog.PendingRescales++
+			backlog.PendingRescales = append(backlog.PendingRescales, t)
 		}
 
+		overdue := 0
 		freshness := durationProperty(t, propLakeFreshness, defaultLakeFreshness)
 		for p := range s.SealedPartitions(t.ID) {
 			if p.Expiry.GraceTime != 0 {
@@ -301,8 +304,13 @@ func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 			}
 			backlog.Untiered++
 			if duration(now-p.Expiry.SealTime)/2 > freshness {
-				backlog.Overdue++
+				overdue++
 			}
+		}
+
+		if overdue > 0 {
+			backlog.Overdue += overdue
+			backlog.OverdueTables = append(backlog.OverdueTables, t)
 		}
 	}
 	return backlog

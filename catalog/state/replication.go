@@ -86,7 +86,7 @@ func (tx *Txn) checkReplicationChange(old, t *catalog.Table, limits catalog.Limi
 	changesFactor := t.Replication != old.Replication
 	if changesMinISR && !changesFactor { // no rebalance would move the existing buckets
 		return reject(catalog.ErrInvalidAlterTable,
-			"'%s' of table %s can only be altered together with '%s', which is %d, "+
+			"'%s' of table %s can only be altered by a command that also changes '%s' from %d, "+
 				"because a bucket keeps its minimum ISR until its replicas change",
 			catalog.PropMinISR, t.Path, catalog.PropReplication, t.Replication)
 	}

@@ -179,7 +179,7 @@ func TestAlterReplication_Rejections(t *testing.T) {
 	h.must(partitionedTable(replication(2), minISRProperty(2)))
 	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(0)), "greater than 0")
 	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(1)), catalog.PropMinISR, "exceeds")
-	h.mustReject(catalog.ErrInvalidAlterTable, setProperties(minISRProperty(1)), "together with")
+	h.mustReject(catalog.ErrInvalidAlterTable, setProperties(minISRProperty(1)), "also changes")
 	h.mustReject(catalog.ErrInvalidReplicationFactor, setProperties(replication(5)), "4 available")
 
 	h.expire(0, 1, 2)

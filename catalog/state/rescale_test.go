@@ -135,8 +135,11 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 		c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: format}}
 		h.must(c)
 		h.must(catalog.AlterTable{Table: name, Set: on})
-		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: name, Buckets: 4, Step: catalog.RescalePrepare},
-			"tiered to")
+		h.mustReject(
+			catalog.ErrInvalidAlterTable,
+			catalog.RescaleTable{Table: name, Buckets: 4, Step: catalog.RescalePrepare},
+			"tiered to",
+		)
 		h.must(catalog.AlterTable{Table: name, Set: off})
 		h.must(catalog.RescaleTable{Table: name, Buckets: 4})
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")

@@ -24,10 +24,10 @@ import (
 )
 
 const (
-	identityFile   = "identity.json"
-	lockFile       = "LOCK"
-	logDir         = "raft"
-	snapshotDir    = "snapshots"
+	identityFile = "identity.json"
+	lockFile     = "LOCK"
+	logDir       = "raft"
+	snapshotDir  = "snapshots"
 	// Lower formats mark the directories of development builds, in whose logs some commands had another effect.
 	identityFormat = 3
 )

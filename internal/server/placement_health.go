@@ -27,6 +27,20 @@ func placementProblems(ctx context.Context, st *state.State, violations []state.
 	return out
 }
 
+func lakeProblems(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Condition) {
+	if tables := backlog.PendingRescales; len(tables) > 0 {
+		out = append(out, &pb.Condition{Code: "PENDING_RESCALES", Message: nameTables(ctx, tables) +
+			" with a pending rescale, whose lake table may have another bucket count; " +
+			"finish or cancel it with 'stave table rescale'"})
+	}
+	if backlog.Overdue > 0 {
+		partitions := countOf(backlog.Overdue, "expired partition") + " of " + nameTables(ctx, backlog.OverdueTables)
+		out = append(out, &pb.Condition{Code: "UNTIERED_PARTITIONS", Message: partitions +
+			" cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'"})
+	}
+	return out
+}
+
 func describeViolation(v state.Violation, tables string) (code, message string) {
 	buckets := countOf(v.Buckets, "bucket") + " of " + tables
 	switch v.Goal {

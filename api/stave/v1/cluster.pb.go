@@ -561,8 +561,11 @@ type StatusResponse struct {
 	// placement_problems has one condition for each placement goal that does not hold, in the order of
 	// the goals. It names only tables that the caller can read. It is included if query_members is set.
 	PlacementProblems []*Condition `protobuf:"bytes,20,rep,name=placement_problems,json=placementProblems,proto3" json:"placement_problems,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// lake_problems reports pending rescales, and expired partitions that have waited too long for the lake. It names only
+	// tables that the caller can read. It is included if query_members is set.
+	LakeProblems  []*Condition `protobuf:"bytes,21,rep,name=lake_problems,json=lakeProblems,proto3" json:"lake_problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -731,6 +734,13 @@ func (x *StatusResponse) GetBackup() *BackupStatus {
 func (x *StatusResponse) GetPlacementProblems() []*Condition {
 	if x != nil {
 		return x.PlacementProblems
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetLakeProblems() []*Condition {
+	if x != nil {
+		return x.LakeProblems
 	}
 	return nil
 }
@@ -2108,7 +2118,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xaa\a\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xe4\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2133,7 +2143,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListening\x12!\n" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
 	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12B\n" +
-	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblemsB\n" +
+	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblems\x128\n" +
+	"\rlake_problems\x18\x15 \x03(\v2\x13.stave.v1.ConditionR\flakeProblemsB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"\x96\x01\n" +
@@ -2319,58 +2330,59 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	7,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
 	6,  // 12: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
 	2,  // 13: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
-	2,  // 14: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	31, // 15: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	9,  // 16: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	31, // 17: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	12, // 18: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	31, // 19: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 20: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 21: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 22: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	31, // 23: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	31, // 24: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 25: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	8,  // 26: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	11, // 27: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	14, // 28: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	16, // 29: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	18, // 30: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	33, // 31: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	20, // 32: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	21, // 33: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	22, // 34: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	24, // 35: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	23, // 36: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	34, // 37: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	35, // 38: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	25, // 39: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	27, // 40: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	36, // 41: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	37, // 42: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 43: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	10, // 44: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	13, // 45: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	15, // 46: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	17, // 47: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	19, // 48: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	38, // 49: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 50: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 51: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 52: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 53: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	5,  // 54: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	38, // 55: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	38, // 56: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	26, // 57: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	28, // 58: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	39, // 59: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	40, // 60: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	43, // [43:61] is the sub-list for method output_type
-	25, // [25:43] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	2,  // 14: stave.v1.StatusResponse.lake_problems:type_name -> stave.v1.Condition
+	2,  // 15: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	31, // 16: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	9,  // 17: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	31, // 18: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	12, // 19: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	31, // 20: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 21: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 22: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 23: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	31, // 24: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	31, // 25: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 26: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	8,  // 27: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	11, // 28: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	14, // 29: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	16, // 30: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	18, // 31: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	33, // 32: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	20, // 33: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	21, // 34: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	22, // 35: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	24, // 36: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	23, // 37: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	34, // 38: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	35, // 39: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	25, // 40: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	27, // 41: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	36, // 42: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	37, // 43: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 44: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	10, // 45: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	13, // 46: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	15, // 47: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	17, // 48: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	19, // 49: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	38, // 50: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 51: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 52: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 53: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 54: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	5,  // 55: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	38, // 56: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	38, // 57: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	26, // 58: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	28, // 59: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	39, // 60: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	40, // 61: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	44, // [44:62] is the sub-list for method output_type
+	26, // [26:44] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }

@@ -21,7 +21,7 @@ func TestRetention_NeedsConfirmation(t *testing.T) {
 
 	enable = append(enable, "--property", "table.auto-partition.num-retention=7")
 	wantLines(t, r.run(t.Context(), enable...).errs,
-		"would delete 2 partitions of table shop.t, from '20200101' to '20200102'.*add --max-expired 2$")
+		"would delete 2 of the partitions of table shop.t, from '20200101' to '20200102'.*add --max-expired 2$")
 
 	r.must(t, append(enable, "--max-expired", "2")...)
 	testkit.Poller{Timeout: time.Minute, Interval: 50 * time.Millisecond}.Await(t, "sealed partitions", func() bool {
@@ -60,7 +60,7 @@ func TestRescale_WithLake(t *testing.T) {
 	}
 
 	confirmation := nextStep("table", "rescale", "shop.t", "--buckets", "8", "--prepare")
-	wantLines(t, r.run(t.Context(), "health").out, "^PENDING_RESCALES - 1 table ")
+	wantLines(t, r.run(t.Context(), "health").out, `^PENDING_RESCALES - 1 table \(shop.t\)`)
 	wantLines(t, r.must(t, "table", "get", "shop.t"), "^bucket count 4$", "^pending rescale to 8 buckets, token ")
 	r.must(t, nextStep("table", "rescale", "shop.t", "--cancel")...)
 	r.must(t, "health")

@@ -152,12 +152,15 @@ func (s *Strategy) checkExpiry(st State, t, altered *catalog.Table, wall catalog
 	}
 
 	currentBound := current.expiryBound(wall)
-	var count uint64
+	var count, sooner uint64
 	var first, last string
 	for p := range s.partitionsBefore(st, t, s.expiryBound(wall)) {
 		hasExpired := s.valueOf(p) < currentBound
 		if hasExpired && !st.DeletesSooner(t, altered, p) {
 			continue
+		}
+		if hasExpired {
+			sooner++
 		}
 		count++
 		first = cmp.Or(first, p.Name)
@@ -167,10 +170,18 @@ func (s *Strategy) checkExpiry(st State, t, altered *catalog.Table, wall catalog
 	if count <= uint64(allowed) {
 		return nil
 	}
+
+	message := fmt.Sprintf("the change would delete %d of the partitions of table %s, from '%s' to '%s'",
+		count, t.Path, first, last)
+	switch {
+	case t.LakeEnabled() && !altered.LakeEnabled():
+		message += ", although the lake may lack their rows"
+	case sooner > 0:
+		message += fmt.Sprintf(", including %d that have expired and would lose part of their grace period", sooner)
+	}
 	return &catalog.Error{
 		Code: catalog.ErrInvalidAlterTable, Reason: catalog.ReasonExpiryNotConfirmed, Limit: uint64(allowed), Size: count,
-		Message: fmt.Sprintf("the change would delete %d partitions of table %s, from '%s' to '%s', "+
-			"and the request confirms %d", count, t.Path, first, last, allowed),
+		Message: fmt.Sprintf("%s; the request confirms %d", message, allowed),
 	}
 }
 

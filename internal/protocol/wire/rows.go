@@ -1,9 +1,8 @@
 package wire
 
 import (
-	"math"
-
 	"fmt"
+	"math"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"

@@ -55,7 +55,7 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 			return err
 		}
 
-		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()), placementProblems(r))
+		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()), tableProblems(r))
 		report := healthReport{
 			Healthy:          len(problems) == 0,
 			ServedBy:         r.GetNodeId(),
@@ -215,11 +215,6 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
 	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
 		"with buckets that are still being updated after a failure or restart, and are not counted above")
-	add("PENDING_RESCALES", n.GetPendingRescales(), "table",
-		"with a pending rescale, whose lake table may have another bucket count; run 'stave table list', "+
-			"and finish or cancel it")
-	add("UNTIERED_PARTITIONS", n.GetOverduePartitions(), "expired partition",
-		"cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'")
 	add("TABLET_WARNINGS", n.GetServersWithWarnings(), "tablet server", "with warnings; run 'stave tablet list'")
 	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
 		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+
@@ -231,8 +226,8 @@ func dataProblems(n *pb.StateCounts) (out []healthProblem) {
 	return out
 }
 
-func placementProblems(r *pb.StatusResponse) (out []healthProblem) {
-	for _, c := range r.GetPlacementProblems() {
+func tableProblems(r *pb.StatusResponse) (out []healthProblem) {
+	for _, c := range slices.Concat(r.GetPlacementProblems(), r.GetLakeProblems()) {
 		out = append(out, healthProblem{Code: c.GetCode(), Message: c.GetMessage()})
 	}
 	return out

@@ -2,11 +2,12 @@ package tables
 
 import (
 	"context"
-	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
@@ -102,7 +103,7 @@ func fillCancellation(ctx context.Context, conn *command.Connection, r *pb.Resca
 
 	t := resp.GetTable()
 	if t.GetPendingRescale() == nil {
-		return command.Localf("table %s has no pending rescale", t.GetPath())
+		return &catalog.Error{Code: catalog.ErrInvalidAlterTable, Message: "table " + t.GetPath() + " has no pending rescale"}
 	}
 
 	r.TableId = new(t.GetTableId())
@@ -119,6 +120,9 @@ func fillCancellation(ctx context.Context, conn *command.Connection, r *pb.Resca
 func explainRescale(inv *command.Invocation, r *pb.RescaleTableRequest, resp *pb.TableResponse) error {
 	pending := resp.GetResult().GetPendingRescale()
 	if pending == nil {
+		if r.GetStep() == pb.RescaleStep_RESCALE_STEP_PREPARE {
+			inv.Warn("the rescale is complete, because the table has no lake table to change")
+		}
 		if first := resp.GetFirstPartition(); first != "" {
 			inv.Warn("partition %s is the first with %d buckets; earlier partitions keep their count",
 				first, resp.GetResult().GetBucketCount())
@@ -126,11 +130,15 @@ func explainRescale(inv *command.Invocation, r *pb.RescaleTableRequest, resp *pb
 		return nil
 	}
 
-	inv.Warn("the rescale is pending: set the bucket count of the lake table to %d, and then run "+
+	nextStep := fmt.Sprintf("set the bucket count of the lake table to %d, and then run "+
 		"'stave table rescale %s --buckets %d --confirm %d'",
 		pending.GetBuckets(), r.GetTable(), pending.GetBuckets(), pending.GetToken())
 	if r.GetStep() == pb.RescaleStep_RESCALE_STEP_CONFIRM {
-		return command.AlreadyReported(errors.New("the confirmation is outdated"), command.ExitFailure)
+		return &catalog.Error{Code: catalog.ErrVersionConflict, Message: fmt.Sprintf(
+			"%d buckets and token %d do not match the latest rescale, so the lake table may have a wrong count; %s",
+			r.GetBuckets(), r.GetToken(), nextStep)}
 	}
+
+	inv.Warn("the rescale is pending: %s", nextStep)
 	return nil
 }
