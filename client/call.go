@@ -221,9 +221,9 @@ func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	c.client.metrics.attempts.Inc()
 	c.onDemotedNode = l.timing.isDemoted()
 
-	l.traffic.start(c)
+	group := l.traffic.start(c)
 	err := attempt(ctx, l)
-	interrupted := l.traffic.finish(c, isResponse(ctx, err))
+	interrupted := l.traffic.finish(c, group, isResponse(ctx, err))
 	if rpc, ok := errors.AsType[*api.RPCError](err); ok && interrupted && rpc.Status == codes.Canceled {
 		return errMoved
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -172,6 +173,36 @@ func TestMonitor_CallsLeaveQueueOnSlowFollower(t *testing.T) {
 			})
 		}
 		callers.Wait()
+	})
+}
+
+// Calls do not finish in order, so the responses to later calls say nothing about an earlier one.
+func TestMonitor_FastCallsDoNotHideSlowOne(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithBatching(false), WithTimeout(progressLimit))
+		mustRead(t, c)
+		f.nodes[0].hung.Store(true)
+		mustRead(t, c)
+		f.nodes[0].hung.Store(false)
+
+		current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
+		follower := f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.id == current.id.node })]
+		follower.turns.Store(time.NewTicker(time.Hour))
+		var slow sync.WaitGroup
+		defer slow.Wait()
+		slow.Go(func() {
+			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
+				t.Error(err)
+			}
+		})
+
+		time.Sleep(10 * time.Millisecond)
+		follower.turns.Store(nil)
+		for range 60 {
+			mustRead(t, c)
+			time.Sleep(100 * time.Millisecond)
+		}
 	})
 }
 

@@ -88,8 +88,8 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 
 	s.call.class = classWatch
 	s.call.resetFailures()
-	s.link.traffic.start(s.call)
-	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, true) })
+	group := s.link.traffic.start(s.call)
+	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, group, true) })
 	return nil
 }
 

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -51,36 +52,68 @@ type classTraffic struct {
 	responded, abandoned bool
 	// stuckFor is how long attempts have waited since the last response.
 	stuckFor time.Duration
-	// backlog is the number of attempts that were waiting backlogAge ago, less those that have ended since.
-	backlog    int
-	backlogAge time.Duration
+	// cohorts groups the waiting attempts by the interval in which they started, oldest first. The last one belongs to
+	// the current interval if isOpen is set.
+	cohorts []*cohort
+	isOpen  bool
 }
 
-// ageBacklog ends an interval. Once a backlog has drained, it starts to follow the next one.
-func (c *classTraffic) ageBacklog(interval time.Duration) {
-	if c.backlog > 0 {
-		c.backlogAge += interval
-		return
+// cohort counts the attempts of one interval that are still waiting.
+type cohort struct {
+	waiting int
+	age     time.Duration // since the end of that interval, as of the last sample
+}
+
+func (c *classTraffic) currentCohort() *cohort {
+	if !c.isOpen {
+		c.cohorts = append(c.cohorts, &cohort{})
+		c.isOpen = true
 	}
-	c.backlog = c.waiting
-	c.backlogAge = 0
+	return c.cohorts[len(c.cohorts)-1]
 }
 
-// start records the start of an attempt.
-func (t *linkTraffic) start(c *call) {
+// ageCohorts ends an interval.
+func (c *classTraffic) ageCohorts(interval time.Duration) {
+	for i, group := range c.cohorts {
+		endsNow := c.isOpen && i == len(c.cohorts)-1
+		if !endsNow {
+			group.age += interval
+		}
+	}
+	c.cohorts = slices.DeleteFunc(c.cohorts, func(group *cohort) bool { return group.waiting == 0 })
+	c.isOpen = false
+}
+
+// backlogAge returns how long the oldest attempt that is still waiting had waited at the last sample.
+func (c *classTraffic) backlogAge() time.Duration {
+	for _, group := range c.cohorts {
+		if group.waiting > 0 {
+			return group.age
+		}
+	}
+	return 0
+}
+
+// start records the start of an attempt. The caller passes the result to finish.
+func (t *linkTraffic) start(c *call) *cohort {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.classes[c.class].waiting++
+
+	class := &t.classes[c.class]
+	class.waiting++
+	group := class.currentCohort()
+	group.waiting++
+	return group
 }
 
 // finish records the end of an attempt, and reports whether it was interrupted.
-func (t *linkTraffic) finish(c *call, responded bool) (interrupted bool) {
+func (t *linkTraffic) finish(c *call, group *cohort, responded bool) (interrupted bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	class := &t.classes[c.class]
 	class.waiting--
-	class.backlog = max(0, class.backlog-1)
+	group.waiting--
 	if responded {
 		class.responded = true
 	} else {
@@ -93,8 +126,12 @@ func (t *linkTraffic) finish(c *call, responded bool) (interrupted bool) {
 func (t *linkTraffic) recordProgress(c *call) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.classes[c.class].responded = true
-	t.classes[c.class].backlog = 0 // a long transfer is not a queue
+
+	class := &t.classes[c.class]
+	class.responded = true
+	for _, group := range class.cohorts {
+		group.age = 0 // a long transfer is not a queue
+	}
 }
 
 // allowMove lets the monitor interrupt a call's current attempt. A write that cannot be repeated is left alone,
@@ -195,11 +232,10 @@ func (t *linkTraffic) sample(interval time.Duration) (s trafficSample) {
 		class.responded = false
 		class.abandoned = false
 
-		if i == classRead || i == classWrite {
-			class.ageBacklog(interval)
-			s.backlogAge = max(s.backlogAge, class.backlogAge)
-		}
+		class.ageCohorts(interval)
 	}
+
+	s.backlogAge = t.backlogAgeLocked()
 	return s
 }
 
@@ -220,10 +256,9 @@ func (t *linkTraffic) isStuck(limit time.Duration) bool {
 func (t *linkTraffic) hasBacklog(limit time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, class := range t.classes {
-		if class.backlogAge >= limit && class.backlog > 0 {
-			return true
-		}
-	}
-	return false
+	return t.backlogAgeLocked() >= limit
+}
+
+func (t *linkTraffic) backlogAgeLocked() time.Duration {
+	return max(t.classes[classRead].backlogAge(), t.classes[classWrite].backlogAge())
 }
