@@ -158,6 +158,10 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 
 		outcomes := a.proposer.submitLocal(ctx, l, together)
 		for i, o := range outcomes {
+			for o.Err == nil && o.Result.More { // the command has done one step of an expiry
+				a.more = true // a creation may have failed for lack of room
+				o = a.proposer.submitLocal(ctx, l, together[i:i+1])[0]
+			}
 			if err := a.handleOutcome(window[i], o); err != nil {
 				return err
 			}
@@ -171,7 +175,6 @@ func (a *autoPartitions) handleOutcome(cmd autoCommand, o Outcome) error {
 	tableChanged := errors.Is(o.Err, catalog.ErrTableNotExist) || errors.Is(o.Err, catalog.ErrVersionConflict)
 	switch {
 	case o.Err == nil:
-		a.more = a.more || o.Result.More
 		a.logExpiry(cmd)
 		return nil
 	case tableChanged: // the next run examines it again
