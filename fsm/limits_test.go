@@ -28,12 +28,13 @@ const maxApplyBytes = 16 << 20
 // growthAtQuota lists the command kinds that may grow a catalog after it has reached its quota.
 // Each value is the maximum growth in bytes per command.
 var growthAtQuota = map[catalog.Kind]int64{
-	opcode.RegisterServer:  1024, // the reserve
-	opcode.Grant:           1024,
-	opcode.AddToken:        1024,
-	opcode.Reassign:        2 << 20, // the plan, and a record for each replica to delete
-	opcode.StartRebalance:  2 << 20,
-	opcode.CancelRebalance: 2 << 20,
+	opcode.RegisterServer:   1024, // the reserve
+	opcode.Grant:            1024,
+	opcode.AddToken:         1024,
+	opcode.Reassign:         2 << 20, // the plan, and a record for each replica to delete
+	opcode.StartRebalance:   2 << 20,
+	opcode.CancelRebalance:  2 << 20,
+	opcode.ExpirePartitions: 1 << 20, // a full catalog must seal partitions before it can drop them
 }
 
 // clientGrowth lists the commands that can add more than 1 KiB to the client records. Each value is
@@ -176,6 +177,11 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	}
 
 	long, _ := s.Table(testinflate.LongTable)
+	partitions := dropPartitions(s, long, 2).IDs
+	internal = append(internal, state.ExpirePartitions{
+		Table: long.ID, Revision: long.Revision, Expired: partitions[:1], Retained: partitions[1:],
+	})
+
 	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
 		opcode.WriteZnodes:     {attach},
 		opcode.WriteZnodesPart: {attach},

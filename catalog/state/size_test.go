@@ -63,6 +63,10 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 				v.Set(reflect.ValueOf(catalog.NewPlacement(slices.Repeat([]catalog.Bucket{b}, many))))
 			})
 		}
+	case t == reflect.TypeFor[*catalog.Expiry]():
+		add("", func(v reflect.Value) {
+			v.Set(reflect.ValueOf(&catalog.Expiry{Seal: 1, Ends: make([]catalog.LogOffset, many)}))
+		})
 	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):
 		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", maxMessage)) })
 	case t.Kind() == reflect.String:
