@@ -198,3 +198,24 @@ func TestConsole_Failover(t *testing.T) {
 	evaluate(p, chromedp.Evaluate[bool]("window.failover = false"))
 	p.awaitText(".columns section", "0\thealthy")
 }
+
+func TestConsole_PendingRescale(t *testing.T) {
+	c := newCluster(t, 1, "")
+	c.do("POST", "/v1/databases", object{"name": "shop"}, nil)
+	c.do("POST", "/v1/tables", object{
+		"table": "shop.lake", "partition_keys": []string{"dt"}, "bucket_keys": []string{"id"}, "buckets": 4,
+		"columns":    []object{{"name": "id", "type": "BIGINT"}, {"name": "dt", "type": "STRING"}},
+		"properties": object{"table.datalake.enabled": "true", "table.datalake.format": "paimon"},
+	}, nil)
+
+	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/table/shop.lake")
+	p.awaitText(".facts", "New partitions get\n4 buckets")
+	c.do("POST", "/v1/tables/shop.lake:rescale", object{"buckets": 8, "step": "RESCALE_STEP_PREPARE"}, nil)
+	p.awaitText(".facts", "New partitions get\n4 buckets", "Pending rescale\nto 8 buckets")
+	p.screenshot("pending-rescale")
+
+	p.open("#/tables")
+	p.awaitText("main", "rescale pending")
+	p.open("#/cluster")
+	p.awaitText(".conditions", "1 table with a pending rescale")
+}
