@@ -151,9 +151,20 @@ func TestSeal_WaitsForAppendInFlight(t *testing.T) {
 			appended <- err
 		}()
 
+		// This append passes Check before the seal, but gets the log only afterward.
+		queued := make(chan error, 1)
+		go func() {
+			time.Sleep(time.Millisecond)
+			_, err := leader.Append(t.Context(), g.requests[0], []byte("queued"))
+			queued <- err
+		}()
+
 		g.setRetention("1")
 		if err := <-appended; err != nil {
 			t.Fatal(err)
+		}
+		if err := <-queued; !errors.Is(err, tablet.ErrSealed) {
+			t.Errorf("queued Append() = %v, want ErrSealed", err)
 		}
 		g.wantKept()
 	})
