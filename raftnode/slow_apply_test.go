@@ -93,8 +93,12 @@ func TestNode_SlowLeaderStepsDownDespitePauses(t *testing.T) {
 		delays.Store(leader.cfg.ID, 18*time.Millisecond)
 
 		for start := time.Now(); time.Since(start) < 5*time.Second; {
-			if _, err := leader.Propose(c.timeout(5*time.Second), catalog.PutKV{Key: "k"}); err != nil || !leader.Leads() {
+			_, err := leader.Propose(c.timeout(5*time.Second), catalog.PutKV{Key: "k"})
+			if !leader.Leads() {
 				return
+			}
+			if err != nil {
+				t.Fatal(err)
 			}
 		}
 		t.Error("the slow leader was not replaced")
