@@ -86,7 +86,10 @@ func (s *Server) keepVote() {
 	for {
 		if s.wantsVote() {
 			ready := func(ctx context.Context) error { return s.checkReady(ctx, false) }
-			promote := func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) }
+			promote := func(ctx context.Context) error {
+				_, err := s.node.PromoteMember(ctx, s.cfg.ID)
+				return err
+			}
 			promoteWhenSteady(s.ctx, s.cfg.Logger, ready, promote)
 		}
 		if platform.Sleep(s.ctx, joinSteady/2) != nil {

@@ -42,6 +42,9 @@ type adminRequest struct {
 type adminResponse struct {
 	Result  catalog.Result
 	Restore RestoreOutcome
+	Changed bool `since:"1"`
+	// ReadIndex covers the effect of the operation. It is 0 if the responding node is no longer the leader.
+	ReadIndex uint64 `since:"1"`
 }
 
 // admin passes an operator's requests to the leader, and executes them there.
@@ -59,7 +62,7 @@ type admin struct {
 const localEffectTimeout = 2 * time.Second
 
 // runOnLeader executes an operation on the leader. The snapshot is only used by a restore.
-func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Reader) (RestoreOutcome, error) {
+func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Reader) (adminResponse, error) {
 	leader, remote := a.replica.RemoteLeader()
 	if !remote || a.replica.Err() != nil {
 		return a.executeAdmin(ctx, r, snapshot)
@@ -75,7 +78,7 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	r.Caller = callerOf(ctx)
 	req, err := codec.Marshal(&r)
 	if err != nil {
-		return RestoreOutcome{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
+		return adminResponse{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
 
 	call := leader.CallAcrossTransfer
@@ -86,14 +89,14 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	removesSelf := r.Op == adminRemove && r.ID == a.cfg.ID
 	if removesSelf && errors.Is(err, consensus.ErrOutcomeUnknown) {
 		if a.awaitRemoval(ctx) {
-			return RestoreOutcome{}, nil
+			return adminResponse{}, nil
 		}
 	}
 	if errors.Is(err, consensus.ErrUnavailable) { // nothing was executed, and callers wait for the next leader
-		return RestoreOutcome{}, a.notLeader()
+		return adminResponse{}, a.notLeader()
 	}
 	if err != nil {
-		return RestoreOutcome{}, a.callError(err)
+		return adminResponse{}, a.callError(err)
 	}
 
 	outcome, err := a.decodeResponse(leader.ID, data)
@@ -102,29 +105,41 @@ func (a *admin) runOnLeader(ctx context.Context, r adminRequest, snapshot io.Rea
 	}
 
 	if r.Op != adminConfirm && !removesSelf {
-		ctx, cancel := context.WithTimeout(ctx, localEffectTimeout)
-		defer cancel()
-		ctx, release := a.serving.bindContext(ctx)
-		defer release()
-		_, _ = a.reader.read(ctx, Linearizable) // best effort, so that this node's status shows the change
+		a.awaitLocalEffect(ctx, outcome.ReadIndex)
 	}
 	return outcome, nil
 }
 
-// decodeResponse returns the outcome that an encoded adminResponse reports.
-func (a *admin) decodeResponse(leaderID string, data []byte) (RestoreOutcome, error) {
+// awaitLocalEffect waits briefly until this node's status shows the effect of an operation. The read index from
+// the leader's response saves up to two round trips, which matters on a congested link.
+func (a *admin) awaitLocalEffect(ctx context.Context, readIndex uint64) {
+	ctx, cancel := context.WithTimeout(ctx, localEffectTimeout)
+	defer cancel()
+	ctx, release := a.serving.bindContext(ctx)
+	defer release()
+
+	// The operation has succeeded even if the wait fails.
+	if readIndex == 0 {
+		_, _ = a.reader.read(ctx, Linearizable)
+	} else {
+		_, _ = a.reader.awaitIndex(ctx, readIndex)
+	}
+}
+
+// decodeResponse decodes an adminResponse, and returns the error that it reports.
+func (a *admin) decodeResponse(leaderID string, data []byte) (adminResponse, error) {
 	var out adminResponse
 	if err := codec.Unmarshal(data, &out); err != nil {
-		return out.Restore, outcomeUnknown("response from "+leaderID, err)
+		return out, outcomeUnknown("response from "+leaderID, err)
 	}
 
 	switch out.Result.Rejection.Code {
 	case catalog.ErrNotLeader:
-		return out.Restore, a.notLeader()
+		return out, a.notLeader()
 	case catalog.ErrOutcomeUnknown:
-		return out.Restore, outcomeUnknown("on "+leaderID, errors.New(out.Result.Rejection.Message))
+		return out, outcomeUnknown("on "+leaderID, errors.New(out.Result.Rejection.Message))
 	default:
-		return out.Restore, out.Result.Err()
+		return out, out.Result.Err()
 	}
 }
 
@@ -140,36 +155,42 @@ func (a *admin) awaitRemoval(ctx context.Context) bool {
 	return a.replica.Removed() != ""
 }
 
-func (a *admin) executeAdmin(
-	ctx context.Context,
-	r adminRequest,
-	snapshot io.Reader,
-) (none RestoreOutcome, _ error) {
+func (a *admin) executeAdmin(ctx context.Context, r adminRequest, snapshot io.Reader) (adminResponse, error) {
+	var out adminResponse
 	if err := a.reader.checkCaller(ctx); err != nil {
-		return none, err
+		return out, err
 	}
 
+	member, wasMember := a.replica.Member(r.ID)
+	level := a.fsm.State().Cluster().Level
+	var err error
 	switch r.Op {
 	case adminConfirm:
-		return none, nil
 	case adminAdd:
-		return none, a.membership.addMember(ctx, r.ID, r.Addr)
+		err = a.membership.addMember(ctx, r.ID, r.Addr)
+		out.Changed = !wasMember
 	case adminPromote:
-		return none, a.membership.promoteMember(ctx, r.ID)
+		err = a.membership.promoteMember(ctx, r.ID)
+		out.Changed = !member.Voter
 	case adminRemove:
-		return none, a.membership.removeMember(ctx, r.ID)
+		err = a.membership.removeMember(ctx, r.ID)
 	case adminTransfer:
-		return none, a.membership.transferLeadership(ctx, r.ID)
+		err = a.membership.transferLeadership(ctx, r.ID)
 	case adminFinalize:
-		return none, a.membership.finalizeUpgrade(ctx)
+		err = a.membership.finalizeUpgrade(ctx)
+		out.Changed = a.fsm.State().Cluster().Level > level
 	case adminRestore:
-		incarnation, err := a.restorer.restore(ctx, snapshot, r)
-		if err != nil {
-			return none, err
-		}
-		return describeRestore(incarnation, a.fsm.State()), nil
+		var incarnation catalog.Incarnation
+		incarnation, err = a.restorer.restore(ctx, snapshot, r)
+		out.Restore = describeRestore(incarnation, a.fsm.State())
+	default:
+		err = &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unknown operation %d", r.Op)}
 	}
-	return none, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unknown operation %d", r.Op)}
+
+	if err != nil {
+		return adminResponse{}, err
+	}
+	return out, nil
 }
 
 // serveAdmin never forwards a request again.
@@ -180,9 +201,11 @@ func (a *admin) serveAdmin(ctx context.Context, from consensus.Member, req []byt
 	}
 
 	snapshot := &download{fetch: func() ([]byte, error) { return a.fetchPart(ctx, from, r.Upload) }}
-	outcome, err := a.executeAdmin(WithCaller(ctx, r.Caller), r, snapshot)
-	out := adminResponse{Restore: outcome}
+	out, err := a.executeAdmin(WithCaller(ctx, r.Caller), r, snapshot)
 	if err == nil {
+		if r.Op != adminConfirm {
+			out.ReadIndex, _ = a.reader.readIndexFor(ctx, from) // without one, the follower reads for itself
+		}
 		return codec.Marshal(&out)
 	}
 

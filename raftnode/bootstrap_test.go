@@ -86,7 +86,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 
 		n := c.join(id)
 		time.Sleep(3 * time.Second)
-		if err := c.leader().PromoteMember(c.timeout(10*time.Second), id); err != nil {
+		if _, err := c.leader().PromoteMember(c.timeout(10*time.Second), id); err != nil {
 			t.Fatal(err)
 		}
 

@@ -30,9 +30,9 @@ type membership struct {
 //
 // Adding an existing member at the same address has no effect. If a member with this ID exists but
 // has a different data directory, the call fails. Remove that member first.
-func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
-	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminAdd, ID: id, Addr: raftAddr}, nil)
-	return err
+func (n *Node) AddMember(ctx context.Context, id, raftAddr string) (changed bool, err error) {
+	response, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminAdd, ID: id, Addr: raftAddr}, nil)
+	return response.Changed, err
 }
 
 func (ms *membership) addMember(ctx context.Context, id, raftAddr string) error {
@@ -72,9 +72,9 @@ func withMemberWait(ctx context.Context, limit time.Duration) (context.Context, 
 // PromoteMember waits for these conditions for up to five seconds, or half of the time that ctx allows.
 // It returns ErrUnavailable if the node does not respond or has not announced itself, and ErrBusy if the
 // node is still catching up.
-func (n *Node) PromoteMember(ctx context.Context, id string) error {
-	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
-	return err
+func (n *Node) PromoteMember(ctx context.Context, id string) (changed bool, err error) {
+	response, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
+	return response.Changed, err
 }
 
 func (ms *membership) promoteMember(ctx context.Context, id string) error {

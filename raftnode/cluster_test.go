@@ -219,7 +219,7 @@ func (c *cluster) join(id string) *Node {
 	c.t.Helper()
 	ch := c.startOpen(id)
 	time.Sleep(time.Second)
-	if err := c.leader().AddMember(c.timeout(30*time.Second), id, id+":7001"); err != nil {
+	if _, err := c.leader().AddMember(c.timeout(30*time.Second), id, id+":7001"); err != nil {
 		c.t.Fatalf("add %s: %v", id, err)
 	}
 	return c.take(ch)
@@ -256,3 +256,5 @@ func (c *cluster) take(ch <-chan openResult) *Node {
 	c.nodes[o.id] = o.n
 	return o.n
 }
+
+func errorOf[T any](_ T, err error) error { return err }

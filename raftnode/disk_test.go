@@ -245,7 +245,7 @@ func TestNode_PromoteUnhealthy(t *testing.T) {
 		repair := disk.Hang()
 		t.Cleanup(repair)
 
-		if err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
+		if _, err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
 			t.Error("n4 is a voter")
 		}
 		c.propose(c.leader(), catalog.PutKV{Key: "b"})

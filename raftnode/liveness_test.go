@@ -356,7 +356,7 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 func TestLiveness_AdminCallsLeaveReplacedLeader(t *testing.T) {
 	calls := map[string]func(context.Context, *Node) error{
 		"confirm":  func(ctx context.Context, n *Node) error { return n.ConfirmCaller(ctx, Caller{}) },
-		"promote":  func(ctx context.Context, n *Node) error { return n.PromoteMember(ctx, n.cfg.ID) },
+		"promote":  func(ctx context.Context, n *Node) error { return errorOf(n.PromoteMember(ctx, n.cfg.ID)) },
 		"transfer": func(ctx context.Context, n *Node) error { return n.TransferLeadership(ctx, "") },
 	}
 	for name, call := range calls {

@@ -44,7 +44,7 @@ func TestNode_Quota(t *testing.T) {
 
 		var snapshot bytes.Buffer
 		_, err := l.Snapshot(c.timeout(time.Minute), Linearizable, &snapshot)
-		if err := errors.Join(err, l.PromoteMember(c.timeout(time.Minute), "n4")); err != nil {
+		if err := errors.Join(err, errorOf(l.PromoteMember(c.timeout(time.Minute), "n4"))); err != nil {
 			t.Fatal(err)
 		}
 

@@ -291,13 +291,22 @@ func (r *reader) roundIndex() (uint64, error) {
 }
 
 func (r *reader) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
-	if !r.role.isLeading() {
-		return nil, r.notLeader()
-	}
-	index, err := r.rounds.join(ctx)
+	index, err := r.readIndexFor(ctx, from)
 	if err != nil {
 		return nil, err
 	}
-	r.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
 	return binary.BigEndian.AppendUint64(nil, index), nil
+}
+
+// readIndexFor returns a read index for a follower. It returns 0 and an error if this node is not the leader.
+func (r *reader) readIndexFor(ctx context.Context, follower consensus.Member) (uint64, error) {
+	if !r.role.isLeading() {
+		return 0, r.notLeader()
+	}
+	index, err := r.rounds.join(ctx)
+	if err != nil {
+		return 0, err
+	}
+	r.replica.NotifyCommit(follower) // the reader now waits until its node has applied the index
+	return index, nil
 }

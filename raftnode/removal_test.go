@@ -128,7 +128,10 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		}
 
 		c.join("n4")
-		c.until("n4 is a voter", func() bool { return c.leader().PromoteMember(c.timeout(10*time.Second), "n4") == nil })
+		c.until("n4 is a voter", func() bool {
+			_, err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4")
+			return err == nil
+		})
 		c.until("the member is removed", func() bool { _, known := c.leader().replica.Member(lost); return !known })
 		c.until("its record is gone", func() bool { _, left := c.leader().fsm.State().Member(lost); return !left })
 		c.until("nothing more is due", nothing)

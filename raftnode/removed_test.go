@@ -30,12 +30,15 @@ func TestNode_ReportsRemoval(t *testing.T) {
 			}
 		}
 
-		if err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
+		if _, err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
 			t.Fatal(err)
 		}
 
 		c.until("announced again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
-		c.until("promoted", func() bool { return c.leader().PromoteMember(c.timeout(10*time.Second), n.cfg.ID) == nil })
+		c.until("promoted", func() bool {
+			_, err := c.leader().PromoteMember(c.timeout(10*time.Second), n.cfg.ID)
+			return err == nil
+		})
 		c.converge()
 	})
 }
@@ -71,7 +74,7 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 		c.net.Heal(other, n.cfg.ID)
 		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
 		c.net.HealAll()
-		if err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
+		if _, err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
 			t.Fatal(err)
 		}
 		c.until("the node is a member again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })

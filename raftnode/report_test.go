@@ -69,7 +69,8 @@ func TestNode_AddMember_InvalidAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		for _, addr := range []string{"", "n4", ":7001", "n4:0", "n4:70000", "0.0.0.0:7001", "[::]:7001"} {
-			if err := c.leader().AddMember(c.timeout(time.Minute), "n4", addr); !isCode(err, catalog.ErrInvalidArgument) {
+			_, err := c.leader().AddMember(c.timeout(time.Minute), "n4", addr)
+			if !isCode(err, catalog.ErrInvalidArgument) {
 				t.Errorf("AddMember at %q = %v, want ErrInvalidArgument", addr, err)
 			}
 		}
@@ -85,11 +86,11 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 		c.writeKeys(l, "before", 5)
 		coming := c.startOpen("n4")
 		time.Sleep(time.Second)
-		if err := l.AddMember(c.timeout(10*time.Second), "n4", "n4:7001"); err != nil {
+		if _, err := l.AddMember(c.timeout(10*time.Second), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
 
-		if err := l.PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
+		if _, err := l.PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
 			t.Error(err)
 		}
 		if m, ok := l.fsm.State().Member("n4"); !ok || m.Build == "" {
@@ -117,7 +118,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		repair := disk.Hang()
 		c.writeKeys(l, "behind", 5)
 		startedAt := time.Now()
-		err := l.PromoteMember(c.timeout(10*time.Second), "n4")
+		_, err := l.PromoteMember(c.timeout(10*time.Second), "n4")
 		var e *catalog.Error
 		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 ||
 			time.Since(startedAt) > 2*catchUpTimeout {
@@ -125,7 +126,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 				time.Since(startedAt), err)
 		}
 
-		if err := l.PromoteMember(c.timeout(2*time.Second), "n4"); !isCode(err, catalog.ErrBusy) {
+		if _, err := l.PromoteMember(c.timeout(2*time.Second), "n4"); !isCode(err, catalog.ErrBusy) {
 			t.Errorf("PromoteMember with a short timeout = %v, want ErrBusy", err)
 		}
 
@@ -137,7 +138,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 
 		repair()
 		c.caughtUp(n, l)
-		if err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
+		if _, err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
 			t.Errorf("promotion failed after the node caught up: %v", err)
 		}
 	})

@@ -122,7 +122,8 @@ func (n *Node) RestoreWithOutcome(ctx context.Context, r io.Reader, opts ...Rest
 	for _, o := range opts {
 		o(&request)
 	}
-	return n.admin.runOnLeader(ctx, request, r)
+	response, err := n.admin.runOnLeader(ctx, request, r)
+	return response.Restore, err
 }
 
 func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminRequest) (catalog.Incarnation, error) {

@@ -17,9 +17,9 @@ import (
 // Otherwise, every member must be running, because one that is down may be in the middle of a rollback. The error is
 // catalog.ErrInvalidArgument if a member does not respond, and catalog.ErrUnsupportedVersion if the members
 // support different levels.
-func (n *Node) FinalizeUpgrade(ctx context.Context) error {
-	_, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminFinalize}, nil)
-	return err
+func (n *Node) FinalizeUpgrade(ctx context.Context) (changed bool, err error) {
+	response, err := n.admin.runOnLeader(ctx, adminRequest{Op: adminFinalize}, nil)
+	return response.Changed, err
 }
 
 func (ms *membership) finalizeUpgrade(ctx context.Context) error {

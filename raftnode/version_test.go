@@ -110,7 +110,7 @@ func (c levelCluster) expect(level catalog.FeatureLevel, next string) {
 
 func (c levelCluster) finalize() error {
 	c.converge()
-	return c.followers()[0].FinalizeUpgrade(c.timeout(time.Minute))
+	return errorOf(c.followers()[0].FinalizeUpgrade(c.timeout(time.Minute)))
 }
 
 func TestNode_RollbackUntilFinalized(t *testing.T) {
@@ -150,7 +150,7 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 		c.install(2, "n1", "n2")
 		c.expect(1, "n3 is not responding")
 		for _, timeout := range []time.Duration{3 * time.Second, time.Minute} {
-			if err := c.followers()[0].FinalizeUpgrade(c.timeout(timeout)); !isCode(err, catalog.ErrInvalidArgument) {
+			if _, err := c.followers()[0].FinalizeUpgrade(c.timeout(timeout)); !isCode(err, catalog.ErrInvalidArgument) {
 				t.Errorf("FinalizeUpgrade with a timeout of %s = %v, want ErrInvalidArgument", timeout, err)
 			}
 		}
@@ -169,7 +169,7 @@ func TestNode_FinalizeWaitsForRestartedMember(t *testing.T) {
 		c.stop("n3")
 		leader := c.leader()
 		done := make(chan error, 1)
-		go func() { done <- leader.FinalizeUpgrade(t.Context()) }()
+		go func() { done <- errorOf(leader.FinalizeUpgrade(t.Context())) }()
 		time.Sleep(2 * time.Second)
 		c.start("n3")
 		mustDo(t, <-done)

@@ -305,34 +305,20 @@ func (s *service) UnregisterClient(
 
 // AddMember implements pb.ClusterServer.
 func (s *service) AddMember(ctx context.Context, r *pb.AddMemberRequest) (*pb.StatusResponse, error) {
-	was := s.suffrage(ctx, r.GetNodeId())
-	if err := s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()); err != nil {
+	changed, err := s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress())
+	if err != nil {
 		return nil, err
 	}
-	return s.membershipResponse(ctx, was == ""), nil
+	return s.membershipResponse(ctx, changed), nil
 }
 
 // PromoteMember implements pb.ClusterServer.
 func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest) (*pb.StatusResponse, error) {
-	was := s.suffrage(ctx, r.GetNodeId())
-	if err := s.node.PromoteMember(ctx, r.GetNodeId()); err != nil {
+	changed, err := s.node.PromoteMember(ctx, r.GetNodeId())
+	if err != nil {
 		return nil, err
 	}
-	return s.membershipResponse(ctx, was != "voter"), nil
-}
-
-// suffrage returns the given node's suffrage in the local Raft configuration, or "" if that node is
-// not a member.
-func (s *service) suffrage(ctx context.Context, id string) string {
-	if leader := s.node.Leader(); leader != s.id && leader != "" {
-		_, _ = s.readLatest(ctx, raftnode.Linearizable.Administrative()) // the change itself reports a failure
-	}
-	for _, m := range s.node.Status().Members {
-		if m.ID == id {
-			return m.Suffrage
-		}
-	}
-	return ""
+	return s.membershipResponse(ctx, changed), nil
 }
 
 // RemoveMember implements pb.ClusterServer.
@@ -360,15 +346,10 @@ func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadersh
 
 // FinalizeUpgrade implements pb.ClusterServer.
 func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
-	before, err := s.readLatest(ctx, raftnode.Linearizable.Administrative())
+	changed, err := s.node.FinalizeUpgrade(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.node.FinalizeUpgrade(ctx); err != nil {
-		return nil, err
-	}
-
-	changed := s.node.State().Cluster().Level > before.Cluster().Level
 	return s.membershipResponse(ctx, changed), nil
 }
 

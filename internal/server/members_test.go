@@ -101,3 +101,35 @@ func TestMembers_RemoveLeader(t *testing.T) {
 		}
 	})
 }
+
+// A follower with a congested link still serves while a round trip takes up to a second. Its administrative calls
+// meet the 5 s guarantee only if they need no more than four round trips.
+func TestMembers_RoundTripsThroughFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const roundTrip = 200 * time.Millisecond
+		r := newRevocation(t)
+		for _, peer := range []*testserver.Node{r.leader, r.other} {
+			r.Net.Delay(r.follower.ID, peer.ID, roundTrip/2)
+			r.Net.Delay(peer.ID, r.follower.ID, roundTrip/2)
+		}
+
+		cluster := r.At(r.follower, "root").Cluster
+		add := &pb.AddMemberRequest{NodeId: r.other.ID, RaftAddress: r.other.ID + ":7001"}
+		promote := &pb.PromoteMemberRequest{NodeId: r.other.ID}
+		calls := map[string]func() (*pb.StatusResponse, error){
+			"add":      func() (*pb.StatusResponse, error) { return cluster.AddMember(r.Ctx(), add) },
+			"promote":  func() (*pb.StatusResponse, error) { return cluster.PromoteMember(r.Ctx(), promote) },
+			"finalize": func() (*pb.StatusResponse, error) { return cluster.FinalizeUpgrade(r.Ctx(), nil) },
+		}
+		for name, call := range calls {
+			start := time.Now()
+			response := testkit.Must(call())(t)
+			if took := time.Since(start); took > 4*roundTrip {
+				t.Errorf("%s took %s, want at most four round trips of %s", name, took, roundTrip)
+			}
+			if response.GetChanged() {
+				t.Errorf("%s reported a change", name)
+			}
+		}
+	})
+}
