@@ -3,7 +3,6 @@ package raftnode
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -55,16 +54,20 @@ func (f *connectionFinder) findLocal(sessions []catalog.ClientID) (out []Connect
 // ConnectionQuery finds the connections for one list of sessions, a part at a time. It is not safe for
 // concurrent use.
 type ConnectionQuery struct {
-	finder  *connectionFinder
-	members []consensus.Member // without those that have failed or used up their time
-	waited  map[consensus.Member]time.Duration
+	finder *connectionFinder
+	// remaining is how long the query may still wait for each of the other members.
+	remaining map[consensus.Member]time.Duration
 }
 
 // QueryConnections starts a query.
 func (n *Node) QueryConnections() *ConnectionQuery {
-	return &ConnectionQuery{
-		finder: n.connections, members: slices.Clone(n.replica.Members()), waited: map[consensus.Member]time.Duration{},
+	q := &ConnectionQuery{finder: n.connections, remaining: map[consensus.Member]time.Duration{}}
+	for _, m := range n.replica.Members() {
+		if m.ID != n.cfg.ID {
+			q.remaining[m] = membersTimeout + n.replica.Slack()
+		}
 	}
+	return q
 }
 
 // Find returns the connections of the given sessions to the members that respond. Each member has about
@@ -77,18 +80,25 @@ func (q *ConnectionQuery) Find(ctx context.Context, sessions []catalog.ClientID)
 		return out
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+f.replica.Slack())
-	defer cancel()
-
 	start := time.Now()
-	for reply := range f.replica.Broadcast(ctx, q.members, methodConnections, req) {
-		q.waited[reply.Member] += time.Since(start)
-		if reply.Err != nil || q.waited[reply.Member] > membersTimeout+f.replica.Slack() {
-			q.members = slices.DeleteFunc(q.members, func(m consensus.Member) bool { return m == reply.Member })
-		}
+	replies := make(chan consensus.Response)
+	for m, timeout := range q.remaining {
+		go func() {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			data, err := f.replica.Call(ctx, m, methodConnections, req)
+			replies <- consensus.Response{Member: m, Data: data, Err: err}
+		}()
+	}
+
+	for range len(q.remaining) {
+		reply := <-replies
 		if reply.Err != nil {
+			delete(q.remaining, reply.Member)
 			continue
 		}
+
+		q.remaining[reply.Member] -= time.Since(start)
 		var theirs []Connection
 		if codec.Unmarshal(reply.Data, &theirs) == nil {
 			out = append(out, theirs...)
