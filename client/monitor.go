@@ -30,7 +30,7 @@ const (
 	// probeEvery is how long a link that is in use may be silent before it is probed.
 	probeEvery = 500 * time.Millisecond
 	// streamProbeEvery replaces probeEvery while data arrives, but no call completes or a watch is open.
-	streamProbeEvery = 1500 * time.Millisecond
+	streamProbeEvery = time.Second
 	// probeTimeout is how long a probe may take before a rival can win. Against a late link, a rival that
 	// has been slow itself has to wait for up to maxRivalWait.
 	probeTimeout = time.Second
