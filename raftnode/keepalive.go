@@ -126,6 +126,7 @@ type keepalives struct {
 	role       *role
 	dispatcher *dispatcher
 	reader     *reader
+	serving    *serving
 
 	mu struct {
 		sync.Mutex
@@ -237,6 +238,9 @@ func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, e
 		return nil, err
 	}
 
+	// The callers' own contexts do not limit this wait if they started while this node was the leader.
+	ctx, release := k.serving.bindContext(ctx)
+	defer release()
 	st, err := k.reader.read(ctx, AtLeast(res.Revision))
 	if err != nil {
 		return nil, partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)

@@ -139,7 +139,7 @@ func (n *Node) createComponents() {
 	merger := &merger{core: c, open: map[mergeKey]*mergedMessage{}}
 	n.dispatcher = &dispatcher{core: c, role: n.role, proposer: n.proposer, merger: merger}
 	n.session = &clientSession{core: c, dispatcher: n.dispatcher, registering: make(chan struct{}, 1)}
-	n.keepalives = &keepalives{core: c, role: n.role, dispatcher: n.dispatcher, reader: n.reader}
+	n.keepalives = &keepalives{core: c, role: n.role, dispatcher: n.dispatcher, reader: n.reader, serving: n.serving}
 
 	n.reporter = &reporter{core: c, role: n.role}
 	n.announcer = &announcer{core: c, dispatcher: n.dispatcher}
