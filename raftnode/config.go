@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/stalllog"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -204,7 +205,7 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 
-	c.Logger = c.Logger.With("component", "raftnode", "node", c.ID)
+	c.Logger = stalllog.Wrap(c.Logger).With("component", "raftnode", "node", c.ID)
 	return c
 }
 
