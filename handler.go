@@ -15,6 +15,9 @@ import (
 // Only the probes and static files are public. Other requests get status 401 unless their caller is
 // authenticated.
 //
+// Watches end with UNAVAILABLE when the program's http.Server shuts down, so they do not delay it. They are
+// rejected behind middleware that cannot flush, such as http.TimeoutHandler. All other requests work there.
+//
 // Without options, callers need a bearer token or a client certificate that is signed by the cluster's
 // CA, both of which require Config.TLS. The handler ignores the CAs that the program's own HTTP server
 // trusts. That server must request client certificates, for example with tls.RequestClientCert.

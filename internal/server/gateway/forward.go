@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
@@ -38,13 +39,12 @@ func checkQuery(r *http.Request, method string) error {
 		return nil
 	}
 
-	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+	d, err := describeMethod(method)
 	if err != nil {
 		return err
 	}
 
-	input := d.(protoreflect.MethodDescriptor).Input()
+	input := d.Input()
 	for key := range r.URL.Query() {
 		if r.Method != http.MethodGet && r.Method != http.MethodDelete { // the gateway would ignore the parameter
 			return api.StatusFromError(server.Reject(catalog.ErrInvalidArgument,
@@ -56,6 +56,16 @@ func checkQuery(r *http.Request, method string) error {
 		}
 	}
 	return nil
+}
+
+// describeMethod returns the descriptor for a full gRPC method name.
+func describeMethod(method string) (protoreflect.MethodDescriptor, error) {
+	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+	if err != nil {
+		return nil, err
+	}
+	return d.(protoreflect.MethodDescriptor), nil
 }
 
 // parameters returns the names of the query parameters that correspond to the fields of m.
@@ -131,6 +141,7 @@ type chargedStream struct {
 	grpc.ClientStream
 	gateway *gateway
 	call    *call
+	ctx     context.Context
 	// If joined is true, the messages are merged into one page. If it is false, each message is
 	// written to the HTTP client before the next one is received.
 	joined bool
@@ -150,6 +161,9 @@ func (s *chargedStream) RecvMsg(into any) error {
 	}
 	var raw rpc.Undecoded
 	if err := s.ClientStream.RecvMsg(&raw); err != nil {
+		if cause := context.Cause(s.ctx); errors.Is(cause, errHostShutdown) {
+			return s.gateway.handlers.StatusError(cause)
+		}
 		return err
 	}
 	err := s.call.DecodeResponse(s.req, raw, into)
@@ -171,12 +185,17 @@ func (g *gateway) interceptStream(
 		return nil, g.handlers.StatusError(err)
 	}
 
+	ctx, err = prepareMountedStream(ctx, method)
+	if err != nil {
+		return nil, g.handlers.StatusError(err)
+	}
+
 	stream, err := open(ctx, d, c, method, opts...)
 	if err != nil {
 		return nil, err
 	}
 
-	charged := &chargedStream{ClientStream: stream, gateway: g, call: call}
+	charged := &chargedStream{ClientStream: stream, gateway: g, call: call, ctx: ctx}
 	if call.acceptsNDJSON() {
 		return charged, nil
 	}

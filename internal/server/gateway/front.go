@@ -29,6 +29,7 @@ type Front struct {
 	http     *http.Server
 	tls      *certs.Credentials
 	gateway  *gateway // nil until Open
+	hosts    hostServers
 	handler  atomic.Pointer[http.Handler]
 	rejected atomic.Pointer[func()] // called for each connection beyond the limit
 }

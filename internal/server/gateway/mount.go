@@ -24,6 +24,9 @@ type Mount struct {
 type mountedRequest struct {
 	Mount
 	original *http.Request
+	response *mountedResponse
+	// serverRunning is canceled when the other server starts to shut down.
+	serverRunning context.Context
 }
 
 type mountKey struct{}
@@ -32,8 +35,10 @@ type mountKey struct{}
 // the handler verifies client certificates again.
 func (f *Front) Mounted(m Mount) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), mountKey{}, mountedRequest{Mount: m, original: r})
-		r = r.Clone(ctx)
+		response := &mountedResponse{ResponseWriter: w}
+		defer response.finish()
+		mounted := mountedRequest{Mount: m, original: r, response: response, serverRunning: f.hosts.runningContext(r)}
+		r = r.Clone(context.WithValue(r.Context(), mountKey{}, mounted))
 		if f.tls != nil && r.TLS != nil {
 			r.TLS = new(f.tls.Verify(*r.TLS))
 		} else {
@@ -49,7 +54,7 @@ func (f *Front) Mounted(m Mount) http.Handler {
 				r.URL.RawPath = "/" + r.URL.RawPath
 			}
 		}
-		(*f.handler.Load()).ServeHTTP(w, r)
+		(*f.handler.Load()).ServeHTTP(response, r)
 	})
 }
 
