@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -24,6 +25,9 @@ type Client struct {
 	results   outcomes
 	window    sendWindow
 	closeOnce sync.Once
+	// failedUpload is the address of the node that was last unavailable for a client stream. Only the caller can repeat
+	// such a stream, and its next one avoids that node.
+	failedUpload atomic.Pointer[string]
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
@@ -38,7 +42,7 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 		return nil, fmt.Errorf("client options: %w", err)
 	}
 
-	m, err := newMetrics(cfg.registry)
+	m, err := newMetrics(cfg.registry, cfg.name)
 	if err != nil {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/stalllog"
 )
 
 // Option defaults and limits.
@@ -173,13 +174,13 @@ func WithResolver(resolve func(ctx context.Context, host string) ([]string, erro
 }
 
 // WithLogger sets the logger for connection, session and leader changes. By default, nothing is
-// logged.
+// logged. A handler that blocks delays the client once, by 100 ms, and later records are queued or dropped.
 func WithLogger(l *slog.Logger) Option {
-	return option(l != nil, "logger is nil, want a logger", func(c *config) { c.logger = l })
+	return option(l != nil, "logger is nil, want a logger", func(c *config) { c.logger = stalllog.Wrap(l) })
 }
 
-// WithRegisterer registers the client's Prometheus metrics with r. Clients that share a registerer
-// also share the metrics. By default, the metrics are not registered.
+// WithRegisterer registers the client's Prometheus metrics with r. Their label client_name is the name
+// from WithName, and clients with the same name share them. By default, the metrics are not registered.
 func WithRegisterer(r prometheus.Registerer) Option {
 	return option(r != nil, "registerer is nil, want a registerer", func(c *config) { c.registry = r })
 }

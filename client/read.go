@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,12 +25,39 @@ type Meta struct {
 	// acknowledged at least that long before the node served the read. On a healthy node, it varies
 	// between 0 and about 500 ms. It is -1 if the read was not a stale read, or if the age is unknown.
 	Age time.Duration
+	// Next is the position at which a list continues after it has reached its Limit. Otherwise, it is empty.
+	Next string
 }
 
-// ReadOption sets the consistency of a read. Reads are linearizable by default.
+// ReadOption sets the consistency of a read, or selects a part of a list. By default, reads are linearizable
+// and lists are complete.
 type ReadOption func(*readOptions)
 
-type readOptions wire.Consistency
+type readOptions struct {
+	wire.Consistency
+	from       string
+	limit      uint64
+	keysOnly   bool
+	unverified bool
+}
+
+// Limit makes Databases, Tables, Partitions, KeyValues and Servers return at most n rows. Zero means no limit. To
+// get the next page, pass Meta.Next to From. Each page is consistent, but pages can have different revisions.
+// Other methods ignore this option.
+func Limit(n uint64) ReadOption {
+	return func(c *readOptions) { c.limit = n }
+}
+
+// From starts one of the lists that accept Limit at a position from Meta.Next. For KeyValues, any key is a
+// position.
+func From(position string) ReadOption {
+	return func(c *readOptions) { c.from = position }
+}
+
+// KeysOnly makes KeyValues omit the values. Other methods ignore it.
+func KeysOnly() ReadOption {
+	return func(c *readOptions) { c.keysOnly = true }
+}
 
 // AtLeast allows any node to serve the read once it has applied revision rev. The node waits for
 // the revision if necessary.
@@ -68,11 +96,14 @@ func consistency(opts []ReadOption) *pb.Consistency {
 	if len(opts) == 0 {
 		return nil // the default
 	}
-	var c readOptions
+	return wire.ConsistencyToProto(combineOptions(opts).Consistency)
+}
+
+func combineOptions(opts []ReadOption) (c readOptions) {
 	for _, o := range opts {
 		o(&c)
 	}
-	return wire.ConsistencyToProto(wire.Consistency(c))
+	return c
 }
 
 func metaOf(h *pb.ResponseHeader) Meta {
@@ -96,7 +127,8 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 
 // Databases returns a consistent list of all databases, ordered by name.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
-	req := &pb.ListDatabasesRequest{Consistency: consistency(opts)}
+	o := combineOptions(opts)
+	req := &pb.ListDatabasesRequest{Consistency: consistency(opts), From: o.from, Limit: o.limit}
 	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, req,
 		(*pb.ListDatabasesResponse).GetDatabases, infallible(wire.DatabaseFromProto))
 }
@@ -115,7 +147,8 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 // Tables returns a consistent list of the tables in a database, ordered by path. If database is
 // empty, it returns the tables of all databases.
 func (c *Client) Tables(ctx context.Context, database string, opts ...ReadOption) ([]*catalog.Table, Meta, error) {
-	req := &pb.ListTablesRequest{Consistency: consistency(opts), Database: database}
+	o := combineOptions(opts)
+	req := &pb.ListTablesRequest{Consistency: consistency(opts), Database: database, From: o.from, Limit: o.limit}
 	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, req,
 		(*pb.ListTablesResponse).GetTables, wire.TableFromProto)
 }
@@ -157,8 +190,11 @@ type TablePartitions struct {
 // catalog.ErrTableNotExist if the table does not exist, and catalog.ErrTableNotPartitioned if it is
 // unpartitioned.
 func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOption) (TablePartitions, Meta, error) {
-	pages, meta, err := list[pb.ListPartitionsResponse](ctx, c, pb.Catalog_ListPartitions_FullMethodName,
-		&pb.ListPartitionsRequest{Consistency: consistency(opts), Table: table, Compact: true})
+	o := combineOptions(opts)
+	req := &pb.ListPartitionsRequest{
+		Consistency: consistency(opts), Table: table, Compact: true, From: o.from, Limit: o.limit,
+	}
+	pages, meta, err := list[pb.ListPartitionsResponse](ctx, c, pb.Catalog_ListPartitions_FullMethodName, req)
 	if err != nil {
 		return TablePartitions{}, Meta{}, err
 	}
@@ -190,14 +226,19 @@ func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (
 // KeyValues returns a consistent list of the entries whose keys have the given prefix, in byte
 // order.
 func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOption) ([]*catalog.KeyValue, Meta, error) {
-	return listRows(ctx, c, pb.KV_List_FullMethodName, &pb.ListRequest{Consistency: consistency(opts), Prefix: prefix},
+	o := combineOptions(opts)
+	req := &pb.ListRequest{
+		Consistency: consistency(opts), Prefix: prefix, From: o.from, Limit: o.limit, KeysOnly: o.keysOnly,
+	}
+	return listRows(ctx, c, pb.KV_List_FullMethodName, req,
 		(*pb.ListResponse).GetKeyValues, infallible(wire.KeyValueFromProto))
 }
 
 // Servers returns a consistent list of all tablet servers, ordered by ID. Live is false for a
 // server whose lease has expired.
 func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Server, Meta, error) {
-	req := &pb.ListServersRequest{Consistency: consistency(opts)}
+	o := combineOptions(opts)
+	req := &pb.ListServersRequest{Consistency: consistency(opts), From: o.from, Limit: o.limit}
 	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, req,
 		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
@@ -335,6 +376,9 @@ func listOnce[M any, P message[M]](
 		} else if got.Incarnation != meta.Incarnation || got.Revision != meta.Revision {
 			return nil, Meta{}, errMixedList
 		}
+		if chunk, ok := any(m).(interface{ GetNext() string }); ok {
+			meta.Next = chunk.GetNext()
+		}
 		pages = append(pages, m)
 	}
 }
@@ -350,6 +394,7 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
+	opts = append(slices.Clip(opts), From(""), Limit(0)) // a page would pass for the whole table
 	got, meta, err := c.Partitions(ctx, table, opts...)
 	if errors.Is(err, catalog.ErrTableNotPartitioned) {
 		l, meta, err := c.Layout(ctx, table, nil, opts...)

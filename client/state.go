@@ -113,7 +113,7 @@ type metrics struct {
 	lookups          *prometheus.CounterVec
 }
 
-func newMetrics(reg prometheus.Registerer) (*metrics, error) {
+func newMetrics(reg prometheus.Registerer, clientName string) (*metrics, error) {
 	m := &metrics{
 		attempts: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "stave_client_attempts_total", Help: "Total number of call attempts, including first attempts.",
@@ -136,11 +136,9 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		return m, nil
 	}
 
+	reg = prometheus.WrapRegistererWith(prometheus.Labels{"client_name": clientName}, reg)
 	return m, errors.Join(
-		registerShared(
-			reg,
-			&m.attempts,
-		),
+		registerShared(reg, &m.attempts),
 		registerShared(reg, &m.retries),
 		registerShared(reg, &m.batched),
 		registerShared(reg, &m.batches),

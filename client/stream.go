@@ -73,10 +73,14 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
 
-	s.call = s.client.newCall(s.method, kind, linkChoice{
-		preferLeader: s.desc.ClientStreams,
-		readOnly:     kind.isIdempotent() && !s.desc.ClientStreams,
-	})
+	choice := linkChoice{preferLeader: s.desc.ClientStreams, readOnly: kind.isIdempotent() && !s.desc.ClientStreams}
+	if s.desc.ClientStreams {
+		if addr := s.client.failedUpload.Swap(nil); addr != nil {
+			choice.avoidAddress(*addr)
+		}
+	}
+
+	s.call = s.client.newCall(s.method, kind, choice)
 	err := s.call.run(s.ctx, func(ctx context.Context, l *link) error {
 		s.link = l
 		return attempt(ctx, l)
@@ -181,6 +185,9 @@ func (s *stream) RecvMsg(m any) error {
 	}
 
 	s.client.learnLeaderFrom(err)
+	if s.desc.ClientStreams && errors.Is(err, catalog.ErrUnavailable) {
+		s.client.failedUpload.Store(&s.link.addr)
+	}
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
 	}

@@ -24,7 +24,21 @@ var exemptions = map[string]string{
 	"Client.Watch":          "carries Client.WatchKeys and the cache",
 	"Watcher.Next":          "carries Client.WatchKeys and the cache",
 	"Client.OpenRouterWith": "carries Client.OpenRouter",
+	"Admin.Backup":          wrapsProcedure,
+	"Admin.AddMember":       wrapsProcedure,
+	"Admin.PromoteMember":   wrapsProcedure,
+	"Admin.RemoveMember":    wrapsProcedure,
+	"Admin.Restore":         wrapsProcedure,
+	"Admin.Rebalance":       waitsForServers,
+	"Admin.RemoveMachine":   waitsForServers,
+	"Admin.ReplaceMachine":  waitsForServers,
+	"Admin.Recover":         waitsForServers,
 }
+
+const (
+	wrapsProcedure  = "wraps an RPC of a procedure, which runs only once in a trial"
+	waitsForServers = "waits for tablet servers to copy rows; test/embedded interrupts it at every step"
+)
 
 // blockingFunction matches the functions and methods in an API baseline that take a context.
 var blockingFunction = regexp.MustCompile(`(?m)^(\S+) (?:pointer )?(?:method )?func(?:\[.*?\])?\(context\.Context`)

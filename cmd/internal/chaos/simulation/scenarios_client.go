@@ -54,6 +54,15 @@ func useKeyMethods(u *user) {
 	u.call("Client.Delete", func(ctx context.Context) error { return c.Delete(ctx, key) })
 }
 
+func useAdminMethods(u *user) {
+	admin := u.client.Admin()
+	u.linger()
+	u.callInAnyOrder(attempts{
+		"Admin.Members": func(ctx context.Context) error { return errorOf(admin.Members(ctx)) },
+		"Admin.Health":  func(ctx context.Context) error { return errorOf(admin.Health(ctx)) },
+	})
+}
+
 // abandonWrite gives up on a write before its response can arrive, and reports whether it was executed.
 func (u *user) abandonWrite(cmd catalog.Command) (wasExecuted bool) {
 	ctx, cancel := context.WithTimeout(u.ctx, u.world.latency)

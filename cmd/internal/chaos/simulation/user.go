@@ -54,6 +54,7 @@ var scenarios = []scenario{
 	{run: failTransactions, access: goAccess},
 	{run: useKeyMethods, access: goAccess},
 	{run: useTableMethods, access: goAccess},
+	{run: useAdminMethods, access: goAccess},
 	{run: awaitLock, access: goAccess},
 	{run: awaitElection, access: goAccess},
 	{run: awaitKeyChange, access: goAccess},

@@ -1,0 +1,354 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// Machine is a node and a tablet server that start and stop together, usually as one process.
+type Machine struct {
+	// Node is the ID of the node, or "" if the machine has none, or if it has been removed already.
+	Node string
+	// Server is the ID of the tablet server. It is required.
+	Server catalog.Opt[catalog.ServerID]
+
+	// RaftAddr and NonVoter only apply to the node of a replacement. RaftAddr may be empty if that node is a member,
+	// or has the ID and the address of the old one.
+	RaftAddr string
+	NonVoter bool
+}
+
+// RemoveMachine takes a machine out of the cluster, whether it is running or lost. It moves the replicas of its
+// tablet server to the other servers, removes its node, waits until its process has been stopped, and unregisters
+// the server. Do not call it on the client of that machine's own node.
+//
+// It never loses rows. It returns catalog.ErrInvalidArgument without a change if the other servers are too few for
+// the replication factor of a table; see ReplaceMachine. It returns the same error later if a lost server has the
+// only copy of a bucket; see Recover.
+func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
+	old, err := a.inspectMachine(ctx, m)
+	if err != nil {
+		return err
+	}
+	return a.retire(ctx, old)
+}
+
+// ReplaceMachine replaces a machine with one that has empty directories, and returns when the new one has its vote
+// and its rows.
+//
+// If the new node has the same ID, stop the old machine first. The new node does not start while the old one is a
+// member, so start it when the call waits to add it, or let a service manager restart it until then. A machine with
+// other IDs can be started at any time. The old one may then keep running until it has been removed, as by
+// RemoveMachine, whose errors also apply.
+func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) error {
+	if !replacement.Server.Set {
+		return invalidf("the replacement has no tablet server ID")
+	}
+	if m.Node != "" && replacement.Node == "" {
+		return invalidf("the replacement of node %s has no node ID", m.Node)
+	}
+
+	keepsNodeID := m.Node == replacement.Node
+	if keepsNodeID {
+		m.Node = "" // there is nothing to remove afterward, and an interrupted call may have removed it
+	}
+	old, err := a.inspectMachine(ctx, m)
+	if err != nil {
+		return err
+	}
+
+	if replacement.Node != "" {
+		if err := a.admitNode(ctx, replacement, keepsNodeID); err != nil {
+			return err
+		}
+	}
+	id := replacement.Server.V
+	if err := a.awaitRunning(ctx, id); err != nil {
+		return err
+	}
+
+	if m.Server == replacement.Server {
+		old.server = nil
+	}
+	if err := a.retire(ctx, old); err != nil {
+		return err
+	}
+	return a.retry(ctx, fmt.Sprint("copy the rows to tablet server ", id), func(ctx context.Context) error {
+		return a.checkReplicated(ctx, func(b *pb.BucketState) bool {
+			return slices.Contains(b.GetReplicas(), int32(id)) && !slices.Contains(b.GetIsr(), int32(id))
+		})
+	})
+}
+
+// machineState is what remains of a machine. Each part is nil if it has been removed.
+type machineState struct {
+	node   *Member
+	server *catalog.Server
+}
+
+// inspectMachine returns the state of a machine. It rejects IDs that no interrupted removal can explain.
+func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, error) {
+	if !m.Server.Set {
+		return machineState{}, invalidf("the machine has no tablet server ID; a node alone is removed as a member")
+	}
+	members, err := retryValue(ctx, a, "read the members", a.Members)
+	if err != nil {
+		return machineState{}, err
+	}
+	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
+	if err != nil {
+		return machineState{}, err
+	}
+
+	state := machineState{server: servers[m.Server.V]}
+	if node, ok := findMember(members, m.Node); ok {
+		state.node = &node
+	}
+
+	isUntouched := state.server != nil && state.server.Tag != catalog.PermanentOffline
+	switch {
+	case state.server == nil && state.node != nil:
+		return machineState{}, invalidf("tablet server %d is not registered; check the ID", m.Server.V)
+	case state.server == nil:
+		a.reportf("tablet server %d is not registered", m.Server.V)
+	case isUntouched && m.Node != "" && state.node == nil:
+		return machineState{}, invalidf("node %s is not a member; check the ID, or omit it if it was removed", m.Node)
+	}
+	return state, nil
+}
+
+func (a *Admin) servers(ctx context.Context) (map[catalog.ServerID]*catalog.Server, error) {
+	list, _, err := a.client.Servers(ctx)
+	byID := map[catalog.ServerID]*catalog.Server{}
+	for _, s := range list {
+		byID[s.ID] = s
+	}
+	return byID, err
+}
+
+// admitNode makes the node of a replacement a member.
+func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) error {
+	members, err := retryValue(ctx, a, "read the members", a.Members)
+	if err != nil {
+		return err
+	}
+	member, isMember := findMember(members, m.Node)
+	addr := cmp.Or(m.RaftAddr, member.RaftAddr)
+	if addr == "" {
+		return invalidf("the Raft address of node %s is unknown; specify it", m.Node)
+	}
+
+	// A node with an empty directory does not respond as the old member, so one that responds is the new member.
+	switch {
+	case isMember && member.Reachable:
+		a.reportf("node %s is a member and is running, so it is not replaced", m.Node)
+	case isMember && replacesSameID:
+		if err := a.RemoveMember(ctx, m.Node); err != nil {
+			return err
+		}
+		a.reportf("removed the old node %s; to resume after an interruption, specify its Raft address, %s", m.Node, addr)
+	}
+
+	if err := a.AddMember(ctx, m.Node, addr); err != nil {
+		return err
+	}
+	if m.NonVoter {
+		return nil
+	}
+	return a.PromoteMember(ctx, m.Node)
+}
+
+// awaitRunning waits until a tablet server registers or renews its lease. A valid lease may be that of a process
+// that has just been lost.
+func (a *Admin) awaitRunning(ctx context.Context, id catalog.ServerID) error {
+	before, err := retryValue(ctx, a, "read the tablet servers", a.servers)
+	if err != nil {
+		return err
+	}
+	return a.retry(ctx, fmt.Sprint("use tablet server ", id), func(ctx context.Context) error {
+		now, err := a.servers(ctx)
+		if err != nil {
+			return err
+		}
+		if !hasRenewed(before[id], now[id]) {
+			return notYet("it has not registered or renewed its lease yet")
+		}
+		return nil
+	})
+}
+
+// hasRenewed compares two records of a server, each of which may be nil.
+func hasRenewed(before, now *catalog.Server) bool {
+	if now == nil || !now.Live {
+		return false
+	}
+	return before == nil || now.Incarnation != before.Incarnation || now.RenewTime > before.RenewTime
+}
+
+// retire removes what remains of a machine. The server goes last, and keeps its tag until then, because a running
+// server that is unregistered comes back without it.
+func (a *Admin) retire(ctx context.Context, m machineState) error {
+	if m.server != nil {
+		if err := a.tagForRemoval(ctx, m.server); err != nil {
+			return err
+		}
+	}
+
+	// A lost node endangers the quorum during the rebalance. A running one is needed by its own tablet server.
+	removeNode := func() error {
+		if m.node == nil {
+			return nil
+		}
+		return a.RemoveMember(ctx, m.node.ID)
+	}
+	if m.node != nil && !m.node.Reachable {
+		if err := removeNode(); err != nil {
+			return err
+		}
+	}
+	if m.server == nil {
+		return removeNode()
+	}
+
+	if err := a.evacuate(ctx, m.server.ID); err != nil {
+		return err
+	}
+	if err := removeNode(); err != nil {
+		return err
+	}
+	return a.unregisterWhenStopped(ctx, m.server.ID)
+}
+
+// tagForRemoval keeps new replicas off a server, after checking that the others can take its replicas.
+func (a *Admin) tagForRemoval(ctx context.Context, s *catalog.Server) error {
+	return a.retry(ctx, fmt.Sprint("tag tablet server ", s.ID), func(ctx context.Context) error {
+		servers, err := a.servers(ctx)
+		if err != nil {
+			return err
+		}
+		if err := a.checkCapacityWithout(ctx, s.ID, servers); err != nil {
+			return err
+		}
+
+		tag := catalog.TagServer{IDs: []catalog.ServerID{s.ID}, Tag: catalog.PermanentOffline}
+		if current := servers[s.ID]; current != nil && current.Tag == catalog.TemporaryOffline {
+			untag := catalog.TagServer{IDs: tag.IDs, Tag: catalog.TemporaryOffline, Remove: true}
+			if _, err := a.client.Do(ctx, untag); err != nil {
+				return err
+			}
+		}
+		_, err = a.client.Do(ctx, tag)
+		return err
+	})
+}
+
+func (a *Admin) checkCapacityWithout(
+	ctx context.Context, id catalog.ServerID, servers map[catalog.ServerID]*catalog.Server,
+) error {
+	others := int32(0)
+	for _, s := range servers {
+		if s.ID != id && s.Live && s.Tag != catalog.PermanentOffline {
+			others++
+		}
+	}
+
+	tables, _, err := a.client.Tables(ctx, "")
+	if err != nil {
+		return err
+	}
+	for _, t := range tables {
+		if t.Replication > others {
+			return invalidf("table %s has a replication factor of %d, but only %d other tablet servers are running; "+
+				"replace the machine instead, or lower the factor", t.Path, t.Replication, others)
+		}
+	}
+	return nil
+}
+
+// evacuate moves all replicas off a tagged server.
+func (a *Admin) evacuate(ctx context.Context, id catalog.ServerID) error {
+	for {
+		moves, err := a.Rebalance(ctx, RebalanceOptions{})
+		if err != nil {
+			return fmt.Errorf("move the replicas off tablet server %d: %w", id, err)
+		}
+
+		plan, err := retryValue(ctx, a, "count the replicas", func(ctx context.Context) (*pb.PlanRebalanceResponse, error) {
+			return a.placement().PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: 1})
+		})
+		if err != nil {
+			return err
+		}
+		remaining := int32(0)
+		for _, load := range plan.GetLoad() {
+			if load.GetServerId() == int32(id) {
+				remaining = load.GetReplicas()
+			}
+		}
+
+		switch {
+		case remaining == 0:
+			return nil
+		case moves == 0:
+			return invalidf("%d replicas cannot be moved off tablet server %d, because buckets without a leader need it; "+
+				"start it, or recover from its loss", remaining, id)
+		}
+	}
+}
+
+func (a *Admin) unregisterWhenStopped(ctx context.Context, id catalog.ServerID) error {
+	return a.retry(ctx, fmt.Sprint("unregister tablet server ", id), func(ctx context.Context) error {
+		servers, err := a.servers(ctx)
+		if err != nil {
+			return err
+		}
+		s := servers[id]
+		if s == nil {
+			return nil
+		}
+		if s.Live {
+			return notYet("it has no replicas, but its lease is still valid; stop its machine now")
+		}
+
+		_, err = a.client.Do(ctx, catalog.UnregisterServer{ID: id, Incarnation: catalog.Some(s.Incarnation)})
+		if errors.Is(err, catalog.ErrServerNotExist) {
+			return nil
+		}
+		return err
+	})
+}
+
+// checkReplicated returns a transient error while an unhealthy bucket matches, or while some buckets are still
+// being updated after a failure.
+func (a *Admin) checkReplicated(ctx context.Context, matches func(*pb.BucketState) bool) error {
+	buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true, UnderReplicated: true})
+	if err != nil {
+		return err
+	}
+	buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !matches(b.GetState()) })
+	if len(buckets) > 0 {
+		return notYet("%d buckets are not fully replicated yet", len(buckets))
+	}
+	return nil
+}
+
+// settledBuckets lists buckets. It returns a transient error while their states may not reflect a failure.
+func (a *Admin) settledBuckets(ctx context.Context, req *pb.ListBucketsRequest) ([]*pb.Bucket, error) {
+	status, err := a.latestStatus(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	if n := status.GetCounts().GetFailingOverServers(); n > 0 {
+		return nil, notYet("the buckets of %d tablet servers are being updated", n)
+	}
+
+	buckets, _, err := listRows(ctx, a.client, pb.Placement_ListBuckets_FullMethodName, req,
+		(*pb.ListBucketsResponse).GetBuckets, func(b *pb.Bucket) (*pb.Bucket, error) { return b, nil })
+	return buckets, err
+}
