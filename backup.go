@@ -8,15 +8,18 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // BackupConfig configures periodic backups. Use the same destination on all nodes. Each backup is
@@ -240,4 +243,30 @@ func backupRank(s raftnode.Status) int {
 		}
 	}
 	return rank
+}
+
+// DirectoryBackup describes the snapshot that BackupDirectory has written. Among the directories of one cluster, the
+// most recent has the highest LogTerm, and then the highest LogIndex.
+type DirectoryBackup struct {
+	Revision          catalog.Revision
+	LogTerm, LogIndex uint64
+}
+
+// BackupDirectory writes a snapshot of a stopped node's data directory to w, for client.Admin.Recover. It has every
+// acknowledged write that reached the node, and possibly later ones. The directory is not modified, but is copied to
+// a temporary directory next to it. BackupDirectory fails if the node is running. After an error, discard what was
+// written.
+func BackupDirectory(ctx context.Context, dir string, w io.Writer) (DirectoryBackup, error) {
+	st, log, err := raftnode.ReplayDir(ctx, dir, filepath.Dir(filepath.Clean(dir)))
+	if err != nil {
+		return DirectoryBackup{}, fmt.Errorf("read data directory %s: %w", dir, err)
+	}
+	if st.Incarnation().IsZero() || st.AwaitsRestore() {
+		return DirectoryBackup{}, fmt.Errorf("data directory %s has no state: its cluster never served a client", dir)
+	}
+
+	if err := snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()}); err != nil {
+		return DirectoryBackup{}, fmt.Errorf("write snapshot: %w", err)
+	}
+	return DirectoryBackup{Revision: st.Revision(), LogTerm: log.Term, LogIndex: log.Last}, nil
 }

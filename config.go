@@ -110,10 +110,12 @@ type Config struct {
 	// ZooKeeper configures the listener for ZooKeeper clients. By default it is disabled.
 	ZooKeeper ZooKeeperConfig
 
-	// Logger receives lifecycle events, warnings and errors. By default nothing is logged.
+	// Logger receives lifecycle events, warnings and errors. By default nothing is logged. A handler that
+	// blocks does not stop the node: up to 1,024 records are queued, and later ones are dropped and counted.
 	Logger *slog.Logger
 	// Registerer is an additional registry for the node's metrics. The metrics are served at
-	// /metrics whether or not it is set. Several nodes can share one Registerer.
+	// /metrics whether or not it is set. Several nodes can share one Registerer. If it adds a
+	// label that Stave also uses, such as "node", Stave's label gets the prefix "stave_".
 	Registerer prometheus.Registerer
 	// TracerProvider records a span for each call. By default tracing is off.
 	TracerProvider trace.TracerProvider

@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/base/stalllog"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/server"
@@ -58,6 +59,7 @@ type Server struct {
 	node            *raftnode.Node
 	api             *rpc.Server
 	zookeeper       *zookeeper.Server // nil if the ZooKeeper listener is disabled
+	removeMetrics   func()            // nil unless the metrics are in Config.Registerer
 	zooKeeperUsers  atomic.Pointer[map[string]string]
 	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
 
@@ -113,6 +115,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := s.awaitStart(ctx, needsPeers); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	if cfg.seams.OnStart != nil {
+		cfg.seams.OnStart(s)
+	}
 	return s, nil
 }
 
@@ -145,12 +150,13 @@ func (s *Server) awaitStart(ctx context.Context, needsPeers <-chan struct{}) err
 func newServer(cfg Config) (_ *Server, err error) {
 	s := &Server{cfg: cfg, metrics: prometheus.NewRegistry(), opened: make(chan struct{}), done: make(chan struct{})}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
-	s.cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), slog.NewTextHandler(&s.recent, nil)))
+	hostLogger := stalllog.Wrap(cfg.Logger)
+	s.cfg.Logger = slog.New(slog.NewMultiHandler(hostLogger.Handler(), slog.NewTextHandler(&s.recent, nil)))
 	s.names = dnscache.New(cfg.lookupHost(), cfg.network().Dial)
 	s.waiting.Store(&gateway.Waiting{Reason: "it is opening its data directory"})
 	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, cfg.TLS)
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
-		client.WithLogger(cfg.Logger))
+		client.WithLogger(hostLogger), client.WithRegisterer(s.metrics))
 	if err != nil {
 		return nil, err
 	}
@@ -209,8 +215,10 @@ func (s *Server) open(cfg raftnode.Config) error {
 		return err
 	}
 	if r := s.cfg.Registerer; r != nil {
-		if err := r.Register(s.metrics); err != nil {
-			return fmt.Errorf("register metrics with Config.Registerer: %w", err)
+		var err error
+		s.removeMetrics, err = exportMetrics(r, s.metrics)
+		if err != nil {
+			return err
 		}
 	}
 
@@ -383,8 +391,8 @@ func (s *Server) release() error {
 
 	// Close the client before the API, so that it can unregister.
 	clientErr := s.client.CloseWithCause(fmt.Errorf("node %s has stopped: %w", s.cfg.ID, s.Err()))
-	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
-		r.Unregister(s.metrics)
+	if s.removeMetrics != nil {
+		s.removeMetrics()
 	}
 
 	apiErr := s.front.Close(ctx)

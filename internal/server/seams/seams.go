@@ -19,6 +19,8 @@ type Set struct {
 	Clock      raftnode.Clock
 	Faults     raftnode.Faults
 	Observer   fsm.Observer
+	// OnStart, if set, receives the *stave.Server before Start returns it.
+	OnStart func(server any)
 }
 
 type key struct{}
