@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/stalllog"
 )
 
 const (
@@ -39,6 +40,10 @@ type Config struct {
 	// that file while it runs. Store the data in Dir as well, so that the cluster notices if it is
 	// lost.
 	Dir string
+	// ShutdownFile is the path of an optional local file for a server on shared storage, which has no Dir. Close
+	// records in it that the server has stopped. If the cluster could not be notified, the next Start then need not
+	// wait for the lease to expire. Set it if the process also runs a node.
+	ShutdownFile string
 	// AdoptFrom hands the data in Dir or on shared storage to a copy of its cluster, which may then change and delete
 	// it. Use it on a copy of the data. The value is the ID of the Raft group that last used the data, which the error
 	// of Start names.
@@ -66,7 +71,7 @@ type Config struct {
 	// DrainTimeout limits how long Close tries to transfer leadership. The default is 5 s.
 	DrainTimeout time.Duration
 	// Logger receives messages about lost leases and about errors that cause a retry. By default
-	// nothing is logged.
+	// nothing is logged. A handler that blocks does not stop the server.
 	Logger *slog.Logger
 }
 
@@ -142,6 +147,6 @@ func (c Config) withDefaults() Config {
 	c.MaxLag = cmp.Or(c.MaxLag, c.TTL/2)
 	c.MaxTrimDelay = cmp.Or(c.MaxTrimDelay, defaultMaxTrimDelay)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, defaultDrainTimeout)
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("tablet_server", c.ID)
+	c.Logger = stalllog.Wrap(cmp.Or(c.Logger, slog.New(slog.DiscardHandler))).With("tablet_server", c.ID)
 	return c
 }

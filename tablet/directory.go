@@ -74,10 +74,15 @@ type directory struct {
 	tombstones []Deletion
 }
 
-// hasOutlived reports whether the process of an incarnation has provably stopped using the directory: it held the
-// lock that this process now holds. A copy of the directory has another lock.
+// hasOutlived reports whether the process of an incarnation has provably stopped using the directory: it marked its
+// shutdown as clean, or held the lock that this process now holds. A copy of the directory has another lock.
 func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
-	return d != nil && d.lock != "" && d.Lock == d.lock && d.Holder == incarnation
+	if d == nil {
+		return false
+	}
+	wasClosed := d.Clean && d.Incarnation == incarnation
+	heldThisLock := d.lock != "" && d.Lock == d.lock && d.Holder == incarnation
+	return wasClosed || heldThisLock
 }
 
 // openDirectory locks a directory, creating it if necessary, and reads its origin into from.

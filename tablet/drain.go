@@ -2,22 +2,47 @@ package tablet
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"slices"
+	"sync"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
 )
+
+// lastServerPoll is how often a drain that takes time checks whether it can succeed at all.
+const lastServerPoll = 250 * time.Millisecond
+
+// errLastServer cancels the calls of a drain that has neither a successor nor a cluster to notify.
+var errLastServer = errors.New("all other tablet servers have stopped, and the cluster has no leader")
 
 // drain hands the server's buckets over. It stops serving before it transfers leadership, because two servers would
 // otherwise pass Check until the feed reported the election. The lease is renewed throughout.
 func (s *Server) drain() error {
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
 	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)
 	defer cancel()
 
+	// Processes that embed a node stop in turn, so the last one has no quorum. It has nothing to hand over either.
+	handover, endHandover := context.WithCancelCause(ctx)
+	defer endHandover(nil)
+	watcher.Go(func() {
+		for platform.Sleep(handover, lastServerPoll) == nil {
+			if s.isLastServer(handover) {
+				endHandover(errLastServer)
+			}
+		}
+	})
+
 	if s.cfg.Logs != nil {
-		s.prepareHandover(ctx)
+		s.prepareHandover(ctx, handover)
 	}
 	for _, idle := range s.stopServing() {
 		select {
@@ -27,6 +52,39 @@ func (s *Server) drain() error {
 		}
 	}
 
+	if err := s.writeShutdownFile(); err != nil {
+		s.cfg.Logger.Warn("failed to write the shutdown file; the next start may wait for the lease", "error", err)
+	}
+
+	err := s.handOver(handover)
+	if err == nil {
+		return nil
+	}
+	if errors.Is(context.Cause(handover), errLastServer) || s.isLastServer(handover) {
+		s.cfg.Logger.Info("stopping without a handover", "reason", errLastServer)
+		return nil
+	}
+	return err
+}
+
+// isLastServer reports whether the node that responds knows neither a leader nor another server that could lead.
+func (s *Server) isLastServer(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, 4*lastServerPoll)
+	defer cancel()
+
+	status, err := pb.NewClusterClient(s.client).Status(ctx, &pb.StatusRequest{})
+	if err != nil || status.GetHeader().GetLeader().GetNodeId() != "" {
+		return false
+	}
+	servers, _, err := s.client.Servers(ctx, client.Stale())
+	if err != nil {
+		return false
+	}
+	return !slices.ContainsFunc(servers, func(other *catalog.Server) bool { return other.ID != s.cfg.ID && isAlive(other) })
+}
+
+// handOver requests other leaders for the buckets of a server that has stopped serving.
+func (s *Server) handOver(ctx context.Context) error {
 	s.mu.RLock()
 	reg := s.mu.reg
 	valid := s.hasValidLease()
@@ -55,11 +113,11 @@ func (s *Server) drain() error {
 
 // prepareHandover waits until the buckets can do without this server, and then finishes the appends in flight. It
 // leaves a quarter of the drain timeout for the handover itself.
-func (s *Server) prepareHandover(ctx context.Context) {
+func (s *Server) prepareHandover(ctx, handover context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout*3/4)
 	defer cancel()
 
-	s.awaitSuccessors(ctx)
+	s.awaitSuccessors(handover)
 	s.isDraining.Store(true)
 	for _, l := range s.allLogs() {
 		// After a timeout, the pending appends fail with an unknown outcome.
@@ -125,4 +183,30 @@ func (s *Server) stopServing() (idle []chan struct{}) {
 		}
 	}
 	return idle
+}
+
+// shutdownRecord returns the contents of Config.ShutdownFile after an incarnation has stopped serving.
+func shutdownRecord(lease catalog.Lease) string {
+	return fmt.Sprintf("tablet server %d, incarnation %d, has stopped\n", lease.ID, lease.Incarnation)
+}
+
+// writeShutdownFile does not sync the file: if it is lost or torn, the next start only has to wait.
+func (s *Server) writeShutdownFile() error {
+	lease, isRegistered := s.Lease()
+	if s.cfg.ShutdownFile == "" || !isRegistered {
+		return nil
+	}
+	return os.WriteFile(s.cfg.ShutdownFile, []byte(shutdownRecord(lease)), 0o600)
+}
+
+// hasRecordedShutdown reports whether an incarnation has recorded in Config.ShutdownFile that it stopped serving.
+func (s *Server) hasRecordedShutdown(incarnation catalog.ServerIncarnation) bool {
+	if s.cfg.ShutdownFile == "" {
+		return false
+	}
+	text, err := os.ReadFile(s.cfg.ShutdownFile)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.cfg.Logger.Warn("failed to read the shutdown file", "error", err)
+	}
+	return string(text) == shutdownRecord(catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation})
 }

@@ -227,8 +227,9 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 
 		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
 		drainedHere := old.ShuttingDown && old.DirectoryID == s.dataIdentity().DirectoryID
+		hasStopped := s.dir.hasOutlived(old.Incarnation) || s.hasRecordedShutdown(old.Incarnation)
 		switch {
-		case !old.Live || drainedHere || s.dir.hasOutlived(old.Incarnation):
+		case !old.Live || drainedHere || hasStopped:
 			return s.checkDirectoryAge(old)
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old

@@ -205,6 +205,9 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 // complete replica are unavailable until the server restarts. Finally, Close syncs and closes the logs, and marks the
 // shutdown as clean. A Store with local data must have synced it when Follow returns.
 //
+// If all other tablet servers have stopped and the cluster has no leader, as in the last of several processes that
+// embed a node, there is nothing to transfer, and Close succeeds without waiting.
+//
 // If leadership is not transferred within Config.DrainTimeout, Close returns an error and leadership moves when the
 // lease expires. In either case, Close cancels the remaining Store calls, and waits for them and for the logs without
 // a time limit. A process whose disk hangs must therefore exit without waiting for Close. No Store or Log call is

@@ -71,6 +71,10 @@ type trimmableLog struct {
 	tablet.Trimmer
 }
 
+// Unwrap returns the Log that Store.Open returned, given the log that package tablet passes to a callback. Use it to
+// call tablet.Server.Read directly, and for stavetest.TestLogStore. It panics unless the log comes from Adapt.
+func Unwrap(log tablet.Log) Log { return unwrap(log).Log }
+
 func unwrap(log tablet.Log) adaptedLog {
 	if t, ok := log.(trimmableLog); ok {
 		return t.adaptedLog
