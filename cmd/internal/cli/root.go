@@ -45,7 +45,8 @@ when the partition is created, and a table's default bucket count can be changed
 	addSection(root, "Tablet servers", tablets.TabletCommand(inv), tablets.BucketCommand(inv),
 		tablets.RebalanceCommand(inv))
 	addSection(root, "Security", admin.CertCommand(inv), admin.AccessCommand(inv))
-	addSection(root, "Operations", admin.HealthCommand(inv), admin.ClusterCommand(inv), admin.SnapshotCommand(inv),
+	addSection(root, "Operations", admin.HealthCommand(inv), admin.ClusterCommand(inv), admin.MachineCommand(inv),
+		admin.SnapshotCommand(inv),
 		admin.RecoverCommand(inv), tables.ExportCommand(inv), tables.ImportCommand(inv), znodes.Command(inv),
 		admin.DebugCommand(inv), admin.BenchCommand(inv))
 	addSection(root, "Other", admin.VersionCommand(inv), completionCommand())

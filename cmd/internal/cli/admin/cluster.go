@@ -15,6 +15,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/health"
 )
 
 // ClusterCommand returns 'stave cluster'.
@@ -81,18 +82,19 @@ func statusVerdict(r *pb.StatusResponse) []*command.Grid {
 	warning := command.NewGrid()
 	verdict := command.NewGrid()
 	reasons := command.NewGrid()
-	if text := minorityWarning(r); text != "" {
+	if text := health.MinorityWarning(r); text != "" {
 		warning.Add("warning", "NO_MAJORITY: "+text)
 	}
 
 	// The response to a membership change does not include which members are reachable.
 	unqueried := func(m *pb.MemberStatus) bool { return m.Reachable == nil }
 	if !slices.ContainsFunc(r.GetMembers(), unqueried) {
-		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
+		problems := slices.Concat(health.NodeProblems(r), health.DataProblems(r.GetCounts()))
+		addListCommands(problems)
 		if len(problems) == 0 {
-			verdict.Add("healthy: " + toleranceText(r))
+			verdict.Add("healthy: " + health.ToleranceText(r))
 		} else {
-			verdict.Add("unhealthy: " + toleranceText(r))
+			verdict.Add("unhealthy: " + health.ToleranceText(r))
 		}
 
 		for _, p := range problems {

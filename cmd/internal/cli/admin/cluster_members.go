@@ -27,9 +27,11 @@ const (
 	settleTime = 3 * time.Second
 )
 
-// memberCommand completes a command that changes the membership in several steps, and then prints the status.
-func memberCommand(inv *command.Invocation, c *cobra.Command, do command.Action) *cobra.Command {
-	wait := c.Flags().Duration("wait", memberWait, "maximum time to wait for all steps; --timeout applies to each")
+// procedureCommand completes a command that changes the cluster in several steps, and then prints the status.
+func procedureCommand(
+	inv *command.Invocation, defaultWait time.Duration, c *cobra.Command, do command.Action,
+) *cobra.Command {
+	wait := c.Flags().Duration("wait", defaultWait, "maximum time to wait for all steps; --timeout applies to each")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if *wait <= 0 {
 			return command.Usagef("invalid --wait %s: must be positive", *wait)
@@ -51,12 +53,13 @@ func memberCommand(inv *command.Invocation, c *cobra.Command, do command.Action)
 }
 
 func clusterReplace(inv *command.Invocation) *cobra.Command {
-	return memberCommand(inv, &cobra.Command{
+	return procedureCommand(inv, memberWait, &cobra.Command{
 		Use: "replace ID[=HOST:PORT]", Short: "Readmit a member that has lost its data directory",
 		Long: `Remove an unreachable member, wait until it runs with an empty data directory, and add it
 again in the same role. HOST:PORT is its Raft address, which defaults to the previous one.
 Start a node whose --initial-cluster lists only itself with --join instead, because it would
-create a second cluster if this command is not running.`,
+create a second cluster if this command is not running. If the node's machine also runs a
+tablet server, use 'stave machine replace'.`,
 		Example: "  stave cluster replace n2",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		id, addr, hasAddr := strings.Cut(args[0], "=")
@@ -83,7 +86,7 @@ create a second cluster if this command is not running.`,
 		if addr == "" {
 			return command.Localf("the Raft address of node %s is unknown: specify it as %[1]s=HOST:PORT", id)
 		}
-		if err := removeMember(ctx, inv, conn, id); err != nil {
+		if err := inv.Admin(conn).RemoveMember(ctx, id); err != nil {
 			return err
 		}
 
@@ -94,19 +97,19 @@ create a second cluster if this command is not running.`,
 		}
 
 		inv.Notice("node %s was removed: if this command fails, continue with 'stave cluster %s %[1]s=HOST:PORT'", id, resume)
-		if err := addMember(ctx, inv, conn, id, addr); err != nil {
+		if err := inv.Admin(conn).AddMember(ctx, id, addr); err != nil {
 			return err
 		}
 		if nonVoter {
 			return nil
 		}
-		return promoteMember(ctx, inv, conn, id)
+		return inv.Admin(conn).PromoteMember(ctx, id)
 	})
 }
 
 func clusterResize(inv *command.Invocation) *cobra.Command {
 	var yes bool
-	c := memberCommand(inv, &cobra.Command{
+	c := procedureCommand(inv, memberWait, &cobra.Command{
 		Use: "resize ID[=HOST:PORT]...", Short: "Make the listed nodes the voters, and remove all other members",
 		Long: `Wait for each listed node that is not a member, add it at its Raft address, and promote it.
 Once they all respond, remove the other members, including non-voters. Existing members need no
@@ -150,12 +153,12 @@ func resize(
 	for _, id := range ids {
 		m := memberOf(r, id)
 		if m == nil {
-			if err := addMember(ctx, inv, conn, id, want[id]); err != nil {
+			if err := inv.Admin(conn).AddMember(ctx, id, want[id]); err != nil {
 				return err
 			}
 		}
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			if err := promoteMember(ctx, inv, conn, id); err != nil {
+			if err := inv.Admin(conn).PromoteMember(ctx, id); err != nil {
 				return err
 			}
 		}
@@ -167,7 +170,7 @@ func resize(
 				return err
 			}
 		}
-		if err := removeMember(ctx, inv, conn, id); err != nil {
+		if err := inv.Admin(conn).RemoveMember(ctx, id); err != nil {
 			return err
 		}
 	}
@@ -280,34 +283,6 @@ func awaitReachable(ctx context.Context, inv *command.Invocation, conn *command.
 			}
 		}
 		return nil
-	})
-}
-
-func addMember(ctx context.Context, inv *command.Invocation, conn *command.Connection, id, addr string) error {
-	return retryStep(ctx, inv, "add "+id+"="+addr, func(ctx context.Context) error {
-		_, err := conn.Cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
-		return err
-	})
-}
-
-func promoteMember(ctx context.Context, inv *command.Invocation, conn *command.Connection, id string) error {
-	return retryStep(ctx, inv, "promote "+id, func(ctx context.Context) error {
-		_, err := conn.Cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id})
-		return err
-	})
-}
-
-func removeMember(ctx context.Context, inv *command.Invocation, conn *command.Connection, id string) error {
-	return retryStep(ctx, inv, "remove "+id, func(ctx context.Context) error {
-		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{Consistency: command.Linearizable()})
-		if err != nil {
-			return err
-		}
-		if memberOf(r, id) == nil { // an earlier attempt may have succeeded
-			return nil
-		}
-		_, err = conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
-		return err
 	})
 }
 

@@ -12,28 +12,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/protocol/health"
 )
-
-// healthReport is the JSON output of 'stave health'.
-type healthReport struct {
-	Healthy bool `json:"healthy"`
-	// ServedBy is the node whose view the report describes.
-	ServedBy string `json:"served_by"`
-	// FailureTolerance is the number of further voters that can fail before the quorum is lost.
-	FailureTolerance int             `json:"failure_tolerance"`
-	Problems         []healthProblem `json:"problems"`
-	// PlannedActions do not affect the verdict. They include the reminder to finalize an upgrade.
-	PlannedActions []string `json:"planned_actions"`
-}
-
-// healthProblem is one reason why a cluster is unhealthy. Node is empty if the problem concerns
-// buckets or tablet servers rather than a node.
-type healthProblem struct {
-	Code    string `json:"code"`
-	Node    string `json:"node"`
-	Message string `json:"message"`
-}
 
 // HealthCommand returns 'stave health'.
 func HealthCommand(inv *command.Invocation) *cobra.Command {
@@ -55,19 +35,8 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 			return err
 		}
 
-		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()), tableProblems(r))
-		report := healthReport{
-			Healthy:          len(problems) == 0,
-			ServedBy:         r.GetNodeId(),
-			FailureTolerance: failureTolerance(r),
-			// Empty lists must not be null in JSON.
-			Problems:       append([]healthProblem{}, problems...),
-			PlannedActions: append([]string{}, r.GetPlannedActions()...),
-		}
-		if n := r.GetCounts().GetUntieredPartitions() - r.GetCounts().GetOverduePartitions(); n > 0 {
-			action := command.CountOf(n, "expired partition") + " will be dropped after the lake has all rows"
-			report.PlannedActions = append(report.PlannedActions, action)
-		}
+		report := health.Evaluate(r)
+		addListCommands(report.Problems)
 		if err := showHealth(inv, report, r); err != nil {
 			return err
 		}
@@ -78,7 +47,19 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 	})
 }
 
-func showHealth(inv *command.Invocation, report healthReport, r *pb.StatusResponse) error {
+// addListCommands appends the command that lists the affected buckets to the message of each problem that has one.
+func addListCommands(problems []health.Problem) {
+	for i, p := range problems {
+		switch p.Code {
+		case "LEADERLESS_BUCKETS":
+			problems[i].Message += "; run 'stave bucket list --leaderless'"
+		case "BELOW_MIN_ISR_BUCKETS", "UNDER_REPLICATED_BUCKETS":
+			problems[i].Message += "; run 'stave bucket list --under-replicated'"
+		}
+	}
+}
+
+func showHealth(inv *command.Invocation, report health.Report, r *pb.StatusResponse) error {
 	if inv.WantsJSON() {
 		return inv.Show(report, nil)
 	}
@@ -93,12 +74,12 @@ func showHealth(inv *command.Invocation, report healthReport, r *pb.StatusRespon
 	return next.Write(inv.Stdout)
 }
 
-func healthGrid(report healthReport, r *pb.StatusResponse) *command.Grid {
+func healthGrid(report health.Report, r *pb.StatusResponse) *command.Grid {
 	if report.Healthy {
 		nodes := command.CountOf(uint64(len(r.GetMembers())), "node")
 		servers := command.CountOf(r.GetCounts().GetServers(), "tablet server")
 		g := command.NewGrid()
-		g.Add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, toleranceText(r)))
+		g.Add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, health.ToleranceText(r)))
 		return g
 	}
 
@@ -107,144 +88,6 @@ func healthGrid(report healthReport, r *pb.StatusResponse) *command.Grid {
 		g.Add(p.Code, p.Node, p.Message)
 	}
 	return g
-}
-
-func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
-	if warning := minorityWarning(r); warning != "" {
-		out = append(out, healthProblem{Code: "NO_MAJORITY", Node: r.GetNodeId(), Message: warning})
-	}
-
-	add := func(node string, conditions []*pb.Condition) {
-		for _, c := range conditions {
-			out = append(out, healthProblem{Code: c.GetCode(), Node: node, Message: c.GetMessage()})
-		}
-	}
-	add(r.GetNodeId(), r.GetConditions()) // a removed node is missing from the member list
-	for _, m := range r.GetMembers() {
-		id := m.GetMember().GetNodeId()
-		if id == r.GetNodeId() {
-			continue
-		}
-		if m.GetReachable() {
-			add(id, m.GetConditions())
-			continue
-		}
-		message := "no response to " + r.GetNodeId() + ": the node is down, or the network is partitioned"
-		out = append(out, healthProblem{Code: "UNREACHABLE", Node: id, Message: message})
-	}
-
-	inMajority := minorityWarning(r) == ""
-	if inMajority && !hasWorkingQuorum(r) {
-		voters, working := countVoters(r)
-		message := fmt.Sprintf("writes have stopped, because only %d of %d voters can store them", working, voters)
-		return append(out, healthProblem{Code: "NO_MAJORITY", Message: message})
-	}
-
-	lacksRedundancy := failureTolerance(r) == 0 && len(r.GetMembers()) > 1
-	if inMajority && lacksRedundancy {
-		voters, _ := countVoters(r)
-		advice := "bring back or replace the voters that are down"
-		if voters < 3 {
-			advice = "add or promote voters until there are three"
-		}
-		out = append(out, healthProblem{Code: "NO_REDUNDANCY", Message: toleranceText(r) + "; " + advice})
-	}
-	return out
-}
-
-// countVoters returns the number of voters, and of those that respond and can write.
-func countVoters(r *pb.StatusResponse) (voters, working int) {
-	for _, m := range r.GetMembers() {
-		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			continue
-		}
-		voters++
-		if m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), preventsWrites) {
-			working++
-		}
-	}
-	return voters, working
-}
-
-func hasWorkingQuorum(r *pb.StatusResponse) bool {
-	voters, working := countVoters(r)
-	return working > voters/2
-}
-
-func preventsWrites(c *pb.Condition) bool {
-	return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
-}
-
-// countReachableVoters returns the number of voters, and of those that respond.
-func countReachableVoters(r *pb.StatusResponse) (voters, reachable int) {
-	for _, m := range r.GetMembers() {
-		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			continue
-		}
-		voters++
-		if m.GetReachable() {
-			reachable++
-		}
-	}
-	return voters, reachable
-}
-
-func failureTolerance(r *pb.StatusResponse) int {
-	return consensus.FailureTolerance(countVoters(r))
-}
-
-func toleranceText(r *pb.StatusResponse) string {
-	voters, working := countVoters(r)
-	return fmt.Sprintf("%d of %s working, tolerates %s", working, command.CountOf(uint64(voters), "voter"),
-		command.CountOf(uint64(failureTolerance(r)), "more failure"))
-}
-
-func dataProblems(n *pb.StateCounts) (out []healthProblem) {
-	add := func(code string, count uint64, noun, rest string) {
-		if count > 0 {
-			out = append(out, healthProblem{Code: code, Message: command.CountOf(count, noun) + " " + rest})
-		}
-	}
-	const listUnderReplicated = "; run 'stave bucket list --under-replicated'"
-	add("LEADERLESS_BUCKETS", n.GetLeaderlessBuckets(), "bucket",
-		"cannot be read or written; run 'stave bucket list --leaderless'")
-	add("BELOW_MIN_ISR_BUCKETS", n.GetBelowMinIsrBuckets(), "bucket",
-		"cannot be written, because too few replicas are in sync"+listUnderReplicated)
-	add("UNDER_REPLICATED_BUCKETS", n.GetUnderReplicatedBuckets(), "bucket",
-		"with too few in-sync replicas"+listUnderReplicated)
-	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
-	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
-		"with buckets that are still being updated after a failure or restart, and are not counted above")
-	add("TABLET_WARNINGS", n.GetServersWithWarnings(), "tablet server", "with warnings; run 'stave tablet list'")
-	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
-		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+
-			"restore a snapshot that has them, or delete them with tablet.Server.DeleteOrphans")
-	if n.GetServers() > 0 { // a cluster that has no tablet servers only routes rows and never assigns replicas
-		add("UNASSIGNED", n.GetUnassigned(), "object",
-			"(tables or partitions) without replicas; check 'stave tablet list' and the quota")
-	}
-	return out
-}
-
-func tableProblems(r *pb.StatusResponse) (out []healthProblem) {
-	for _, c := range slices.Concat(r.GetPlacementProblems(), r.GetLakeProblems()) {
-		out = append(out, healthProblem{Code: c.GetCode(), Message: c.GetMessage()})
-	}
-	return out
-}
-
-// minorityWarning explains why a status may be out of date. It returns "" if the responding node is
-// part of a majority.
-func minorityWarning(r *pb.StatusResponse) string {
-	if r.Majority == nil || r.GetMajority() {
-		return ""
-	}
-
-	voters, reached := countReachableVoters(r)
-	if reached > voters/2 {
-		return r.GetNodeId() + " is not in contact with a leader, so its view may be out of date"
-	}
-	return fmt.Sprintf("%s reaches only %d of %d voters, so its view may be out of date", r.GetNodeId(), reached, voters)
 }
 
 // majorityStatus returns the status of the cluster and its members. If the node that responds is

@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -80,18 +81,19 @@ It contacts one node, which queries the others and lists its backup destination,
 func planRecovery(st *pb.StatusResponse) recovery {
 	members := st.GetMembers()
 	var p recovery
-	p.Voters, p.Reachable = countReachableVoters(st)
+	p.Voters, p.Reachable = health.CountReachableVoters(st)
 	var unreachable, unwritable []string
 	for _, m := range members {
 		p.Members = append(p.Members, wire.JSONMessage{Message: m})
 		if !m.GetReachable() {
 			unreachable = append(unreachable, m.GetMember().GetNodeId())
 		}
-		if slices.ContainsFunc(m.GetConditions(), preventsWrites) {
+		if slices.ContainsFunc(m.GetConditions(), health.PreventsWrites) {
 			unwritable = append(unwritable, m.GetMember().GetNodeId())
 		}
 	}
 
+	hasTabletServers := st.GetCounts().GetServers() > 0
 	counted := fmt.Sprintf("%d of %d voters are reachable", p.Reachable, p.Voters)
 	p.Lost = 2*p.Reachable <= p.Voters
 	switch {
@@ -101,7 +103,7 @@ func planRecovery(st *pb.StatusResponse) recovery {
 			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, "+
 				"and no other steps are needed.", strings.Join(unreachable, ", ")),
 		}
-	case !hasWorkingQuorum(st):
+	case !health.HasWorkingQuorum(st):
 		p.Steps = []string{
 			fmt.Sprintf("%s, but %s cannot write to disk. The cluster cannot accept writes.", counted,
 				strings.Join(unwritable, ", ")),
@@ -123,6 +125,9 @@ func planRecovery(st *pb.StatusResponse) recovery {
 		}
 		for _, id := range unreachable {
 			p.Steps = append(p.Steps, "  stave cluster remove "+id)
+		}
+		if hasTabletServers {
+			p.Steps = append(p.Steps, "If its machine also ran a tablet server, run 'stave machine replace' instead.")
 		}
 		return p
 	}
@@ -151,6 +156,10 @@ func planRecovery(st *pb.StatusResponse) recovery {
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
 		p.Steps = append(p.Steps,
 			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
+	}
+	if hasTabletServers {
+		p.Steps = append(p.Steps, "If tablet servers were lost too, start their replacements, and then run: "+
+			"stave machine recover --lost ID,...")
 	}
 	return p
 }

@@ -14,13 +14,12 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
 )
-
-// snapshotChunk is the number of bytes of a snapshot file sent per message.
-const snapshotChunk = 256 << 10
 
 // SnapshotCommand returns 'stave snapshot'.
 func SnapshotCommand(inv *command.Invocation) *cobra.Command {
@@ -73,11 +72,15 @@ certificate, because no leader can confirm an operator's.`,
 				return saveDirectory(c.Context(), inv, args[0], dir, unverified, write)
 			}
 
-			var first *pb.SnapshotChunk
+			opts := inv.ReadOptions()
+			if unverified {
+				opts = append(opts, client.Unverified())
+			}
+
+			var saved client.Meta
 			err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				err := write(func(w io.Writer) (err error) {
-					request := &pb.SnapshotSaveRequest{Consistency: inv.ReadConsistency(), Unverified: unverified}
-					first, err = conn.SaveSnapshot(ctx, request, w)
+					saved, err = conn.Admin().Backup(ctx, w, opts...)
 					return err
 				})
 				if err != nil && command.ExitCode(err) == command.ExitUnavailable {
@@ -91,7 +94,7 @@ certificate, because no leader can confirm an operator's.`,
 			if err != nil {
 				return err
 			}
-			return inv.ShowSaved(first)
+			return inv.ShowSaved(command.Incarnation(saved.Incarnation), uint64(saved.Revision))
 		},
 	}
 
@@ -276,7 +279,7 @@ func withQuorumHint(ctx context.Context, conn *command.Connection, err error, fi
 		return err
 	}
 
-	voters, reachable := countReachableVoters(r)
+	voters, reachable := health.CountReachableVoters(r)
 	if 2*reachable > voters {
 		return err
 	}

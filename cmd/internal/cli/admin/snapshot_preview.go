@@ -74,7 +74,7 @@ func timeText(unixMilli int64) string { return time.UnixMilli(unixMilli).UTC().F
 
 func loadState(ctx context.Context, conn *command.Connection) (*state.State, error) {
 	var saved bytes.Buffer
-	if _, err := conn.SaveSnapshot(ctx, &pb.SnapshotSaveRequest{}, &saved); err != nil {
+	if _, err := conn.Admin().Backup(ctx, &saved); err != nil {
 		return nil, command.APIError(err)
 	}
 	loaded, err := snapshots.Read(&saved, state.CurrentLevel)

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -11,12 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -69,9 +67,8 @@ func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
 
 // restoreOptions holds the flags of 'stave snapshot restore'.
 type restoreOptions struct {
-	yes, asCopy, dryRun  bool
-	withoutAccessControl bool
-	graceMs              *uint32
+	client.RestoreOptions
+	yes, dryRun bool
 }
 
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
@@ -101,8 +98,7 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
 					return command.Usagef("invalid --grace-period %s: must be between 0 and 1h", grace)
 				}
-				ms := uint32(grace.Milliseconds())
-				opts.graceMs = &ms
+				opts.GracePeriod = catalog.Some(*grace)
 			}
 			if args[0] == "-" && !opts.yes && !opts.dryRun {
 				return command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
@@ -117,9 +113,9 @@ the restore discards. It then prompts for confirmation, and requires --yes if st
 		},
 	}
 
-	c.Flags().BoolVar(&opts.asCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
+	c.Flags().BoolVar(&opts.AsCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
 	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "only show what the restore would discard")
-	c.Flags().BoolVar(&opts.withoutAccessControl, "without-access-control", false,
+	c.Flags().BoolVar(&opts.WithoutAccessControl, "without-access-control", false,
 		"let nodes without TLS replace a cluster that has permissions")
 	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
 	c.Flags().StringVar(&alternative, "or-newer", "",
@@ -194,7 +190,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 
 	var preview restorePreview
 	err = inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
-		preview, err = previewRestore(ctx, inv, conn, snapshot, opts.asCopy)
+		preview, err = previewRestore(ctx, inv, conn, snapshot, opts.AsCopy)
 		return err
 	})
 	if err != nil {
@@ -220,19 +216,19 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 	}
 
 	return inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
-		retryCtx, cancel := inv.WithTimeout(ctx)
+		queryCtx, cancel := inv.WithTimeout(ctx)
 		defer cancel()
 
-		restoresAccess := hasPrincipals && !hasAccessList(retryCtx, conn)
-		r, err := restoreSnapshot(ctx, retryCtx, conn, path, opts)
+		restoresAccess := hasPrincipals && !hasAccessList(queryCtx, conn)
+		r, err := restoreSnapshot(ctx, conn, path, opts.RestoreOptions)
 		if err != nil {
 			return err
 		}
 
 		v := restoreResult{
-			Incarnation: command.IncarnationOf(r), Revision: r.GetHeader().GetRevision(),
+			Incarnation: command.Incarnation(r.Incarnation), Revision: uint64(r.Revision),
 			SourceIncarnation: command.Incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
-			SessionGraceMs: r.GetSessionGraceMs(), ServerGraceMs: r.GetServerGraceMs(),
+			SessionGraceMs: r.SessionGrace.Milliseconds(), ServerGraceMs: r.ServerGrace.Milliseconds(),
 		}
 		if restoresAccess {
 			v.Tokens = tokens
@@ -242,7 +238,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		}
 		if v.SessionGraceMs+v.ServerGraceMs > 0 && !inv.WantsJSON() {
 			inv.Notice("grace period: new locks are delayed by %s, and tablet server leases by %s",
-				time.Duration(v.SessionGraceMs)*time.Millisecond, time.Duration(v.ServerGraceMs)*time.Millisecond)
+				r.SessionGrace, r.ServerGrace)
 		}
 
 		g := command.NewGrid("INCARNATION", "REVISION", "SOURCE INCARNATION", "SOURCE REVISION")
@@ -251,81 +247,13 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 	})
 }
 
-// restoreSnapshot sends a snapshot file to the leader. It retries after NOT_LEADER until retryCtx
-// is done, because that error guarantees that nothing was restored. It does not retry after other
-// errors, because the cluster cannot detect a duplicate restore.
 func restoreSnapshot(
-	ctx, retryCtx context.Context, conn *command.Connection, path string, opts restoreOptions,
-) (*pb.SnapshotRestoreResponse, error) {
-	for {
-		r, err := sendSnapshot(ctx, conn.Cluster, path, opts)
-		err = command.APIError(err)
-		if !errors.Is(err, catalog.ErrNotLeader) {
-			return r, err
-		}
-		if expired := platform.Sleep(retryCtx, restorePause); expired != nil {
-			return nil, err
-		}
-	}
-}
-
-// restorePause is the pause before the next attempt to find a leader.
-const restorePause = 100 * time.Millisecond
-
-// restoreOutcome classifies the error from a restore. If the connection was lost before the whole
-// file was sent, the restore did not take effect. If the connection was lost later, the outcome is
-// unknown.
-func restoreOutcome(err error, whole bool) error {
-	err = command.APIError(err)
-	rpc, connectionLost := errors.AsType[*api.RPCError](err)
-	switch {
-	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && connectionLost:
-		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the restore was not confirmed: " + err.Error() +
-			"; if it took effect, 'stave cluster status' shows a new incarnation"}
-	case !connectionLost:
-		return err
-	}
-
-	return &catalog.Error{
-		Code:    catalog.ErrUnavailable,
-		Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message,
-	}
-}
-
-func sendSnapshot(
-	ctx context.Context, c pb.ClusterClient, path string, opts restoreOptions,
-) (*pb.SnapshotRestoreResponse, error) {
+	ctx context.Context, conn *command.Connection, path string, opts client.RestoreOptions,
+) (client.RestoreResult, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, command.Localf("open snapshot: %w", err)
+		return client.RestoreResult{}, command.Localf("open snapshot: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
-
-	stream, err := c.SnapshotRestore(ctx)
-	if err != nil {
-		return nil, restoreOutcome(err, false)
-	}
-
-	buf := make([]byte, snapshotChunk)
-	for {
-		n, err := io.ReadFull(f, buf)
-		last := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-		if err != nil && !last {
-			return nil, command.Localf("read %s: %w", path, err)
-		}
-
-		err = stream.Send(&pb.SnapshotRestoreRequest{
-			Data: buf[:n], Last: last, GracePeriodMs: opts.graceMs, AsCopy: opts.asCopy,
-			WithoutAccessControl: opts.withoutAccessControl,
-		})
-		closedByServer := errors.Is(err, io.EOF)
-		sentAll := last && err == nil
-		if closedByServer || sentAll {
-			r, err := stream.CloseAndRecv() // CloseAndRecv also returns the error that closed the stream
-			return r, restoreOutcome(err, last)
-		}
-		if err != nil {
-			return nil, restoreOutcome(err, false)
-		}
-	}
+	return conn.Admin().Restore(ctx, f, opts)
 }

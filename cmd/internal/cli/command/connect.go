@@ -246,3 +246,23 @@ func (conn *Connection) CollectPartitions(
 ) (*pb.ListPartitionsResponse, error) {
 	return Collect[pb.ListPartitionsResponse](ctx, conn, pb.Catalog_ListPartitions_FullMethodName, req)
 }
+
+// Admin returns an Admin that prints its progress as notices.
+func (inv *Invocation) Admin(conn *Connection) *client.Admin {
+	admin := conn.Admin()
+	admin.Progress = func(message string) { inv.Notice("%s", message) }
+	return admin
+}
+
+// ReadOptions returns ReadConsistency as options for the typed client.
+func (inv *Invocation) ReadOptions() (opts []client.ReadOption) {
+	want := inv.ReadConsistency()
+	switch want.GetLevel() {
+	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST:
+		opts = append(opts, client.AtLeast(catalog.Revision(want.GetMinRevision())))
+	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE:
+		opts = append(opts, client.Stale())
+	default:
+	}
+	return append(opts, client.In(api.IncarnationFromProto(want.GetIncarnation())))
+}

@@ -103,10 +103,9 @@ type savedState struct {
 	Revision    uint64      `json:"revision,string"`
 }
 
-// ShowSaved prints the incarnation and revision of a saved snapshot or export. It reads both from
-// the last message of the stream.
-func (inv *Invocation) ShowSaved(last Response) error {
-	v := savedState{Incarnation: IncarnationOf(last), Revision: last.GetHeader().GetRevision()}
+// ShowSaved prints the incarnation and revision of a saved snapshot or export.
+func (inv *Invocation) ShowSaved(incarnation Incarnation, revision uint64) error {
+	v := savedState{Incarnation: incarnation, Revision: revision}
 	g := NewGrid("INCARNATION", "REVISION")
 	g.Add(v.Incarnation, v.Revision)
 	return inv.Show(v, g)

@@ -1,13 +1,9 @@
 package command
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"strings"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/s3backup"
 )
@@ -47,33 +43,4 @@ func OpenBackupFile(url string) (p *backup.Repository, name string, remote bool,
 
 	store, err := s3backup.Open(address)
 	return backup.New(store), name, true, err
-}
-
-// SaveSnapshot streams a snapshot from the cluster to w. It returns the stream's first message,
-// which contains the response header.
-func (conn *Connection) SaveSnapshot(
-	ctx context.Context, request *pb.SnapshotSaveRequest, w io.Writer,
-) (*pb.SnapshotChunk, error) {
-	stream, err := conn.Cluster.SnapshotSave(ctx, request)
-	if err != nil {
-		return nil, err
-	}
-
-	var first *pb.SnapshotChunk
-	last := false
-	err = Receive(stream, func(r *pb.SnapshotChunk) error {
-		if first == nil {
-			first = r
-		}
-		last = r.GetLast()
-		_, err := w.Write(r.GetData())
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	if !last {
-		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the snapshot stream ended unexpectedly"}
-	}
-	return first, nil
 }

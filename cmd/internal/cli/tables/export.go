@@ -38,7 +38,7 @@ with the row count. Use 'stave import' to load the file into another cluster.`,
 				if err != nil {
 					return err
 				}
-				return inv.ShowSaved(last)
+				return inv.ShowSaved(command.IncarnationOf(last), last.GetHeader().GetRevision())
 			})
 		},
 	}

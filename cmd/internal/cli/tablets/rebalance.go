@@ -11,13 +11,15 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/rebalance"
 )
 
 // RebalanceCommand returns 'stave rebalance'.
 func RebalanceCommand(inv *command.Invocation) *cobra.Command {
 	return command.Group("rebalance", "Move buckets to balance or decommission tablet servers",
-		rebalancePlan(inv), rebalanceApply(inv), rebalanceStatus(inv), rebalanceCancel(inv))
+		rebalancePlan(inv), rebalanceApply(inv), rebalanceRun(inv), rebalanceStatus(inv), rebalanceCancel(inv))
 }
 
 func rebalancePlan(inv *command.Invocation) *cobra.Command {
@@ -104,10 +106,6 @@ func movePhases(r *pb.RebalanceResponse) []string {
 	return out
 }
 
-// planAttempts limits how many times applyPlan computes a plan. A plan must be recomputed if the
-// affected buckets change before the plan starts.
-const planAttempts = 3
-
 func rebalanceApply(inv *command.Invocation) *cobra.Command {
 	var limit int32
 	var moves bool
@@ -123,12 +121,13 @@ Only one plan runs at a time. If the plan was truncated, a notice tells you to r
 command again.`,
 		Example: "  stave rebalance apply --max-in-flight-moves 8",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		started, plan, err := applyPlan(ctx, conn, limit, &r)
+		r.Id = cmp.Or(r.Id, rebalance.NewID(time.Now()))
+		started, plan, err := rebalance.Start(ctx, conn.Placement, limit, &r)
 		if err != nil {
 			return err
 		}
 
-		codes, err := elect(ctx, conn, plan.GetElections())
+		codes, err := rebalance.ElectPreferred(ctx, conn.Placement, plan.GetElections())
 		if err != nil {
 			return err
 		}
@@ -146,37 +145,39 @@ command again.`,
 	})
 
 	definePlanFlags(c, &limit, &moves)
-	c.Flags().Uint32Var(&r.InFlight, "max-in-flight-moves", 0,
-		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
-			catalog.DefaultInFlight))
+	defineInFlightFlag(c, &r.InFlight)
 	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")
 	return c
 }
 
-// applyPlan computes a plan and starts it. If there is nothing to move, the first result contains
-// no rebalance.
-func applyPlan(
-	ctx context.Context, conn *command.Connection, limit int32, req *pb.StartRebalanceRequest,
-) (*pb.RebalanceResponse, *pb.PlanRebalanceResponse, error) {
-	if req.Id == "" {
-		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
+func rebalanceRun(inv *command.Invocation) *cobra.Command {
+	var opts client.RebalanceOptions
+	c := &cobra.Command{
+		Use: "run", Short: "Rebalance, and wait until all moves are done",
+		Long: `Start plans, as 'stave rebalance apply' does, until no moves remain, and wait for each.
+--timeout applies to each call. If the command is interrupted, the current plan continues.`,
+		Example: "  stave rebalance run",
+		RunE: func(c *cobra.Command, _ []string) error {
+			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+				moves, err := inv.Admin(conn).Rebalance(ctx, opts)
+				if err != nil {
+					return err
+				}
+				g := command.NewGrid()
+				g.Add("completed " + command.CountOf(uint64(moves), "move"))
+				return inv.Show(map[string]int{"moves": moves}, g)
+			})
+		},
 	}
 
-	for try := 1; ; try++ {
-		plan, err := conn.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: limit})
-		if err != nil {
-			return nil, nil, err
-		}
-		if len(plan.GetMoves()) == 0 {
-			return &pb.RebalanceResponse{Header: plan.GetHeader()}, plan, nil
-		}
-		req.Moves = plan.GetMoves()
-		r, err := conn.Placement.StartRebalance(ctx, req)
-		outdated := command.IsCode(err, catalog.ErrVersionConflict)
-		if !outdated || try == planAttempts {
-			return r, plan, err
-		}
-	}
+	defineInFlightFlag(c, &opts.InFlight)
+	return c
+}
+
+func defineInFlightFlag(c *cobra.Command, inFlight *uint32) {
+	c.Flags().Uint32Var(inFlight, "max-in-flight-moves", 0,
+		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
+			catalog.DefaultInFlight))
 }
 
 // showRebalance prints a plan. If there is no plan, it prints the given message instead.

@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/rebalance"
 )
 
 // electionResult is the JSON output of 'stave tablet elect' for one bucket.
@@ -108,7 +109,7 @@ func electPreferred(
 		}
 	}
 
-	codes, err := elect(ctx, conn, refsOf(selected))
+	codes, err := rebalance.ElectPreferred(ctx, conn.Placement, refsOf(selected))
 	if err != nil {
 		return err
 	}
@@ -160,25 +161,6 @@ func readAllBuckets(ctx context.Context, conn *command.Connection, args []string
 		out = append(out, bucketsOf(p.GetTableId(), p, p.GetAssignment())...)
 	}
 	return out, err
-}
-
-// elect moves the leadership of each bucket to its preferred leader. It sends the buckets in
-// batches of up to catalog.MaxBucketChanges, and starts the next batch at the first deferred bucket.
-func elect(ctx context.Context, conn *command.Connection, refs []*pb.BucketRef) (codes []int32, err error) {
-	for len(codes) < len(refs) {
-		some := refs[len(codes):min(len(refs), len(codes)+catalog.MaxBucketChanges)]
-		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED, Buckets: some}
-		r, err := conn.Placement.ElectLeaders(ctx, req)
-		if err != nil {
-			return nil, err
-		}
-		done := r.GetResult().GetBucketCodes()
-		if i := slices.Index(done, int32(catalog.ErrBusy)); i > 0 {
-			done = done[:i]
-		}
-		codes = append(codes, done...)
-	}
-	return codes, nil
 }
 
 // showElected prints the result code and the current leader of each bucket after an election.

@@ -16,7 +16,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -195,8 +194,7 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 
 			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				var saved bytes.Buffer
-				request := &pb.SnapshotSaveRequest{Consistency: inv.ReadConsistency()}
-				if _, err := conn.SaveSnapshot(ctx, request, &saved); err != nil {
+				if _, err := conn.Admin().Backup(ctx, &saved, inv.ReadOptions()...); err != nil {
 					return err
 				}
 				snapshot, err := snapshots.Read(&saved, state.CurrentLevel)
