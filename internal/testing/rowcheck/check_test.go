@@ -1,0 +1,147 @@
+package rowcheck
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+)
+
+var testRow = Row{Partition: "0", Key: "1"}
+
+func during(start, end int) Interval {
+	return Interval{Start: time.Duration(start) * time.Second, End: time.Duration(end) * time.Second}
+}
+
+func write(start, end int, value string) Call {
+	return Call{Interval: during(start, end), Host: "n1", Row: testRow, IsWrite: true, Value: value}
+}
+
+func read(start, end int, value string) Call {
+	return Call{Interval: during(start, end), Host: "n2", Row: testRow, Value: value}
+}
+
+func failed(c Call) Call {
+	c.Err = "timeout"
+	return c
+}
+
+func final(c Call) Call {
+	c.IsFinal = true
+	return c
+}
+
+func inBucket(bucket int32, c Call) Call {
+	c.Bucket = bucket
+	return c
+}
+
+func failedCheckers(h *History, limits Limits) (names []string) {
+	for _, v := range Check(h, limits) {
+		if len(v.Problems) > 0 {
+			names = append(names, v.Checker)
+		}
+	}
+	return names
+}
+
+func TestCheck(t *testing.T) {
+	handover := func(bucket int32, start, end int) []Handover {
+		return []Handover{{Interval: during(start, end), Partition: testRow.Partition, Bucket: bucket}}
+	}
+	missesB := []Call{write(0, 1, "a"), write(4, 5, "b"), read(6, 7, "a"), read(8, 9, "b")}
+	stalls := []Call{write(0, 1, "a"), failed(write(2, 5, "b")), failed(write(20, 23, "c"))}
+
+	for name, tt := range map[string]struct {
+		history History
+		outages []Interval
+		want    string
+	}{
+		"correct":            {history: History{Calls: []Call{write(0, 1, "a"), final(read(2, 3, "a"))}}},
+		"late unknown write": {history: History{Calls: []Call{failed(write(0, 1, "a")), write(2, 3, "b"), read(4, 5, "a")}}},
+		"lost row":           {history: History{Calls: []Call{write(0, 1, "a"), final(read(2, 3, ""))}}, want: "lost-rows"},
+		"lost after a read": {
+			history: History{Calls: []Call{failed(write(0, 1, "a")), read(2, 3, "a"), final(read(4, 5, ""))}},
+			want:    "lost-rows",
+		},
+		"another row's value":        {history: History{Calls: []Call{read(0, 1, "x")}}, want: "stale-reads"},
+		"stale read":                 {history: History{Calls: missesB}, want: "stale-reads"},
+		"during a handover":          {history: History{Calls: missesB, Handovers: handover(0, 3, 6)}},
+		"after a handover":           {history: History{Calls: missesB, Handovers: handover(0, 2, 5)}, want: "stale-reads"},
+		"before a handover":          {history: History{Calls: missesB, Handovers: handover(0, 8, 9)}, want: "stale-reads"},
+		"handover of another bucket": {history: History{Calls: missesB, Handovers: handover(1, 3, 6)}, want: "stale-reads"},
+		"two buckets": {
+			history: History{Calls: []Call{write(0, 1, "a"), inBucket(1, write(2, 3, "b"))}}, want: "one-bucket",
+		},
+		"stall":                {history: History{Calls: stalls}, want: "progress"},
+		"stall without quorum": {history: History{Calls: stalls}, outages: []Interval{during(4, 15)}},
+		"stuck at the end":     {history: History{Stuck: new(failed(read(0, 1, "")))}, want: "progress"},
+	} {
+		got := failedCheckers(&tt.history, Limits{MaxStall: 10 * time.Second, Outages: tt.outages})
+		if strings.Join(got, " ") != tt.want {
+			t.Errorf("%s: the checkers %q failed, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestCheck_SaysWhatItDidNotCheck(t *testing.T) {
+	h := &History{Calls: []Call{inBucket(UnknownBucket, write(0, 1, "a"))}}
+	for _, v := range Check(h, Limits{}) {
+		if !v.IsSkipped {
+			t.Errorf("%s passed with nothing to check: %s", v.Checker, v.Summary)
+		}
+	}
+}
+
+// The checker finds a problem in exactly the histories that Porcupine rejects.
+func TestCheck_AgreesWithPorcupine(t *testing.T) {
+	register := porcupine.Model{
+		Init: func() any { return "" },
+		Step: func(state, input, _ any) (bool, any) {
+			call := input.(Call)
+			if call.IsWrite {
+				return true, call.Value
+			}
+			return call.Value == state, state
+		},
+	}
+
+	random := rand.New(rand.NewPCG(1, 2))
+	rejected := 0
+	const histories = 20_000
+	for range histories {
+		var h History
+		var operations []porcupine.Operation
+		writes := 1 + random.IntN(3)
+		for i := range writes + 1 + random.IntN(3) {
+			start := random.IntN(8)
+			call := write(start, start+random.IntN(6), fmt.Sprint(i+1))
+			end := int64(call.End)
+			if i >= writes {
+				call.IsWrite = false
+				call.Value = strings.TrimPrefix(fmt.Sprint(random.IntN(writes+1)), "0")
+			} else if random.IntN(4) == 0 {
+				call = failed(call)
+				end = math.MaxInt64
+			}
+			h.Calls = append(h.Calls, call)
+			operations = append(operations, porcupine.Operation{Input: call, Call: int64(call.Start), Return: end})
+		}
+
+		isStale := slices.Contains(failedCheckers(&h, Limits{}), "stale-reads")
+		if isStale == porcupine.CheckOperations(register, operations) {
+			t.Fatalf("the checker disagrees with Porcupine, and reports a problem: %t; %+v", isStale, h.Calls)
+		}
+		if isStale {
+			rejected++
+		}
+	}
+	if rejected < histories/10 || rejected > histories*9/10 {
+		t.Errorf("%d of %d histories were rejected, want a mix", rejected, histories)
+	}
+}
