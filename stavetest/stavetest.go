@@ -9,6 +9,12 @@
 // port is opened. Inside a [testing/synctest] bubble, elections and lease expiry take no real time; create
 // the cluster inside the bubble.
 //
+// # Testing your own server
+//
+// [NewEmbeddedCluster] and [Cluster.AddHost] run your program on simulated hosts, which can be partitioned,
+// crashed and wiped. [Cluster.StartRows] checks its rows meanwhile. [TestLogStore], [TestStore] and [TestBackupStore]
+// check implementations of the storage interfaces. See docs/guides/testing-your-server.md.
+//
 // This package is stable.
 package stavetest
 
@@ -112,6 +118,8 @@ func (c *Cluster) Stop(id string) {
 
 // Crash stops a node without transferring its leadership or finishing its calls. The node's
 // connections are reset, as if its process had been killed. Crash has no effect on a stopped node.
+//
+// A host keeps its files as they are at that instant, including the writes that were not synced.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
 	c.core.Crash(id)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -57,13 +58,16 @@ type Cluster struct {
 	// Configs contains the configuration for the next start of each node. Tests may change it.
 	Configs map[string]stave.Config
 
-	t       testing.TB
-	options Options
-	ids     []string
-	servers map[string]*stave.Server // running nodes
+	t         testing.TB
+	options   Options
+	dir       string
+	ids       []string
+	servers   map[string]*stave.Server // running nodes, except for those of programs
+	processes sync.WaitGroup
 
 	mu       sync.Mutex // protects the fields below
 	clients  map[*client.Client]string
+	programs map[string]*programHost
 	hosts    []string // all nodes and clients
 	isolated []string // the hosts that are disconnected from the network
 }
@@ -90,14 +94,15 @@ func New(t testing.TB, options Options, configure ...func(*stave.Config)) *Clust
 	}
 
 	c := &Cluster{
-		Network: memnet.New(),
-		Configs: map[string]stave.Config{},
-		t:       t,
-		options: options,
-		ids:     ids,
-		servers: map[string]*stave.Server{},
-		clients: map[*client.Client]string{},
-		hosts:   slices.Clone(ids),
+		Network:  memnet.New(),
+		Configs:  map[string]stave.Config{},
+		t:        t,
+		options:  options,
+		ids:      ids,
+		servers:  map[string]*stave.Server{},
+		clients:  map[*client.Client]string{},
+		programs: map[string]*programHost{},
+		hosts:    slices.Clone(ids),
 	}
 
 	for i, cfg := range c.defaultConfigs() {
@@ -114,12 +119,12 @@ func New(t testing.TB, options Options, configure ...func(*stave.Config)) *Clust
 // defaultConfigs returns a configuration for each node, in the order of their IDs.
 func (c *Cluster) defaultConfigs() []stave.Config {
 	c.t.Helper()
-	dir := c.t.TempDir()
+	c.dir = c.t.TempDir()
 	peers := map[string]string{}
 
 	var configs []stave.Config
 	for _, id := range c.ids {
-		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id)}
+		cfg := stave.Config{ID: id, Dir: filepath.Join(c.dir, id)}
 		host := "127.0.0.1"
 		if !c.options.Loopback {
 			host = id
@@ -169,6 +174,11 @@ func (c *Cluster) StartNodes(ids ...string) {
 
 func (c *Cluster) start(id string) {
 	c.t.Helper()
+	if c.program(id) != nil {
+		c.startProgram(id)
+		return
+	}
+
 	environment := seams.Set{
 		LookupHost: c.options.LookupHost, Clock: c.options.Clock, Faults: c.options.Faults, Observer: c.options.Observer,
 	}
@@ -199,6 +209,8 @@ func (c *Cluster) addHost(host string) {
 
 func (c *Cluster) close() {
 	c.Heal()
+	c.closePrograms()
+
 	var closing sync.WaitGroup
 	c.mu.Lock()
 	for cl := range c.clients {
@@ -219,9 +231,35 @@ func (c *Cluster) close() {
 
 func (c *Cluster) check(id string) {
 	c.t.Helper()
-	if !slices.Contains(c.ids, id) {
-		c.t.Fatalf("stavetest: unknown node %q, want one of %q", id, c.ids)
+	if names := c.names(); !slices.Contains(names, id) {
+		c.t.Fatalf("stavetest: unknown node or host %q, want one of %q", id, names)
 	}
+}
+
+// names returns the IDs of the nodes, followed by the names of the other hosts that have a program.
+func (c *Cluster) names() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	names := c.IDs()
+	for _, name := range slices.Sorted(maps.Keys(c.programs)) {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// server returns the running node on a host, or nil.
+func (c *Cluster) server(id string) *stave.Server {
+	h := c.program(id)
+	if h == nil {
+		return c.servers[id]
+	}
+	if p := h.process.Load(); p != nil && !p.hasExited() {
+		return p.server.Load()
+	}
+	return nil
 }
 
 // IDs returns the IDs of all nodes, running or not.
@@ -232,7 +270,7 @@ func (c *Cluster) IDs() []string { return slices.Clone(c.ids) }
 func (c *Cluster) Server(id string) *stave.Server {
 	c.t.Helper()
 	c.check(id)
-	return c.servers[id]
+	return c.server(id)
 }
 
 // Client returns a new client that can connect to all nodes. Each client runs on its own simulated
@@ -272,10 +310,9 @@ func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // reachable returns the nodes that are running and not isolated.
 func (c *Cluster) reachable() []string {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.DeleteFunc(c.IDs(), func(id string) bool {
-		return c.servers[id] == nil || slices.Contains(c.isolated, id)
-	})
+	isolated := slices.Clone(c.isolated)
+	c.mu.Unlock()
+	return slices.DeleteFunc(c.names(), func(id string) bool { return c.server(id) == nil || slices.Contains(isolated, id) })
 }
 
 // WaitReady waits until every node that is running and not isolated has caught up with a leader.
@@ -283,8 +320,20 @@ func (c *Cluster) WaitReady() {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
+	for _, id := range c.ids {
+		for slices.Contains(c.RunningHosts(), id) && c.server(id) == nil {
+			if platform.Sleep(ctx, 10*time.Millisecond) != nil {
+				c.t.Fatalf("stavetest: the program on %s has not passed its context to stave.Start within %s", id, timeout)
+			}
+		}
+		if h := c.program(id); h != nil && h.process.Load() != nil && c.server(id) == nil {
+			c.t.Fatalf("stavetest: the program on %s has exited: %v", id, c.AwaitExit(id))
+		}
+	}
+
 	for _, id := range c.reachable() {
-		if err := awaitCaughtUp(ctx, c.servers[id]); err != nil {
+		if err := awaitCaughtUp(ctx, c.server(id)); err != nil {
 			c.t.Fatalf("stavetest: %s is not ready: %v", id, err)
 		}
 	}
@@ -295,7 +344,7 @@ func (c *Cluster) Leader() string {
 	c.t.Helper()
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for _, id := range c.reachable() {
-			n := c.servers[id].Node()
+			n := c.server(id).Node()
 			if n == nil || !n.Leads() {
 				continue
 			}
@@ -363,6 +412,10 @@ func (c *Cluster) Heal() {
 // Stop shuts a node down and keeps its data. It has no effect on a stopped node.
 func (c *Cluster) Stop(id string) {
 	c.t.Helper()
+	if c.program(id) != nil {
+		c.stopProgram(id)
+		return
+	}
 	if s := c.Server(id); s != nil {
 		delete(c.servers, id)
 		if err := s.Close(); err != nil {
@@ -375,6 +428,10 @@ func (c *Cluster) Stop(id string) {
 // connections are reset, as if its process had been killed. Crash has no effect on a stopped node.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
+	if c.program(id) != nil {
+		c.crashProgram(id)
+		return
+	}
 	if s := c.Server(id); s != nil {
 		delete(c.servers, id)
 		c.Network.Crash(id)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/s3backup"
+	"github.com/stavedb/stave/stavetest"
 )
 
 // start runs an S3 server with one bucket. While the atomic boolean is true, uploads fail halfway
@@ -47,6 +48,10 @@ func TestS3(t *testing.T) {
 	url := start(t, &cut)
 	store, err := s3backup.Open(url)
 	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := stavetest.TestBackupStore(store); err != nil {
 		t.Fatal(err)
 	}
 

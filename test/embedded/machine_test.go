@@ -1,0 +1,315 @@
+package embedded
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+)
+
+func machine(number int) client.Machine {
+	id := fmt.Sprint("n", number)
+	return client.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
+}
+
+// interrupted runs a procedure with a time limit that grows in small steps, so that it is interrupted in every
+// step that takes time.
+func (c *cluster) interrupted(procedure func(context.Context) error) {
+	c.t.Helper()
+	for limit := 100 * time.Millisecond; ; limit += limit / 4 {
+		ctx := c.within(limit)
+		err := procedure(ctx)
+		if err == nil {
+			return
+		}
+		if ctx.Err() == nil || limit > time.Minute {
+			c.t.Fatalf("with a limit of %s: %v", limit, err)
+		}
+	}
+}
+
+// expectMachines checks that the cluster is healthy, and consists of exactly the given machines.
+func (c *cluster) expectMachines(numbers ...int) {
+	c.t.Helper()
+	cl := c.Client()
+	var health client.Health
+	defer func() {
+		if c.t.Failed() {
+			c.t.Logf("health: %+v", health)
+		}
+	}()
+	c.eventually("the cluster is healthy", func() bool {
+		var err error
+		health, err = cl.Admin().Health(c.t.Context())
+		return err == nil && len(health.Problems) == 0
+	})
+
+	members, err := cl.Admin().Members(c.t.Context())
+	c.check(err)
+	servers, _, err := cl.Servers(c.t.Context())
+	c.check(err)
+	isVoter := func(m client.Member, n int) bool { return m.ID == machine(n).Node && m.Voter }
+	isServer := func(s *catalog.Server, n int) bool { return int(s.ID) == n && s.Tag == catalog.NoTag }
+	if !slices.EqualFunc(members, numbers, isVoter) || !slices.EqualFunc(servers, numbers, isServer) {
+		c.t.Fatalf("the members are %+v and there are %d tablet servers, want the machines %v",
+			members, len(servers), numbers)
+	}
+}
+
+func TestReplaceMachine_WithOtherIDs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(5 * time.Second)
+
+		c.Wipe("n2")
+		c.AddHost("n4", c.program)
+		admin := c.Client().Admin()
+		c.interrupted(func(ctx context.Context) error { return admin.ReplaceMachine(ctx, machine(2), machine(4)) })
+		c.expectMachines(1, 3, 4)
+		c.check(rows.Check())
+	})
+}
+
+// The old lease is still valid when the call starts, and must not pass for the new server's.
+func TestReplaceMachine_WithSameIDs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(time.Second)
+
+		c.Wipe("n2")
+		admin := c.Client().Admin()
+		err := admin.ReplaceMachine(c.within(5*time.Second), machine(2), machine(2))
+		expectError(t, err, "add n2=n2:7601")
+
+		c.Restart("n2")
+		c.interrupted(func(ctx context.Context) error { return admin.ReplaceMachine(ctx, machine(2), machine(2)) })
+		health, err := admin.Health(t.Context())
+		if err != nil || slices.ContainsFunc(health.Problems, func(p client.Problem) bool { return p.Node == "" }) {
+			t.Errorf("after the replacement, the health is %+v, %v", health, err)
+		}
+		c.expectMachines(1, 2, 3)
+		c.check(rows.Check())
+	})
+}
+
+func TestRemoveMachine_Running(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 4)
+		rows := c.startRows()
+		time.Sleep(5 * time.Second)
+
+		admin := c.Client().Admin()
+		err := admin.RemoveMachine(c.within(20*time.Second), machine(4))
+		expectError(t, err, "stop its machine now")
+
+		c.Stop("n4")
+		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
+		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
+		c.expectMachines(1, 2, 3)
+		c.check(rows.Check())
+	})
+}
+
+func TestRemoveMachine_Mistakes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		admin := c.Client().Admin()
+		for want, m := range map[string]client.Machine{
+			"has a replication factor of 3":     machine(3),
+			"has no tablet server ID":           {Node: "n3"},
+			"tablet server 7 is not registered": {Node: "n3", Server: machine(7).Server},
+			"node n7 is not a member":           {Node: "n7", Server: machine(3).Server},
+		} {
+			err := admin.RemoveMachine(c.within(time.Minute), m)
+			if !errors.Is(err, catalog.ErrInvalidArgument) || !strings.Contains(err.Error(), want) {
+				t.Errorf("RemoveMachine(%+v) = %v, want %q", m, err, want)
+			}
+		}
+		c.expectMachines(1, 2, 3)
+	})
+}
+
+// loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
+func (c *cluster) loseTwoMachines() client.Recovery {
+	c.Wipe("n2")
+	c.Wipe("n3")
+	c.Stop("n1")
+
+	var snapshot bytes.Buffer
+	nodeDir := filepath.Join(c.Dir("n1"), "node")
+	_, err := stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot)
+	c.check(err)
+	c.check(os.RemoveAll(nodeDir))
+
+	c.awaitRestore.Store(true)
+	for _, id := range c.IDs() {
+		c.Restart(id)
+	}
+	return client.Recovery{
+		Snapshot: bytes.NewReader(snapshot.Bytes()), Lost: []catalog.ServerID{2, 3},
+		Restore: client.RestoreOptions{GracePeriod: catalog.Some(ttl)},
+	}
+}
+
+func TestRecover_TwoOfThreeMachines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(10 * time.Second)
+
+		recovery := c.loseTwoMachines()
+		admin := c.Client().Admin()
+		c.interrupted(func(ctx context.Context) error {
+			_, err := admin.Recover(ctx, recovery)
+			return err
+		})
+		c.expectMachines(1, 2, 3)
+		c.check(rows.Check())
+	})
+}
+
+// The operator lists the survivor as lost, and it is the last one to start.
+func TestRecover_WrongServerIsListed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(5 * time.Second)
+
+		recovery := c.loseTwoMachines()
+		c.WaitReady()
+		c.Stop("n1")
+		admin := c.Client().Admin()
+		_, err := admin.Recover(c.within(20*time.Second), recovery)
+		expectError(t, err, "tablet server 1 is down")
+
+		recovery.Lost = []catalog.ServerID{1, 2}
+		_, err = admin.Recover(c.within(time.Minute), recovery)
+		expectError(t, err, "no surviving tablet server has a copy")
+
+		c.Restart("n1")
+		c.eventually("tablet server 1 registers", func() bool {
+			servers, _, err := c.Client().Servers(t.Context())
+			return err == nil && servers[0].Live
+		})
+		result, err := admin.Recover(c.within(time.Minute), recovery)
+		if err != nil || result.Emptied > 0 {
+			t.Fatalf("Recover = %+v, %v", result, err)
+		}
+		c.check(rows.Check())
+	})
+}
+
+func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := stavetest.NewCluster(t, 1).Client()
+		var snapshot bytes.Buffer
+		if _, err := c.Admin().Backup(t.Context(), &snapshot); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := c.Admin().Recover(t.Context(), client.Recovery{Snapshot: bytes.NewReader(snapshot.Bytes())})
+		expectError(t, err, "does not await a restore")
+	})
+}
+
+// The last process has no quorum when it stops. Neither that nor the next start waits for a timeout.
+func TestStopInTurn(t *testing.T) {
+	configs := map[string]func(h *stavetest.Host) tablet.Config{
+		"local disks": func(h *stavetest.Host) tablet.Config {
+			return tablet.Config{Dir: filepath.Join(h.Dir(), "tablet"), Store: localStore{}}
+		},
+		"shared storage": func(h *stavetest.Host) tablet.Config {
+			return tablet.Config{Store: tablet.SharedStore{}, ShutdownFile: filepath.Join(h.Dir(), "shutdown")}
+		},
+	}
+	for name, configure := range configs {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { stopInTurn(t, configure) })
+		})
+	}
+}
+
+func stopInTurn(t *testing.T, configure func(*stavetest.Host) tablet.Config) {
+	started := make(chan struct{}, 3)
+	c := stavetest.NewEmbeddedCluster(t, 3, func(ctx context.Context, h *stavetest.Host) error {
+		node, err := stave.Start(ctx, h.NodeConfig())
+		if err != nil {
+			return err
+		}
+		defer node.Close()
+
+		cfg := configure(h)
+		cfg.ID = catalog.ServerID(h.Index())
+		cfg.Addr = h.Name() + ":80"
+		ts, err := tablet.Start(ctx, node.Client(), cfg)
+		if err != nil {
+			return err
+		}
+		started <- struct{}{}
+		<-ctx.Done()
+		return ts.Close()
+	})
+
+	// The last process stops at once, or after its lease has lapsed.
+	for _, delay := range []time.Duration{0, 15 * time.Second, 0} {
+		start := time.Now()
+		for range 3 {
+			<-started
+		}
+		if took := time.Since(start); took > 3*time.Second {
+			t.Errorf("the start took %s", took)
+		}
+
+		for i, id := range c.IDs() {
+			if i == 2 {
+				time.Sleep(delay)
+			}
+			start := time.Now()
+			c.Stop(id)
+			if took := time.Since(start); took > 3*time.Second {
+				t.Errorf("stopping %s took %s", id, took)
+			}
+		}
+
+		for _, id := range c.IDs() {
+			moveFiles(t, filepath.Join(c.Dir(id), "tablet"))
+			c.Restart(id)
+		}
+	}
+}
+
+// moveFiles gives the files of a directory new identities, so that their locks prove nothing, as after a reboot.
+func moveFiles(t *testing.T, dir string) {
+	if _, err := os.Stat(dir); err != nil {
+		return
+	}
+	old := filepath.Join(t.TempDir(), "old")
+	if err := os.Rename(dir, old); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.CopyFS(dir, os.DirFS(old)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// localStore is a tablet.Store without data.
+type localStore struct{}
+
+func (localStore) Lead(context.Context, tablet.Replica) error    { return nil }
+func (localStore) Follow(context.Context, tablet.Replica) error  { return nil }
+func (localStore) Delete(context.Context, tablet.Deletion) error { return nil }

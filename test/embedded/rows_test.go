@@ -1,0 +1,67 @@
+package embedded
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/stavetest"
+)
+
+func (c *cluster) isolateEach() {
+	for _, id := range c.IDs() {
+		c.Isolate(id)
+		time.Sleep(4 * ttl)
+		c.Heal()
+		time.Sleep(ttl)
+	}
+}
+
+func TestRows_SurviveFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		c.isolateEach()
+
+		c.Cut("n1", "n2")
+		time.Sleep(2 * ttl)
+		c.Heal()
+		for _, id := range c.IDs() {
+			c.Crash(id)
+		}
+		for _, id := range c.IDs() {
+			c.Restart(id)
+		}
+		c.check(rows.Check())
+	})
+}
+
+func TestRows_FindLostRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		c.dropsWrites.Store(true)
+		time.Sleep(time.Second)
+		expectError(t, rows.Check(), "lost-rows: key ")
+	})
+}
+
+func TestRows_FindStaleReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.skipsLeaseCheck.Store(true)
+		rows := c.startRows()
+		c.isolateEach()
+		expectError(t, rows.Check(), "stale-reads: key ")
+	})
+}
+
+func TestRows_FindStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.StartRows(stavetest.RowOptions{Table: table, Port: port, Interval: time.Second, MaxStall: 2 * ttl})
+		c.Partition([]string{"n1"}, []string{"n2"}, []string{"n3"})
+		time.Sleep(5 * ttl)
+		expectError(t, rows.Check(), "progress: key ")
+	})
+}

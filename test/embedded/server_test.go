@@ -1,0 +1,201 @@
+package embedded
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
+)
+
+const (
+	table = "kv.rows"
+	ttl   = 2 * time.Second
+	port  = 80
+)
+
+// cluster runs a small replicated key-value server. Host n1 has tablet server 1, and so on.
+type cluster struct {
+	*stavetest.Cluster
+	t *testing.T
+	// These settings apply to the next start of a host, or to the next request.
+	awaitRestore, dropsWrites, skipsLeaseCheck atomic.Bool
+}
+
+func startCluster(t *testing.T, size int) *cluster {
+	c := &cluster{t: t}
+	c.Cluster = stavetest.NewEmbeddedCluster(t, size, c.program)
+
+	cl := c.Client()
+	c.eventually("all tablet servers register", func() bool {
+		servers, _, _ := cl.Servers(t.Context())
+		return len(servers) == size
+	})
+	c.check(cl.CreateDatabase(t.Context(), "kv"))
+	c.check(cl.CreateTable(t.Context(), table, client.TableSpec{
+		Columns:    []catalog.NewColumn{{Name: "part", Type: "STRING"}, {Name: "key", Type: "STRING"}},
+		PrimaryKey: []string{"part", "key"}, PartitionKeys: []string{"part"}, Buckets: 4,
+	}))
+	return c
+}
+
+func (c *cluster) check(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *cluster) eventually(what string, holds func() bool) {
+	c.t.Helper()
+	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(200 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			c.t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+func (c *cluster) within(d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(c.t.Context(), d)
+	c.t.Cleanup(cancel)
+	return ctx
+}
+
+func (c *cluster) startRows() *stavetest.Rows {
+	return c.StartRows(stavetest.RowOptions{Table: table, Port: port, Interval: 300 * time.Millisecond})
+}
+
+func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
+	cfg := h.NodeConfig()
+	cfg.AwaitRestore = c.awaitRestore.Load()
+	node, err := stave.Start(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer node.Close()
+
+	transport := &http.Transport{
+		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return h.Dial(ctx, addr) },
+	}
+	defer transport.CloseIdleConnections()
+
+	dir := filepath.Join(h.Dir(), "tablet")
+	s := &server{cluster: c, client: node.Client(), store: fileStore{dir: dir, transport: transport}}
+	addr := fmt.Sprintf("%s:%d", h.Name(), port)
+	settings := tablet.Config{ID: catalog.ServerID(h.Index() + 1), Addr: addr, Dir: dir, TTL: ttl}
+	s.tablet, err = replog.Start(ctx, s.client, settings, s.store)
+	if err != nil {
+		return err
+	}
+
+	listener, err := h.Listen(addr)
+	if err != nil {
+		return errors.Join(err, s.tablet.Close())
+	}
+	web := &http.Server{Handler: s}
+	defer web.Close()
+	go func() { _ = web.Serve(listener) }()
+
+	select {
+	case <-ctx.Done():
+	case <-s.tablet.Done():
+	}
+	_ = s.tablet.Close() // it fails in a process that has no quorum
+	return nil
+}
+
+type server struct {
+	cluster *cluster
+	client  *client.Client
+	router  atomic.Pointer[client.Router] // it is closed with the client
+	store   fileStore
+	tablet  *replog.Server
+}
+
+func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return
+	}
+
+	var response []byte
+	switch kind, rest, _ := strings.Cut(r.URL.Path[1:], "/"); kind {
+	case "rows":
+		response, err = s.forward(w, r, rest, body)
+	case "fetch":
+		response, err = s.tablet.ServeFetch(r.Context(), body)
+	default:
+		response, err = s.execute(r.Context(), kind, rest, body)
+	}
+
+	if err != nil && !errors.Is(err, catalog.ErrPartitionNotExists) {
+		http.Error(w, routing.FormatError(err), http.StatusConflict)
+		return
+	}
+	_, _ = w.Write(response)
+}
+
+func (s *server) forward(w http.ResponseWriter, r *http.Request, path string, value []byte) (out []byte, err error) {
+	if s.router.Load() == nil {
+		router, err := s.client.OpenRouter(r.Context(), table)
+		if err != nil {
+			return nil, err
+		}
+		s.router.Store(router)
+	}
+
+	option := client.Idempotent()
+	if r.Method == http.MethodPut {
+		option = client.CreatePartition()
+	}
+	partition, key, _ := strings.Cut(path, "/")
+	row := []routing.Value{routing.String(partition), routing.String(key)}
+	err = s.router.Load().Do(r.Context(), row, func(ctx context.Context, route routing.Route) (err error) {
+		w.Header().Set("Stave-Bucket", strconv.Itoa(int(route.Bucket)))
+		out, err = s.store.call(ctx, route.Addr(), r.Method+"/"+route.Request().String(), append([]byte(key+"="), value...))
+		return err
+	}, option)
+	return out, err
+}
+
+// execute appends "KEY=VALUE" to a bucket, or finds the last value for "KEY=".
+func (s *server) execute(ctx context.Context, method, route string, row []byte) (value []byte, err error) {
+	req, err := routing.ParseRequest(route)
+	if err != nil {
+		return nil, err
+	}
+	find := func(_ catalog.LogOffset, data []byte) bool {
+		if rest, ok := bytes.CutPrefix(data, row); ok {
+			value = rest
+		}
+		return true
+	}
+
+	replica, _ := s.tablet.Replica(req.Bucket)
+	switch {
+	case method == http.MethodPut && s.cluster.dropsWrites.Load():
+	case method == http.MethodPut:
+		_, err = s.tablet.Append(ctx, req, row)
+	case s.cluster.skipsLeaseCheck.Load() && replica.Leader == s.tablet.Config().ID:
+		_, err = s.tablet.ReadReplica(ctx, req.Bucket, 0, find)
+	default:
+		_, err = s.tablet.Read(ctx, req, 0, find)
+	}
+	return value, err
+}
