@@ -47,11 +47,13 @@ type app struct {
 	mu  sync.Mutex
 	out io.Writer
 
-	net, report string
-	binaries    []string
-	upgrade     string
-	seed        uint64
-	quiet       bool
+	net, report    string
+	binaries       []string
+	upgrade        string
+	program, table string
+	maxStall       time.Duration
+	seed           uint64
+	quiet          bool
 }
 
 func (a *app) printf(format string, args ...any) {

@@ -35,6 +35,8 @@ func RunIfChild() {
 		err = serveWithSeams(child, os.Args[1:])
 	case len(os.Args) == 2 && os.Args[1] == probeArg:
 		err = cluster.CheckNamespaces()
+	case len(os.Args) == 3 && os.Args[1] == cluster.MachineArg:
+		err = cluster.RunMachine(os.Args[2])
 	case len(os.Args) == 3 && os.Args[1] == workerArg:
 		err = work(os.Args[2])
 	default:

@@ -24,16 +24,22 @@ import (
 func (a *app) addClusterFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&a.net, "net", "", "`BACKEND`: sim (virtual time), proxy (processes and TCP proxies) or netns "+
-		"(network namespaces and nftables) (default proxy, or netns with --binary)")
+		"(network namespaces and nftables) (default proxy, or netns with --binary or --program)")
 	f.StringArrayVar(&a.binaries, "binary", nil, "stave binary to test, as `[NODE=]PATH`; can be repeated "+
 		"(default for netns: the stave next to this binary or in $PATH)")
+	f.StringVar(&a.program, "program", "", "`COMMAND` of your server, which runs on each node's machine and whose rows "+
+		"are checked; placeholders: {"+strings.Join(cluster.Placeholders, "} {")+"}")
+	f.StringVar(&a.table, "table", "", "`DB.TABLE` that the program creates and serves")
+	f.DurationVar(&a.maxStall, "max-stall", history.DefaultMaxStall,
+		"how long a bucket of the program may accept no write while a majority is connected")
 	f.Uint64Var(&a.seed, "seed", 0, "seed for the workloads and the faults (default random)")
 	f.BoolVarP(&a.quiet, "quiet", "q", false, "print only the results")
 }
 
 // newJob returns a job for a cluster with the given nodes.
 func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
-	if a.net == "" && len(a.binaries) > 0 {
+	needsNamespaces := len(a.binaries) > 0 || a.program != ""
+	if a.net == "" && needsNamespaces {
 		a.net = cluster.Netns
 	}
 
@@ -44,9 +50,17 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 
 	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
 	var err error
-	j.Binaries, err = a.resolveBinaries(nodes)
+	j.Program, err = a.resolveProgram()
 	if err != nil {
 		return nil, usageError("%w", err)
+	}
+	j.MaxStall = a.maxStall
+
+	if j.Program == nil || !j.Program.EmbedsNode() {
+		j.Binaries, err = a.resolveBinaries(nodes)
+		if err != nil {
+			return nil, usageError("%w", err)
+		}
 	}
 	if a.upgrade != "" {
 		if len(a.binaries) == 0 {
@@ -60,6 +74,32 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 
 	j.Run = report.Run{Name: name, Repeat: repeat, Setup: j.setup()}
 	return j, nil
+}
+
+// resolveProgram returns the user's server, or nil if there is none.
+func (a *app) resolveProgram() (*cluster.Program, error) {
+	switch {
+	case a.program == "" && a.table == "":
+		return nil, nil
+	case a.program == "" || a.table == "":
+		return nil, errors.New("--program and --table need each other")
+	case !strings.Contains(a.table, "."):
+		return nil, fmt.Errorf("--table is %q, want DB.TABLE", a.table)
+	case a.maxStall <= 0:
+		return nil, fmt.Errorf("--max-stall is %s, want a positive value", a.maxStall)
+	case a.net != cluster.Netns:
+		return nil, fmt.Errorf("--program needs --net netns, because %s cannot intercept its connections; "+
+			"for virtual time, use package stavetest", a.net)
+	}
+
+	program, err := cluster.ParseProgram(a.program, a.table)
+	if err != nil {
+		return nil, fmt.Errorf("--program: %w", err)
+	}
+	if program.EmbedsNode() && len(a.binaries) > 0 {
+		return nil, errors.New("--binary has no effect, because the command of --program has {peers} and embeds the node")
+	}
+	return program, nil
 }
 
 // resolveBinaries returns the binary of each node, or nil if the nodes are built into this binary.
@@ -125,10 +165,15 @@ func (a *app) runCommand() *cobra.Command {
 		Short: "Run fault scripts, or run workloads against an existing cluster",
 		Long: `Run fault scripts, each against a new cluster. A directory stands for all .txt files below it.
 
+With --program, each node's machine runs your server. Its rows are written, read and rescaled
+throughout each script; see docs/guides/testing-your-server.md.
+
 With --endpoints, run workloads against an existing cluster instead, while you inject the faults.
 They use a scratch database and keys with a unique prefix, which are deleted afterward.`,
 		Example: `  stave-chaos run testdata/scripts/partition --net netns
   stave-chaos run my-script.txt --binary bin/stave --binary n1=old/stave
+  stave-chaos run testdata/scripts/partition --table kv.rows \
+      --program 'bin/server -id {number} -dir {dir} -addr {rows-addr} -endpoints {endpoints}'
   stave-chaos run --endpoints db1:7401,db2:7401,db3:7401 --certs-dir certs/admin --duration 5m`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := remote.validate(cmd, args); err != nil {
@@ -239,6 +284,9 @@ kinds that the backend supports. With --nemesis, each round injects one of the n
 With --tablets, the only workload appends rows to replicating tablet servers. Each round then also
 injects faults into those servers, moves buckets or restores a backup.
 
+With --program, each node's machine runs your server, and each round injects one nemesis while its
+rows are written, read and rescaled.
+
 The history is kept in memory. With --heavy, a duration above 30 minutes is therefore divided into
 equal runs, each with a new cluster and the next seed.`,
 		Example: `  stave-chaos random --duration 10m --net netns
@@ -248,6 +296,10 @@ equal runs, each with a new cluster and the next seed.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := o.validate(); err != nil {
 				return err
+			}
+			hasOwnLoad := o.Tablets > 0 || o.Heavy
+			if a.program != "" && hasOwnLoad {
+				return usageError("--program cannot be combined with --tablets or --heavy")
 			}
 			jobs, err := a.randomJobs(cmd, o)
 			if err != nil {

@@ -191,6 +191,12 @@ func (a *app) printSummary(s *report.Summary, took time.Duration) {
 		text += fmt.Sprintf(", longest outage %.2f s", s.Outage.Seconds())
 	}
 	lines := append([]string{text + ")"}, s.Reasons...)
+	if len(s.Checked) > 0 {
+		lines = append(lines, "checked: "+strings.Join(s.Checked, ", "))
+	}
+	if len(s.NotChecked) > 0 {
+		lines = append(lines, "not checked: "+strings.Join(s.NotChecked, ", "))
+	}
 	if s.Status == history.Fail {
 		lines = append(lines, "report: "+s.File, "to repeat: "+s.Repeat)
 	}

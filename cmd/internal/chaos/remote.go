@@ -38,7 +38,7 @@ func (o *remoteOptions) validate(cmd *cobra.Command, scripts []string) error {
 	excluded := "certs-dir token-file duration"
 	problem := "--%s needs --endpoints"
 	if remote {
-		excluded = "net binary upgrade-binary parallel"
+		excluded = "net binary upgrade-binary parallel program table max-stall"
 		problem = "--%s cannot be combined with --endpoints"
 	}
 

@@ -43,6 +43,8 @@ type job struct {
 	Seed     uint64
 	Binaries map[string]string
 	Upgrade  string
+	Program  *cluster.Program
+	MaxStall time.Duration
 	// ReportDir is the directory of the run's report.
 	ReportDir string
 	// File is the path of the script. If it is empty, the job injects random faults.
@@ -131,6 +133,7 @@ func (j *job) open(cfg cluster.Config) (*cluster.Cluster, error) {
 	cfg.Command = Self
 	cfg.Binaries = j.Binaries
 	cfg.UpgradeBinary = j.Upgrade
+	cfg.Program = j.Program
 	switch j.Net {
 	case cluster.Sim:
 		return cluster.NewSim(cfg), nil
@@ -158,6 +161,7 @@ func (j *job) perform(ctx context.Context, dir string) *history.Result {
 
 	runner := script.Runner{
 		Kind: j.Net, Open: j.open, Dir: dir, Seed: j.Seed, TLS: j.tls(), Progress: progress, Log: log,
+		Program: j.Program, MaxStall: j.MaxStall,
 	}
 	r := runner.Run(ctx, s)
 	if r.Logs != nil {
@@ -173,7 +177,7 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	clusterConfig.TLS = j.tls()
 	cfg := torture.Config{
 		Duration: o.Duration, Seed: j.Seed, Callers: torture.Few(), Pause: 50 * time.Millisecond,
-		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, Log: progress,
+		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, MaxStall: j.MaxStall, Log: progress,
 	}
 
 	switch {
@@ -190,9 +194,19 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	if o.Tablets > 0 {
 		cfg.Callers = map[string]int{history.Appends: 2 * history.RowBuckets}
 	}
-	if len(o.Nemeses) > 0 {
+	switch {
+	case j.Program != nil:
+		clusterConfig.Spares = 0
+		cfg.Callers = map[string]int{"kv": 2, "watch": 1, "locks": 2}
+		cfg.Every = 12 * time.Second // a fault must outlast a lease
+		if len(cfg.Nemeses) == 0 {
+			cfg.Nemeses = slices.DeleteFunc(slices.Clone(cluster.Nemeses), func(name string) bool {
+				return cluster.CheckNemesis(name, o.Nodes) != nil
+			})
+		}
+	case len(o.Nemeses) > 0:
 		cfg.Every = 6 * time.Second
-	} else if j.Net == cluster.Proxy && cluster.CanLosePower() == nil {
+	case j.Net == cluster.Proxy && cluster.CanLosePower() == nil:
 		clusterConfig.OwnDisks = 1 << 10
 	}
 
@@ -206,6 +220,10 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 // setup describes the cluster of the job.
 func (j *job) setup() string {
 	text := fmt.Sprintf("%s backend, seed %d", j.Net, j.Seed)
+	if j.Program != nil {
+		text += ", the program " + j.Program.Command[0]
+	}
+
 	nodes := map[string][]string{}
 	for _, id := range slices.Sorted(maps.Keys(j.Binaries)) {
 		nodes[j.Binaries[id]] = append(nodes[j.Binaries[id]], id)

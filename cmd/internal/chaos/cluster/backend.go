@@ -89,6 +89,8 @@ type Config struct {
 	// contain every node. Such nodes have no fault injection hooks, so the proxy backend can only
 	// stop, kill and pause them. The netns backend requires this field.
 	Binaries map[string]string
+	// Program, if set, runs on the machine of every node. It requires the netns backend.
+	Program *Program
 	// UpgradeBinary is the path of the binary that Cluster.ReplaceBinary installs. It requires Binaries.
 	UpgradeBinary string
 	// Command returns a command that runs a binary with the given arguments on the given host,

@@ -78,10 +78,10 @@ func NewProc(cfg Config) (*Cluster, error) {
 	return newProcCluster(cfg, func(hosts []string, _ *DNS) (fabric, error) { return newLoopback(hosts, cfg) })
 }
 
-// NewNetns creates a cluster with the netns backend, which always uses TLS. This process becomes
-// the client host, so it must have been started with Unshare.
+// NewNetns creates a cluster with the netns backend, which uses TLS unless a program cannot. This process
+// becomes the client host, so it must have been started with Unshare.
 func NewNetns(cfg Config) (*Cluster, error) {
-	cfg.TLS = true
+	cfg.TLS = cfg.Program == nil || cfg.Program.UsesTLS()
 	return newProcCluster(cfg, newNamespaces)
 }
 
@@ -265,21 +265,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 		c.mu.Unlock()
 	}
 
-	var exited error
-	err := Until(ctx, time.Minute, func(ctx context.Context) string {
-		if i := slices.IndexFunc(c.ids, c.hasExited); i >= 0 {
-			exited = fmt.Errorf("%s exited before the cluster had a leader; see its log in the report", c.ids[i])
-			return ""
-		}
-		if all := c.Statuses(ctx); findLeader(all) == "" {
-			return fmt.Sprintf("no leader: %v", all)
-		}
-		return ""
-	})
-	if exited != nil {
-		return exited
-	}
-	if err != nil {
+	if err := c.awaitFirstLeader(ctx); err != nil {
 		return err
 	}
 	if !c.cfg.NoArchive {
@@ -289,6 +275,23 @@ func (c *Cluster) Open(ctx context.Context) error {
 		c.archived = true
 	}
 	return c.Start(c.Tablets()...)
+}
+
+func (c *Cluster) awaitFirstLeader(ctx context.Context) error {
+	ctx, release := c.UntilExit(ctx)
+	defer release()
+
+	if err := c.grantOperator(ctx); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	if _, err := c.AwaitLeader(ctx, ""); err != nil {
+		if c.cfg.Program != nil {
+			_, statusErr := c.Status(ctx, c.ids[0])
+			err = errors.Join(err, statusErr)
+		}
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
 }
 
 // Archived reports whether Open has started the archive.
@@ -392,7 +395,7 @@ func (c *Cluster) Difference(ctx context.Context) string {
 	distinct := map[string]bool{}
 	for id, st := range all {
 		what := fmt.Sprintf("revision %d", st.Revision)
-		if len(c.cfg.Binaries) == 0 {
+		if !c.cfg.isUnmodified() {
 			what += fmt.Sprintf(" hash %016x", st.Hash)
 		}
 		distinct[what] = true
@@ -479,11 +482,11 @@ func (c *Cluster) Conn(id string) (*grpc.ClientConn, error) {
 }
 
 // LogDir returns the directory of a node's Raft log.
-func (c *Cluster) LogDir(id string) string { return filepath.Join(c.backend.dir(id), "raft") }
+func (c *Cluster) LogDir(id string) string { return filepath.Join(c.nodeDir(id), "raft") }
 
 // SnapshotDir returns the directory of a node's snapshots.
 func (c *Cluster) SnapshotDir(id string) string {
-	return filepath.Join(c.backend.dir(id), "snapshots", "snapshots")
+	return filepath.Join(c.nodeDir(id), "snapshots", "snapshots")
 }
 
 // Logs returns the path of each node's log file, by node ID. The file of a node that has never run

@@ -16,3 +16,6 @@ func Unshare(*exec.Cmd) error { return errNotLinux }
 func CheckNamespaces() error { return errNotLinux }
 
 func newNamespaces([]string, *DNS) (fabric, error) { return nil, errNotLinux }
+
+// RunMachine requires Linux.
+func RunMachine(string) error { return CheckNamespaces() }

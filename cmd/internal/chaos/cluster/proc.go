@@ -76,6 +76,20 @@ type process struct {
 	broke bool
 }
 
+// signal sends a signal to the process, or to its whole group if it leads one.
+func (x *process) signal(sig syscall.Signal) error {
+	if x.cmd.SysProcAttr == nil || !x.cmd.SysProcAttr.Setpgid {
+		return x.cmd.Process.Signal(sig)
+	}
+
+	select {
+	case <-x.exited: // its ID may have been reused
+		return os.ErrProcessDone
+	default:
+		return syscall.Kill(-x.cmd.Process.Pid, sig)
+	}
+}
+
 // newProc takes ownership of the fabric.
 func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 	p := &proc{
@@ -83,7 +97,7 @@ func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 		procs: map[string]*process{}, modes: map[string]DiskMode{},
 	}
 	var err error
-	if len(cfg.Binaries) > 0 {
+	if cfg.isUnmodified() {
 		p.scraper, err = newScraper(cfg, f.probe)
 		if err != nil {
 			return nil, errors.Join(err, p.close())
@@ -165,13 +179,17 @@ func (p *proc) arguments(id string) ([]string, error) {
 		return []string{replica.Subcommand, string(cfg)}, nil
 	}
 
-	return []string{
+	args := []string{
 		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
 		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
 		"--initial-cluster", strings.Join(p.initial, ","),
 		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
 		"--certs-dir", p.cfg.certsDir(id), "--initial-operator", strings.Join(p.cfg.operators(), ","),
-	}, nil
+	}
+	if p.kind() == Netns && !p.cfg.TLS {
+		args = append(args, "--insecure")
+	}
+	return args, nil
 }
 
 func (p *proc) start(id string) error {
@@ -190,7 +208,16 @@ func (p *proc) start(id string) error {
 		return err
 	}
 
-	child := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
+	child := &process{exited: make(chan struct{})}
+	if p.cfg.Program == nil {
+		child.cmd = p.command(id, args...)
+	} else {
+		child.cmd, err = p.machineCommand(id, args)
+		if err != nil {
+			return err
+		}
+	}
+
 	log, err := os.OpenFile(p.cfg.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -257,7 +284,7 @@ func (p *proc) stop(_ context.Context, id string) error {
 	if err := p.disk(id, DiskHealthy); err != nil {
 		return err
 	}
-	if err := child.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := child.signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("%s exited unexpectedly: %w", id, err)
 	}
 
@@ -289,7 +316,7 @@ func (p *proc) kill(id string) error {
 	default:
 	}
 
-	_ = child.cmd.Process.Kill()
+	_ = child.signal(syscall.SIGKILL)
 	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
 		if err := img.Thaw(); err != nil {
 			return err
@@ -411,7 +438,7 @@ func (p *proc) signal(id string, sig syscall.Signal) error {
 		return err
 	}
 	// A disk fault may already have caused the process to exit.
-	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) {
+	if err := x.signal(sig); !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return nil
@@ -511,7 +538,7 @@ func (p *proc) close() error {
 	var errs []error
 	for _, id := range p.ids {
 		if x, err := p.get(id); err == nil {
-			_ = x.cmd.Process.Signal(syscall.SIGCONT)
+			_ = x.signal(syscall.SIGCONT)
 			errs = append(errs, p.kill(id))
 		}
 	}

@@ -3,6 +3,7 @@ package history
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -66,6 +67,7 @@ func (c *checker) concludeOrSkip(items int, name, format string, args ...any) {
 
 // Check shuts down the cluster and runs all checkers on a history. The load must have stopped.
 func Check(target *cluster.Cluster, h *History) *Report {
+	h.endRows(context.Background(), false)
 	err := target.Finish()
 	h.Events = target.Events()
 	h.Virtual = target.Kind() == cluster.Sim
@@ -84,6 +86,10 @@ func Check(target *cluster.Cluster, h *History) *Report {
 		c.checkNodeLogs(target)
 		c.checkSnapshots(target)
 		c.conclude("logs", "%d log entries and %d snapshot files on the nodes' disks", c.LogEntries, c.Snapshots)
+	}
+
+	if dir := target.SharedDir(); dir != "" {
+		c.checkSharedFiles(dir)
 	}
 
 	for _, line := range target.FatalLogLines() {
@@ -128,7 +134,11 @@ func (h *History) check(faults map[string]int) *checker {
 	}
 
 	c.concludeOrSkip(c.Watches, "watches", "%d events in %d watches", c.WatchSteps, c.Watches)
-	c.checkRows()
+	if h.Rows != nil {
+		c.checkServedRows()
+	} else {
+		c.checkRows()
+	}
 	c.checkClients()
 	c.checkAvailability()
 	return c

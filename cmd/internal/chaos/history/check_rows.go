@@ -44,7 +44,12 @@ func (c *checker) checkRows() {
 	}
 
 	c.Counts["rows-acknowledged"] = acked
-	c.concludeOrSkip(acked+reads, "rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
+	if acked+reads == 0 {
+		c.Skip("rows", "no server's rows were written, so this run only shows that Stave's own state is correct; "+
+			"see --program")
+		return
+	}
+	c.conclude("rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
 }
 
 // bucketChecker checks the calls to one bucket.

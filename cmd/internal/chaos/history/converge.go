@@ -64,6 +64,7 @@ func Converge(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if err := Recover(ctx, c, h); err != nil {
 		return err
 	}
+	h.endRows(ctx, true)
 	if err := readAllRows(ctx, c, h); err != nil {
 		return err
 	}

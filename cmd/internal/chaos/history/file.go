@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/testing/rowcheck"
 )
 
 // fileVersion is the version of the history format.
@@ -23,21 +24,23 @@ const fileVersion = 1
 // line is one line of a history file. Exactly one field is set. The first line is the header. The
 // last line holds the number of preceding lines, so that a truncated file is detected.
 type line struct {
-	Header    *fileHeader    `json:",omitzero"`
-	Event     *cluster.Event `json:",omitzero"`
-	Op        *fileOp        `json:",omitzero"`
-	Watch     *Watch         `json:",omitzero"`
-	Sample    *Sample        `json:",omitzero"`
-	Wait      *Wait          `json:",omitzero"`
-	Violation string         `json:",omitzero"`
-	Entry     *fileEntry     `json:",omitzero"`
-	Lines     int            `json:",omitzero"`
+	Header    *fileHeader       `json:",omitzero"`
+	Event     *cluster.Event    `json:",omitzero"`
+	Op        *fileOp           `json:",omitzero"`
+	Watch     *Watch            `json:",omitzero"`
+	Sample    *Sample           `json:",omitzero"`
+	Wait      *Wait             `json:",omitzero"`
+	Rows      *rowcheck.History `json:",omitzero"`
+	Violation string            `json:",omitzero"`
+	Entry     *fileEntry        `json:",omitzero"`
+	Lines     int               `json:",omitzero"`
 }
 
 type fileHeader struct {
 	Version   int
 	Started   time.Time
 	MaxOutage time.Duration
+	MaxStall  time.Duration `json:",omitzero"`
 	Virtual   bool
 	Restores  int `json:",omitzero"`
 }
@@ -75,6 +78,7 @@ func (h *History) encodeLines(enc *json.Encoder) error {
 
 	header := &fileHeader{
 		Version: fileVersion, Started: h.started, MaxOutage: h.MaxOutage, Virtual: h.Virtual, Restores: len(h.Restores),
+		MaxStall: h.MaxStall,
 	}
 	if err := put(line{Header: header}); err != nil {
 		return err
@@ -110,6 +114,12 @@ func (h *History) encodeLines(enc *json.Encoder) error {
 
 	for i := range h.Samples {
 		if err := put(line{Sample: &h.Samples[i]}); err != nil {
+			return err
+		}
+	}
+
+	if h.Rows != nil {
+		if err := put(line{Rows: h.Rows}); err != nil {
 			return err
 		}
 	}
@@ -205,6 +215,7 @@ func (h *History) addLine(l *line) error {
 	case l.Header != nil:
 		h.started = l.Header.Started
 		h.MaxOutage = l.Header.MaxOutage
+		h.MaxStall = l.Header.MaxStall
 		h.Virtual = l.Header.Virtual
 	case l.Event != nil:
 		h.Events = append(h.Events, *l.Event)
@@ -219,6 +230,8 @@ func (h *History) addLine(l *line) error {
 		h.Waits = append(h.Waits, *l.Wait)
 	case l.Sample != nil:
 		h.Samples = append(h.Samples, *l.Sample)
+	case l.Rows != nil:
+		h.Rows = l.Rows
 	case l.Violation != "":
 		h.Errors = append(h.Errors, l.Violation)
 	case l.Entry != nil:
@@ -226,7 +239,7 @@ func (h *History) addLine(l *line) error {
 	case l.Lines > 0:
 		return fmt.Errorf("the history should have %d lines before this one", l.Lines)
 	default:
-		return errors.New("want a Header, Event, Op, Watch, Sample, Violation, Entry or Lines field")
+		return errors.New("want a Header, Event, Op, Watch, Sample, Rows, Violation, Entry or Lines field")
 	}
 	return nil
 }

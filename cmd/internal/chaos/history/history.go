@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/testing/rowcheck"
 )
 
 // Outcome is the outcome of a call from the caller's point of view.
@@ -115,6 +116,11 @@ type History struct {
 	// Virtual is true, because outages in real time also depend on the machine's load.
 	MaxOutage time.Duration
 	Virtual   bool
+	// Rows has the calls of StartRows, once they have stopped. MaxStall is the longest time for which a bucket may
+	// accept none of their writes.
+	Rows     *rowcheck.History
+	MaxStall time.Duration
+	rowLoad  *rowLoad
 
 	mu      sync.Mutex
 	Ops     []Op

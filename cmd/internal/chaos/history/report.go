@@ -219,6 +219,10 @@ func (r *Report) RequireProperties(names ...string) error {
 		case "session-order":
 			checker = "clients"
 			seen = r.Counts["znode-ordered"] > 0
+		case "rows":
+			if slices.ContainsFunc(r.Verdicts, func(v Verdict) bool { return v.Checker == "lost-rows" }) {
+				checker = "lost-rows"
+			}
 		case "hashes":
 			seen = r.Hashes > 0
 		case "logs":

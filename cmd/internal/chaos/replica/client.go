@@ -76,9 +76,9 @@ func (c Client) Read(ctx context.Context, r routing.Route, from catalog.LogOffse
 	return scan, err
 }
 
-// Put raises the value of a key on shared storage. It is idempotent.
-func (c Client) Put(ctx context.Context, r routing.Route, key int32, value int) error {
-	body, err := json.Marshal(keyValue{Key: key, Value: value})
+// put sets a row on shared storage.
+func (c Client) put(ctx context.Context, r routing.Route, row keyValue) error {
+	body, err := json.Marshal(row)
 	if err != nil {
 		return err
 	}
@@ -86,13 +86,10 @@ func (c Client) Put(ctx context.Context, r routing.Route, key int32, value int) 
 	return err
 }
 
-// Get returns the highest value that was put for a key, or 0 if there is none.
-func (c Client) Get(ctx context.Context, r routing.Route, key int32) (int, error) {
-	response, err := c.post(ctx, r.Addr()+"/get", r.Request().String(), strconv.AppendInt(nil, int64(key), 10))
-	if err != nil {
-		return 0, err
-	}
-	return strconv.Atoi(string(response))
+// get returns the value of a key on shared storage, or "" if there is none.
+func (c Client) get(ctx context.Context, r routing.Route, key string) (string, error) {
+	value, err := c.post(ctx, r.Addr()+"/get", r.Request().String(), []byte(key))
+	return string(value), err
 }
 
 func (c Client) post(ctx context.Context, target, bucket string, body []byte) ([]byte, error) {

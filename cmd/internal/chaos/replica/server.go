@@ -39,7 +39,7 @@ type Config struct {
 	Dir    string
 	NoSync bool
 	// SharedDir, if not empty, holds the rows of all servers. The server then replicates nothing, and
-	// serves Client.Put and Client.Get instead of Client.Append and Client.Read.
+	// serves the protocol of package rowcheck instead of Client.Append and Client.Read.
 	SharedDir string
 	// Endpoints lists the API addresses of the cluster. CertsDir is empty if it does not use TLS.
 	Endpoints []string
@@ -62,8 +62,15 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		return err
 	}
 
+	peers := NewClient(network.Dial)
+	defer peers.Close()
+
 	var h handler
-	web := http.Server{Handler: &h}
+	frontend := &rowFrontend{peers: peers}
+	mux := http.NewServeMux()
+	mux.Handle("/", &h)
+	mux.Handle("/rows/{partition}/{key}", frontend)
+	web := http.Server{Handler: mux}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = web.Serve(l) }) // the listener fails only if it is closed
 	defer serving.Wait()
@@ -80,9 +87,6 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		return err
 	}
 	defer func() { _ = c.Close() }()
-
-	peers := NewClient(network.Dial)
-	defer peers.Close()
 
 	settings := tablet.Config{ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, DrainTimeout: TTL, Logger: log}
 	if cfg.SharedDir != "" {
@@ -109,6 +113,10 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		h.logs = replog.Attach(s)
 		closeServer = h.logs.Close
 		serving.Go(func() { h.store.keepTrimming(ctx, s) })
+	} else {
+		routes, stopRouting := context.WithCancel(ctx)
+		defer stopRouting()
+		serving.Go(func() { frontend.run(routes, c) })
 	}
 
 	h.server.Store(s)
@@ -181,7 +189,8 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	case "/put":
 		return nil, h.put(req, epoch, body)
 	case "/get":
-		return h.get(req, epoch, body)
+		value, err := h.shared.get(req.Bucket, epoch, string(body))
+		return []byte(value), err
 	}
 	return nil, errors.ErrUnsupported
 }
@@ -203,19 +212,6 @@ func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byt
 		return err
 	}
 	return h.shared.put(req.Bucket, epoch, row)
-}
-
-func (h *handler) get(req routing.Request, epoch catalog.LeaderEpoch, body []byte) ([]byte, error) {
-	var key int32
-	if err := json.Unmarshal(body, &key); err != nil {
-		return nil, err
-	}
-
-	value, err := h.shared.get(req.Bucket, epoch, key)
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(value)
 }
 
 func (h *handler) read(

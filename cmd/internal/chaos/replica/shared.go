@@ -32,18 +32,13 @@ type sharedStore struct {
 // sharedBucket is the open file of a bucket that the server leads. The file is never synced,
 // because shared storage does not lose power.
 type sharedBucket struct {
-	file  *os.File
-	epoch catalog.LeaderEpoch
-	// values has the highest value of each key. A put that the network has delayed therefore cannot
-	// undo a later one.
-	values map[int32]int
+	file   *os.File
+	epoch  catalog.LeaderEpoch
+	values map[string]string
 }
 
 // keyValue is a row on shared storage.
-type keyValue struct {
-	Key   int32
-	Value int
-}
+type keyValue struct{ Key, Value string }
 
 // sharedRecord is one line of a bucket's file, in JSON.
 type sharedRecord struct {
@@ -70,7 +65,7 @@ func (s *sharedStore) Lead(_ context.Context, r tablet.Replica) error {
 		return err
 	}
 
-	b := &sharedBucket{file: file, epoch: r.LeaderEpoch, values: map[int32]int{}}
+	b := &sharedBucket{file: file, epoch: r.LeaderEpoch, values: map[string]string{}}
 	if err := b.lockAndLoad(); err != nil {
 		return errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
 	}
@@ -111,18 +106,18 @@ func (s *sharedStore) put(bucket routing.TableBucket, epoch catalog.LeaderEpoch,
 	return nil
 }
 
-func (s *sharedStore) get(bucket routing.TableBucket, epoch catalog.LeaderEpoch, key int32) (int, error) {
+func (s *sharedStore) get(bucket routing.TableBucket, epoch catalog.LeaderEpoch, key string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	b := s.led[bucket]
 	if b == nil || b.epoch != epoch {
-		return 0, catalog.ErrNotLeaderOrFollower
+		return "", catalog.ErrNotLeaderOrFollower
 	}
 	return b.values[key], nil
 }
 
-func (b *sharedBucket) apply(row keyValue) { b.values[row.Key] = max(b.values[row.Key], row.Value) }
+func (b *sharedBucket) apply(row keyValue) { b.values[row.Key] = row.Value }
 
 func (b *sharedBucket) lockAndLoad() error {
 	if err := syscall.Flock(int(b.file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {

@@ -50,7 +50,7 @@ func checkPartition(dir string, stats *SharedStats) error {
 		return err
 	}
 
-	homes := map[int32]string{} // the bucket of each key
+	homes := map[string]string{} // the bucket of each key
 	for _, file := range files {
 		bucket := file.Name()
 		records, err := readRecords(filepath.Join(dir, bucket))
@@ -63,7 +63,7 @@ func checkPartition(dir string, stats *SharedStats) error {
 
 		for _, record := range records {
 			if home, ok := homes[record.Key]; ok && home != bucket {
-				return fmt.Errorf("key %d is in bucket %s and in bucket %s", record.Key, home, bucket)
+				return fmt.Errorf("key %s is in bucket %s and in bucket %s", record.Key, home, bucket)
 			}
 			homes[record.Key] = bucket
 

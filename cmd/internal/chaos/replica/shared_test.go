@@ -28,7 +28,7 @@ func TestCheckShared_SecondWriterOfAKey(t *testing.T) {
 				s := &sharedStore{dir: dir, server: server, led: map[routing.TableBucket]*sharedBucket{}}
 				r := tablet.Replica{Bucket: routing.TableBucket{Bucket: bucket}, LeaderEpoch: epoch}
 				testkit.NoError(t, s.Lead(t.Context(), r))
-				testkit.NoError(t, s.put(r.Bucket, epoch, keyValue{Key: 7, Value: 1}))
+				testkit.NoError(t, s.put(r.Bucket, epoch, keyValue{Key: "7", Value: "1"}))
 				testkit.NoError(t, s.Follow(t.Context(), r))
 			}
 			write(0, 0, 5)

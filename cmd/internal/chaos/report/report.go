@@ -53,7 +53,9 @@ type Summary struct {
 	Status history.Status
 	// Reasons lists the first problem of each checker that failed, or the reason for a skip.
 	Reasons []string
-	Calls   int
+	// Checked and NotChecked list the checkers that ran and those that did not. The report has the reasons.
+	Checked, NotChecked []string
+	Calls               int
 	// Outage is the longest outage, or 0 if it was not measured.
 	Outage time.Duration
 	// File is the path of the report.
@@ -114,6 +116,11 @@ func Write(dir string, run Run, r *history.Result) (Summary, error) {
 		File: filepath.Join(dir, ReportFile),
 	}}
 	for _, v := range r.Report.Verdicts {
+		if v.Status == history.Skip {
+			p.NotChecked = append(p.NotChecked, v.Checker)
+		} else {
+			p.Checked = append(p.Checked, v.Checker)
+		}
 		if v.Status == history.Fail {
 			p.Reasons = append(p.Reasons, v.Checker+": "+v.Problems[0])
 		}

@@ -30,7 +30,7 @@ func (x *run) clusterCommands() map[string]command {
 		"via":        x.cli("NODE SUBCOMMAND ARGS...", x.checkNodes, x.viaArgs),
 		"as":         x.cli("NAME SUBCOMMAND ARGS...", nil, x.asArgs),
 		"code":       action("N", x.wantCode),
-		"writers":    workload("N for DURATION [WORKLOAD...]", history.KindNames, x.writers),
+		"writers":    x.writersCommand(),
 		"await":      action("CONDITION [N] [within DURATION]", x.await),
 		"max-outage": action("DURATION", x.maxOutage),
 		"check":      action("[PROPERTY...] [effective FAULT...]", x.check),
@@ -93,8 +93,26 @@ func (x *run) parseCluster(args []string) (step, error) {
 		if x.Kind == cluster.Netns && slices.Contains(args, "plain") {
 			return fmt.Errorf("plain: %w: the netns backend always uses TLS", cluster.ErrUnsupported)
 		}
+		if err := x.checkProgram(args); err != nil {
+			return err
+		}
 		return x.open()
 	}, nil
+}
+
+// checkProgram returns an error that wraps cluster.ErrUnsupported if the program cannot run the script's cluster.
+func (x *run) checkProgram(options []string) error {
+	switch {
+	case x.Program == nil:
+		return nil
+	case x.cfg.Tablets > 0:
+		return fmt.Errorf("tablets: %w: the program is the tablet server", cluster.ErrUnsupported)
+	case x.cfg.Spares > 0:
+		return fmt.Errorf("spares: %w: the program only runs as an initial member", cluster.ErrUnsupported)
+	case slices.Contains(options, "tls") && !x.Program.UsesTLS():
+		return fmt.Errorf("tls: %w: the program's command lacks {certs-dir}", cluster.ErrUnsupported)
+	}
+	return nil
 }
 
 func (x *run) open() (err error) {
@@ -104,6 +122,7 @@ func (x *run) open() (err error) {
 	}
 
 	x.history = history.New(x.cluster.StartTime())
+	x.history.MaxStall = x.MaxStall
 	x.load = history.NewLoad(x.cluster, x.history, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
 	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do
@@ -114,7 +133,10 @@ func (x *run) open() (err error) {
 	}
 
 	x.stopObserving = x.load.Observe(100 * time.Millisecond)
-	return history.CreateRowTable(x.ctx, x.cluster)
+	if err := history.CreateRowTable(x.ctx, x.cluster); err != nil {
+		return err
+	}
+	return history.StartRows(x.ctx, x.cluster, x.history, x.Seed)
 }
 
 // stave runs one command line in this process, and returns its output and exit code.
@@ -193,16 +215,11 @@ func (x *run) wantCode(args []string) (step, error) {
 	}, nil
 }
 
-// workload returns a command with the arguments "N for DURATION [KIND...]" that can run in the
-// background. It calls do with a context that expires after the duration.
-func workload(
-	usage string, kinds []string, do func(ctx context.Context, n int, kinds []string) (string, error),
-) command {
+// writersCommand returns the command that runs workloads, possibly in the background.
+func (x *run) writersCommand() command {
+	const usage = "N for DURATION [WORKLOAD...]"
 	parse := func(args []string) (starter, error) {
 		if len(args) < 3 || args[1] != "for" {
-			return nil, script.ErrUsage
-		}
-		if len(args) > 3 && kinds == nil {
 			return nil, script.ErrUsage
 		}
 
@@ -215,18 +232,23 @@ func workload(
 		if err != nil {
 			return nil, err
 		}
-		if err := checkWords("workload", args[3:], kinds); err != nil {
+		if err := checkWords("workload", args[3:], history.KindNames); err != nil {
 			return nil, err
 		}
 
 		return func(s *script.State) (script.WaitFunc, error) {
+			kinds, err := x.chooseKinds(args[3:])
+			if err != nil {
+				return nil, err
+			}
+
 			ctx, cancel := context.WithTimeout(s.Context(), d)
 			var out string
 			done := make(chan error, 1)
 			go func() {
 				defer cancel()
 				var err error
-				out, err = do(ctx, n, args[3:])
+				out, err = x.writers(ctx, n, kinds)
 				done <- err
 			}()
 
@@ -239,10 +261,17 @@ func workload(
 	return command{CmdUsage: script.CmdUsage{Args: usage, Async: true}, phase: beforeCheck, parse: parse}
 }
 
-func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error) {
-	if len(kinds) == 0 {
-		kinds = []string{"kv"}
+func (x *run) chooseKinds(requested []string) ([]string, error) {
+	switch {
+	case len(requested) == 0:
+		return []string{"kv"}, nil
+	case x.Program != nil:
+		return history.KindsBesideProgram(requested)
 	}
+	return requested, nil
+}
+
+func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error) {
 	before := x.history.Len()
 	errs := make([]error, len(kinds))
 	var all sync.WaitGroup
@@ -281,6 +310,10 @@ func (x *run) await(args []string) (do step, err error) {
 		switch args[0] {
 		case "tablets":
 			return history.AwaitTablets(x.ctx, x.cluster, within)
+		case "installed":
+			if err := x.cluster.CheckSnapshots(); err != nil {
+				return err
+			}
 		case "isr":
 			return history.AwaitISR(x.ctx, x.cluster, int(want), within)
 		}

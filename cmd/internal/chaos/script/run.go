@@ -31,6 +31,9 @@ type Runner struct {
 	Seed uint64
 	// TLS, if true, enables TLS for scripts that specify neither "tls" nor "plain".
 	TLS bool
+	// Program is the one that Open puts in each cluster, or nil. MaxStall is the limit for its buckets.
+	Program  *cluster.Program
+	MaxStall time.Duration
 	// Progress receives each command before it runs. Log receives the commands with their output.
 	Progress func(format string, args ...any)
 	Log      io.Writer

@@ -1,7 +1,6 @@
 package script
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -20,7 +19,6 @@ func (x *run) tabletCommands() map[string]command {
 	}
 
 	return map[string]command{
-		"rows":         workload("N for DURATION", nil, x.rows),
 		"wipe":         all(func(ids ...string) error { return x.cluster.Wipe(ids...) }),
 		"copy-dir":     all(each(func(id string) error { return x.cluster.CopyDir(id) })),
 		"restore-dir":  all(each(func(id string) error { return x.cluster.RestoreDir(id) })),
@@ -90,9 +88,4 @@ func (x *run) delayedBuckets() int64 {
 		}
 	}
 	return int64(len(buckets))
-}
-
-func (x *run) rows(ctx context.Context, n int, _ []string) (string, error) {
-	written, err := history.WriteSharedRows(ctx, x.cluster, n, x.Seed)
-	return fmt.Sprintf("%+v\n", written), err
 }

@@ -35,8 +35,8 @@ type Config struct {
 	Every time.Duration
 	// Nemeses, if not empty, replaces the built-in faults. Each round then injects one of them.
 	Nemeses []string
-	// MaxOutage is the value for history.History.MaxOutage.
-	MaxOutage time.Duration
+	// MaxOutage and MaxStall are the values for the fields of history.History.
+	MaxOutage, MaxStall time.Duration
 	// Log receives a line for each round of faults.
 	Log func(format string, args ...any)
 }
@@ -86,6 +86,7 @@ type torturer struct {
 func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	h := history.New(c.StartTime())
 	h.MaxOutage = cfg.MaxOutage
+	h.MaxStall = cfg.MaxStall
 	result := &history.Result{History: h, Logs: c.Logs()}
 	t := &torturer{Config: cfg, cluster: c, history: h, rand: rand.New(rand.NewPCG(cfg.Seed, 2))}
 	omitted := t.selectFaults()
@@ -179,7 +180,7 @@ func (t *torturer) open(ctx context.Context) error {
 		return err
 	}
 	if len(t.cluster.Tablets()) == 0 {
-		return nil
+		return history.StartRows(ctx, t.cluster, t.history, t.Seed)
 	}
 
 	if err := history.CreateRowTable(ctx, t.cluster); err != nil {
