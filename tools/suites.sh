@@ -21,14 +21,16 @@ suite  scripts         check    2m    -                        all fault scripts
 suite  simulate-short  check    2m    -                        30 simulations of each kind
 suite  modules         nightly  10m   -                        vet the nested modules, and check that they are tidy
 suite  cross           nightly  3m    -                        compile for macOS, and the libraries for Windows
-suite  examples        nightly  1m    curl,python3,node        the commands in README.md and docs
+suite  examples        nightly  3m    curl,python3,node        the commands in README.md and docs
 suite  python          nightly  1m    python3,protoc           the Python gRPC example
 suite  console         nightly  2m    chromium                 the web console; saves screenshots in bin/console
 suite  chart           nightly  1m    helm                     the rendered Helm chart
 suite  alerts          nightly  1m    -                        the alerting rules and the Grafana dashboard
 suite  openapi         nightly  5m    npm,python3              a generated TypeScript client, and Schemathesis
-suite  host            nightly  1m    -                        an application that embeds a node and uses memberlist
+suite  host            nightly  1m    -                        an application that embeds a node: its global state, and memberlist
 suite  backup          nightly  1m    cc                       backups to an S3-compatible server
+suite  kvstore         nightly  1m    -                        the replicated example, under faults in virtual time
+suite  own-server      nightly  15m   ip,nft                   the partition scripts on that example, and on five bugs in it
 suite  tiering         nightly  1m    -                        the Parquet tiering example, killed after each step
 suite  vitess          nightly  2m    -                        Vitess's conformance suite
 suite  bench-smoke     nightly  2m    -                        the benchmark tools still work
@@ -89,7 +91,7 @@ use_disk() {
 	export TMPDIR=/var/tmp
 }
 
-nested_modules=(bench examples/tiering examples/vitess test/e2e test/interop tools)
+nested_modules=(bench examples/kvstore examples/tiering examples/vitess test/e2e test/interop tools)
 
 # In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
 # fire timers at once can crash the detector (see go.dev/issue/78156). With -cpu 1, only one thread
@@ -105,6 +107,7 @@ suite_model() { go_test_in . -timeout 30m -v ./test/model -full; }
 suite_alerts() { go_test_in test/e2e ./alerts; }
 suite_host() { go_test_in test/e2e ./host; }
 suite_backup() { go_test_in test/e2e -race ./s3; }
+suite_kvstore() { go_test_in examples/kvstore ./...; }
 suite_tiering() { go_test_in examples/tiering ./...; }
 suite_vitess() { go_test_in examples/vitess ./...; }
 suite_buckets() { go_test_in test/interop -timeout 30m -v ./buckets; }
@@ -185,6 +188,14 @@ suite_netns() {
 	build
 	bin/stave-chaos run testdata/scripts/partition/{isolated_leader,one_way,slow_links}.txt \
 		--net netns --parallel 3 --quiet --seed "$SEED" --report "$REPORTS/netns" $FLAGS
+}
+
+suite_own_server() {
+	build
+	go -C examples/kvstore build -o ../../bin/ .
+	bin/stave-chaos run testdata/scripts/partition --table kv.rows --program "bin/kvstore $(cat examples/kvstore/chaos.args)" \
+		--quiet --seed "$SEED" --report "$REPORTS/own-server"
+	go_test_in examples/kvstore -timeout 15m -v -run TestChaosFindsBugs -chaos "$PWD/bin/stave-chaos"
 }
 
 # These scripts need processes, so the suite "scripts" skips them.

@@ -58,13 +58,14 @@ func examplesOf(t *testing.T, page string) []example {
 func documentation(t *testing.T) []string {
 	t.Helper()
 	const first = "docs/guides/getting-started.md"
+	const last = "docs/guides/tutorial.md" // it directs the CLI to a cluster of its own
 	pages, err := filepath.Glob("docs/*/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages = slices.DeleteFunc(pages, func(page string) bool { return page == first })
+	pages = slices.DeleteFunc(pages, func(page string) bool { return page == first || page == last })
 	slices.SortFunc(pages, func(a, b string) int { return strings.Compare(filepath.Base(a), filepath.Base(b)) })
-	return append([]string{"README.md", first}, pages...)
+	return slices.Concat([]string{"README.md", first}, pages, []string{last})
 }
 
 // markdownFiles returns the documentation pages and the repository's other main Markdown files.
@@ -139,7 +140,10 @@ func TestExamples(t *testing.T) {
 	dir := t.TempDir()
 	hosts := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
 	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501",
-		"${DEV_HTTP}", "/var/lib/stave", "data")
+		"${DEV_HTTP}", "/var/lib/stave", "data",
+		// The tutorial's ports may be in use at 127.0.0.1.
+		"127.0.0.1:741", hosts+"9:741", "127.0.0.1:761", hosts+"9:761", "127.0.0.1:801", hosts+"9:801",
+		"n$i 127.0.0.1", "n$i "+hosts+"9")
 	script := local.Replace(examplesShell)
 	prints := map[int]string{} // expected output, by example index
 	last, ran := -1, 0
@@ -181,11 +185,13 @@ func TestExamples(t *testing.T) {
 		t.Fatalf("only %d examples would run, which is too few", ran)
 	}
 	if !*runExamples {
-		t.Skip("takes 30 s and needs curl, python3 and node; run it with 'make suite NAME=examples'")
+		t.Skip("takes 3 min and needs curl, python3 and node; run it with 'make suite NAME=examples'")
 	}
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin")+"/",
-		"./cmd/stave", "./examples/replicated").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	for _, program := range []string{"cmd/stave", "examples/kvstore"} {
+		build := exec.CommandContext(t.Context(), "go", "-C", program, "build", "-o", filepath.Join(dir, "bin")+"/")
+		if out, err := build.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
 	}
 
 	runScript(t, dir, script)
@@ -212,7 +218,7 @@ func runScript(t *testing.T, dir, script string) {
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 
 	c := exec.CommandContext(ctx, "bash", "-eu", "script")
@@ -251,7 +257,11 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	for page, sources := range map[string][]string{
 		"README.md":                  {"example_test.go"},
 		"docs/guides/embedding.md":   {"example_test.go", "examples/configstore/main.go"},
-		"docs/guides/replication.md": {"examples/replicated/main.go", "examples/replicated/files.go"},
+		"docs/guides/replication.md": {
+			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
+			"examples/kvstore/store.go",
+		},
+		"docs/guides/testing-your-server.md": {"examples/kvstore/cluster_test.go", "examples/kvstore/server_test.go"},
 	} {
 		for _, e := range examplesOf(t, page) {
 			quoted := func(file string) bool { return strings.Contains(words(readFile(t, file)), words(e.text)) }

@@ -65,7 +65,8 @@ func declaredTests(t *testing.T) map[string]bool {
 	exists := map[string]bool{}
 	declared := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
 	err := fs.WalkDir(os.DirFS("."), ".", func(name string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(name, "_test.go") {
+		hasTests := strings.HasSuffix(name, "_test.go") || strings.HasPrefix(name, "stavetest/")
+		if err != nil || !hasTests {
 			return err
 		}
 		src, err := os.ReadFile(name)

@@ -1,0 +1,225 @@
+package main
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
+)
+
+const epochBytes = 4
+
+// bucket is one replica: a log, and the rows that result from its committed records. It implements replog.Log and
+// tablet.Trimmer.
+//
+// The tablet server calls one method of a log at a time, except that reads overlap with Sync. Requests for rows
+// arrive at any time.
+type bucket struct {
+	id    routing.TableBucket
+	path  string
+	store *store
+
+	mu     sync.Mutex // protects the fields below; it is not held during I/O
+	file   file
+	header header
+	// unsynced has the records after header.End. One transaction writes them all, which is a group commit.
+	unsynced []replog.Record
+	// recent has the rows that the records from header.Saved to applied have changed.
+	recent  map[string][]byte
+	applied catalog.LogOffset
+}
+
+// load opens the file. It reads all of it, so that a replica whose file was damaged while the server was stopped is
+// rebuilt before anyone depends on it.
+func (b *bucket) load() error {
+	f, err := openFile(b.path)
+	if err != nil {
+		return err
+	}
+
+	h, err := f.update(func(t transaction, h *header) error {
+		if err := t.verify(logTable, int64(h.End-h.Start)); err != nil {
+			return err
+		}
+		return t.verify(rowsTable, h.Rows)
+	})
+	if err != nil {
+		return errors.Join(err, f.db.Close())
+	}
+	if err := syncDir(b.store.dir); err != nil {
+		return errors.Join(err, f.db.Close())
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.file = f
+	b.header = h
+	b.unsynced = nil
+	b.recent = map[string][]byte{}
+	b.applied = h.Saved
+	return nil
+}
+
+// current returns the file, its header, and the records that follow it.
+func (b *bucket) current() (file, header, []replog.Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.file, b.header, b.unsynced
+}
+
+// Start implements tablet.Trimmer.
+func (b *bucket) Start() catalog.LogOffset {
+	_, h, _ := b.current()
+	return h.Start
+}
+
+// End implements replog.Log.
+func (b *bucket) End() catalog.LogOffset {
+	_, h, unsynced := b.current()
+	return h.End + catalog.LogOffset(len(unsynced))
+}
+
+// Append implements replog.Log.
+func (b *bucket) Append(records []replog.Record) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.unsynced = append(b.unsynced, records...)
+	return nil
+}
+
+func offsetKey(offset catalog.LogOffset) []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(offset))
+}
+
+// Sync implements replog.Log.
+func (b *bucket) Sync() error {
+	f, _, unsynced := b.current()
+	if len(unsynced) == 0 {
+		return nil
+	}
+
+	h, err := f.update(func(t transaction, h *header) error {
+		for _, r := range unsynced {
+			entry := binary.BigEndian.AppendUint32(nil, uint32(r.Epoch))
+			if err := t.put(logTable, offsetKey(h.End), append(entry, r.Data...)); err != nil {
+				return err
+			}
+			h.End++
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.header = h
+	b.unsynced = nil
+	return nil
+}
+
+// Read implements replog.Log.
+func (b *bucket) Read(from catalog.LogOffset, maxBytes int) (records []replog.Record, err error) {
+	f, h, unsynced := b.current()
+	if from >= h.End {
+		return unsynced[from-h.End:], nil
+	}
+
+	err = f.view(func(t transaction) error {
+		for offset := from; offset < h.End && maxBytes > 0; offset++ {
+			entry, found, err := t.get(logTable, offsetKey(offset))
+			if err != nil {
+				return err
+			}
+			if !found {
+				return fmt.Errorf("%w: the record at offset %d is missing", errDamaged, offset)
+			}
+
+			epoch := catalog.LeaderEpoch(binary.BigEndian.Uint32(entry))
+			records = append(records, replog.Record{Epoch: epoch, Data: entry[epochBytes:]})
+			maxBytes -= len(entry)
+		}
+		return nil
+	})
+	return records, err
+}
+
+// Truncate implements replog.Log.
+func (b *bucket) Truncate(end catalog.LogOffset) error {
+	if end < b.appliedOffset() {
+		return tablet.ErrStateAhead // an operator has accepted a loss, so the server calls Reset
+	}
+	if err := b.Sync(); err != nil {
+		return err
+	}
+
+	f, _, _ := b.current()
+	h, err := f.update(func(t transaction, h *header) error {
+		oldEnd := h.End
+		h.End = end
+		return t.deleteRecords(end, oldEnd)
+	})
+	if err != nil {
+		return err
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.header = h
+	return nil
+}
+
+func (t transaction) deleteRecords(from, end catalog.LogOffset) error {
+	for offset := from; offset < end; offset++ {
+		if err := t.tx.Bucket(logTable).Delete(offsetKey(offset)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Trim implements tablet.Trimmer. One transaction saves the rows and removes the records that they replace, so a
+// crash cannot come between the two.
+func (b *bucket) Trim(start catalog.LogOffset) error {
+	if err := b.apply(start); err != nil {
+		return err
+	}
+	if err := b.Sync(); err != nil {
+		return err
+	}
+
+	// Only calls of the tablet server change these fields, and none runs during this one.
+	h, err := b.file.update(func(t transaction, h *header) error {
+		for key, value := range b.recent {
+			if err := t.putRow(h, row{Key: []byte(key), Value: value}); err != nil {
+				return err
+			}
+		}
+		oldStart := h.Start
+		h.Start = max(oldStart, start)
+		h.Saved = b.applied
+		return t.deleteRecords(oldStart, start)
+	})
+	if err != nil {
+		return err
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.header = h
+	b.recent = map[string][]byte{}
+	return nil
+}
+
+// Close implements replog.Log.
+func (b *bucket) Close() error {
+	b.store.forget(b.id)
+	f, _, _ := b.current()
+	return f.db.Close()
+}

@@ -1,0 +1,145 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+var chaos = flag.String("chaos", "", "`path` of stave-chaos; enables TestChaosFindsBugs, which needs network namespaces")
+
+// bug is a mistake that a server could have, as a list of replacements in service.go.
+type bug struct {
+	name    string
+	edits   [][2]string
+	checker string // the one that must report a row
+}
+
+const (
+	appendRow = `_, err := s.tablet.Append(ctx, r.Route, r.Row.encode())`
+	checkRead = `if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {`
+	readRow   = `s.tablet.Server.ReadReplica(ctx, r.Route.Bucket, b.appliedOffset(), applyRecords)`
+	newRoute  = `request := rowRequest{Route: route.Request(), Row: row{Key: []byte(key), Value: value}}`
+)
+
+var bugs = []bug{
+	{
+		name:    "drops writes",
+		checker: "lost-rows",
+		edits:   [][2]string{{appendRow, `if strings.HasSuffix(string(r.Row.Value), "77") { return rowResponse{}, nil }; ` + appendRow}},
+	},
+	{
+		name:    "acknowledges before the commit",
+		checker: "lost-rows|stale-reads",
+		edits: [][2]string{{appendRow, `err := s.tablet.Check(r.Route)
+			if err == nil { go s.tablet.Append(context.Background(), r.Route, r.Row.encode()) }`}},
+	},
+	{
+		name:    "skips the lease check",
+		checker: "stale-reads",
+		edits: [][2]string{{checkRead, `
+			if replica, _ := s.tablet.Replica(r.Route.Bucket); replica.Leader != s.tablet.Config().ID {
+				return rowResponse{}, catalog.ErrNotLeaderOrFollower
+			}
+			if err := ` + readRow + `; err != nil {`}},
+	},
+	{
+		name:    "routes by the table's count without a route check",
+		checker: "one-bucket",
+		edits: [][2]string{{newRoute, `
+			current, _, err := s.node.Client().Table(ctx, table, client.Stale())
+			if err != nil { return err }
+			route.Bucket = int32(crc32.ChecksumIEEE([]byte(key)) % uint32(current.Buckets)) % route.Count
+			` + newRoute}, {`route.Addr()`, `s.leaderAddr(ctx, r.PathValue("partition"), route.Bucket)`}, {`func writeError(`, `
+			func (s *service) leaderAddr(ctx context.Context, partition string, bucket int32) string {
+				got, _, err := s.node.Client().Partition(ctx, table, partition, client.Stale())
+				if err != nil { return "" }
+				leader, _ := got.Partition.Placement.Leader(int(bucket))
+				addr, _ := s.tablet.PeerAddr(ctx, leader)
+				return addr
+			}
+			func writeError(`}},
+	},
+	{
+		name:    "serves reads from a deposed leader",
+		checker: "stale-reads",
+		edits: [][2]string{{checkRead, `
+			if _, err := s.tablet.CheckRead(r.Route); err == nil { hasLed.Store(r.Route.Bucket, true) }
+			_, wasLeader := hasLed.Load(r.Route.Bucket)
+			if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil && !wasLeader {`,
+		}, {`func writeError(`, "var hasLed sync.Map\nfunc writeError("}},
+	},
+}
+
+// build compiles the example with a bug, and returns the path of the binary.
+func (b bug) build(t *testing.T) string {
+	source := string(must(os.ReadFile("service.go")))
+	for _, edit := range b.edits {
+		if strings.Count(source, edit[0]) != 1 {
+			t.Fatalf("service.go does not have exactly one %q", edit[0])
+		}
+		source = strings.Replace(source, edit[0], edit[1], 1)
+	}
+	for name, path := range map[string]string{"strings.": "strings", "sync.": "sync", "crc32.": "hash/crc32"} {
+		if strings.Contains(source, name) {
+			source = strings.Replace(source, "import (", "import (\n\""+path+"\"", 1)
+		}
+	}
+
+	dir := t.TempDir()
+	edited := filepath.Join(dir, "service.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	replace := map[string]any{"Replace": map[string]string{must(filepath.Abs("service.go")): edited}}
+	if err := os.WriteFile(edited, []byte(source), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(overlay, must(json.Marshal(replace)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	binary := filepath.Join(dir, "kvstore")
+	if out, err := exec.Command("go", "build", "-overlay", overlay, "-o", binary, ".").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return binary
+}
+
+// stave-chaos finds each bug within two minutes, and its report names a row.
+func TestChaosFindsBugs(t *testing.T) {
+	if *chaos == "" {
+		t.Skip("needs -chaos")
+	}
+
+	for _, b := range bugs {
+		t.Run(b.name, func(t *testing.T) {
+			program := b.build(t) + " " + strings.TrimSpace(string(must(os.ReadFile("chaos.args"))))
+			reports := t.TempDir()
+
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			out, err := exec.CommandContext(ctx, *chaos, "run", "../../testdata/scripts/partition/each_node_isolated.txt",
+				"--program", program, "--table", table, "--report", reports, "--quiet").CombinedOutput()
+			t.Logf("%s", out)
+			if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 {
+				t.Fatalf("stave-chaos returned %v, want the exit code 1", err)
+			}
+
+			finding := regexp.MustCompile(`(?:` + b.checker + `): (key \d+ of partition \d+)`).FindSubmatch(out)
+			if finding == nil {
+				t.Fatalf("the checker %s did not report a row", b.checker)
+			}
+			report := must(os.ReadFile(filepath.Join(reports, "partition", "each_node_isolated", "report.html")))
+			if !strings.Contains(string(report), string(finding[1])) {
+				t.Errorf("the report does not show %s", finding[1])
+			}
+		})
+	}
+}

@@ -1,0 +1,185 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+)
+
+func TestPartitionsAndCrashes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		rows := c.startRows(5 * testTTL)
+
+		c.Isolate(c.Leader())
+		time.Sleep(4 * testTTL)
+		c.Heal()
+		c.awaitHealthy()
+
+		c.Partition([]string{"n1"}, []string{"n2"}) // both still reach n3
+		time.Sleep(4 * testTTL)
+		c.Heal()
+		c.awaitHealthy()
+
+		c.Crash("n3")
+		time.Sleep(4 * testTTL)
+		c.Restart("n3")
+		c.awaitHealthy()
+
+		c.check(rows.Check())
+	})
+}
+
+func machine(number int) client.Machine {
+	id := fmt.Sprint("n", number)
+	return client.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
+}
+
+// replaceDisk gives a machine an empty disk. Its node only starts again once the old one has been removed.
+func (c *cluster) replaceDisk(number int) {
+	m := machine(number)
+	c.Wipe(m.Node)
+
+	ctx := c.context()
+	admin := c.operator().Admin()
+	replaced := make(chan error, 1)
+	go func() { replaced <- admin.ReplaceMachine(ctx, m, m) }()
+
+	for len(must(admin.Members(ctx))) == len(c.IDs()) {
+		time.Sleep(time.Second)
+	}
+	c.Restart(m.Node)
+	c.check(<-replaced)
+}
+
+func TestReplaceMachine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		rows := c.startRows(5 * testTTL)
+		admin := c.operator().Admin()
+		time.Sleep(5 * time.Second)
+
+		c.replaceDisk(2)
+
+		c.Wipe("n3")
+		c.AddHost("n4", c.program)
+		c.check(admin.ReplaceMachine(c.context(), machine(3), machine(4)))
+		c.awaitHealthy()
+
+		c.Wipe("n1") // the last machine that had the first rows
+		time.Sleep(2 * testTTL)
+		c.check(rows.Check())
+	})
+}
+
+func TestRecoverFromTwoLostMachines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		rows := c.startRows(0)
+		time.Sleep(5 * time.Second)
+
+		c.Wipe("n2")
+		c.Wipe("n3")
+		c.Stop("n1")
+
+		var snapshot bytes.Buffer
+		nodeDir := filepath.Join(c.Dir("n1"), "node")
+		must(stave.BackupDirectory(c.context(), nodeDir, &snapshot))
+		c.check(os.Rename(nodeDir, nodeDir+".old"))
+
+		c.awaitRestore.Store(true)
+		for _, id := range c.IDs() {
+			c.Restart(id)
+		}
+		asNode := c.Client(client.WithCertsDir(filepath.Join(c.certsDir, "n1")))
+		result, err := asNode.Admin().Recover(c.context(), client.Recovery{
+			Snapshot: bytes.NewReader(snapshot.Bytes()), Lost: []catalog.ServerID{2, 3},
+		})
+		c.check(err)
+		if result.Elected == 0 || result.Emptied > 0 {
+			t.Errorf("the result is %+v, want only elected buckets", result)
+		}
+
+		c.awaitHealthy()
+		c.check(rows.Check())
+	})
+}
+
+// A flipped bit costs one replica, which is rebuilt, whether the server is running or not.
+func TestFlippedBit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		admin := c.credentials("admin").Client()
+		value := func(i int) string { return fmt.Sprintf("the value of row %03d", i) }
+		const count = 100
+		for i := range count {
+			if status, text := c.call(admin, "PUT", "n1", fmt.Sprint("/rows/p/", i), value(i)); status != http.StatusOK {
+				t.Fatalf("PUT returned %d %s", status, text)
+			}
+		}
+		time.Sleep(2 * trimInterval)
+
+		flip := func(host string) {
+			for _, path := range must(filepath.Glob(filepath.Join(c.Dir(host), "tablet", "bucket_*"))) {
+				data := bytes.ReplaceAll(must(os.ReadFile(path)), []byte("of row 00"), []byte("nf row 00"))
+				file := must(os.OpenFile(path, os.O_WRONLY, 0))
+				must(file.Write(data))
+				c.check(file.Close())
+			}
+		}
+		readAll := func() {
+			for i := range count {
+				if status, text := c.call(admin, "GET", "n3", fmt.Sprint("/rows/p/", i), ""); text != value(i) {
+					t.Fatalf("GET of row %d returned %d %s", i, status, text)
+				}
+			}
+			c.awaitHealthy()
+		}
+
+		flip("n1")
+		readAll()
+		c.Stop("n2")
+		flip("n2")
+		c.Restart("n2")
+		readAll()
+
+		c.replaceDisk(3)
+		readAll()
+	})
+}
+
+func TestAuthentication(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		admin := c.credentials("admin").Client()
+		if status, text := c.call(admin, "GET", "n1", "/metrics", ""); status != http.StatusOK ||
+			!strings.Contains(text, "kvstore_led_buckets") || !strings.Contains(text, "stave_raft_term") {
+			t.Errorf("the metrics are %d %s", status, text)
+		}
+
+		anonymous := admin.Clone()
+		anonymous.Certificates = nil
+		anonymous.GetClientCertificate = nil
+		if status, _ := c.call(anonymous, "PUT", "n1", "/rows/p/k", "v"); status != 0 {
+			t.Errorf("a caller without a certificate got status %d", status)
+		}
+
+		for _, name := range []string{"admin", "n4"} { // n4 is not a member
+			for _, path := range []string{"/peer/put", "/peer/get", "/peer/rows", "/peer/fetch"} {
+				if status, text := c.call(c.credentials(name).Client(), "POST", "n1", path, "{}"); status != http.StatusForbidden {
+					t.Errorf("%s as %s returned %d %s", path, name, status, text)
+				}
+			}
+		}
+	})
+}

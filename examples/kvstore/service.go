@@ -1,0 +1,264 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
+)
+
+const (
+	maxKeyBytes   = 1 << 10
+	maxValueBytes = 64 << 10
+	// requestTimeout covers a failover, during which a request waits for the next leader.
+	requestTimeout = 30 * time.Second
+	trimInterval   = time.Second
+	// bucketHeader tells a caller, such as stave-chaos, which bucket has the row.
+	bucketHeader = "Stave-Bucket"
+)
+
+// service implements the HTTP API.
+type service struct {
+	node    *stave.Server
+	tablet  *replog.Server
+	store   *store
+	router  *client.Router
+	peers   *peerClient
+	metrics *prometheus.Registry
+}
+
+func (s *service) handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("PUT /rows/{partition}/{key}", s.put)
+	mux.HandleFunc("GET /rows/{partition}/{key}", s.get)
+	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
+
+	mux.Handle("POST /peer/put", s.forPeers(withJSON(s.putLocal)))
+	mux.Handle("POST /peer/get", s.forPeers(withJSON(s.getLocal)))
+	mux.Handle("POST /peer/rows", s.forPeers(withJSON(s.copyRows)))
+	mux.Handle("POST /peer/fetch", s.forPeers(s.tablet.ServeFetch))
+	return mux
+}
+
+// rowRequest is a request to the leader of a bucket.
+type rowRequest struct {
+	// Route has the bucket, and the bucket count that the sender has used. The leader rejects a wrong count.
+	Route routing.Request
+	Row   row
+}
+
+type rowResponse struct {
+	Value []byte
+	Found bool
+}
+
+func (s *service) put(w http.ResponseWriter, r *http.Request) {
+	value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxValueBytes))
+	if err != nil {
+		http.Error(w, fmt.Sprintf("read a value of at most %d bytes: %v", maxValueBytes, err), http.StatusBadRequest)
+		return
+	}
+
+	// A put is not idempotent: repeated after a timeout, it could overwrite the value of a later caller.
+	if _, err := s.forward(w, r, "/peer/put", value, client.CreatePartition()); err != nil {
+		writeError(w, err)
+	}
+}
+
+func (s *service) get(w http.ResponseWriter, r *http.Request) {
+	response, err := s.forward(w, r, "/peer/get", nil, client.Idempotent())
+	switch {
+	case errors.Is(err, catalog.ErrPartitionNotExists):
+		http.NotFound(w, r)
+	case err != nil:
+		writeError(w, err)
+	case !response.Found:
+		http.NotFound(w, r)
+	default:
+		w.Header().Set("Content-Type", "application/octet-stream")
+		_, _ = w.Write(response.Value) // an error means that the caller is gone
+	}
+}
+
+// forward sends a request to the leader of its row's bucket. The router finds the partition's own bucket count, and
+// retries if the leader has changed or rejects the route.
+func (s *service) forward(
+	w http.ResponseWriter, r *http.Request, path string, value []byte, option client.RouteOption,
+) (rowResponse, error) {
+	key := r.PathValue("key")
+	if len(key) > maxKeyBytes {
+		return rowResponse{}, fmt.Errorf("%w: the key has %d bytes, want at most %d",
+			catalog.ErrInvalidArgument, len(key), maxKeyBytes)
+	}
+
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+
+	var response rowResponse
+	columns := []routing.Value{routing.String(r.PathValue("partition")), routing.String(key)}
+	err := s.router.Do(ctx, columns, func(ctx context.Context, route routing.Route) error {
+		request := rowRequest{Route: route.Request(), Row: row{Key: []byte(key), Value: value}}
+		if err := s.peers.callJSON(ctx, route.Addr(), path, request, &response); err != nil {
+			return err
+		}
+		w.Header().Set(bucketHeader, strconv.Itoa(int(request.Route.Bucket.Bucket)))
+		return nil
+	}, option)
+	return response, err
+}
+
+func writeError(w http.ResponseWriter, err error) {
+	status := http.StatusServiceUnavailable
+	if errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, catalog.ErrPartitionSpecInvalid) {
+		status = http.StatusBadRequest
+	}
+	http.Error(w, err.Error(), status)
+}
+
+// putLocal writes to a bucket that this server leads. Append checks the lease and the route, and returns when the
+// row is committed.
+func (s *service) putLocal(ctx context.Context, r rowRequest) (rowResponse, error) {
+	_, err := s.tablet.Append(ctx, r.Route, r.Row.encode())
+	return rowResponse{}, err
+}
+
+// getLocal reads from a bucket that this server leads.
+func (s *service) getLocal(ctx context.Context, r rowRequest) (rowResponse, error) {
+	b, err := s.store.find(r.Route.Bucket)
+	if err != nil {
+		return rowResponse{}, err
+	}
+
+	// Read checks the lease and the route. Afterward, the rows include every write that has been acknowledged.
+	if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {
+		return rowResponse{}, err
+	}
+
+	value, found, err := b.get(r.Row.Key)
+	if err != nil {
+		return rowResponse{}, s.reportDamage(ctx, r.Route.Bucket, b, err)
+	}
+	return rowResponse{Value: value, Found: found}, nil
+}
+
+// applyRecords is a tablet.ReadFunc that updates the rows of a bucket.
+func applyRecords(log tablet.Log, _, end catalog.LogOffset) error {
+	return replog.Unwrap(log).(*bucket).apply(end)
+}
+
+// copyRows serves a follower that is too far behind to catch up from the log.
+func (s *service) copyRows(ctx context.Context, r copyRequest) (copyResponse, error) {
+	b, err := s.store.find(r.Bucket)
+	if err != nil {
+		return copyResponse{}, err
+	}
+
+	page, err := b.savedRows(r.After)
+	if err != nil {
+		return copyResponse{}, s.reportDamage(ctx, r.Bucket, b, err)
+	}
+	return page, nil
+}
+
+// reportDamage passes an error to the tablet server by failing a read of the log. The server then hands the bucket
+// over, and rebuilds its replica from another one.
+func (s *service) reportDamage(ctx context.Context, id routing.TableBucket, b *bucket, cause error) error {
+	if errors.Is(cause, errDamaged) {
+		fail := func(tablet.Log, catalog.LogOffset, catalog.LogOffset) error { return cause }
+		_ = s.tablet.Server.ReadReplica(ctx, id, b.Start(), fail) // it fails in any case
+	}
+	return fmt.Errorf("%w: %w", catalog.ErrStorage, cause)
+}
+
+// keepTrimming applies the committed records of all replicas and removes the old ones, until the server stops.
+func (s *service) keepTrimming(retained catalog.LogOffset, logger *slog.Logger) {
+	for {
+		select {
+		case <-time.After(trimInterval):
+		case <-s.tablet.Done():
+			return
+		}
+
+		for id, b := range s.store.all() {
+			if err := s.trim(id, b, retained); err != nil {
+				logger.Debug("bucket was not trimmed", "bucket", id, "error", err) // the server reports damage itself
+			}
+		}
+	}
+}
+
+func (s *service) trim(id routing.TableBucket, b *bucket, retained catalog.LogOffset) error {
+	ctx, cancel := context.WithTimeout(context.Background(), trimInterval)
+	defer cancel()
+
+	if err := s.tablet.Server.ReadReplica(ctx, id, b.appliedOffset(), applyRecords); err != nil {
+		return err
+	}
+	if applied := b.appliedOffset(); applied-b.Start() >= 2*retained {
+		return s.tablet.Trim(ctx, id, applied-retained)
+	}
+	return nil
+}
+
+// peerHandler maps the body of a request to the body of a response.
+type peerHandler func(ctx context.Context, request []byte) (response []byte, err error)
+
+func withJSON[Request, Response any](handle func(context.Context, Request) (Response, error)) peerHandler {
+	return func(ctx context.Context, body []byte) ([]byte, error) {
+		var request Request
+		if err := json.Unmarshal(body, &request); err != nil {
+			return nil, fmt.Errorf("%w: %w", catalog.ErrInvalidArgument, err)
+		}
+		response, err := handle(ctx, request)
+		if err != nil {
+			return nil, err
+		}
+		return json.Marshal(response)
+	}
+}
+
+// forPeers only admits the members of the cluster, because a peer can read all rows and influence commits. Neither
+// a client's certificate nor that of a removed machine is enough.
+func (s *service) forPeers(handle peerHandler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !slices.ContainsFunc(certs.CallerNodes(*r.TLS), s.node.Node().HasMember) {
+			http.Error(w, routing.FormatError(errNotMember), http.StatusForbidden)
+			return
+		}
+
+		request, err := io.ReadAll(http.MaxBytesReader(w, r.Body, replog.MaxMessageBytes))
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		response, err := handle(r.Context(), request)
+		if err != nil {
+			// The code in this text tells the sender's router whether to retry.
+			http.Error(w, routing.FormatError(err), http.StatusConflict)
+			return
+		}
+		_, _ = w.Write(response) // an error means that the peer is gone
+	})
+}
+
+// errNotMember is retried, because this node may not have learned of a new member yet.
+var errNotMember = &catalog.Error{
+	Code: catalog.ErrLeaderNotAvailable, Message: "the caller's certificate is not that of a member",
+}

@@ -1,0 +1,94 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
+)
+
+func TestStore(t *testing.T) {
+	err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
+		Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(newStore(dir, nil)), nil },
+		Append: func(log tablet.Log, epoch catalog.LeaderEpoch, value []byte) error {
+			data := row{Key: []byte("key"), Value: value}.encode()
+			return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: data}})
+		},
+		Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
+			records, err := replog.Unwrap(log).Read(offset, 1)
+			if err != nil {
+				return nil, err
+			}
+			r, err := decodeRow(records[0].Data)
+			return r.Value, err
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Wherever a bit flips, the bucket either fails to open or returns the right rows.
+func TestStore_FlippedBitAnywhere(t *testing.T) {
+	const count = 100
+	rowAt := func(i int) row { return row{Key: fmt.Append(nil, "key", i), Value: fmt.Appendf(nil, "%064d", i)} }
+
+	s := newStore(t.TempDir(), nil)
+	b := must(s.Open(routing.TableBucket{})).(*bucket)
+	for i := range count {
+		if err := b.Append([]replog.Record{{Data: rowAt(i).encode()}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := b.Trim(count - 10); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Close(); err != nil {
+		t.Fatal(err)
+	}
+	b = must(s.Open(routing.TableBucket{})).(*bucket) // now both of bbolt's root pages have all records
+	if err := b.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	intact := must(os.ReadFile(b.path))
+	rejected := 0
+	for position := 0; position < len(intact); position += 23 {
+		data := bytes.Clone(intact)
+		data[position] ^= 1 << (position % 8)
+		s := newStore(must(os.MkdirTemp(s.dir, "")), nil)
+		if err := os.WriteFile(filepath.Join(s.dir, filepath.Base(b.path)), data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		log, err := s.Open(routing.TableBucket{})
+		if err != nil {
+			rejected++
+			continue
+		}
+		damaged := log.(*bucket)
+		if damaged.End() != count {
+			t.Fatalf("byte %d: the log ends at %d, want %d", position, damaged.End(), count)
+		}
+
+		err = damaged.apply(count)
+		for i := 0; i < count && err == nil; i++ {
+			var value []byte
+			value, _, err = damaged.get(rowAt(i).Key)
+			if err == nil && !bytes.Equal(value, rowAt(i).Value) {
+				t.Fatalf("byte %d: row %d is %q", position, i, value)
+			}
+		}
+		_ = damaged.Close()
+	}
+	if rejected == 0 {
+		t.Error("no flipped bit was detected")
+	}
+}
