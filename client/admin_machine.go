@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"strings"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -36,6 +38,9 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 	if err != nil {
 		return err
 	}
+	if err := a.checkRemovable(m, old); err != nil {
+		return err
+	}
 	return a.retire(ctx, old)
 }
 
@@ -54,12 +59,18 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return invalidf("the replacement of node %s has no node ID", m.Node)
 	}
 
-	keepsNodeID := m.Node == replacement.Node
-	if keepsNodeID {
-		m.Node = "" // there is nothing to remove afterward, and an interrupted call may have removed it
-	}
 	old, err := a.inspectMachine(ctx, m)
 	if err != nil {
+		return err
+	}
+
+	keepsNodeID := m.Node == replacement.Node
+	if keepsNodeID {
+		// There is nothing to remove afterward, and an interrupted call may have removed it.
+		m.Node = ""
+		old.node = nil
+	}
+	if err := a.checkRemovable(m, old); err != nil {
 		return err
 	}
 
@@ -92,7 +103,7 @@ type machineState struct {
 	server *catalog.Server
 }
 
-// inspectMachine returns the state of a machine. It rejects IDs that no interrupted removal can explain.
+// inspectMachine returns the state of a machine. It rejects IDs that evidently belong to two machines.
 func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, error) {
 	if !m.Server.Set {
 		return machineState{}, invalidf("the machine has no tablet server ID; a node alone is removed as a member")
@@ -110,17 +121,49 @@ func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, er
 	if node, ok := findMember(members, m.Node); ok {
 		state.node = &node
 	}
+	if state.node == nil || state.server == nil || sharesHost(*state.node, state.server) {
+		return state, nil
+	}
 
+	// Host names that differ prove nothing, because a machine can have several.
+	for _, other := range members {
+		if sharesHost(other, state.server) {
+			return machineState{}, invalidf("tablet server %d is on the host of node %s, not of node %s; check the IDs",
+				m.Server.V, other.ID, m.Node)
+		}
+	}
+	return state, nil
+}
+
+// sharesHost reports whether a node and a tablet server have an address with the same host.
+func sharesHost(node Member, server *catalog.Server) bool {
+	return slices.ContainsFunc(server.Listeners, func(listener string) bool {
+		host := hostOf(listener)
+		return host == hostOf(node.RaftAddr) || host == hostOf(node.APIAddr)
+	})
+}
+
+// hostOf returns the host of "HOST:PORT" or "NAME://HOST:PORT", or "" if the address is empty.
+func hostOf(addr string) string {
+	if _, rest, hasName := strings.Cut(addr, "://"); hasName {
+		addr = rest
+	}
+	host, _, _ := net.SplitHostPort(addr) // the cluster has validated it
+	return host
+}
+
+// checkRemovable rejects IDs that no interrupted removal can explain.
+func (a *Admin) checkRemovable(m Machine, state machineState) error {
 	isUntouched := state.server != nil && state.server.Tag != catalog.PermanentOffline
 	switch {
 	case state.server == nil && state.node != nil:
-		return machineState{}, invalidf("tablet server %d is not registered; check the ID", m.Server.V)
+		return invalidf("tablet server %d is not registered; check the ID", m.Server.V)
 	case state.server == nil:
 		a.reportf("tablet server %d is not registered", m.Server.V)
 	case isUntouched && m.Node != "" && state.node == nil:
-		return machineState{}, invalidf("node %s is not a member; check the ID, or omit it if it was removed", m.Node)
+		return invalidf("node %s is not a member; check the ID, or omit it if it was removed", m.Node)
 	}
-	return state, nil
+	return nil
 }
 
 func (a *Admin) servers(ctx context.Context) (map[catalog.ServerID]*catalog.Server, error) {

@@ -144,6 +144,18 @@ func TestRemoveMachine_Mistakes(t *testing.T) {
 	})
 }
 
+func TestMachine_IDsOfTwoMachines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 4)
+		admin := c.Client().Admin()
+		mixed := client.Machine{Node: "n3", Server: machine(4).Server}
+		const want = "tablet server 4 is on the host of node n4, not of node n3"
+		expectError(t, admin.RemoveMachine(c.within(10*time.Second), mixed), want)
+		expectError(t, admin.ReplaceMachine(c.within(10*time.Second), mixed, mixed), want)
+		c.expectMachines(1, 2, 3, 4)
+	})
+}
+
 // loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
 func (c *cluster) loseTwoMachines() client.Recovery {
 	c.Wipe("n2")
