@@ -47,10 +47,10 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 // ReplaceMachine replaces a machine with one that has empty directories, and returns when the new one has its vote
 // and its rows.
 //
-// If the new node has the same ID, stop the old machine first. The new node does not start while the old one is a
-// member, so start it when the call waits to add it, or let a service manager restart it until then. A machine with
-// other IDs can be started at any time. The old one may then keep running until it has been removed, as by
-// RemoveMachine, whose errors also apply.
+// If the new machine keeps either ID, stop the old one first. A new node does not start while its ID is a member, so
+// start it when the call waits to add it, or let a service manager restart it until then. A machine with other IDs
+// can be started at any time. The old one may then keep running until it has been removed, as by RemoveMachine, whose
+// errors also apply.
 func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) error {
 	if !replacement.Server.Set {
 		return invalidf("the replacement has no tablet server ID")
@@ -74,6 +74,12 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return err
 	}
 
+	keepsServerID := m.Server == replacement.Server
+	if keepsServerID && old.node != nil && old.node.Reachable {
+		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
+			"stop the old machine, or specify another ID", m.Node, m.Server.V)
+	}
+
 	if replacement.Node != "" {
 		if err := a.admitNode(ctx, replacement, keepsNodeID); err != nil {
 			return err
@@ -84,7 +90,7 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return err
 	}
 
-	if m.Server == replacement.Server {
+	if keepsServerID {
 		old.server = nil
 	}
 	if err := a.retire(ctx, old); err != nil {

@@ -156,6 +156,31 @@ func TestMachine_IDsOfTwoMachines(t *testing.T) {
 	})
 }
 
+// The old tablet server must not pass for the new one, which cannot register while the old one runs.
+func TestReplaceMachine_SameServerIDIsStillRunning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.AddHost("n4", func(ctx context.Context, h *stavetest.Host) error {
+			node, err := stave.Start(ctx, h.NodeConfig())
+			if err != nil {
+				return err
+			}
+			<-ctx.Done()
+			return node.Close()
+		})
+		time.Sleep(ttl)
+
+		replacement := machine(4)
+		replacement.Server = machine(2).Server
+		admin := c.Client().Admin()
+		expectError(t, admin.ReplaceMachine(c.within(time.Minute), machine(2), replacement), "node n2 is running")
+
+		c.Stop("n4")
+		c.check(admin.RemoveMember(c.within(time.Minute), "n4")) // it has joined by itself
+		c.expectMachines(1, 2, 3)
+	})
+}
+
 // loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
 func (c *cluster) loseTwoMachines() client.Recovery {
 	c.Wipe("n2")
