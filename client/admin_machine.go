@@ -64,6 +64,8 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return err
 	}
 
+	keepsServerID := m.Server == replacement.Server
+	isRunning := old.node != nil && old.node.Reachable
 	keepsNodeID := m.Node == replacement.Node
 	if keepsNodeID {
 		// There is nothing to remove afterward, and an interrupted call may have removed it.
@@ -74,10 +76,14 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return err
 	}
 
-	keepsServerID := m.Server == replacement.Server
-	if keepsServerID && old.node != nil && old.node.Reachable {
+	if keepsServerID && isRunning && !keepsNodeID {
 		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
 			"stop the old machine, or specify another ID", m.Node, m.Server.V)
+	}
+	if keepsServerID && !isRunning && old.server != nil {
+		if err := a.checkCopiesWithout(ctx, old.server); err != nil {
+			return err
+		}
 	}
 
 	if replacement.Node != "" {
@@ -179,6 +185,44 @@ func (a *Admin) servers(ctx context.Context) (map[catalog.ServerID]*catalog.Serv
 		byID[s.ID] = s
 	}
 	return byID, err
+}
+
+// checkCopiesWithout returns an error if a server is down and has the only copy of a bucket. The cluster then does
+// not let an empty directory register with its ID.
+func (a *Admin) checkCopiesWithout(ctx context.Context, old *catalog.Server) error {
+	if old.Storage == catalog.StorageShared {
+		return nil
+	}
+
+	return a.retry(ctx, fmt.Sprint("check the buckets of tablet server ", old.ID), func(ctx context.Context) error {
+		servers, err := a.servers(ctx)
+		if err != nil {
+			return err
+		}
+		now := servers[old.ID]
+		if now == nil || hasRenewed(old, now) {
+			return nil
+		}
+		if now.Live {
+			return notYet("its lease has not expired yet")
+		}
+
+		buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
+		if err != nil {
+			return err
+		}
+		buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !isOnlyHolder(b.GetState(), old.ID) })
+		if len(buckets) > 0 {
+			return invalidf("tablet server %d has the only copy of %d buckets, such as %s; "+
+				"start it, or recover from its loss", old.ID, len(buckets), describeBucket(buckets[0]))
+		}
+		return nil
+	})
+}
+
+func isOnlyHolder(b *pb.BucketState, id catalog.ServerID) bool {
+	holders := slices.Concat(b.GetIsr(), b.GetEligible(), b.GetSuspect())
+	return b.GetReady() && slices.Equal(holders, []int32{int32(id)})
 }
 
 // admitNode makes the node of a replacement a member.

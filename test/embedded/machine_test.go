@@ -181,6 +181,24 @@ func TestReplaceMachine_SameServerIDIsStillRunning(t *testing.T) {
 	})
 }
 
+// The new tablet server could not register, and would take its node down with it.
+func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.check(c.Client().CreateTable(t.Context(), "kv.single", client.TableSpec{
+			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, Buckets: 3, ReplicationFactor: 1,
+		}))
+		time.Sleep(ttl)
+
+		c.Crash("n2")
+		err := c.Client().Admin().ReplaceMachine(c.within(20*time.Second), machine(2), machine(2))
+		expectError(t, err, "tablet server 2 has the only copy of 1 buckets")
+
+		c.Restart("n2")
+		c.expectMachines(1, 2, 3)
+	})
+}
+
 // loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
 func (c *cluster) loseTwoMachines() client.Recovery {
 	c.Wipe("n2")
