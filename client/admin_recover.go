@@ -283,9 +283,11 @@ func (a *Admin) replicateAll(ctx context.Context) error {
 		if !isTransientStepError(err) {
 			return err
 		}
-		if _, err := a.Rebalance(ctx, RebalanceOptions{}); err != nil {
-			return err
+
+		_, moveErr := a.Rebalance(ctx, RebalanceOptions{})
+		if errors.Is(moveErr, catalog.ErrInvalidReplicationFactor) {
+			return notYet("too few tablet servers are running; start the replacements (%v)", moveErr)
 		}
-		return err
+		return cmp.Or(moveErr, err)
 	})
 }

@@ -269,6 +269,29 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 	})
 }
 
+// The nodes keep their quorum, and the replacement has other IDs and starts late.
+func TestRecover_WaitsForReplacement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		c.Wipe("n2")
+
+		admin := c.Client().Admin()
+		recovery := client.Recovery{Lost: []catalog.ServerID{2}}
+		ctx := c.within(10 * time.Second)
+		_, err := admin.Recover(ctx, recovery)
+		if err == nil || ctx.Err() == nil {
+			t.Fatalf("Recover = %v, without waiting for a replacement", err)
+		}
+
+		c.AddHost("n4", c.program)
+		c.check(admin.AddMember(c.within(time.Minute), "n4", "n4:7601"))
+		_, err = admin.Recover(c.within(time.Minute), recovery)
+		c.check(err)
+		c.check(rows.Check())
+	})
+}
+
 func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 1).Client()
