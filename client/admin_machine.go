@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -41,7 +42,10 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 	if err := a.checkRemovable(m, old); err != nil {
 		return err
 	}
-	return a.retire(ctx, old)
+	if err := a.retire(ctx, old); err != nil {
+		return err
+	}
+	return a.moveAbandoned(ctx, m.Server.V)
 }
 
 // ReplaceMachine replaces a machine with one that has empty directories, and returns when the new one has its vote
@@ -102,6 +106,11 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 	if err := a.retire(ctx, old); err != nil {
 		return err
 	}
+	if !keepsServerID {
+		if err := a.moveAbandoned(ctx, m.Server.V); err != nil {
+			return err
+		}
+	}
 	return a.retry(ctx, fmt.Sprint("copy the rows to tablet server ", id), func(ctx context.Context) error {
 		return a.checkReplicated(ctx, func(b *pb.BucketState) bool {
 			return slices.Contains(b.GetReplicas(), int32(id)) && !slices.Contains(b.GetIsr(), int32(id))
@@ -113,6 +122,8 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 type machineState struct {
 	node   *Member
 	server *catalog.Server
+	// isAbandoned is set if the node is down, and no registered server seems to belong to it, as after Recover.
+	isAbandoned bool
 }
 
 // inspectMachine returns the state of a machine. It rejects IDs that evidently belong to two machines.
@@ -132,6 +143,8 @@ func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, er
 	state := machineState{server: servers[m.Server.V]}
 	if node, ok := findMember(members, m.Node); ok {
 		state.node = &node
+		mayBelong := func(s *catalog.Server) bool { return !s.Live || sharesHost(node, s) }
+		state.isAbandoned = !node.Reachable && !slices.ContainsFunc(slices.Collect(maps.Values(servers)), mayBelong)
 	}
 	if state.node == nil || state.server == nil || sharesHost(*state.node, state.server) {
 		return state, nil
@@ -168,7 +181,7 @@ func hostOf(addr string) string {
 func (a *Admin) checkRemovable(m Machine, state machineState) error {
 	isUntouched := state.server != nil && state.server.Tag != catalog.PermanentOffline
 	switch {
-	case state.server == nil && state.node != nil:
+	case state.server == nil && state.node != nil && !state.isAbandoned:
 		return invalidf("tablet server %d is not registered; check the ID", m.Server.V)
 	case state.server == nil:
 		a.reportf("tablet server %d is not registered", m.Server.V)
@@ -393,6 +406,23 @@ func (a *Admin) evacuate(ctx context.Context, id catalog.ServerID) error {
 				"start it, or recover from its loss", remaining, id)
 		}
 	}
+}
+
+// moveAbandoned rebalances if buckets still list a server that is not registered, as after an interrupted Recover.
+func (a *Admin) moveAbandoned(ctx context.Context, id catalog.ServerID) error {
+	buckets, err := retryValue(ctx, a, "list the buckets", func(ctx context.Context) ([]*pb.Bucket, error) {
+		return a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true, UnderReplicated: true})
+	})
+	if err != nil {
+		return err
+	}
+
+	listsServer := func(b *pb.Bucket) bool { return slices.Contains(b.GetState().GetReplicas(), int32(id)) }
+	if !slices.ContainsFunc(buckets, listsServer) {
+		return nil
+	}
+	_, err = a.Rebalance(ctx, RebalanceOptions{})
+	return err
 }
 
 func (a *Admin) unregisterWhenStopped(ctx context.Context, id catalog.ServerID) error {

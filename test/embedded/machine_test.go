@@ -199,6 +199,31 @@ func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
 	})
 }
 
+// Recover unregisters the tablet server, but leaves the lost node a voter.
+func TestReplaceMachine_AfterRecover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		c.Wipe("n2")
+
+		admin := c.Client().Admin()
+		mistyped := client.Machine{Node: "n2", Server: machine(7).Server}
+		expectError(t, admin.RemoveMachine(c.within(time.Minute), mistyped), "tablet server 7 is not registered")
+
+		_, err := admin.Recover(c.within(10*time.Second), client.Recovery{Lost: []catalog.ServerID{2}})
+		expectError(t, err, "start the replacements")
+
+		// The abandoned replicas have nowhere to go yet.
+		err = admin.RemoveMachine(c.within(time.Minute), client.Machine{Server: machine(2).Server})
+		expectError(t, err, "needs 3 tablet servers")
+
+		c.AddHost("n4", c.program)
+		c.check(admin.ReplaceMachine(c.within(time.Minute), machine(2), machine(4)))
+		c.expectMachines(1, 3, 4)
+		c.check(rows.Check())
+	})
+}
+
 // loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
 func (c *cluster) loseTwoMachines() client.Recovery {
 	c.Wipe("n2")
