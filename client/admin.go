@@ -17,6 +17,9 @@ import (
 // adminPause is the pause between two attempts of a step.
 const adminPause = 500 * time.Millisecond
 
+// reportInterval is the minimum time between two reports of why a step waits.
+const reportInterval = 10 * time.Second
+
 // Admin manages a cluster: its members, backups and placement. Its changes require the operator role, which an
 // embedded node's client has.
 //
@@ -24,7 +27,7 @@ const adminPause = 500 * time.Millisecond
 // Restore, an interrupted call is resumed by calling it again with the same arguments. An Admin is safe for
 // concurrent use if Progress is.
 type Admin struct {
-	// Progress, if set, receives a line of text when a step is done or starts to wait.
+	// Progress, if set, receives a line of text when a step is done, starts to wait, or waits for another reason.
 	Progress func(message string)
 
 	client *Client
@@ -45,6 +48,8 @@ func (a *Admin) reportf(format string, args ...any) {
 // retry repeats an idempotent step until it succeeds, fails permanently, or ctx is done.
 func (a *Admin) retry(ctx context.Context, what string, step func(context.Context) error) error {
 	var last error
+	var reported string
+	var nextReport time.Time
 	for {
 		attempt, cancel := context.WithTimeout(ctx, a.client.cfg.timeout)
 		err := step(attempt)
@@ -53,12 +58,14 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 			return err
 		}
 
-		// Report only the first failure, and do not let the final timeout replace a real cause.
-		if last == nil {
-			a.reportf("waiting to %s: %s", what, err)
-		}
+		// Do not let the final timeout replace a real cause.
 		if last == nil || ctx.Err() == nil {
 			last = err
+		}
+		if cause := last.Error(); cause != reported && !time.Now().Before(nextReport) {
+			a.reportf("waiting to %s: %s", what, cause)
+			reported = cause
+			nextReport = time.Now().Add(reportInterval)
 		}
 
 		if err := platform.Sleep(ctx, adminPause); err != nil {

@@ -317,6 +317,23 @@ func TestRecover_WaitsForReplacement(t *testing.T) {
 	})
 }
 
+func TestRecover_ReportsWhyItStillWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.Crash("n3")
+
+		var last string
+		admin := c.Client().Admin()
+		admin.Progress = func(message string) { last = message }
+		_, err := admin.Recover(c.within(time.Minute), client.Recovery{Lost: []catalog.ServerID{7}})
+		const cause = "tablet server 3 is down"
+		expectError(t, err, cause)
+		if !strings.Contains(last, cause) {
+			t.Errorf("the last progress message is %q, want %q", last, cause)
+		}
+	})
+}
+
 func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 1).Client()
