@@ -65,3 +65,14 @@ func TestRows_FindStall(t *testing.T) {
 		expectError(t, rows.Check(), "progress: key ")
 	})
 }
+
+func TestRows_SecondLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		for range 2 {
+			rows := c.startRows()
+			time.Sleep(2 * time.Second)
+			c.check(rows.Check())
+		}
+	})
+}

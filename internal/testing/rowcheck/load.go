@@ -69,8 +69,8 @@ type Load struct {
 	// The handovers are recorded until the final reads are done.
 	stopWatch context.CancelFunc
 	watcher   sync.WaitGroup
-	// hotPartition follows the partitions of the solo rows, whose names start at 0.
-	hotPartition int
+	// The solo rows have the partitions from firstPartition up to hotPartition.
+	firstPartition, hotPartition int
 
 	mu         sync.Mutex // protects the fields below
 	rand       *rand.Rand
@@ -83,12 +83,18 @@ type Load struct {
 // Start waits until the table exists and every host has acknowledged a write, and then starts the load. The context
 // only applies to that wait. The caller must call Finish or Stop.
 func Start(ctx context.Context, cfg Config) (*Load, error) {
-	l := &Load{cfg: cfg, rand: rand.New(rand.NewPCG(cfg.Seed, 1)), hotPartition: max(1, len(cfg.Hosts()))}
-	l.partitions = l.hotPartition + 1
+	l := &Load{cfg: cfg, rand: rand.New(rand.NewPCG(cfg.Seed, 1))}
 	table, err := l.awaitTable(ctx)
 	if err != nil {
 		return nil, err
 	}
+
+	l.firstPartition, err = l.findUnusedPartition(ctx)
+	if err != nil {
+		return nil, err
+	}
+	l.hotPartition = l.firstPartition + max(1, len(cfg.Hosts()))
+	l.partitions = l.hotPartition + 1
 
 	var watching, loading context.Context
 	watching, l.stopWatch = context.WithCancel(context.WithoutCancel(ctx))
@@ -120,6 +126,26 @@ func (l *Load) awaitTable(ctx context.Context) (*catalog.Table, error) {
 	}
 }
 
+// findUnusedPartition returns a number above those of all partitions. The checkers would take the rows of an earlier
+// load for values that nobody has written.
+func (l *Load) findUnusedPartition(ctx context.Context) (int, error) {
+	list, _, err := l.cfg.Client.Partitions(ctx, l.cfg.Table)
+	if errors.Is(err, catalog.ErrTableNotPartitioned) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("list the partitions of table %s: %w", l.cfg.Table, err)
+	}
+
+	unused := 0
+	for _, partition := range list.Partitions {
+		if number, err := strconv.Atoi(partition.Name); err == nil {
+			unused = max(unused, number+1)
+		}
+	}
+	return unused, nil
+}
+
 // createPartitions writes the solo rows and a hot row through every host, which also fills the hosts' routers.
 func (l *Load) createPartitions(ctx context.Context, buckets int32) error {
 	writeEverywhere := func(row Row) error {
@@ -133,7 +159,7 @@ func (l *Load) createPartitions(ctx context.Context, buckets int32) error {
 	}
 
 	isRescaled := buckets != 1 && l.rescale(ctx, 1)
-	for partition := range l.hotPartition {
+	for partition := l.firstPartition; partition < l.hotPartition; partition++ {
 		if err := writeEverywhere(soloRow(partition)); err != nil {
 			return err
 		}
@@ -199,14 +225,18 @@ func (l *Load) chooseRows(isFirstHost bool) (toWrite, toRead []Row) {
 		toWrite[0] = l.newRowLocked(max(l.hotPartition, l.partitions-1-l.rand.IntN(3)))
 	}
 	if isFirstHost {
-		toWrite = append(toWrite, soloRow(l.rand.IntN(l.hotPartition)))
+		toWrite = append(toWrite, l.randomSoloRowLocked())
 	}
 
-	toRead = []Row{l.hotRow(l.rand.IntN(hotKeys)), soloRow(l.rand.IntN(l.hotPartition))}
+	toRead = []Row{l.hotRow(l.rand.IntN(hotKeys)), l.randomSoloRowLocked()}
 	if n := len(l.written); n > 0 && l.rand.IntN(2) == 0 {
 		toRead = append(toRead, l.written[n-1-l.rand.IntN(min(n, 20))])
 	}
 	return toWrite, toRead
+}
+
+func (l *Load) randomSoloRowLocked() Row {
+	return soloRow(l.firstPartition + l.rand.IntN(l.hotPartition-l.firstPartition))
 }
 
 func (l *Load) newRowLocked(partition int) Row {
