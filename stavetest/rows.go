@@ -103,6 +103,11 @@ func (r *Rows) Check() error {
 	}
 
 	var problems []error
+	for _, host := range r.cluster.core.ExitedHosts() {
+		problems = append(problems, fmt.Errorf("progress: the program on %s has exited by itself; "+
+			"call Cluster.AwaitExit if that is expected", host))
+	}
+
 	var summary strings.Builder
 	for _, v := range rowcheck.Check(history, rowcheck.Limits{MaxStall: r.maxStall}) {
 		status := "checked"

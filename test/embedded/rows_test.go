@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,5 +75,14 @@ func TestRows_SecondLoad(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			c.check(rows.Check())
 		}
+	})
+}
+
+func TestRows_FindExitedProgram(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.AddHost("quitter", func(context.Context, *stavetest.Host) error { return nil })
+		synctest.Wait()
+		expectError(t, c.startRows().Check(), "progress: the program on quitter has exited")
 	})
 }

@@ -132,6 +132,16 @@ func (c *Cluster) RunningHosts() []string {
 	})
 }
 
+// ExitedHosts returns the hosts whose programs have returned by themselves, unless AwaitExit has reported that.
+func (c *Cluster) ExitedHosts() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.programs)), func(name string) bool {
+		p := c.programs[name].process.Load()
+		return p == nil || !p.hasExited()
+	})
+}
+
 // Dir returns the current data directory of a node or a host.
 func (c *Cluster) Dir(name string) string {
 	c.t.Helper()
