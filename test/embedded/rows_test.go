@@ -2,6 +2,8 @@ package embedded
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,3 +88,28 @@ func TestRows_FindExitedProgram(t *testing.T) {
 		expectError(t, c.startRows().Check(), "progress: the program on quitter has exited")
 	})
 }
+
+// logRecorder keeps what a cluster logs.
+type logRecorder struct {
+	testing.TB
+	text strings.Builder
+}
+
+func (r *logRecorder) Log(args ...any) { fmt.Fprintln(&r.text, args...) }
+
+// expectUnchecked runs a load without faults that is too short for a rescale.
+func expectUnchecked(t *testing.T, checker string) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &logRecorder{TB: t}
+		c := &cluster{t: t}
+		c.Cluster = stavetest.NewEmbeddedCluster(log, 3, c.program)
+		c.createTable(3)
+
+		c.check(c.startRows().Check())
+		if want := "not checked " + checker; !strings.Contains(log.text.String(), want) {
+			t.Errorf("the summary lacks %q: %s", want, &log.text)
+		}
+	})
+}
+
+func TestRows_SetupIsNotARescale(t *testing.T) { expectUnchecked(t, "rescales") }

@@ -41,7 +41,13 @@ type cluster struct {
 func startCluster(t *testing.T, size int) *cluster {
 	c := &cluster{t: t}
 	c.Cluster = stavetest.NewEmbeddedCluster(t, size, c.program)
+	c.createTable(size)
+	return c
+}
 
+// createTable first waits for the given number of tablet servers.
+func (c *cluster) createTable(size int) {
+	t := c.t
 	cl := c.Client()
 	c.eventually("all tablet servers register", func() bool {
 		servers, _, _ := cl.Servers(t.Context())
@@ -52,7 +58,6 @@ func startCluster(t *testing.T, size int) *cluster {
 		Columns:    []catalog.NewColumn{{Name: "part", Type: "STRING"}, {Name: "key", Type: "STRING"}},
 		PrimaryKey: []string{"part", "key"}, PartitionKeys: []string{"part"}, Buckets: 4,
 	}))
-	return c
 }
 
 func (c *cluster) check(err error) {

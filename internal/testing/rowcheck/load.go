@@ -106,6 +106,11 @@ func Start(ctx context.Context, cfg Config) (*Load, error) {
 		return nil, err
 	}
 
+	// The rescales so far have had no concurrent requests, so they have tested nothing.
+	l.mu.Lock()
+	l.history.Rescales = 0
+	l.mu.Unlock()
+
 	l.requests.Go(func() { l.sendRequests(loading) })
 	l.requests.Go(func() { l.keepRescaling(loading, table) })
 	return l, nil
