@@ -48,6 +48,8 @@ type Rows struct {
 	cluster  *Cluster
 	load     *rowcheck.Load
 	maxStall time.Duration
+	// earlierRestarts counts the restarts before the load.
+	earlierRestarts int
 }
 
 // StartRows waits until every running host accepts a row. It then writes and reads rows through all of them, and
@@ -86,7 +88,7 @@ func (c *Cluster) StartRows(opts RowOptions) *Rows {
 		c.t.Fatalf("stavetest: %v", err)
 	}
 	c.t.Cleanup(func() { load.Stop() })
-	return &Rows{cluster: c, load: load, maxStall: opts.MaxStall}
+	return &Rows{cluster: c, load: load, maxStall: opts.MaxStall, earlierRestarts: c.core.Restarts()}
 }
 
 // Check stops the load, heals the network, reads every row back, and writes through every running host. Restart the
@@ -109,7 +111,8 @@ func (r *Rows) Check() error {
 	}
 
 	var summary strings.Builder
-	for _, v := range rowcheck.Check(history, rowcheck.Limits{MaxStall: r.maxStall}) {
+	verdicts := rowcheck.Check(history, rowcheck.Limits{MaxStall: r.maxStall})
+	for _, v := range append(verdicts, r.describeRestarts()) {
 		status := "checked"
 		if v.IsSkipped {
 			status = "not checked"
@@ -122,6 +125,16 @@ func (r *Rows) Check() error {
 
 	r.cluster.t.Log("rows:" + summary.String())
 	return errors.Join(problems...)
+}
+
+// describeRestarts returns a verdict that cannot fail. Without restarts, a server that never writes a file passes.
+func (r *Rows) describeRestarts() rowcheck.Verdict {
+	n := r.cluster.core.Restarts() - r.earlierRestarts
+	if n == 0 {
+		const reason = "no host was restarted, so the rows may exist only in memory"
+		return rowcheck.Verdict{Checker: "restarts", Summary: reason, IsSkipped: true}
+	}
+	return rowcheck.Verdict{Checker: "restarts", Summary: fmt.Sprintf("hosts were restarted %d times", n)}
 }
 
 // rowFunctions implements rowcheck.Store.

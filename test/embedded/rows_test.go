@@ -113,3 +113,5 @@ func expectUnchecked(t *testing.T, checker string) {
 }
 
 func TestRows_SetupIsNotARescale(t *testing.T) { expectUnchecked(t, "rescales") }
+
+func TestRows_SayThatNoHostRestarted(t *testing.T) { expectUnchecked(t, "restarts") }

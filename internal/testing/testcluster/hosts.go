@@ -26,6 +26,7 @@ type programHost struct {
 	program Program
 	index   int
 	dir     string
+	starts  int
 	process atomic.Pointer[Process] // nil while the host is stopped
 }
 
@@ -132,6 +133,16 @@ func (c *Cluster) RunningHosts() []string {
 	})
 }
 
+// Restarts returns how often programs have been started again on their hosts.
+func (c *Cluster) Restarts() (n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, h := range c.programs {
+		n += h.starts - 1
+	}
+	return n
+}
+
 // ExitedHosts returns the hosts whose programs have returned by themselves, unless AwaitExit has reported that.
 func (c *Cluster) ExitedHosts() []string {
 	c.mu.Lock()
@@ -154,6 +165,7 @@ func (c *Cluster) Dir(name string) string {
 
 func (c *Cluster) startProgram(name string) {
 	h := c.program(name)
+	h.starts++
 	p := &Process{
 		Name: name, Index: h.index, Dir: h.dir, Endpoints: c.Endpoints(), network: c.Network.Host(name),
 		exited: make(chan struct{}),
