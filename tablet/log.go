@@ -68,7 +68,8 @@ type Trimmer interface {
 	//
 	// If the application derives state from the rows, Reset must first replace that state with a
 	// durable copy from the leader at addr, even if the copy is older. The copy may be ahead of
-	// start, so it must include the offset of the next row to apply.
+	// start, so it must include the offset of the next row to apply, unless rows can be applied twice. If an operator
+	// elects this replica before its log has reached that offset, new rows reuse the offsets below it.
 	Reset(ctx context.Context, addr string, start catalog.LogOffset) error
 }
 

@@ -171,8 +171,12 @@ func (b *bucket) Reset(ctx context.Context, addr string, start catalog.LogOffset
 
 // copyFromLeader relies on the leader to postpone Trim while a follower copies. If that has taken too long, the pages
 // do not match, and the tablet server starts again.
+//
+// The rows may be ahead of start, but all records from there on are applied again, which has the same result. Skipping
+// them would lose new writes if this replica had to lead before it had caught up, because those reuse the offsets.
 func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.LogOffset, to file) error {
 	request := copyRequest{Bucket: b.id}
+	var asOf catalog.LogOffset
 	for {
 		var page copyResponse
 		call, cancel := context.WithTimeout(ctx, copyTimeout)
@@ -184,10 +188,11 @@ func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.
 
 		h, err := to.update(func(t transaction, h *header) error {
 			if request.After == nil {
-				*h = header{Start: start, End: start, Saved: max(start, page.Saved)}
+				*h = header{Start: start, End: start, Saved: start}
+				asOf = max(start, page.Saved)
 			}
-			if page.Saved != h.Saved {
-				return fmt.Errorf("the leader's rows are as of offset %d, want %d", page.Saved, h.Saved)
+			if page.Saved != asOf {
+				return fmt.Errorf("the leader's rows are as of offset %d, want %d", page.Saved, asOf)
 			}
 			for _, r := range page.Rows {
 				if err := t.putRow(h, r); err != nil {

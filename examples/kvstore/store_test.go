@@ -2,7 +2,10 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"testing"
@@ -90,5 +93,44 @@ func TestStore_FlippedBitAnywhere(t *testing.T) {
 	}
 	if rejected == 0 {
 		t.Error("no flipped bit was detected")
+	}
+}
+
+// The copied rows are ahead of the log. If the other replicas are then lost, new records reuse the offsets between.
+func TestStore_LeadsRightAfterCopy(t *testing.T) {
+	put := func(b *bucket, key, value string) {
+		t.Helper()
+		data := row{Key: []byte(key), Value: []byte(value)}.encode()
+		if err := b.Append([]replog.Record{{Data: data}}); err != nil {
+			t.Fatal(err)
+		}
+		if err := b.apply(b.End()); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	leader := must(newStore(t.TempDir(), nil).Open(routing.TableBucket{})).(*bucket)
+	defer leader.Close()
+	for _, key := range []string{"a", "b", "c"} {
+		put(leader, key, "old")
+	}
+	if err := leader.Trim(1); err != nil {
+		t.Fatal(err)
+	}
+
+	web := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(must(leader.savedRows(nil)))
+	}))
+	defer web.Close()
+	peers := &peerClient{transport: web.Client().Transport.(*http.Transport)}
+	follower := must(newStore(t.TempDir(), peers).Open(routing.TableBucket{})).(*bucket)
+	defer follower.Close()
+	if err := follower.Reset(t.Context(), web.Listener.Addr().String(), leader.Start()); err != nil {
+		t.Fatal(err)
+	}
+
+	put(follower, "a", "new")
+	if value, _, err := follower.get([]byte("a")); err != nil || string(value) != "new" {
+		t.Errorf("get = %q, %v, want the value that was just written", value, err)
 	}
 }
