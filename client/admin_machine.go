@@ -331,32 +331,54 @@ func (a *Admin) retire(ctx context.Context, m machineState) error {
 	return a.unregisterWhenStopped(ctx, m.server.ID)
 }
 
-// tagForRemoval keeps new replicas off a server, after checking that the others can take its replicas.
+// tagForRemoval keeps new replicas off a server, if the others can take its replicas.
 func (a *Admin) tagForRemoval(ctx context.Context, s *catalog.Server) error {
-	return a.retry(ctx, fmt.Sprint("tag tablet server ", s.ID), func(ctx context.Context) error {
+	if err := a.checkCapacityWithout(ctx, s.ID); err != nil {
+		return err
+	}
+	if err := a.setTag(ctx, s.ID, catalog.PermanentOffline); err != nil {
+		return err
+	}
+
+	// Another operator may have passed the same check. With too few untagged servers, no partition can be created.
+	err := a.checkCapacityWithout(ctx, s.ID)
+	if errors.Is(err, catalog.ErrInvalidArgument) {
+		return errors.Join(err, a.setTag(ctx, s.ID, s.Tag))
+	}
+	return err
+}
+
+// setTag replaces the tag of a server, unless it has been unregistered.
+func (a *Admin) setTag(ctx context.Context, id catalog.ServerID, tag catalog.ServerTag) error {
+	return a.retry(ctx, fmt.Sprint("tag tablet server ", id), func(ctx context.Context) error {
 		servers, err := a.servers(ctx)
 		if err != nil {
 			return err
 		}
-		if err := a.checkCapacityWithout(ctx, s.ID, servers); err != nil {
-			return err
+		s := servers[id]
+		if s == nil || s.Tag == tag {
+			return nil
 		}
 
-		tag := catalog.TagServer{IDs: []catalog.ServerID{s.ID}, Tag: catalog.PermanentOffline}
-		if current := servers[s.ID]; current != nil && current.Tag == catalog.TemporaryOffline {
-			untag := catalog.TagServer{IDs: tag.IDs, Tag: catalog.TemporaryOffline, Remove: true}
-			if _, err := a.client.Do(ctx, untag); err != nil {
+		ids := []catalog.ServerID{id}
+		if s.Tag != catalog.NoTag {
+			if _, err := a.client.Do(ctx, catalog.TagServer{IDs: ids, Tag: s.Tag, Remove: true}); err != nil {
 				return err
 			}
 		}
-		_, err = a.client.Do(ctx, tag)
+		if tag == catalog.NoTag {
+			return nil
+		}
+		_, err = a.client.Do(ctx, catalog.TagServer{IDs: ids, Tag: tag})
 		return err
 	})
 }
 
-func (a *Admin) checkCapacityWithout(
-	ctx context.Context, id catalog.ServerID, servers map[catalog.ServerID]*catalog.Server,
-) error {
+func (a *Admin) checkCapacityWithout(ctx context.Context, id catalog.ServerID) error {
+	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
+	if err != nil {
+		return err
+	}
 	others := int32(0)
 	for _, s := range servers {
 		if s.ID != id && s.Live && s.Tag != catalog.PermanentOffline {
@@ -364,7 +386,10 @@ func (a *Admin) checkCapacityWithout(
 		}
 	}
 
-	tables, _, err := a.client.Tables(ctx, "")
+	tables, err := retryValue(ctx, a, "read the tables", func(ctx context.Context) ([]*catalog.Table, error) {
+		tables, _, err := a.client.Tables(ctx, "")
+		return tables, err
+	})
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,6 +142,35 @@ func TestRemoveMachine_Mistakes(t *testing.T) {
 			}
 		}
 		c.expectMachines(1, 2, 3)
+	})
+}
+
+// Only one of the two can go. With both tagged, no partition could be created.
+func TestRemoveMachine_TwoOperators(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 4)
+
+		// The calls share a connection, so they proceed in step.
+		admin := c.Client().Admin()
+		_, err := admin.Members(t.Context())
+		c.check(err)
+
+		var operators sync.WaitGroup
+		for _, number := range []int{3, 4} {
+			ctx := c.within(5 * time.Second)
+			operators.Go(func() {
+				if err := admin.RemoveMachine(ctx, machine(number)); err == nil {
+					t.Errorf("machine %d was removed while it was running", number)
+				}
+			})
+		}
+		operators.Wait()
+
+		servers, _, err := c.Client().Servers(t.Context())
+		c.check(err)
+		if servers[2].Tag != catalog.NoTag && servers[3].Tag != catalog.NoTag {
+			t.Error("both tablet servers are tagged")
+		}
 	})
 }
 
