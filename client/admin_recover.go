@@ -25,7 +25,8 @@ type Recovery struct {
 	Snapshot io.ReadSeeker
 	Restore  RestoreOptions
 	// Lost lists the tablet servers whose disks are gone. Listing a server accepts the loss of the rows that no
-	// other server has. Its replacement may have the same ID or another one.
+	// other server has. Its replacement may have the same ID, unless the lost server had the only copy of a bucket:
+	// tablet.Start then fails until Recover has abandoned that server.
 	Lost []catalog.ServerID
 	// AllowEmpty lets buckets restart empty if no surviving server has a copy. Otherwise, Recover stops before it
 	// changes any bucket, because that is also what a wrong ID in Lost looks like.
