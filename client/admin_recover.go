@@ -25,8 +25,8 @@ type Recovery struct {
 	Snapshot io.ReadSeeker
 	Restore  RestoreOptions
 	// Lost lists the tablet servers whose disks are gone. Listing a server accepts the loss of the rows that no
-	// other server has. Its replacement may have the same ID, unless the lost server had the only copy of a bucket:
-	// tablet.Start then fails until Recover has abandoned that server.
+	// other server has. Its replacement may have the same ID. If there is no snapshot and the lost server had the only
+	// copy of a bucket, tablet.Start fails with that ID until Recover has abandoned the server.
 	Lost []catalog.ServerID
 	// AllowEmpty lets buckets restart empty if no surviving server has a copy. Otherwise, Recover stops before it
 	// changes any bucket, because that is also what a wrong ID in Lost looks like.
@@ -181,7 +181,8 @@ func checkAccountedFor(lost []catalog.ServerID, before, now map[catalog.ServerID
 		case now[id].Live:
 			return notYet("tablet server %d has not renewed its lease yet", id)
 		case !isLost:
-			return notYet("tablet server %d is down; it must register, or be listed as lost", id)
+			return notYet("tablet server %d is down; start it, and let any grace period pass; list it as lost only if its "+
+				"disk is gone", id)
 		}
 	}
 

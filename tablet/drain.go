@@ -80,7 +80,10 @@ func (s *Server) isLastServer(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	return !slices.ContainsFunc(servers, func(other *catalog.Server) bool { return other.ID != s.cfg.ID && isAlive(other) })
+	return !slices.ContainsFunc(
+		servers,
+		func(other *catalog.Server) bool { return other.ID != s.cfg.ID && isAlive(other) },
+	)
 }
 
 // handOver requests other leaders for the buckets of a server that has stopped serving.

@@ -172,7 +172,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		}
 	}
 	if err != nil {
-		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", err)
+		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", postponeDuringRecovery(err, cluster))
 	}
 
 	incarnation := r.ServerIncarnation
@@ -185,6 +185,17 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	defer s.mu.Unlock()
 	s.mu.origin = owner.handTo(cluster, s.cfg.AdoptFrom, sent)
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
+}
+
+// postponeDuringRecovery makes a replacement wait until the recovery has abandoned its lost predecessor. If it failed to
+// start, its process could take a node out of the quorum that the recovery needs.
+func postponeDuringRecovery(err error, cluster *pb.ClusterState) error {
+	rejection, ok := errors.AsType[*catalog.Error](err)
+	hasReplacedCluster := cluster.GetClusterId() != cluster.GetGroupId()
+	if ok && hasReplacedCluster && rejection.Reason == catalog.ReasonAbandonRequired {
+		return &catalog.Error{Code: catalog.ErrUnavailable, Message: rejection.Message}
+	}
+	return err
 }
 
 // confirmDirectory renews a new lease once, which shows the cluster that the directory has stored

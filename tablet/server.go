@@ -274,7 +274,7 @@ func (s *Server) stopWith(cause error) {
 func (s *Server) shutDown() {
 	<-s.stop
 	if err := s.drain(); err != nil {
-		s.drainErr = fmt.Errorf("drain tablet server %d: %w", s.cfg.ID, err)
+		s.drainErr = fmt.Errorf("drain tablet server %d, whose buckets will move when its lease expires: %w", s.cfg.ID, err)
 	}
 	s.cancel()
 	s.wg.Wait()

@@ -293,6 +293,26 @@ func TestRecover_TwoOfThreeMachines(t *testing.T) {
 	})
 }
 
+// The replacements cannot register until the lost servers are abandoned. If they exited, the nodes would have no quorum.
+func TestRecover_LostServersHadOnlyCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.check(c.Client().CreateTable(t.Context(), "kv.single", client.TableSpec{
+			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, Buckets: 3, ReplicationFactor: 1,
+		}))
+		rows := c.startRows()
+		time.Sleep(ttl)
+
+		recovery := c.loseTwoMachines()
+		recovery.AllowEmpty = true
+		result, err := c.Client().Admin().Recover(c.within(time.Minute), recovery)
+		if err != nil || result.Emptied != 2 {
+			t.Fatalf("Recover = %+v, %v; want two empty buckets", result, err)
+		}
+		c.check(rows.Check())
+	})
+}
+
 // The operator lists the survivor as lost, and it is the last one to start.
 func TestRecover_WrongServerIsListed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

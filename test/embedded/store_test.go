@@ -77,7 +77,8 @@ func (s fileStore) Delete(_ context.Context, d tablet.Deletion) error {
 		if _, err := fmt.Sscanf(file.Name(), "log_%d_%d_%d", &id.Table, &id.Partition, &id.Bucket); err != nil {
 			continue
 		}
-		hasPrefix := s.bug == deletesByPrefix && !d.Partition.Set && strings.HasPrefix(file.Name(), fmt.Sprint("log_", d.Table))
+		hasPrefix := s.bug == deletesByPrefix && !d.Partition.Set &&
+			strings.HasPrefix(file.Name(), fmt.Sprint("log_", d.Table))
 		if d.Covers(id) || hasPrefix {
 			err = errors.Join(err, os.Remove(filepath.Join(s.dir, file.Name())))
 		}
