@@ -14,7 +14,11 @@ import (
 	"time"
 )
 
-var chaos = flag.String("chaos", "", "`path` of stave-chaos; enables TestChaosFindsBugs, which needs network namespaces")
+var chaos = flag.String(
+	"chaos",
+	"",
+	"`path` of stave-chaos; enables TestChaosFindsBugs, which needs network namespaces",
+)
 
 // bug is a mistake that a server could have, as a list of replacements in service.go.
 type bug struct {
@@ -34,7 +38,9 @@ var bugs = []bug{
 	{
 		name:    "drops writes",
 		checker: "lost-rows",
-		edits:   [][2]string{{appendRow, `if strings.HasSuffix(string(r.Row.Value), "77") { return rowResponse{}, nil }; ` + appendRow}},
+		edits: [][2]string{
+			{appendRow, `if strings.HasSuffix(string(r.Row.Value), "77") { return rowResponse{}, nil }; ` + appendRow},
+		},
 	},
 	{
 		name:    "acknowledges before the commit",
@@ -71,7 +77,8 @@ var bugs = []bug{
 	{
 		name:    "serves reads from a deposed leader",
 		checker: "stale-reads",
-		edits: [][2]string{{checkRead, `
+		edits: [][2]string{{
+			checkRead, `
 			if _, err := s.tablet.CheckRead(r.Route); err == nil { hasLed.Store(r.Route.Bucket, true) }
 			_, wasLeader := hasLed.Load(r.Route.Bucket)
 			if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil && !wasLeader {`,

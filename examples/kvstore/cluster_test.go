@@ -124,7 +124,9 @@ func (c *cluster) call(settings *tls.Config, method, host, path, body string) (i
 		TLSClientConfig: settings, DisableKeepAlives: true,
 	}
 	url := fmt.Sprintf("https://%s:%d%s", host, testPort, path)
-	response, err := transport.RoundTrip(must(http.NewRequestWithContext(c.context(), method, url, strings.NewReader(body))))
+	response, err := transport.RoundTrip(
+		must(http.NewRequestWithContext(c.context(), method, url, strings.NewReader(body))),
+	)
 	if err != nil {
 		return 0, err.Error()
 	}

@@ -255,8 +255,8 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	chdirRoot(t)
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	for page, sources := range map[string][]string{
-		"README.md":                  {"example_test.go"},
-		"docs/guides/embedding.md":   {"example_test.go", "examples/configstore/main.go"},
+		"README.md":                {"example_test.go"},
+		"docs/guides/embedding.md": {"example_test.go", "examples/configstore/main.go"},
 		"docs/guides/replication.md": {
 			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
 			"examples/kvstore/store.go",

@@ -126,7 +126,9 @@ func (q *queue) next() func() {
 	if q.dropped > 0 {
 		dropped := q.dropped
 		q.dropped = 0
-		return func() { slog.New(q.root).Warn("the log handler was blocked, and records were dropped", "records", dropped) }
+		return func() {
+			slog.New(q.root).Warn("the log handler was blocked, and records were dropped", "records", dropped)
+		}
 	}
 
 	q.phase = idle

@@ -312,7 +312,10 @@ func (c *Cluster) reachable() []string {
 	c.mu.Lock()
 	isolated := slices.Clone(c.isolated)
 	c.mu.Unlock()
-	return slices.DeleteFunc(c.names(), func(id string) bool { return c.server(id) == nil || slices.Contains(isolated, id) })
+	return slices.DeleteFunc(
+		c.names(),
+		func(id string) bool { return c.server(id) == nil || slices.Contains(isolated, id) },
+	)
 }
 
 // WaitReady waits until every node that is running and not isolated has caught up with a leader.

@@ -193,6 +193,9 @@ func (c *Cluster) startProgram(name string) {
 		p.isUnexpected = ctx.Err() == nil
 		if p.isUnexpected {
 			c.t.Logf("stavetest: the program on %s has exited: %v", name, p.err)
+			if isInitialMember && p.server.Load() == nil {
+				c.t.Log("stavetest: a node only uses the simulated network if stave.Start gets the program's context")
+			}
 			c.disconnect(p)
 		}
 	})

@@ -294,7 +294,10 @@ func (p *proc) stop(_ context.Context, id string) error {
 	if exit, ok := errors.AsType[*exec.ExitError](child.err); ok && !exit.Exited() && p.cfg.isTablet(id) {
 		return nil // the process was so new that it had no signal handler
 	}
-	return child.err
+	if child.err != nil {
+		return fmt.Errorf("%w after SIGTERM; its log ends with: %s", child.err, p.cfg.lastLogLines(id))
+	}
+	return nil
 }
 
 func (p *proc) kill(id string) error {
@@ -310,7 +313,11 @@ func (p *proc) kill(id string) error {
 		p.mu.Lock()
 		broke := child.broke
 		p.mu.Unlock()
-		if child.err != nil && !broke {
+		switch {
+		case child.err == nil || broke:
+		case p.cfg.Program != nil && id != ArchiveHost: // RunMachine has logged the status, and then killed itself
+			p.reportUnexpected("%s exited unexpectedly; its log ends with: %s", id, p.cfg.lastLogLines(id))
+		default:
 			p.reportUnexpected("%s exited unexpectedly: %v", id, child.err)
 		}
 	default:

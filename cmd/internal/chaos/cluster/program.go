@@ -160,7 +160,9 @@ func (c *Cluster) UntilExit(ctx context.Context) (_ context.Context, release fun
 		defer close(done)
 		for ; ctx.Err() == nil; Sleep(ctx, 100*time.Millisecond) {
 			if i := slices.IndexFunc(c.ids, c.hasExited); i >= 0 {
-				cancel(fmt.Errorf("%s exited during the startup; its log ends with: %s", c.ids[i], c.lastLogLines(c.ids[i])))
+				id := c.ids[i]
+				cancel(fmt.Errorf("%s exited during the startup; the log %s ends with: %s", id, filepath.Base(c.cfg.logFile(id)),
+					c.cfg.lastLogLines(id)))
 			}
 		}
 	}()
@@ -170,8 +172,8 @@ func (c *Cluster) UntilExit(ctx context.Context) (_ context.Context, release fun
 	}
 }
 
-func (c *Cluster) lastLogLines(id string) string {
-	text, _ := os.ReadFile(c.cfg.logFile(id)) // a missing log has no lines
+func (c Config) lastLogLines(id string) string {
+	text, _ := os.ReadFile(c.logFile(id)) // a missing log has no lines
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	return strings.Join(lines[max(0, len(lines)-3):], "\n")
 }

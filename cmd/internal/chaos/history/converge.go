@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // These are the time limits for a cluster to recover after its faults are cleared.
@@ -79,8 +80,17 @@ func Converge(ctx context.Context, c *cluster.Cluster, h *History) error {
 		if st.Hash != 0 {
 			continue
 		}
-		header, err := c.SnapshotHeader(ctx, id)
-		if err != nil {
+
+		// A node that has just started rejects the call until it has confirmed its permissions with the leader.
+		var header snapshots.Header
+		if err := cluster.Until(ctx, convergeTimeout, func(ctx context.Context) string {
+			var err error
+			header, err = c.SnapshotHeader(ctx, id)
+			if err != nil {
+				return err.Error()
+			}
+			return ""
+		}); err != nil {
 			return fmt.Errorf("get the state hash of %s: %w", id, err)
 		}
 		h.addSample(Sample{At: h.now(), Node: id, Leader: st.Role == "leader", Revision: header.Revision, Hash: header.Hash})
