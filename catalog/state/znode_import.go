@@ -28,6 +28,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 		highest = max(highest, z.Czxid, z.Mzxid, z.Pzxid)
 	}
 
+	tx.recordZnodeWrite()
 	tx.state.cluster.ZxidOffset += max(0, highest-tx.state.Zxid())
 	return catalog.Result{Changed: tx.state.Hash() != before}, nil
 }

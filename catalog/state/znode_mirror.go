@@ -17,7 +17,10 @@ const (
 
 func (s *State) checkNotImporting() *catalog.Error {
 	if s.cluster.Import.Active() {
-		return reject(catalog.ErrZnodeConflict, "ZooKeeper is being imported; finish or abort the migration first")
+		return reject(
+			catalog.ErrZnodeConflict,
+			"ZooKeeper is being imported; finish the migration, or abort it and reopen the ports",
+		)
 	}
 	return nil
 }
@@ -29,12 +32,11 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 	}
 
 	im := &tx.state.cluster.Import
-	if !im.Active() {
+	if c.Step == znode.StepClaim && !im.Active() {
 		tx.createSystemZnodes()
-		*im = znode.Import{Digest: tx.state.scanDigest()}
+		*im = znode.Import{Phase: znode.Mirroring, Digest: tx.state.scanDigest()}
 	}
 
-	im.Phase = znode.Mirroring
 	im.Token = c.Token + 1
 	im.Source = cmp.Or(c.Source, im.Source)
 	im.Zxid = max(im.Zxid, c.Zxid)
@@ -42,17 +44,19 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 	case znode.StepClaim:
 		im.Token = c.Token
 	case znode.StepWrite:
+		im.Phase = znode.Mirroring
 		if err := tx.mirrorChanges(c); err != nil {
 			return catalog.Result{}, err
 		}
-	case znode.StepStop:
+	case znode.StepStop, znode.StepRevoke:
 		im.Phase = znode.Stopped
 		im.StopTime = int64(tx.state.cluster.Wall)
 	case znode.StepFinish:
-		im.Phase = znode.Finished
+		im.Phase = znode.Revocable
 		im.FinishTime = int64(tx.state.cluster.Lease)
 	case znode.StepAbort:
 		*im = znode.Import{}
+	case znode.StepDescribe:
 	}
 
 	tx.state.cluster.ZxidOffset += max(0, im.Zxid-tx.state.Zxid())
@@ -65,14 +69,17 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 	znodes := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes()))
 	sessions := tree.Len(&s.znodes.sessions)
 
-	unknownStep := c.Step < znode.StepClaim || c.Step > znode.StepAbort
+	unknownStep := c.Step < znode.StepClaim || c.Step > znode.StepDescribe
 	unexpectedChanges := c.Step != znode.StepWrite && items > 0
-	ownsImport := im.Active() && c.Token == im.Token
-	needsEmptyTree := !im.Active() || c.Step == znode.StepAbort
+	outlivesImport := c.Step == znode.StepRevoke || c.Step == znode.StepDescribe
+	hasImport := im.Active() || (outlivesImport && im.Phase != 0)
+	ownsImport := hasImport && c.Token == im.Token
+	startsImport := c.Step == znode.StepClaim && !im.Active()
+	needsEmptyTree := startsImport || c.Step == znode.StepAbort
 	switch {
 	case unknownStep || unexpectedChanges:
 		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
-			c.Step, items, znode.StepClaim, znode.StepAbort, znode.StepWrite)
+			c.Step, items, znode.StepClaim, znode.StepDescribe, znode.StepWrite)
 	case items > catalog.MaxImportZnodes:
 		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(items), "import of %d changes, limit %d",
 			items, catalog.MaxImportZnodes)
@@ -87,6 +94,8 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 		return reject(catalog.ErrZnodeConflict, "the imported znodes have the digest %#x, want %#x", im.Digest, c.Digest)
 	case c.Step == znode.StepFinish && im.Phase != znode.Stopped:
 		return reject(catalog.ErrZnodeConflict, "the import cannot finish before its source has stopped")
+	case c.Step == znode.StepRevoke && im.Phase != znode.Revocable:
+		return reject(catalog.ErrZnodeConflict, "the import cannot be revoked before it has finished, or after a write")
 	}
 	return checkString("source", c.Source, maxSourceBytes)
 }
@@ -185,7 +194,7 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)
 	default:
 		tx.putClient(&Client{
-			ID: id, Name: "zookeeper (imported)", TTL: ttl, Owner: ZooKeeperActor, Account: ZooKeeperActor,
+			ID: id, Name: ImportedSessionName, TTL: ttl, Owner: ZooKeeperActor, Account: ZooKeeperActor,
 			PasswordHash: s.PasswordHash, Imported: true, ActiveTime: tx.state.cluster.Lease, ActiveRevision: tx.rev,
 		})
 	}
@@ -257,4 +266,21 @@ func (s *State) scanDigest() (sum uint64) {
 		}
 	}
 	return sum
+}
+
+// recordZnodeWrite ends the time in which an import can be revoked.
+func (tx *Txn) recordZnodeWrite() {
+	if im := &tx.state.cluster.Import; im.Phase == znode.Revocable {
+		im.Phase = znode.Finished
+	}
+}
+
+// revocableDigest returns a znode's term in Import.Digest while the import can be revoked, and otherwise 0.
+func (tx *Txn) revocableDigest(path string) uint64 {
+	if tx.state.cluster.Import.Phase != znode.Revocable || znode.IsZooKeeperPath(path) {
+		return 0
+	}
+	z, _ := tx.state.Znode(path)
+	tx.addWork(int64(len(z.Data)))
+	return z.zooKeeperDigest()
 }

@@ -41,7 +41,9 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		}
 	}
 
-	if !changed {
+	if changed {
+		tx.recordZnodeWrite()
+	} else {
 		tx.state = before
 	}
 	return catalog.Result{Changed: changed}, nil

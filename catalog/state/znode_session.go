@@ -18,6 +18,8 @@ const (
 	// ZooKeeperActor is the owner of all ZooKeeper sessions, and the actor of their commands. No principal
 	// can have this name.
 	ZooKeeperActor = "(zookeeper)"
+	// ImportedSessionName is the Client.Name of an imported session until its client has resumed it.
+	ImportedSessionName = "zookeeper (imported)"
 	// MaxZooKeeperSessions is the maximum number of ZooKeeper sessions. They do not count toward MaxClients.
 	MaxZooKeeperSessions = 20_000
 	// SessionHashBytes is the length of the hash of a session password.
@@ -54,7 +56,13 @@ type AttachSession struct {
 	Replacement []byte
 	// If Confirm is true, the command only presents the password, and does not resume the session.
 	Confirm bool
+	// ChosenID is the ID of a new session, if the node has had to tell its client one already. It is 0, or a random
+	// number from MinChosenSession up to twice that.
+	ChosenID catalog.ClientID `since:"1"`
 }
+
+// MinChosenSession is far above the IDs that the cluster allocates.
+const MinChosenSession catalog.ClientID = 1 << 62
 
 // maxReplacements limits Client.Replacements. Beyond it, a client keeps the password that it presented.
 const maxReplacements = 16
@@ -95,11 +103,25 @@ func (tx *Txn) openSession(c AttachSession, account string) (catalog.Result, *ca
 	if err := tx.state.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
 		return catalog.Result{}, err
 	}
+	isChosen := c.ChosenID != 0
+	isInRange := c.ChosenID/MinChosenSession == 1
+	isTaken := tree.Has(&tx.state.clients, c.ChosenID) || tree.Has(&tx.state.znodes.orphans, c.ChosenID)
+	isUsable := isInRange && !isTaken
+	if isChosen && !isUsable {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "session ID %#x is in use or out of range", c.ChosenID)
+	}
+
 	tx.createSystemZnodes()
-	id := tx.addClient(&Client{
-		Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
-	})
-	return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
+	session := &Client{
+		ID: c.ChosenID, Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
+		ActiveTime: tx.state.cluster.Lease, ActiveRevision: tx.rev,
+	}
+	if isChosen {
+		tx.putClient(session)
+	} else {
+		tx.addClient(session)
+	}
+	return catalog.Result{Changed: true, Client: session.ID, NextSequence: 1}, nil
 }
 
 // acceptsPassword reports whether hash belongs to the session's password, or to a replacement for it.

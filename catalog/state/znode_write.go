@@ -100,11 +100,18 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 			results[i].Path = z.Path
 		}
 	}
+
+	if slices.ContainsFunc(c.Ops, func(op znode.Op) bool { return op.Type != znode.Check }) {
+		tx.recordZnodeWrite()
+	}
 	return catalog.Result{Changed: len(c.Ops) > 0, Znodes: results}, nil
 }
 
 // checkZnodeWrite runs the checks that apply to the command as a whole.
 func (tx *Txn) checkZnodeWrite(c WriteZnodes) *catalog.Error {
+	if err := tx.state.checkNotImporting(); err != nil { // the write was in flight when the import was revoked
+		return err
+	}
 	if len(c.Ops) > znode.MaxOps {
 		return rejectLimit(catalog.ErrTooLarge, znode.MaxOps, uint64(len(c.Ops)), "%d znode operations, limit %d",
 			len(c.Ops), znode.MaxOps)
@@ -328,7 +335,10 @@ func (tx *Txn) removeZnode(path string) {
 	z, _ := tx.state.Znode(path)
 	above, _ := znode.Parent(path)
 	parent, _ := tx.state.Znode(above)
+
+	tx.state.cluster.Import.Digest -= tx.revocableDigest(path) + tx.revocableDigest(above)
 	tx.unlinkZnode(z, parent)
+	tx.state.cluster.Import.Digest += tx.revocableDigest(above)
 }
 
 // unlinkZnode is like removeZnode, for a caller that has already looked up both rows.

@@ -16,8 +16,11 @@ const (
 	Mirroring ImportPhase = 1 + iota
 	// Stopped means that the source accepts no more writes, and that the tree has all of them.
 	Stopped
-	// Finished means that clients are served.
+	// Finished means that clients are served, and may have changed znodes.
 	Finished
+	// Revocable is between Stopped and Finished. Clients are served, but znodes have only been deleted because they
+	// expired or their sessions ended, so the source still has every write.
+	Revocable
 )
 
 // Import is the replicated state of an import.
@@ -29,7 +32,7 @@ type Import struct {
 	Source string
 	// Zxid is the highest zxid that the importer has reported.
 	Zxid Zxid
-	// Digest is the sum of Digest over the znodes outside /zookeeper, as of the latest step.
+	// Digest is the sum of Digest over the znodes outside /zookeeper. It is not maintained once Finished.
 	Digest uint64
 	// StopTime is the Unix time, in milliseconds, at which the source was found to be stopped. FinishTime
 	// is the time on the lease clock at which the import finished.
@@ -47,14 +50,18 @@ type ImportStep uint8
 const (
 	// StepClaim starts an import in a cluster without znodes and sessions, or takes over an active one.
 	StepClaim ImportStep = 1 + iota
-	// StepWrite changes znodes and sessions. Like StepClaim, it sets the phase to Mirroring.
+	// StepWrite changes znodes and sessions, and sets the phase to Mirroring.
 	StepWrite
 	// StepStop verifies the digest, and sets the phase to Stopped.
 	StepStop
-	// StepFinish ends an import whose phase is Stopped. Session timeouts start at that moment.
+	// StepFinish changes the phase from Stopped to Revocable. Session timeouts start at that moment.
 	StepFinish
 	// StepAbort ends an import after its znodes and sessions have been deleted.
 	StepAbort
+	// StepRevoke changes the phase from Revocable back to Stopped.
+	StepRevoke
+	// StepDescribe only replaces the source. It also works after the import has finished.
+	StepDescribe
 )
 
 // ImportedSession is a session from ZooKeeper.
