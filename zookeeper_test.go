@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"crypto/tls"
 	"io"
+	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
@@ -257,5 +260,43 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 			t.Error("the port accepted a certificate from the replaced CA")
 		}
 		testkit.Must(before.Do(zk.Sync()))(t)
+	})
+}
+
+// Load balancers and scanners connect without sending anything, and then close, reset or abandon the connection.
+func TestPorts_DoNotLogProbes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		issue := certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}
+		testkit.NoError(t, issue.CA())
+		credentials := testkit.Must(certs.Open(certs.InDir(testkit.Must(issue.Node("n1", []string{"n1"}))(t))))(t)
+
+		logFile := testkit.Must(os.Create(filepath.Join(t.TempDir(), "log")))(t)
+		defer logFile.Close()
+		c := testcluster.New(t, testcluster.Options{Size: 1}, func(cfg *stave.Config) {
+			cfg.Logger = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			cfg.AuditLog = cfg.Logger.Handler()
+			cfg.TLS = credentials
+			cfg.InitialOperators = []string{"admin"}
+			cfg.RaftAddr = "n1:7601"
+			cfg.HTTPAddr = "n1:7501"
+			cfg.ZooKeeper = stave.ZooKeeperConfig{Addr: "n1:2181", Plaintext: true, TLSAddr: "n1:2281"}
+		})
+		c.Restart("n1")
+		testkit.NoError(t, c.Server("n1").Ready(t.Context()))
+		before := testkit.Must(os.ReadFile(logFile.Name()))(t)
+
+		for _, port := range []string{"7401", "7501", "7601", "2181", "2281"} {
+			dial := func(host string) net.Conn { return testkit.Must(c.Network.Host(host).Dial(t.Context(), "n1:"+port))(t) }
+			testkit.NoError(t, dial("closes").Close())
+			defer dial("waits").Close()
+			defer dial("resets" + port).Close()
+			synctest.Wait()
+			c.Network.Crash("resets" + port)
+		}
+		time.Sleep(5 * time.Minute)
+
+		if after := testkit.Must(os.ReadFile(logFile.Name()))(t); len(after) > len(before) {
+			t.Errorf("the node has logged:\n%s", after[len(before):])
+		}
 	})
 }

@@ -21,9 +21,13 @@ import (
 const (
 	// authTimeout is how long a connection may stay unauthenticated if authentication is required.
 	authTimeout = time.Minute
-	// A host may fail guessBurst times at once, and then once per guessInterval.
-	guessBurst    = 10
-	guessInterval = time.Second
+	// A host gets denialBurst denials at once, and then one per denialInterval. That slows down the clients that have an
+	// outdated password and wait for the response, so they never reach the next limit, which also delays correct ones.
+	denialBurst    = 10
+	denialInterval = time.Second
+	// A host may try guessBurst wrong passwords at once, and then one per guessInterval.
+	guessBurst    = 100
+	guessInterval = 20 * time.Millisecond
 )
 
 var (
@@ -96,9 +100,44 @@ func (s *Server) namesSuperuser(id znode.Identity) bool {
 	})
 }
 
-// deny sends the connection's final response after a failed authentication. The subject is the
-// identity that the client claimed, if any.
-func (c *conn) deny(r *request, code znode.Code, subject string, err error) {
+// authResponse is the response to a request of a client that authenticates, or should have.
+type authResponse struct {
+	frame []byte
+	// isDenial is set if it is the connection's last response.
+	isDenial bool
+}
+
+// authenticate handles an auth or SASL request, and denies any other.
+func (c *conn) authenticate(r *request) (authResponse, error) {
+	switch {
+	case !r.op.authenticates():
+		return c.deny(r, znode.AuthRequired, "", errNotAuthenticated), nil
+	case r.rejection != 0:
+		return c.deny(r, znode.AuthFailed, "", errors.New("the request is malformed or too large")), nil
+	case r.op == opAuth:
+		return c.addAuth(r)
+	}
+	return c.continueSASL(r)
+}
+
+// authenticateSession is authenticate for a connection that has a session.
+func (c *conn) authenticateSession(r *request) error {
+	response, err := c.authenticate(r)
+	if err != nil {
+		return err
+	}
+
+	c.respond(r, response.frame)
+	if response.isDenial {
+		c.out.finish()
+	}
+	return nil
+}
+
+func (op opcode) authenticates() bool { return op == opAuth || op == opSASL }
+
+// deny reports a failed authentication. The subject is the identity that the client claimed, if any.
+func (c *conn) deny(r *request, code znode.Code, subject string, err error) authResponse {
 	if subject != "" {
 		err = fmt.Errorf("%.128q: %w", subject, err)
 	}
@@ -108,8 +147,7 @@ func (c *conn) deny(r *request, code znode.Code, subject string, err error) {
 	if r.op == opSASL { // Java clients read the token before they look at the code
 		e.buffer(nil, true)
 	}
-	c.respond(r, e.frame())
-	c.out.finish()
+	return authResponse{frame: e.frame(), isDenial: true}
 }
 
 // audit records an action of the client. The subject is a path, or an identity that was denied.
@@ -136,19 +174,20 @@ func (c *conn) principal() string {
 }
 
 // addAuth handles an auth request.
-func (c *conn) addAuth(r *request) error {
+func (c *conn) addAuth(r *request) (authResponse, error) {
 	var subject string
 	var denied error
 	switch {
 	case r.scheme == znode.SchemeDigest:
 		var id znode.Identity
-		if err := c.compute(r.size > heavyBytes.Get(), func() { id = digestIdentity(r.credentials) }); err != nil {
-			return err
+		isHeavy := r.size > max(heavyBytes.Get(), maxLoginBytes)
+		if err := c.compute(isHeavy, func() { id = digestIdentity(r.credentials) }); err != nil {
+			return authResponse{}, err
 		}
 		// ZooKeeper accepts a wrong password as just another identity, but it is still a guess.
 		if c.server.namesSuperuser(id) {
 			if err := c.throttleGuess(func() bool { return slices.Contains(c.server.cfg.Superusers, id) }); err != nil {
-				return err
+				return authResponse{}, err
 			}
 		}
 		subject = id.Scheme + ":" + userName(id)
@@ -159,11 +198,9 @@ func (c *conn) addAuth(r *request) error {
 	}
 
 	if denied != nil {
-		c.deny(r, znode.AuthFailed, subject, denied)
-	} else {
-		c.respond(r, newResponse(r.xid, 0, 0).frame())
+		return c.deny(r, znode.AuthFailed, subject, denied), nil
 	}
-	return nil
+	return authResponse{frame: newResponse(r.xid, 0, 0).frame()}, nil
 }
 
 func digestIdentity(raw []byte) znode.Identity {
@@ -174,7 +211,7 @@ func digestIdentity(raw []byte) znode.Identity {
 }
 
 // continueSASL handles one of the two requests of a DIGEST-MD5 exchange.
-func (c *conn) continueSASL(r *request) error {
+func (c *conn) continueSASL(r *request) (authResponse, error) {
 	var token []byte
 	var subject string
 	var denied error
@@ -198,7 +235,7 @@ func (c *conn) continueSASL(r *request) error {
 			return denied == nil
 		}
 		if err := c.throttleGuess(verify); err != nil {
-			return err
+			return authResponse{}, err
 		}
 		subject = id.Scheme + ":" + id.ID
 		if denied == nil {
@@ -213,27 +250,40 @@ func (c *conn) continueSASL(r *request) error {
 	case denied == nil:
 		e := newResponse(r.xid, 0, 0)
 		e.buffer(token, token == nil)
-		c.respond(r, e.frame())
+		return authResponse{frame: e.frame()}, nil
 	case c.server.cfg.RequireAuth:
-		c.deny(r, znode.AuthRequired, subject, denied)
-	default:
-		c.deny(r, znode.AuthFailed, subject, denied)
+		return c.deny(r, znode.AuthRequired, subject, denied), nil
 	}
-	return nil
+	return c.deny(r, znode.AuthFailed, subject, denied), nil
 }
 
-// guessLimiter limits the rate at which a host can try passwords. It delays attempts instead of
+// guessLimiter limits the rate of a host's failures. It delays attempts instead of
 // rejecting them, because clients never retry after AuthFailed, and may share a host with an attacker.
 // Hosts are hashed to a fixed number of slots, so that its memory is limited.
 type guessLimiter struct {
-	seed  maphash.Seed
+	burst    int
+	interval time.Duration
+	seed     maphash.Seed
+
 	mu    sync.Mutex
 	slots [1024]time.Time // when the slot's next attempt may be made
 }
 
-// throttleGuess calls verify when it is the turn of the connection's host.
+// throttleGuess calls verify when it is the turn of the connection's host, and returns late if the password is wrong.
 func (c *conn) throttleGuess(verify func() bool) error {
-	return c.server.guesses.try(c.ctx, admission.HostName(c.host()), verify)
+	ctx, cancel := context.WithTimeout(c.ctx, authTimeout)
+	defer cancel()
+
+	host := admission.HostName(c.host())
+	isCorrect := false
+	err := c.server.guesses.try(ctx, host, func() bool {
+		isCorrect = verify()
+		return isCorrect
+	})
+	if err != nil || isCorrect {
+		return err
+	}
+	return c.server.denials.try(ctx, host, func() bool { return false })
 }
 
 // try calls verify when it is the host's turn. The call must be short. Only a failure uses up the turn.
@@ -262,8 +312,8 @@ func (l *guessLimiter) tryNow(next *time.Time, verify func() bool) time.Duration
 
 	if !verify() {
 		// An idle slot saves up attempts, but no more than one burst.
-		const maxSaved = (guessBurst - 1) * guessInterval
-		*next = time.Now().Add(max(wait, -maxSaved) + guessInterval)
+		maxSaved := time.Duration(l.burst-1) * l.interval
+		*next = time.Now().Add(max(wait, -maxSaved) + l.interval)
 	}
 	return 0
 }

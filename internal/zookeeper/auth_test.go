@@ -180,6 +180,102 @@ func TestRequireAuth(t *testing.T) {
 	})
 }
 
+func TestRequireAuth_StrangersOpenNoSessions(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		node := s.Server("n1").Node()
+		first := s.as("app")
+		before := node.State().Revision()
+		for i := range 200 {
+			stranger := s.attach(s.dialFrom(fmt.Sprint("stranger", i%8), "n1"), zk.Session{Timeout: 10 * time.Minute})
+			switch i % 3 {
+			case 0:
+				stranger.Close()
+			case 1:
+				stranger.must(zk.SASL(""), zk.Auth("digest", "nobody:anything"))
+			}
+		}
+		if st := node.State(); st.Counts().ZooKeeperSessions != 1 || st.Revision() != before {
+			t.Errorf("strangers have caused %d commands, and there are %d sessions",
+				st.Revision()-before, st.Counts().ZooKeeperSessions)
+		}
+
+		// A session has the ID and the password that its client received before the login.
+		first.must(zk.Create("/held", nil, zk.Ephemeral, zk.Open))
+		first.Close()
+		resumed := s.attach(s.dial("n1"), first.Session).login(0, "app", "APP")
+		var stat zk.Stat
+		resumed.want(0, zk.Exists("/held", false), &stat)
+		if stat.Owner != first.Session.ID {
+			t.Errorf("the znode belongs to %#x, want %#x", stat.Owner, first.Session.ID)
+		}
+	})
+}
+
+func TestSASL_OutdatedPasswordsDoNotDelayLogins(t *testing.T) {
+	for _, requireAuth := range []bool{false, true} {
+		t.Run(fmt.Sprint(requireAuth), func(t *testing.T) {
+			inSecured(t, requireAuth, func(s *secured) {
+				end := time.Now().Add(2 * time.Minute)
+				var outdated sync.WaitGroup
+				defer outdated.Wait()
+				for range 30 {
+					outdated.Go(func() {
+						for time.Now().Before(end) {
+							s.tryLogin("shared", "app", "OLD")
+						}
+					})
+				}
+
+				for ; time.Now().Before(end); time.Sleep(3 * time.Second) {
+					start := time.Now()
+					s.attach(s.dialFrom("shared", "n1"), zk.Session{Timeout: timeout}).login(0, "app", "APP")
+					if took := time.Since(start); took > time.Second {
+						t.Errorf("a correct login took %s", took)
+					}
+				}
+			})
+		})
+	}
+}
+
+// tryLogin ignores the outcome.
+func (s *secured) tryLogin(host, user, password string) {
+	z, err := zk.Connect(s.dialFrom(host, "n1"), zk.Session{Timeout: timeout})
+	if err != nil {
+		return
+	}
+	defer z.Close()
+
+	first, err := z.Do(zk.SASL(""))
+	if err != nil {
+		return
+	}
+	var challenge string
+	zk.Decode(first.Body, &challenge)
+	_, _ = z.Do(zk.DigestResponse(challenge, user, password))
+}
+
+// A client that does not wait for its denials still cannot learn the outcome of many guesses.
+func TestSASL_LimitsImpatientGuesses(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		const guesses = 300
+		for range guesses {
+			s.attach(s.dialFrom("attacker", "n1"), zk.Session{Timeout: timeout}).send(zk.Auth("digest", "super:guess"))
+		}
+
+		start := time.Now()
+		var correct sync.WaitGroup
+		for range 50 {
+			z := s.attach(s.dialFrom("attacker", "n1"), zk.Session{Timeout: time.Minute})
+			correct.Go(func() { z.must(zk.Auth("digest", "super:test")) })
+		}
+		correct.Wait()
+		if time.Since(start) == 0 {
+			t.Errorf("passwords are still checked at once after %d guesses", guesses)
+		}
+	})
+}
+
 func TestSuperuser_IgnoresACLs(t *testing.T) {
 	inSecured(t, false, func(s *secured) {
 		app := s.as("app")

@@ -112,6 +112,9 @@ func (s *Server) serve(nc net.Conn, config *tls.Config) {
 	raw := admission.ConnOf(nc)
 	c := &conn{server: s, tls: config, established: time.Now(), raw: raw, stream: nc}
 	c.ctx, c.close = context.WithCancelCause(s.ctx)
+	stopWatching := raw.AfterAbort(func() { c.close(net.ErrClosed) }) // a login may be waiting for its turn
+	defer stopWatching()
+
 	abort := func() {
 		// The session may expire while the kernel is still sending.
 		if c.attached.Load() && !errors.Is(context.Cause(c.ctx), io.EOF) {
@@ -141,26 +144,44 @@ func (c *conn) run() error {
 	if err != nil {
 		return err
 	}
-	if err := c.admit(); err != nil {
-		return err
-	}
-	defer c.release()
-
+	connect.timeout = min(max(connect.timeout, c.server.cfg.MinTimeout), c.server.cfg.MaxTimeout)
 	if c.subject != "" {
 		if err := c.addIdentity(znode.Identity{Scheme: znode.SchemeX509, ID: c.subject}); err != nil {
 			c.server.reportRejection("authentication", c, err)
 			return err
 		}
 	}
+	if connect.isRehearsal() {
+		return c.rehearse(connect)
+	}
+
+	var promised *promise
+	if connect.session == 0 && !c.isAuthorized() {
+		promised, err = c.login(connect)
+		if err != nil {
+			return err
+		}
+	}
+
+	if err := c.admit(); err != nil {
+		return err
+	}
+	defer c.release()
 
 	c.requests = make(chan *request, maxQueued.Get())
 	c.responded = make(chan struct{}, 1)
 	c.out = newOutbox()
-	if err := c.attach(connect); err != nil {
+	if promised != nil {
+		err = c.openPromised(promised)
+	} else {
+		err = c.attach(connect)
+	}
+	if err != nil {
 		return err
 	}
 
 	c.attached.Store(true)
+	c.closeIfRemoved() // SetUsers only finds connections that have a session
 	c.serveSession()
 	return nil
 }
@@ -222,7 +243,7 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 	c.caller.Store(znode.NewCaller([]znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}))
 	if c.tls != nil {
 		if err := c.startTLS(); err != nil {
-			if !errors.Is(err, io.EOF) { // ignore port probes, which close without sending anything
+			if c.raw.HasReceived() { // otherwise it is a port probe
 				c.server.reportRejection("tls", c, err)
 				c.audit("authenticate", "", znode.AuthFailed)
 			}
@@ -471,10 +492,8 @@ func (c *conn) dispatch(r *request) (following *request, err error) {
 		return nil, err
 	}
 
-	authenticates := r.op == opAuth || r.op == opSASL
-	if !authenticates && !c.isAuthorized() {
-		c.deny(r, znode.AuthRequired, "", errNotAuthenticated)
-		return nil, nil
+	if !r.op.authenticates() && !c.isAuthorized() {
+		return nil, c.authenticateSession(r)
 	}
 	if r.isWrite() {
 		return c.writeBatch(r)
@@ -495,9 +514,8 @@ func (c *conn) executeOne(r *request) error {
 		err := fmt.Errorf("the watches cannot be restored: the request failed with code %d", r.rejection)
 		c.server.reportRejection("watches", c, err)
 		return err
-	case r.op == opSASL && r.rejection != 0:
-		c.deny(r, znode.AuthFailed, "", errors.New("the SASL request is malformed or too large"))
-		return nil
+	case r.op.authenticates():
+		return c.authenticateSession(r)
 	case r.op == opPing: // it was queued behind the authentication
 		c.respond(r, newResponse(xidPing, 0, 0).frame())
 		return nil
@@ -509,10 +527,6 @@ func (c *conn) executeOne(r *request) error {
 		}
 	case r.op == opCloseSession:
 		return c.closeSession(r)
-	case r.op == opAuth:
-		return c.addAuth(r)
-	case r.op == opSASL:
-		return c.continueSASL(r)
 	case r.op == opSync && r.number > c.synced:
 		if err := c.sync(); err != nil {
 			return err

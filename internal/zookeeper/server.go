@@ -70,9 +70,12 @@ type Server struct {
 	gate      gate
 	users     atomic.Pointer[map[string]string]
 	guesses   guessLimiter
+	denials   guessLimiter
 	ports     []Port
 	started   time.Time
 	followers followerReport
+	// sourceLeader is the result of the latest call of findSourceLeader.
+	sourceLeader atomic.Pointer[string]
 
 	accountsMu sync.Mutex
 	accounts   map[string]*account // the accounts that have connections
@@ -96,7 +99,9 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		cfg: cfg, node: cfg.Node, log: cfg.Logger.With("component", "zookeeper", "node", cfg.Node.Status().ID),
 		id: cfg.Node.Status().ID, view: newView(nil), sessions: map[catalog.ClientID]*conn{},
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
-		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
+		gate:    gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
+		guesses: guessLimiter{burst: guessBurst, interval: guessInterval, seed: maphash.MakeSeed()},
+		denials: guessLimiter{burst: denialBurst, interval: denialInterval, seed: maphash.MakeSeed()},
 	}
 
 	s.users.Store(&cfg.Users)
@@ -116,6 +121,7 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 	s.node.SetConnections(s.describe)
 	s.tasks.Go(s.followChanges)
 	s.tasks.Go(s.closeStalledReaders)
+	s.tasks.Go(s.watchSource)
 	for _, p := range ports {
 		s.tasks.Go(func() {
 			<-s.ctx.Done()

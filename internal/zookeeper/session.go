@@ -27,6 +27,8 @@ const (
 	maxRenewInterval = 2 * time.Second
 )
 
+var errUnknownSession = errors.New("the session has expired, or the password is wrong")
+
 // attach opens or resumes the session, and queues the response to the connect request.
 //
 // ZooKeeper rejects a client that has seen a higher zxid than the server has. That check is not
@@ -34,20 +36,53 @@ const (
 // every earlier change. A higher zxid can come only from another cluster, in which case the session
 // does not exist.
 func (c *conn) attach(r connectRequest) error {
-	s := c.server
-	if err := c.awaitServing(); err != nil {
-		return err
-	}
-
-	r.timeout = min(max(r.timeout, s.cfg.MinTimeout), s.cfg.MaxTimeout)
-	fresh := make([]byte, passwordBytes)
-	rand.Read(fresh) // crypto/rand never fails
+	fresh := newPassword()
 	if r.session == 0 {
 		r.password = fresh
 	}
 
-	hash := sha256.Sum256(r.password)
 	freshHash := sha256.Sum256(fresh)
+	session, err := c.proposeAttach(r, state.AttachSession{ID: r.session, Replacement: freshHash[:]})
+	if errors.Is(err, errUnknownSession) {
+		expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
+		sendErr := c.sendLast(encodeConnected(expired))
+		return errors.Join(err, sendErr)
+	}
+	if err != nil {
+		return err
+	}
+
+	r.session = c.session
+	if session.Offered(freshHash[:]) {
+		r.password = fresh
+		c.unconfirmedHash = freshHash[:]
+	}
+	c.notify(encodeConnected(r), 1)
+	return c.register()
+}
+
+// openPromised opens the session of a client that has logged in, and queues the response that completes the login.
+func (c *conn) openPromised(p *promise) error {
+	if _, err := c.proposeAttach(p.connectRequest, state.AttachSession{ChosenID: p.session}); err != nil {
+		return err
+	}
+	c.notify(p.lastResponse, 1)
+	return c.register()
+}
+
+func newPassword() []byte {
+	password := make([]byte, passwordBytes)
+	rand.Read(password) // crypto/rand never fails
+	return password
+}
+
+// proposeAttach completes and executes the command. It returns the session once the view has it.
+func (c *conn) proposeAttach(r connectRequest, cmd state.AttachSession) (*state.Client, error) {
+	s := c.server
+	if err := c.awaitServing(); err != nil {
+		return nil, err
+	}
+
 	c.lease = newLease(r.timeout)
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
@@ -55,41 +90,33 @@ func (c *conn) attach(r connectRequest) error {
 	ctx, release := s.node.WhileServing(ctx) // closeSessions does not know this connection yet
 	defer release()
 
-	res, err := s.node.Propose(ctx, state.AttachSession{
-		ID: r.session, PasswordHash: hash[:], Replacement: freshHash[:], TTL: SessionTTL(r.timeout),
-		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
-	})
+	hash := sha256.Sum256(r.password)
+	cmd.PasswordHash = hash[:]
+	cmd.TTL = SessionTTL(r.timeout)
+	cmd.Name = "zookeeper " + c.raw.RemoteAddr().String()
+	cmd.Account = c.account.name
+	res, err := s.node.Propose(ctx, cmd)
 	switch {
 	case res.Rejection.Code == catalog.ErrSessionExpired:
-		expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
-		sendErr := c.sendLast(encodeConnected(expired))
-		return errors.Join(err, sendErr)
+		return nil, errUnknownSession
 	case res.Rejection.Code == catalog.ErrTooLarge:
 		s.reportRejection("sessions", c, err)
-		return err
+		return nil, err
 	case err != nil:
-		return err
+		return nil, err
 	}
 
-	id := res.Client
-	c.session = id
-	r.session = id
+	c.session = res.Client
 	c.writes.next = res.NextSequence
 	st, err := s.awaitRevision(ctx, res.Revision)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if session, ok := st.Client(id); ok && session.Offered(freshHash[:]) {
-		r.password = fresh
-		c.unconfirmedHash = freshHash[:]
+	session, ok := st.Client(c.session)
+	if !ok {
+		return nil, errDetached
 	}
-
-	if err := c.raw.SetDeadline(time.Time{}); err != nil {
-		return err
-	}
-
-	c.notify(encodeConnected(r), 1)
-	return c.register()
+	return session, c.raw.SetDeadline(time.Time{})
 }
 
 // awaitServing returns errNotServing unless the server accepts sessions. It waits briefly, because the
@@ -158,7 +185,7 @@ func (c *conn) register() error {
 	s := c.server
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.view.state == nil {
+	if !s.acceptsSessions(s.view.state) {
 		return errNotServing
 	}
 	if session, ok := s.view.state.Client(c.session); !ok || session.Watermark+1 != c.writes.next {

@@ -24,6 +24,7 @@ func newView(st *state.State) *view { return &view{state: st, replaced: make(cha
 
 var (
 	errNotServing = errors.New("the node is not serving")
+	errImporting  = errors.New("a migration from ZooKeeper has closed the port")
 	errDetached   = errors.New("the session was closed, expired or moved to another connection")
 )
 
@@ -55,13 +56,18 @@ func (s *Server) follow() error {
 	defer cancel()
 
 	feed := s.node.ZnodeFeed()
-	s.publish(feed.Start(), nil)
+	current := feed.Start()
+	s.publish(current, nil)
 	for {
 		st, events, err := feed.Next(ctx)
 		if err != nil {
 			return err
 		}
-		s.publish(st, events)
+		if s.acceptsSessions(current) && !s.acceptsSessions(st) {
+			return errImporting // the importer changes znodes without events
+		}
+		current = st
+		s.publish(current, events)
 	}
 }
 

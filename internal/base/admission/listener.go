@@ -200,6 +200,12 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// HasReceived reports whether the peer has sent anything. A connection that has not is a port probe.
+func (c *Conn) HasReceived() bool { return c.received.Load() > 0 }
+
+// AfterAbort calls f in its own goroutine after Abort, like context.AfterFunc.
+func (c *Conn) AfterAbort(f func()) (stop func() bool) { return context.AfterFunc(c.ctx, f) }
+
 // Admitted reports whether Admit has charged the connection to a principal.
 func (c *Conn) Admitted() bool { return c.admitted.Load() }
 

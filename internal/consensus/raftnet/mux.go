@@ -279,13 +279,14 @@ func (m *Mux) warn(what, text string, args ...any) {
 	}
 }
 
-// logRejection logs a failed handshake. It ignores port probes that close without sending anything.
+// logRejection logs a failed handshake. It ignores port probes, which send nothing.
 // It also ignores rejections that occur because this node is not ready yet, which happen at every
 // startup.
 func (m *Mux) logRejection(c net.Conn, err error) {
 	r := new(RejectedError)
 	errors.As(err, &r)
-	if r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {
+	isProbe := !admission.ConnOf(c).HasReceived() || errors.Is(err, io.EOF)
+	if r.Code != RejectedNotReady && !isProbe && !errors.Is(err, errQueryDone) {
 		m.warn(fmt.Sprint(r.Code, r.Node), "handshake rejected", "remote_addr", fmt.Sprint(c.RemoteAddr()), "error", err)
 	}
 }
