@@ -58,9 +58,8 @@ type Server struct {
 	opened          chan struct{}
 	node            *raftnode.Node
 	api             *rpc.Server
-	zookeeper       *zookeeper.Server // nil if the ZooKeeper listener is disabled
-	removeMetrics   func()            // nil unless the metrics are in Config.Registerer
-	zooKeeperUsers  atomic.Pointer[map[string]string]
+	zookeeper       atomic.Pointer[zookeeper.Server] // nil if the ZooKeeper listener is disabled
+	removeMetrics   func()                           // nil unless the metrics are in Config.Registerer
 	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
 
 	ctx   context.Context // canceled with the reason why the server stops
@@ -300,23 +299,24 @@ func (s *Server) openAPI() (err error) {
 		if more := s.zooKeeperIssues.Load(); more != nil {
 			issues = append(issues, *more...)
 		}
+		if z := s.zookeeper.Load(); z != nil {
+			issues = append(issues, z.MigrationIssues()...)
+		}
 		return append(issues, s.configIssues()...)
 	}
 
 	handlers := server.Config{
-		Node:                s.node,
-		Logger:              s.cfg.Logger,
-		SpoolDir:            s.cfg.Dir,
-		Registerer:          s.metrics,
-		Gatherer:            gatherer,
-		TracerProvider:      s.cfg.TracerProvider,
-		AuditLog:            s.cfg.AuditLog,
-		Conditions:          conditions,
-		RecentLog:           s.recent.String,
-		LatestBackup:        s.backupFinder(),
-		MaxRequests:         s.cfg.MaxRequests,
-		ZooKeeperIdentities: s.zooKeeperIdentities,
-		ZooKeeper:           s.cfg.ZooKeeper.isEnabled(),
+		Node:           s.node,
+		Logger:         s.cfg.Logger,
+		SpoolDir:       s.cfg.Dir,
+		Registerer:     s.metrics,
+		Gatherer:       gatherer,
+		TracerProvider: s.cfg.TracerProvider,
+		AuditLog:       s.cfg.AuditLog,
+		Conditions:     conditions,
+		RecentLog:      s.recent.String,
+		LatestBackup:   s.backupFinder(),
+		MaxRequests:    s.cfg.MaxRequests,
 	}
 	s.api, err = rpc.New(rpc.Config{Config: handlers, RegisterServices: s.cfg.RegisterServices})
 	if err != nil {
@@ -382,8 +382,8 @@ func (s *Server) release() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 
-	if s.zookeeper != nil {
-		s.zookeeper.Close()
+	if z := s.zookeeper.Load(); z != nil {
+		z.Close()
 	}
 	if s.api != nil {
 		s.api.DrainHosted(ctx) // drain the program's own services first, because they may use the client

@@ -33,7 +33,7 @@ type ZooKeeperConfig struct {
 	Listener net.Listener
 	// Advertise is a host:port at which every ZooKeeper client can reach this node. If all members have
 	// one, the cluster publishes them in /zookeeper/config, and Curator clients use them instead of their
-	// connect string. There is no default. It cannot be set if the node has two ZooKeeper ports.
+	// connect string. Before 5.6, they then drop its chroot. There is no default. It cannot be set if the node has two ZooKeeper ports.
 	Advertise string
 	// Plaintext makes the ZooKeeper port accept unencrypted connections, even from other machines
 	// and even if Config.TLS is set. Anyone who can connect can then read and change the znodes,
@@ -353,11 +353,12 @@ func (s *Server) startZooKeeper() (err error) {
 		return err
 	}
 
-	s.zooKeeperUsers.Store(&cfg.Users)
-	s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
+	s.publishZooKeeperPorts(cfg.Users)
+	started, err := zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
 	if err != nil {
 		return err
 	}
+	s.zookeeper.Store(started)
 
 	for _, p := range ports {
 		s.cfg.Logger.Info("serving ZooKeeper clients", "node", s.cfg.ID, "addr", p.Addr().String(), "tls", p.TLS != nil)
@@ -397,8 +398,8 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 
 		if !maps.Equal(latest, users) {
 			users = latest
-			s.zookeeper.SetUsers(users)
-			s.zooKeeperUsers.Store(&latest)
+			s.zookeeper.Load().SetUsers(users)
+			s.publishZooKeeperPorts(users)
 			log.Info("SASL users reloaded", "users", len(users))
 		}
 		issues = append(issues, z.superuserIssues(users)...)
@@ -436,17 +437,22 @@ func (c *ZooKeeperConfig) superuserIssues(users map[string]string) (issues []raf
 	return issues
 }
 
-// zooKeeperIdentities lists what the ZooKeeper ports can authenticate, in the format of the status API.
-func (s *Server) zooKeeperIdentities() (ids []string) {
-	if users := s.zooKeeperUsers.Load(); users != nil {
-		for _, user := range slices.Sorted(maps.Keys(*users)) {
-			ids = append(ids, znode.SchemeSASL+":"+user)
+// publishZooKeeperPorts lets the status API list the ports, and what they can authenticate.
+func (s *Server) publishZooKeeperPorts(users map[string]string) {
+	var ports raftnode.ZooKeeperPorts
+	for _, p := range s.cfg.ZooKeeper.ports() {
+		if *p.addr != "" {
+			ports.Addrs = append(ports.Addrs, *p.addr)
 		}
 	}
+
 	if s.cfg.verifiesZooKeeperClients() {
-		ids = append(ids, znode.SchemeX509)
+		ports.Identities = append(ports.Identities, znode.SchemeX509)
 	}
-	return ids
+	for _, user := range slices.Sorted(maps.Keys(users)) {
+		ports.Identities = append(ports.Identities, znode.SchemeSASL+":"+user)
+	}
+	s.node.SetZooKeeperPorts(ports)
 }
 
 // ZooKeeperAddr returns the address of the ZooKeeper port, or "" if there is none.

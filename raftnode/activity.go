@@ -20,6 +20,8 @@ const (
 	activityKept = 360
 	// maxIssues limits the number of health issues in an encoded Activity.
 	maxIssues = 100
+	// maxIdentities limits ZooKeeperPorts.Identities.
+	maxIdentities = 10_000
 )
 
 // Interval counts a node's operations during one ActivityInterval.
@@ -40,6 +42,22 @@ type Activity struct {
 	// They are 0 if unknown.
 	DiskFree, DiskSize uint64
 	Health             []HealthIssue `limit:"100"` // the limit must equal maxIssues
+	// ZooKeeper is the value of the latest call of SetZooKeeperPorts.
+	ZooKeeper ZooKeeperPorts
+}
+
+// ZooKeeperPorts describes how a node serves ZooKeeper clients.
+type ZooKeeperPorts struct {
+	Addrs      []string `limit:"2"`
+	Identities []string `limit:"10000"` // the limit must equal maxIdentities
+}
+
+// SetZooKeeperPorts sets what the other members learn about this node's ports. The node keeps the slices.
+func (n *Node) SetZooKeeperPorts(p ZooKeeperPorts) {
+	p.Identities = p.Identities[:min(len(p.Identities), maxIdentities)]
+	n.activity.mu.Lock()
+	defer n.activity.mu.Unlock()
+	n.activity.now.ZooKeeper = p
 }
 
 // activity samples this node's counters, and serves the result to the other members.

@@ -143,11 +143,16 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	both.Go(func() { activity = s.node.QueryActivity(ctx) })
 	responses := s.node.QueryMembers(ctx)
 	both.Wait()
+
+	isOperator := CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		m.Conditions = conditionsToProto(activity[id].Health)
 		if id == out.GetNodeId() {
 			m.Conditions = out.GetConditions()
+		}
+		if a, responded := activity[id]; responded && isOperator {
+			m.Zookeeper = &pb.ZooKeeperPorts{Addresses: a.ZooKeeper.Addrs, Identities: a.ZooKeeper.Identities}
 		}
 
 		a, requested := responses[id]
@@ -214,12 +219,8 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	if CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
 		out.Counts.Znodes = uint64(n.Znodes)
 		out.Counts.ZookeeperSessions = uint64(n.ZooKeeperSessions)
-		if s.cfg.ZooKeeperIdentities != nil {
-			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
-		}
 	}
 
-	out.ZookeeperListening = s.cfg.ZooKeeper
 	out.Conditions = conditionsToProto(st.Health)
 	out.ZookeeperImporting = v.Cluster().Import.Active()
 	for _, m := range st.Members {

@@ -37,10 +37,6 @@ type Config struct {
 	AuditLog slog.Handler
 	// Conditions, if set, returns additional problems to report for this node.
 	Conditions func() []raftnode.HealthIssue
-	// ZooKeeperIdentities, if set, returns the value of StatusResponse.zookeeper_identities.
-	ZooKeeperIdentities func() []string
-	// ZooKeeper is true if the node has a ZooKeeper port.
-	ZooKeeper bool
 	// RecentLog, if set, returns the most recent log lines of the process for Cluster.Diagnostics.
 	RecentLog func() string
 	// SpoolDir stores snapshots while they are being sent or received. It needs enough space for a

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -120,12 +119,8 @@ func (s *service) GetZnodeImport(ctx context.Context, r *pb.GetZnodeImportReques
 	}
 
 	im := v.Cluster().Import
-	out := &pb.GetZnodeImportResponse{
+	return &pb.GetZnodeImportResponse{
 		Header: v.header, Phase: pb.ImportPhase(im.Phase), Token: im.Token, Source: im.Source, Zxid: int64(im.Zxid),
 		Digest: im.Digest,
-	}
-	if im.Phase == znode.Stopped { // the state's clock only advances with commands
-		out.StoppedMs = max(time.Now().UnixMilli(), int64(v.Cluster().Wall)) - im.StopTime
-	}
-	return out, nil
+	}, nil
 }

@@ -214,7 +214,9 @@ type MemberStatus struct {
 	LogIndex        *uint64 `protobuf:"varint,8,opt,name=log_index,json=logIndex,proto3,oneof" json:"log_index,omitempty"`
 	// conditions are the conditions of this member, as in StatusResponse. They are included if
 	// query_members is set and the member responded.
-	Conditions    []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// zookeeper is included if query_members is set, the member responded, and the caller is an operator.
+	Zookeeper     *ZooKeeperPorts `protobuf:"bytes,10,opt,name=zookeeper,proto3" json:"zookeeper,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -312,6 +314,69 @@ func (x *MemberStatus) GetConditions() []*Condition {
 	return nil
 }
 
+func (x *MemberStatus) GetZookeeper() *ZooKeeperPorts {
+	if x != nil {
+		return x.Zookeeper
+	}
+	return nil
+}
+
+// ZooKeeperPorts describes how a node serves ZooKeeper clients.
+type ZooKeeperPorts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// addresses has the listen address of each port. It is empty if the node has none.
+	Addresses []string `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// identities lists what the ports can authenticate: "x509" if they verify client certificates, and
+	// "sasl:USER" for each SASL user. It has at most 10,000 elements.
+	Identities    []string `protobuf:"bytes,2,rep,name=identities,proto3" json:"identities,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ZooKeeperPorts) Reset() {
+	*x = ZooKeeperPorts{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ZooKeeperPorts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ZooKeeperPorts) ProtoMessage() {}
+
+func (x *ZooKeeperPorts) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ZooKeeperPorts.ProtoReflect.Descriptor instead.
+func (*ZooKeeperPorts) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ZooKeeperPorts) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *ZooKeeperPorts) GetIdentities() []string {
+	if x != nil {
+		return x.Identities
+	}
+	return nil
+}
+
 // StateCounts contains the number of objects of each kind.
 type StateCounts struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -353,7 +418,7 @@ type StateCounts struct {
 
 func (x *StateCounts) Reset() {
 	*x = StateCounts{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -365,7 +430,7 @@ func (x *StateCounts) String() string {
 func (*StateCounts) ProtoMessage() {}
 
 func (x *StateCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -378,7 +443,7 @@ func (x *StateCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateCounts.ProtoReflect.Descriptor instead.
 func (*StateCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StateCounts) GetDatabases() uint64 {
@@ -545,14 +610,8 @@ type StatusResponse struct {
 	Majority *bool `protobuf:"varint,13,opt,name=majority,proto3,oneof" json:"majority,omitempty"`
 	// znode_usage is the size and the quota of the znodes. They also count toward usage.
 	ZnodeUsage *Usage `protobuf:"bytes,14,opt,name=znode_usage,json=znodeUsage,proto3" json:"znode_usage,omitempty"`
-	// zookeeper_identities lists what the ZooKeeper ports of the responding node can authenticate:
-	// "sasl:USER" for each SASL user, and "x509" if they verify client certificates. It is empty
-	// unless the caller is an operator.
-	ZookeeperIdentities []string `protobuf:"bytes,15,rep,name=zookeeper_identities,json=zookeeperIdentities,proto3" json:"zookeeper_identities,omitempty"`
 	// zookeeper_importing is true while an import keeps the ZooKeeper ports from serving.
 	ZookeeperImporting bool `protobuf:"varint,16,opt,name=zookeeper_importing,json=zookeeperImporting,proto3" json:"zookeeper_importing,omitempty"`
-	// zookeeper_listening is true if the responding node has a ZooKeeper port.
-	ZookeeperListening bool `protobuf:"varint,17,opt,name=zookeeper_listening,json=zookeeperListening,proto3" json:"zookeeper_listening,omitempty"`
 	// directory_id identifies the data directory of the responding node. Unlike node_id, it differs
 	// between a removed node that is still running and its replacement.
 	DirectoryId string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
@@ -570,7 +629,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +641,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +654,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StatusResponse) GetHeader() *ResponseHeader {
@@ -696,23 +755,9 @@ func (x *StatusResponse) GetZnodeUsage() *Usage {
 	return nil
 }
 
-func (x *StatusResponse) GetZookeeperIdentities() []string {
-	if x != nil {
-		return x.ZookeeperIdentities
-	}
-	return nil
-}
-
 func (x *StatusResponse) GetZookeeperImporting() bool {
 	if x != nil {
 		return x.ZookeeperImporting
-	}
-	return false
-}
-
-func (x *StatusResponse) GetZookeeperListening() bool {
-	if x != nil {
-		return x.ZookeeperListening
 	}
 	return false
 }
@@ -762,7 +807,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -774,7 +819,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -787,7 +832,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupStatus) GetLocation() string {
@@ -840,7 +885,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +897,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +910,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -898,7 +943,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +955,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +968,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 // MemberActivity is the activity of one member. It is reset when the member restarts.
@@ -952,7 +997,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1009,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1022,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -1056,7 +1101,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1113,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1126,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -1114,7 +1159,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1171,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1184,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -1155,7 +1200,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1212,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1225,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1217,7 +1262,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1274,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1287,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1280,7 +1325,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1337,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1350,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1333,7 +1378,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1390,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1403,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1385,7 +1430,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1442,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1455,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1430,7 +1475,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1487,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1500,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1478,7 +1523,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1535,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1548,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1530,7 +1575,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1542,7 +1587,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,7 +1600,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1576,7 +1621,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1633,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1646,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1628,7 +1673,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1685,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1698,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1673,7 +1718,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1730,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1743,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1717,7 +1762,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1774,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1787,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -1755,7 +1800,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1812,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1825,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1803,7 +1848,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +1860,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +1873,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1859,7 +1904,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1871,7 +1916,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1884,7 +1929,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1936,7 +1981,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +1993,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2006,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -2014,7 +2059,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2026,7 +2071,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2039,7 +2084,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -2074,7 +2119,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"9\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xc3\x03\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xfb\x03\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -2086,14 +2131,21 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\tlog_index\x18\b \x01(\x04H\x04R\blogIndex\x88\x01\x01\x123\n" +
 	"\n" +
 	"conditions\x18\t \x03(\v2\x13.stave.v1.ConditionR\n" +
-	"conditionsB\f\n" +
+	"conditions\x126\n" +
+	"\tzookeeper\x18\n" +
+	" \x01(\v2\x18.stave.v1.ZooKeeperPortsR\tzookeeperB\f\n" +
 	"\n" +
 	"_reachableB\x13\n" +
 	"\x11_applied_revisionB\x12\n" +
 	"\x10_last_contact_msB\v\n" +
 	"\t_log_termB\f\n" +
 	"\n" +
-	"_log_index\"\xfa\x05\n" +
+	"_log_index\"N\n" +
+	"\x0eZooKeeperPorts\x12\x1c\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\x12\x1e\n" +
+	"\n" +
+	"identities\x18\x02 \x03(\tR\n" +
+	"identities\"\xfa\x05\n" +
 	"\vStateCounts\x12\x1c\n" +
 	"\tdatabases\x18\x01 \x01(\x04R\tdatabases\x12\x16\n" +
 	"\x06tables\x18\x02 \x01(\x04R\x06tables\x12\x1e\n" +
@@ -2118,7 +2170,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xe4\a\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\x80\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2137,10 +2189,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x0edatabase_usage\x18\f \x03(\v2\x0f.stave.v1.UsageR\rdatabaseUsage\x12\x1f\n" +
 	"\bmajority\x18\r \x01(\bH\x01R\bmajority\x88\x01\x01\x120\n" +
 	"\vznode_usage\x18\x0e \x01(\v2\x0f.stave.v1.UsageR\n" +
-	"znodeUsage\x121\n" +
-	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentities\x12/\n" +
-	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12/\n" +
-	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListening\x12!\n" +
+	"znodeUsage\x12/\n" +
+	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12!\n" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
 	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12B\n" +
 	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblems\x128\n" +
@@ -2271,118 +2321,120 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
 	(*Condition)(nil),                 // 2: stave.v1.Condition
 	(*MemberStatus)(nil),              // 3: stave.v1.MemberStatus
-	(*StateCounts)(nil),               // 4: stave.v1.StateCounts
-	(*StatusResponse)(nil),            // 5: stave.v1.StatusResponse
-	(*BackupStatus)(nil),              // 6: stave.v1.BackupStatus
-	(*Usage)(nil),                     // 7: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 8: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 9: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 10: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 11: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 12: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 13: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 14: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 15: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 16: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 17: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 18: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 19: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 20: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 21: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 22: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 23: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 24: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 25: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 26: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 27: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 28: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 29: stave.v1.Consistency
-	(*Member)(nil),                    // 30: stave.v1.Member
-	(*ResponseHeader)(nil),            // 31: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 32: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 33: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 34: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 35: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 36: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 37: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 38: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 39: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 40: stave.v1.ReadsResponse
+	(*ZooKeeperPorts)(nil),            // 4: stave.v1.ZooKeeperPorts
+	(*StateCounts)(nil),               // 5: stave.v1.StateCounts
+	(*StatusResponse)(nil),            // 6: stave.v1.StatusResponse
+	(*BackupStatus)(nil),              // 7: stave.v1.BackupStatus
+	(*Usage)(nil),                     // 8: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 9: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 10: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 11: stave.v1.ActivityResponse
+	(*DiagnosticsRequest)(nil),        // 12: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 13: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 14: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 15: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 16: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 17: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 18: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 19: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 20: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 21: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 22: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 23: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 24: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 25: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 26: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 27: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 28: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 29: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 30: stave.v1.Consistency
+	(*Member)(nil),                    // 31: stave.v1.Member
+	(*ResponseHeader)(nil),            // 32: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 33: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 34: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 35: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 36: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 37: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 38: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 39: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 40: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 41: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	29, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	30, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	30, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	31, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
-	31, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	32, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
-	3,  // 6: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
-	4,  // 7: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
-	2,  // 8: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
-	7,  // 9: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	7,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	7,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
-	6,  // 12: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
-	2,  // 13: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
-	2,  // 14: stave.v1.StatusResponse.lake_problems:type_name -> stave.v1.Condition
-	2,  // 15: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	31, // 16: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	9,  // 17: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	31, // 18: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	12, // 19: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	31, // 20: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 21: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 22: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 23: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	31, // 24: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	31, // 25: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 26: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	8,  // 27: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	11, // 28: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	14, // 29: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	16, // 30: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	18, // 31: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	33, // 32: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	20, // 33: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	21, // 34: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	22, // 35: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	24, // 36: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	23, // 37: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	34, // 38: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	35, // 39: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	25, // 40: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	27, // 41: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	36, // 42: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	37, // 43: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 44: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	10, // 45: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	13, // 46: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	15, // 47: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	17, // 48: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	19, // 49: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	38, // 50: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 51: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 52: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 53: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 54: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	5,  // 55: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	38, // 56: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	38, // 57: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	26, // 58: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	28, // 59: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	39, // 60: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	40, // 61: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	44, // [44:62] is the sub-list for method output_type
-	26, // [26:44] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	4,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
+	32, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	33, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	3,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
+	5,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
+	2,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
+	8,  // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	8,  // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	8,  // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	7,  // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
+	2,  // 14: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
+	2,  // 15: stave.v1.StatusResponse.lake_problems:type_name -> stave.v1.Condition
+	2,  // 16: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	32, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	10, // 18: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	32, // 19: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	13, // 20: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	32, // 21: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	32, // 22: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	32, // 23: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 24: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	32, // 25: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	32, // 26: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 27: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	9,  // 28: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	12, // 29: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	15, // 30: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	17, // 31: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	19, // 32: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	34, // 33: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	21, // 34: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	22, // 35: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	23, // 36: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	25, // 37: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	24, // 38: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	35, // 39: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	36, // 40: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	26, // 41: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	28, // 42: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	37, // 43: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	38, // 44: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	6,  // 45: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	11, // 46: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	14, // 47: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	16, // 48: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	18, // 49: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	20, // 50: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	39, // 51: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	6,  // 52: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	6,  // 53: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	6,  // 54: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	6,  // 55: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	6,  // 56: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	39, // 57: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	39, // 58: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	27, // 59: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	29, // 60: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	40, // 61: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	41, // 62: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	45, // [45:63] is the sub-list for method output_type
+	27, // [27:45] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2396,15 +2448,15 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[26].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

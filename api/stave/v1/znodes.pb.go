@@ -158,6 +158,10 @@ const (
 	ImportStep_IMPORT_STEP_FINISH ImportStep = 4
 	// End the import after its znodes and sessions have been deleted.
 	ImportStep_IMPORT_STEP_ABORT ImportStep = 5
+	// Stop serving clients again. The phase must be IMPORT_PHASE_REVOCABLE.
+	ImportStep_IMPORT_STEP_REVOKE ImportStep = 6
+	// Only replace the description of the source, even after the import has finished.
+	ImportStep_IMPORT_STEP_DESCRIBE ImportStep = 7
 )
 
 // Enum value maps for ImportStep.
@@ -169,6 +173,8 @@ var (
 		3: "IMPORT_STEP_STOP",
 		4: "IMPORT_STEP_FINISH",
 		5: "IMPORT_STEP_ABORT",
+		6: "IMPORT_STEP_REVOKE",
+		7: "IMPORT_STEP_DESCRIBE",
 	}
 	ImportStep_value = map[string]int32{
 		"IMPORT_STEP_UNSPECIFIED": 0,
@@ -177,6 +183,8 @@ var (
 		"IMPORT_STEP_STOP":        3,
 		"IMPORT_STEP_FINISH":      4,
 		"IMPORT_STEP_ABORT":       5,
+		"IMPORT_STEP_REVOKE":      6,
+		"IMPORT_STEP_DESCRIBE":    7,
 	}
 )
 
@@ -216,8 +224,10 @@ const (
 	ImportPhase_IMPORT_PHASE_MIRRORING ImportPhase = 1
 	// The source accepts no more writes, and the cluster has all of them.
 	ImportPhase_IMPORT_PHASE_STOPPED ImportPhase = 2
-	// Clients are served.
+	// Clients are served, and may have changed znodes.
 	ImportPhase_IMPORT_PHASE_FINISHED ImportPhase = 3
+	// Clients are served, but none has changed a znode yet.
+	ImportPhase_IMPORT_PHASE_REVOCABLE ImportPhase = 4
 )
 
 // Enum value maps for ImportPhase.
@@ -227,12 +237,14 @@ var (
 		1: "IMPORT_PHASE_MIRRORING",
 		2: "IMPORT_PHASE_STOPPED",
 		3: "IMPORT_PHASE_FINISHED",
+		4: "IMPORT_PHASE_REVOCABLE",
 	}
 	ImportPhase_value = map[string]int32{
 		"IMPORT_PHASE_UNSPECIFIED": 0,
 		"IMPORT_PHASE_MIRRORING":   1,
 		"IMPORT_PHASE_STOPPED":     2,
 		"IMPORT_PHASE_FINISHED":    3,
+		"IMPORT_PHASE_REVOCABLE":   4,
 	}
 )
 
@@ -1445,15 +1457,13 @@ func (x *GetZnodeImportRequest) GetConsistency() *Consistency {
 
 // GetZnodeImportResponse is the state of the import. See MirrorZnodesRequest for the fields.
 type GetZnodeImportResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Phase  ImportPhase            `protobuf:"varint,2,opt,name=phase,proto3,enum=stave.v1.ImportPhase" json:"phase,omitempty"`
-	Token  uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	Source string                 `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
-	Zxid   int64                  `protobuf:"varint,5,opt,name=zxid,proto3" json:"zxid,omitempty"`
-	Digest uint64                 `protobuf:"varint,6,opt,name=digest,proto3" json:"digest,omitempty"`
-	// stopped_ms is how long the phase has been IMPORT_PHASE_STOPPED, on the cluster's wall clock.
-	StoppedMs     int64 `protobuf:"varint,7,opt,name=stopped_ms,json=stoppedMs,proto3" json:"stopped_ms,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Phase         ImportPhase            `protobuf:"varint,2,opt,name=phase,proto3,enum=stave.v1.ImportPhase" json:"phase,omitempty"`
+	Token         uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	Source        string                 `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	Zxid          int64                  `protobuf:"varint,5,opt,name=zxid,proto3" json:"zxid,omitempty"`
+	Digest        uint64                 `protobuf:"varint,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1526,13 +1536,6 @@ func (x *GetZnodeImportResponse) GetZxid() int64 {
 func (x *GetZnodeImportResponse) GetDigest() uint64 {
 	if x != nil {
 		return x.Digest
-	}
-	return 0
-}
-
-func (x *GetZnodeImportResponse) GetStoppedMs() int64 {
-	if x != nil {
-		return x.StoppedMs
 	}
 	return 0
 }
@@ -1643,16 +1646,14 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x0fclosed_sessions\x18\n" +
 	" \x03(\x04R\x0eclosedSessions\"P\n" +
 	"\x15GetZnodeImportRequest\x127\n" +
-	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\"\xf0\x01\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\"\xd1\x01\n" +
 	"\x16GetZnodeImportResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12+\n" +
 	"\x05phase\x18\x02 \x01(\x0e2\x15.stave.v1.ImportPhaseR\x05phase\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x16\n" +
 	"\x06source\x18\x04 \x01(\tR\x06source\x12\x12\n" +
 	"\x04zxid\x18\x05 \x01(\x03R\x04zxid\x12\x16\n" +
-	"\x06digest\x18\x06 \x01(\x04R\x06digest\x12\x1d\n" +
-	"\n" +
-	"stopped_ms\x18\a \x01(\x03R\tstoppedMs*\x8a\x01\n" +
+	"\x06digest\x18\x06 \x01(\x04R\x06digest*\x8a\x01\n" +
 	"\tZnodeMode\x12\x1a\n" +
 	"\x16ZNODE_MODE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ZNODE_MODE_PERSISTENT\x10\x01\x12\x18\n" +
@@ -1665,7 +1666,7 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x14ZNODE_OP_TYPE_DELETE\x10\x02\x12\x1a\n" +
 	"\x16ZNODE_OP_TYPE_SET_DATA\x10\x03\x12\x19\n" +
 	"\x15ZNODE_OP_TYPE_SET_ACL\x10\x04\x12\x17\n" +
-	"\x13ZNODE_OP_TYPE_CHECK\x10\x05*\x9c\x01\n" +
+	"\x13ZNODE_OP_TYPE_CHECK\x10\x05*\xce\x01\n" +
 	"\n" +
 	"ImportStep\x12\x1b\n" +
 	"\x17IMPORT_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -1673,12 +1674,15 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x11IMPORT_STEP_WRITE\x10\x02\x12\x14\n" +
 	"\x10IMPORT_STEP_STOP\x10\x03\x12\x16\n" +
 	"\x12IMPORT_STEP_FINISH\x10\x04\x12\x15\n" +
-	"\x11IMPORT_STEP_ABORT\x10\x05*|\n" +
+	"\x11IMPORT_STEP_ABORT\x10\x05\x12\x16\n" +
+	"\x12IMPORT_STEP_REVOKE\x10\x06\x12\x18\n" +
+	"\x14IMPORT_STEP_DESCRIBE\x10\a*\x98\x01\n" +
 	"\vImportPhase\x12\x1c\n" +
 	"\x18IMPORT_PHASE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16IMPORT_PHASE_MIRRORING\x10\x01\x12\x18\n" +
 	"\x14IMPORT_PHASE_STOPPED\x10\x02\x12\x19\n" +
-	"\x15IMPORT_PHASE_FINISHED\x10\x032\xdf\x04\n" +
+	"\x15IMPORT_PHASE_FINISHED\x10\x03\x12\x1a\n" +
+	"\x16IMPORT_PHASE_REVOCABLE\x10\x042\xdf\x04\n" +
 	"\x06Znodes\x12T\n" +
 	"\bGetZnode\x12\x19.stave.v1.GetZnodeRequest\x1a\x1a.stave.v1.GetZnodeResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/znode\x12]\n" +
 	"\n" +

@@ -25,7 +25,9 @@ type Loaded struct {
 	Transactions int
 	// DigestVerified reports whether the final tree matches a digest that ZooKeeper recorded.
 	DigestVerified bool
-	Warnings       []string
+	// Minority is not empty if too few servers were read to have every acknowledged write, and says how few.
+	Minority string
+	Warnings []string
 }
 
 func (l *Loaded) warn(format string, args ...any) {
@@ -108,7 +110,7 @@ func load(servers []*server) (*Loaded, error) {
 	// Clients see the zxid at which an epoch starts even if it has no transaction, and restore their watches with it.
 	l.Tree.Zxid = max(l.Tree.Zxid, znode.Zxid(chosen.epoch<<32))
 	l.warnOfOrphans()
-	l.warnOfMinority(chosen, servers)
+	l.Minority = l.describeMinority(chosen, servers)
 	return l, nil
 }
 
@@ -126,18 +128,19 @@ func (l *Loaded) warnOfOrphans() {
 	}
 }
 
-func (l *Loaded) warnOfMinority(chosen *server, servers []*server) {
+func (l *Loaded) describeMinority(chosen *server, servers []*server) string {
 	voters := 0
 	if config := l.Tree.Node(configPath); config != nil {
 		voters = len(realVoter.FindAll(config.Data, -1))
 	}
 
-	const unlessMajority = "acknowledged writes can be missing unless a majority is read"
-	if !chosen.backup && len(servers) <= voters/2 {
-		l.warn("only %d of %d servers were read; %s", len(servers), voters, unlessMajority)
-	} else if chosen.replicated && voters == 0 && len(servers) == 1 { // the snapshot is older than the configuration
-		l.warn("only one server of an ensemble was read; %s", unlessMajority)
+	switch {
+	case !chosen.backup && len(servers) <= voters/2:
+		return fmt.Sprintf("only %d of %d servers were read", len(servers), voters)
+	case chosen.replicated && voters == 0 && len(servers) == 1: // the snapshot is older than the configuration
+		return "only one server of an ensemble was read"
 	}
+	return ""
 }
 
 // realVoter matches the line of a voter, other than those that a migration adds, whose IDs are above a million.
@@ -148,6 +151,8 @@ type server struct {
 	name            string
 	backup          bool   // name is a snapshot file
 	snapshots, logs []file // in ascending order; there is at least one snapshot
+	// lacksSnapshot is set if that snapshot has no file, and stands for the empty tree.
+	lacksSnapshot bool
 
 	// The remaining fields are set by readPosition.
 	replicated bool // the server was part of an ensemble
@@ -200,6 +205,10 @@ func listServer(name string) (_ *server, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(s.snapshots) == 0 && startsFromNothing(s.logs) {
+		s.lacksSnapshot = true
+		s.snapshots = []file{{path: filepath.Join(filepath.Dir(s.logs[0].path), "snapshot.0"), info: s.logs[0].info}}
+	}
 	if len(s.snapshots) == 0 {
 		return nil, fmt.Errorf("%s contains no ZooKeeper snapshot", dataDir)
 	}
@@ -208,6 +217,22 @@ func listServer(name string) (_ *server, err error) {
 			"to read a snapshot without the writes after it, specify the file", logDir)
 	}
 	return s, nil
+}
+
+// startsFromNothing reports whether the logs have the whole history of a ZooKeeper 3.4, which takes its first snapshot
+// after many transactions. Versions that write digests take one when they start, so theirs has been lost.
+func startsFromNothing(logs []file) bool {
+	const firstStandalone, firstReplicated = 1, 1<<32 + 1
+	if len(logs) == 0 || !slices.Contains([]znode.Zxid{firstStandalone, firstReplicated}, logs[0].zxid) {
+		return false
+	}
+
+	hasDigest := false
+	_, err := readLog(logs[0].path, func(x *Txn) error {
+		hasDigest = hasDigest || x.HasDigest
+		return nil
+	})
+	return err == nil && !hasDigest
 }
 
 func listFiles(dir, prefix string) ([]file, error) {
@@ -330,6 +355,11 @@ func (l *Loaded) checkSameEnsemble(chosen, other *server) error {
 // readNewestSnapshot skips incomplete snapshots. That loses nothing, because build requires the logs to
 // reach the zxid in the newest name.
 func (l *Loaded) readNewestSnapshot(s *server) (*snapshot, error) {
+	if s.lacksSnapshot {
+		l.Snapshot = "an empty tree"
+		return &snapshot{tree: NewTree()}, nil
+	}
+
 	for i := len(s.snapshots) - 1; ; i-- {
 		l.Snapshot = s.snapshots[i].path
 		f, err := os.Open(l.Snapshot)

@@ -332,15 +332,15 @@ func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 	}
 }
 
-func TestLoad_WarnsAboutAMinorityAndOrphans(t *testing.T) {
+func TestLoad_ReportsAMinorityAndOrphans(t *testing.T) {
 	tree := must(Load([]string{"testdata/3.9"})).Tree
 	tree.update(configPath, func(n *Node) { n.Data = bytes.Repeat([]byte("server.1=a:1:2:participant\n"), 3) })
 	clear(tree.sessions)
 	f := readFiles("3.9")
 	f["snapshot.e"] = snapshotOf(tree)
-	got := strings.Join(must(Load([]string{f.write(t)})).Warnings, "\n")
-	if !strings.Contains(got, "only 1 of 3 servers") || !strings.Contains(got, "1 ephemeral znodes") {
-		t.Fatalf("warnings are %q, want one about the majority and one about /e", got)
+	l := must(Load([]string{f.write(t)}))
+	if !strings.Contains(l.Minority, "only 1 of 3 servers") || !strings.Contains(l.Warnings[0], "1 ephemeral znodes") {
+		t.Fatalf("the findings are %q and %q, want one about the majority and one about /e", l.Minority, l.Warnings)
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/go-zookeeper/zk"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -14,14 +16,12 @@ import (
 
 // Options are the parameters of a copy.
 type Options struct {
+	CheckOptions
 	// Root is the path of the subtree to copy. The subtree has the same path in the target. Any
 	// ancestors of Root that are missing from the target are copied too.
 	Root string
 	// Settle is how long the source must stay unchanged before anything is written.
 	Settle time.Duration
-	// AllowUnusableACLs copies ACL entries that no client can satisfy on the target, and lists them in
-	// the report. By default, such an entry fails the copy before anything is written.
-	AllowUnusableACLs bool
 	// Progress is called with the number of znodes that the current step has processed. The total
 	// grows while a tree is being read. Calls are never concurrent. Progress must not be nil.
 	Progress func(step string, done, total int)
@@ -89,15 +89,15 @@ func ToStave(ctx context.Context, from *ZooKeeper, to *Stave, o Options) (*Repor
 		return nil, err
 	}
 
-	r := &Report{Znodes: len(j.source.list)}
-	if err := j.checkACLs(ctx, to, r); err != nil {
-		return nil, err
-	}
-	if err := j.validateRows(); err != nil {
-		return nil, err
+	warnings, err := j.check(ctx, from, to)
+	if err != nil {
+		return nil, fmt.Errorf("nothing was written: %w", err)
 	}
 
-	var err error
+	r := &Report{Znodes: len(j.source.list)}
+	for _, warning := range warnings {
+		r.NotPreserved = append(r.NotPreserved, Loss{Message: warning, Znodes: []string{}})
+	}
 	r.Written, err = to.write(ctx, j)
 	if err != nil {
 		return nil, fmt.Errorf("the copy did not finish; run it again to continue: %w", err)
@@ -120,6 +120,24 @@ func ToStave(ctx context.Context, from *ZooKeeper, to *Stave, o Options) (*Repor
 	})
 	r.addLoss("znodes below /zookeeper, such as quotas, were not copied", j.source.skipped)
 	return r, nil
+}
+
+func (j *job) check(ctx context.Context, from *ZooKeeper, to *Stave) (warnings []string, _ error) {
+	config, _, err := from.conn.Get(configPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNoAuth) {
+		return nil, explain("read", configPath, err)
+	}
+
+	source := newInventory()
+	source.servers = from.servers
+	e, _ := parseEnsemble(string(config), "") // it has the lines before an error
+	source.publishesAddrs = len(e.clientAddrs()) > 0
+	for _, z := range slices.Concat(j.ancestors, j.source.list) {
+		source.add(j.importRow(z))
+	}
+
+	warnings, err = check(ctx, to, source, j.CheckOptions)
+	return warnings, withoutCode(err)
 }
 
 func (j *job) readSource(ctx context.Context, from *ZooKeeper) (err error) {

@@ -30,6 +30,33 @@ type Credentials struct {
 	TLS *tls.Config
 }
 
+func (c Credentials) hasCertificate() bool { return c.TLS != nil && len(c.TLS.Certificates) > 0 }
+
+func (c Credentials) hasIdentity() bool {
+	return len(c.Digests) > 0 || c.SASL != nil || c.hasCertificate()
+}
+
+// withoutIdentity returns the credentials of an anonymous client of the same port.
+func (c Credentials) withoutIdentity() Credentials {
+	anonymous := Credentials{TLS: c.TLS.Clone()}
+	if anonymous.TLS != nil {
+		anonymous.TLS.Certificates = nil
+	}
+	return anonymous
+}
+
+// describe completes the phrase "a client".
+func (c Credentials) describe() string {
+	transport := "without TLS"
+	if c.TLS != nil {
+		transport = "with TLS"
+	}
+	if c.hasIdentity() {
+		return transport + " that has these credentials"
+	}
+	return transport + " that has no credentials"
+}
+
 // attemptTimeout limits the first attempt to connect to an address. The limit doubles after each round
 // of failures, so that a slow server is eventually accepted.
 const attemptTimeout = 2 * time.Second
@@ -85,7 +112,7 @@ func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, err
 			return nil, err
 		}
 	}
-	return &ZooKeeper{conn: conn}, nil
+	return &ZooKeeper{conn: conn, servers: servers}, nil
 }
 
 // failure returns an error if the context is done, or if every server has rejected the credentials.

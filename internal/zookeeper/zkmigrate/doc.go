@@ -6,6 +6,11 @@
 // A copy uses the client protocol and keeps no checkpoint. It reads both trees into memory, and fails if the
 // target has a znode that cannot have come from an earlier attempt. It then writes only what is missing.
 //
+// # Steps
+//
+// Package cutover has the phases of a live migration, and chooses each step. This package probes ZooKeeper, and has
+// one method for each step.
+//
 // # Mirror
 //
 // The command joins the ensemble as an observer and replays its transactions in a private tree. It writes the
@@ -22,7 +27,7 @@
 //  2. It keeps acknowledging for a moment, so that clients can read Stave's addresses from the configuration.
 //  3. It writes a marker, and acknowledges nothing after it. The marker is the last transaction.
 //  4. When the observer has applied the marker, the command flushes, and Stave verifies the digest.
-//  5. The command disconnects. When no ZooKeeper server serves, it lets Stave serve.
+//  5. The command disconnects. When the leader has closed its quorum port, it lets Stave serve.
 //
 // If the command or the leader fails in between, the ensemble has no quorum. The next attempt restores it by voting
 // in the election for whatever the real servers vote for, and continues at step 2, or removes the fence.

@@ -1,20 +1,13 @@
 package zkmigrate
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/dnscache"
 )
 
@@ -35,6 +28,8 @@ type ensemble struct {
 	version int64
 	// fenceObstacle explains why a reconfiguration cannot be used as a fence, or is empty.
 	fenceObstacle string
+	// wildcard is the ID of the server that has a wildcard address, or nil.
+	wildcard *int64
 }
 
 // server has the addresses of a server. The client address is optional.
@@ -71,6 +66,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 		}
 		if net.ParseIP(host).IsUnspecified() {
 			host = from
+			e.wildcard = &id
 			e.fenceObstacle = "a server is configured with a wildcard address, which the others would adopt"
 		}
 
@@ -142,80 +138,11 @@ func (e ensemble) clientAddrs() (addrs []string) {
 	return addrs
 }
 
-// probeTimeout is how long an address may be silent before it counts as unreachable.
-const probeTimeout = time.Second
-
-// newNames returns the dialer for ZooKeeper's servers. Lookups do not count toward probeTimeout, and their results
-// are kept. Otherwise, slow or failing DNS would make a running ensemble look stopped.
-func newNames(lookup func(context.Context, string) ([]string, error)) *dnscache.Cache {
-	return dnscache.New(lookup, func(ctx context.Context, addr string) (net.Conn, error) {
-		return (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", addr)
-	})
-}
-
-// anyAddr connects to all addresses concurrently, and reports whether test succeeds for one of them.
-func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test func(net.Conn, string) bool) bool {
-	var found atomic.Bool
-	var probes sync.WaitGroup
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-
-	for _, addr := range addrs {
-		probes.Go(func() {
-			conn, err := names.Dial(ctx, addr)
-			if err != nil {
-				return
-			}
-			context.AfterFunc(ctx, func() { _ = conn.Close() }) // the probe has ended
-			if err := conn.SetDeadline(time.Now().Add(probeTimeout)); err != nil {
-				return
-			}
-			if test(conn, addr) {
-				found.Store(true)
-				cancel()
-			}
-		})
-	}
-
-	probes.Wait()
-	return found.Load()
-}
-
-// isServing reports whether a server accepts sessions at one of the addresses. ZooKeeper always permits srvr.
-func (c Credentials) isServing(ctx context.Context, names *dnscache.Cache, addrs []string) bool {
-	return anyAddr(ctx, names, addrs, func(conn net.Conn, addr string) bool {
-		if c.TLS != nil {
-			config := c.TLS.Clone()
-			config.ServerName, _, _ = net.SplitHostPort(addr) // the address has been dialed
-			conn = tls.Client(conn, config)
-		}
-		if _, err := io.WriteString(conn, "srvr"); err != nil {
-			return false
-		}
-		report, _ := io.ReadAll(io.LimitReader(conn, maxHandshakeBytes)) // a part is enough
-		return bytes.Contains(report, []byte("\nMode: ")) && !bytes.Contains(report, []byte("\nMode: read-only"))
-	})
-}
-
-// checkElectionPorts fails unless a majority of the voters can receive the votes that a fenced ensemble needs.
-func (e ensemble) checkElectionPorts(ctx context.Context, names *dnscache.Cache) error {
-	var closed []string
+func (e ensemble) quorumAddrs() (addrs []string) {
 	for _, s := range e.voters {
-		if !anyAddr(ctx, names, []string{s.election}, func(net.Conn, string) bool { return true }) {
-			closed = append(closed, s.election)
-		}
+		addrs = append(addrs, s.quorum)
 	}
-	if 2*len(closed) < len(e.voters) {
-		return nil
-	}
-	return rejectf(catalog.ErrUnavailable, "ZooKeeper's election ports %s are unreachable, so an interrupted cut-over "+
-		"could be neither finished nor aborted; open them, or pass --manual", strings.Join(closed, ","))
-}
-
-// isRunning reports whether the process of any voter is reachable. A voter always listens on its election port,
-// but a firewall may only leave the leader's quorum port open.
-func (e ensemble) isRunning(ctx context.Context, names *dnscache.Cache) bool {
-	return anyAddr(ctx, names, e.voterAddrs(), func(net.Conn, string) bool { return true })
+	return addrs
 }
 
 func (e ensemble) voterAddrs() (addrs []string) {
@@ -223,4 +150,30 @@ func (e ensemble) voterAddrs() (addrs []string) {
 		addrs = append(addrs, s.election, s.quorum)
 	}
 	return addrs
+}
+
+// findWildcardHost returns the host by which the other voters know the server with the wildcard address, or "" if there
+// is none or they do not say. The host that the text came from may be a service that only forwards the client port.
+func (e ensemble) findWildcardHost(ctx context.Context, names *dnscache.Cache) string {
+	if e.wildcard == nil {
+		return ""
+	}
+
+	for _, peer := range e.voters {
+		if peer.id == *e.wildcard {
+			continue
+		}
+		text, err := queryConfig(ctx, names, peer)
+		if err != nil {
+			continue
+		}
+
+		theirs, _ := parseEnsemble(text, "") // it has the lines before an error
+		for _, s := range slices.Concat(theirs.voters, theirs.observers) {
+			if host, _, _ := net.SplitHostPort(s.quorum); s.id == *e.wildcard && host != "" {
+				return host
+			}
+		}
+	}
+	return ""
 }

@@ -3,25 +3,20 @@ package zkmigrate
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
-	"time"
+	"net"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
-// ImportOptions configure Import and Migrate.
+// ImportOptions configure Import.
 type ImportOptions struct {
-	// AllowUnusableACLs turns an ACL entry that no client of Stave can satisfy into a warning.
-	AllowUnusableACLs bool
-	// AllowOlder lets Import replace an unfinished import that has later transactions.
-	AllowOlder bool
-	// needsPort is true if clients will be left without ZooKeeper.
-	needsPort bool
+	CheckOptions
+	// AllowIncomplete accepts files that may lack acknowledged writes.
+	AllowIncomplete bool
 	// Log prints a line of progress or a warning. It is required, and is called concurrently.
 	Log func(format string, args ...any)
 }
@@ -34,6 +29,8 @@ type Summary struct {
 	Digest   string `json:"digest"`
 	Znodes   uint64 `json:"znodes"`
 	Sessions uint64 `json:"sessions"`
+	// Resumed is set by a cut-over that has waited for the clients.
+	Resumed *Resumed `json:"resumed,omitempty"`
 }
 
 // isEmpty reports whether Stave only has the znodes of a new server.
@@ -41,9 +38,9 @@ func (s *Summary) isEmpty() bool {
 	return s.Sessions == 0 && s.Znodes <= uint64(zkdata.NewTree().Len())
 }
 
-func (s *Stave) readStatus(ctx context.Context) (*pb.StatusResponse, error) {
+func (s *Stave) readStatus(ctx context.Context, queryMembers bool) (*pb.StatusResponse, error) {
 	return pb.NewClusterClient(s.Client).Status(ctx, &pb.StatusRequest{
-		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}, QueryMembers: queryMembers,
 	})
 }
 
@@ -52,7 +49,7 @@ func (s *Stave) readSummary(ctx context.Context) (*Summary, error) {
 	if err != nil {
 		return nil, err
 	}
-	status, err := s.readStatus(ctx)
+	status, err := s.readStatus(ctx, false)
 	return &Summary{
 		Serving: !status.GetZookeeperImporting(), Zxid: fmt.Sprintf("%#x", im.GetZxid()),
 		Digest: fmt.Sprintf("%#x", im.GetDigest()), Znodes: status.GetCounts().GetZnodes(),
@@ -60,20 +57,19 @@ func (s *Stave) readSummary(ctx context.Context) (*Summary, error) {
 	}, withoutCode(err)
 }
 
-// Import replaces the znodes and sessions of an empty or importing cluster with t, and then lets the cluster serve
-// them. It is idempotent.
-func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*Summary, error) {
+// Import replaces the znodes and sessions of an empty or importing cluster with those of the files, and then lets
+// the cluster serve them. It is idempotent.
+func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOptions) (*Summary, error) {
 	r := newReplica(to, o.Log)
-	r.replace(t)
-	im, err := to.readImportState(ctx)
+	r.replace(files.Tree)
+	im, err := r.load(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	finished := im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
-	importedZxid := znode.Zxid(im.GetZxid())
-	sameTree := importedZxid >= t.Zxid && im.GetDigest() == r.digest()
-	if finished && sameTree {
+	isFinished := r.record.Phase.IsFinished()
+	isSameImport := r.record.FilesDigest == r.digest() && znode.Zxid(im.GetZxid()) >= files.Tree.Zxid
+	if isFinished && isSameImport {
 		s, err := to.readSummary(ctx)
 		if err != nil {
 			return nil, err
@@ -83,176 +79,61 @@ func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*S
 			return s, nil
 		}
 	}
-	losesWrites := !finished && importedZxid > t.Zxid
-	if losesWrites && !o.AllowOlder {
-		return nil, rejectf(catalog.ErrZnodeConflict, "the files end at zxid %#x, but the unfinished import in Stave has "+
-			"reached %#x; pass the directories of more servers, or --allow-older to discard the later writes",
-			t.Zxid, im.GetZxid())
+
+	var config []byte
+	if n := files.Tree.Node(configPath); n != nil {
+		config = n.Data
+	}
+	e, _ := parseEnsemble(string(config), "") // it has the lines before an error
+	if gap := r.findGap(ctx, files, e, im); gap != "" {
+		if !o.AllowIncomplete {
+			return nil, rejectf(catalog.ErrZnodeConflict, "%s, or pass --allow-incomplete to accept the loss of writes", gap)
+		}
+		o.Log("warning: %s", gap)
 	}
 
-	r.readSource(im) // keep the record of a fence, in case this command is interrupted
-	if err := r.check(ctx, o); err != nil {
+	source := r.takeInventory()
+	source.publishesAddrs = len(e.clientAddrs()) > 0
+	if err := r.check(ctx, source, o.CheckOptions); err != nil {
 		return nil, err
 	}
-	if err := runSteps(ctx, r.claim, r.compare, r.flushAndStop, r.finish); err != nil {
+
+	// The record of a cut-over is kept, so that it can still be aborted, and so that its source is watched.
+	if r.record.Phase.IsInterrupted() {
+		r.record.Phase = r.record.StoppingPhase()
+	} else if r.record.Phase != cutover.PhaseMirroring {
+		r.record = cutover.Record{Phase: cutover.PhaseMirroring}
+	}
+	r.record.FilesDigest = r.digest()
+
+	if err := runSteps(ctx, r.claim, r.compare); err != nil {
+		return nil, err
+	}
+	if _, err := r.flushAndStop(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.advance(ctx, znode.StepFinish, cutover.PhaseServing); err != nil {
 		return nil, err
 	}
 	return to.readSummary(ctx)
 }
 
-// shortTimeout is the session timeout below which a client may not reconnect in time.
-const shortTimeout = 10 * time.Second
-
-// inventory has the facts about a tree that decide whether Stave can take it over.
-type inventory struct {
-	// size is the number of bytes that count toward the znode quota.
-	size int64
-	// invalid has a message for each znode that Stave cannot store.
-	invalid []string
-	// hasSkipped is true if there are znodes below /zookeeper that not every server has.
-	hasSkipped bool
-	// firstPaths has the lowest path whose ACL names each identity.
-	firstPaths map[znode.Identity]string
-	sessions   int
-	// shortSessions is the number of sessions with a timeout below shortTimeout.
-	shortSessions int
-}
-
-func (r *replica) takeInventory() inventory {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	found := inventory{firstPaths: map[znode.Identity]string{}}
-	for path, n := range r.tree.Nodes() {
-		if znode.IsZooKeeperPath(path) {
-			if !znode.IsSystem(path) {
-				found.hasSkipped = true
-			}
-			continue
-		}
-
-		z := importedNode(r.tree, path, n)
-		if err := z.Validate(); err != nil {
-			found.invalid = append(found.invalid, withoutCode(err).Error())
-			continue
-		}
-
-		found.size += state.ImportedSize(&z)
-		for _, entry := range n.ACL {
-			if first, ok := found.firstPaths[entry.Identity]; !ok || path < first {
-				found.firstPaths[entry.Identity] = path
-			}
-		}
+// findGap returns why the files may lack acknowledged writes and what to do, or "" if there is no sign of that.
+func (r *replica) findGap(ctx context.Context, files *zkdata.Loaded, e ensemble, im *pb.GetZnodeImportResponse) string {
+	hasLaterWrites := !r.record.Phase.IsFinished() && r.record.Phase != cutover.PhaseAborted &&
+		znode.Zxid(im.GetZxid()) > files.Tree.Zxid
+	if hasLaterWrites {
+		return fmt.Sprintf("the files end at zxid %#x, but the unfinished import in Stave has reached %#x: pass the "+
+			"directories of more servers", files.Tree.Zxid, im.GetZxid())
+	}
+	if files.Minority != "" {
+		return files.Minority + ": pass the directories of a majority"
 	}
 
-	for _, timeout := range r.tree.Sessions() {
-		found.sessions++
-		if int64(timeout) < shortTimeout.Milliseconds() {
-			found.shortSessions++
-		}
+	names := newNames(net.DefaultResolver.LookupHost)
+	defer names.Close()
+	if e.hasLeader(ctx, names) {
+		return "the ensemble in the files' configuration still has a leader: stop all of its servers"
 	}
-	return found
-}
-
-// check returns an error that lists what Stave cannot take over, and logs what will work differently.
-func (r *replica) check(ctx context.Context, o ImportOptions) error {
-	var status *pb.StatusResponse
-	if err := r.retry(ctx, func() (err error) {
-		status, err = r.stave.readStatus(ctx)
-		return err
-	}); err != nil {
-		return err
-	}
-
-	found := r.takeInventory()
-	problems := found.invalid
-	var warnings []string
-	if found.hasSkipped {
-		warnings = append(warnings, "ZooKeeper's quotas and other znodes below /zookeeper are not imported")
-	}
-
-	if !status.GetZookeeperListening() {
-		const noPort = "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"
-		if o.needsPort {
-			return rejectf(catalog.ErrInvalidArgument, noPort)
-		}
-		warnings = append(warnings, noPort)
-	}
-
-	addresses := 0
-	for id, path := range found.firstPaths {
-		v := staveVerdict(status.GetZookeeperIdentities(), id)
-		text := fmt.Sprintf("znode %s has the ACL entry %q: %s", path, id.Scheme+":"+id.ID, v.problem)
-		switch {
-		case v.problem != "" && o.AllowUnusableACLs:
-			warnings = append(warnings, text)
-		case v.problem != "":
-			problems = append(problems, text+", or pass --allow-unusable-acls")
-		case v.unknown:
-			addresses++
-		}
-	}
-
-	if addresses > 0 {
-		warnings = append(warnings, fmt.Sprintf("ACLs name %d IP addresses; clients must reach Stave from these", addresses))
-	}
-	if found.shortSessions > 0 {
-		warnings = append(warnings, fmt.Sprintf(
-			"%d sessions have a timeout below %s; their clients may give up during the pause", found.shortSessions,
-			shortTimeout))
-	}
-	if quota := status.GetZnodeUsage().GetQuotaBytes(); quota > 0 && uint64(found.size) > quota {
-		problems = append(problems, fmt.Sprintf("the znodes need %d bytes, but Stave's znode quota is %d; raise it with "+
-			"'stave cluster limits --znode-quota-bytes'", found.size, quota))
-	}
-	if found.sessions > state.MaxZooKeeperSessions {
-		problems = append(problems,
-			fmt.Sprintf("ZooKeeper has %d sessions, limit %d", found.sessions, state.MaxZooKeeperSessions))
-	}
-
-	for _, w := range slices.Sorted(slices.Values(warnings)) {
-		r.Log("warning: %s", w)
-	}
-
-	if len(problems) == 0 {
-		return nil
-	}
-
-	const shown = 20
-	slices.Sort(problems)
-	return rejectf(catalog.ErrInvalidArgument, "Stave cannot take over this tree (%d problems): %s", len(problems),
-		strings.Join(problems[:min(len(problems), shown)], "; "))
-}
-
-// Exported returns the znodes and sessions of a state as a ZooKeeper tree.
-func Exported(st *state.State) *zkdata.Tree {
-	t := zkdata.NewTree()
-	t.Zxid = st.Zxid()
-	for z := range st.Znodes() {
-		if z.Path == "/zookeeper/config" || strings.HasPrefix(z.Path, "/zookeeper/quota/") { // ZooKeeper interprets these
-			continue
-		}
-
-		n := &zkdata.Node{
-			Data: z.Data, ACL: z.ACL, Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, CreateTime: int64(z.CreateTime),
-			UpdateTime: int64(z.UpdateTime), Version: z.Version, ACLVersion: z.ACLVersion, Sequence: z.Sequence,
-			Owner: znode.StoredOwner(int64(z.Owner), z.Container, int64(z.TTL)),
-		}
-		if n.Data == nil && !z.NullData {
-			n.Data = []byte{}
-		} else if z.NullData {
-			n.Data = nil
-		}
-		if len(n.ACL) == 0 {
-			n.ACL = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
-		}
-		t.Put(z.Path, n)
-	}
-
-	for c := range st.Clients() {
-		if c.ZooKeeper() {
-			t.PutSession(int64(c.ID), int32(c.TTL))
-		}
-	}
-	return t
+	return ""
 }

@@ -70,8 +70,9 @@ func readBuffer(r io.Reader) ([]byte, error) {
 // link is a learner's connection to the leader. One goroutine reads, and any goroutine can send.
 type link struct {
 	conn net.Conn
-	host string
-	in   *bufio.Reader
+	// addr is the leader's quorum address, and host is its host.
+	addr, host string
+	in         *bufio.Reader
 	// epoch is the zxid at which the leader's epoch starts.
 	epoch znode.Zxid
 	close context.CancelFunc
@@ -98,7 +99,7 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 
 		linkCtx, cancel := context.WithCancel(ctx)
 		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) // reads and writes then fail
-		l := &link{conn: conn, close: cancel}
+		l := &link{conn: conn, addr: s.quorum, close: cancel}
 		l.in = bufio.NewReaderSize(l, 64<<10)
 		l.host, _, _ = net.SplitHostPort(s.quorum) // the address has been dialed
 
@@ -280,28 +281,56 @@ func (f *follower) isAccepted() bool {
 	return f.link != nil
 }
 
-// echoVotes lets a fenced ensemble elect a leader. It connects to one real server as a voter of the fence, and
-// supports whichever candidate that server supports. The real servers alone therefore decide the election. The
-// format is that of QuorumCnxManager and FastLeaderElection.
-func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error {
-	const (
-		protocol  = int64(-65536)
-		looking   = int32(0)
-		voteBytes = 36 // state, candidate, zxid, election round and epoch
-		version   = int32(1)
-	)
+// The format of the election port is that of QuorumCnxManager and FastLeaderElection.
+const (
+	electionProtocol = int64(-65536)
+	voteVersion      = int32(1)
+	looking          = int32(0)
+	voteBytes        = 36 // state, candidate, zxid, election round and epoch
+)
+
+// requestVote connects to a server's election port, which then sends its current vote. The connection is closed when ctx
+// is done.
+func requestVote(ctx context.Context, names *dnscache.Cache, as, to server) (net.Conn, error) {
 	conn, err := names.Dial(ctx, to.election)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { _ = conn.Close() }) // reads and writes then fail
+
+	// A vote from an outdated round is not counted, and makes the server repeat its own.
+	outdated := jute.Encode(looking, to.id, int64(0), int64(-1), int64(0), voteVersion)
+	_, err = conn.Write(jute.Encode(electionProtocol, as.id, []byte(as.election), outdated))
+	return conn, err
+}
+
+// queryConfig returns a server's own configuration, which follows each of its votes.
+func queryConfig(ctx context.Context, names *dnscache.Cache, s server) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	defer cancel()
+
+	conn, err := requestVote(ctx, names, server{id: observerID, election: fenceVoter(0).election}, s)
+	if err != nil {
+		return "", err
+	}
+	vote, err := readBuffer(conn)
+	if err != nil {
+		return "", err
 	}
 
+	const configOffset = voteBytes + 4 // after the version
+	config, err := readBuffer(bytes.NewReader(vote[min(len(vote), configOffset):]))
+	return string(config), err
+}
+
+// echoVotes lets a fenced ensemble elect a leader. It connects to one real server as a voter of the fence, and
+// supports whichever candidate that server supports. The real servers alone therefore decide the election.
+func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	context.AfterFunc(ctx, func() { _ = conn.Close() }) // reads and writes then fail
-	// A vote from an outdated round is not counted, and makes the server repeat its own.
-	outdated := jute.Encode(looking, to.id, int64(0), int64(-1), int64(0), version)
-	if _, err := conn.Write(jute.Encode(protocol, as.id, []byte(as.election), outdated)); err != nil {
+	conn, err := requestVote(ctx, names, as, to)
+	if err != nil {
 		return err
 	}
 
@@ -317,7 +346,7 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 		}
 
 		echoed = string(vote[:voteBytes])
-		echo := slices.Concat(vote[:voteBytes], jute.Encode(version))
+		echo := slices.Concat(vote[:voteBytes], jute.Encode(voteVersion))
 		if _, err := conn.Write(jute.Encode(echo)); err != nil {
 			return err
 		}

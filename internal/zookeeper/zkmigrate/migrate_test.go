@@ -20,6 +20,8 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testzk"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
@@ -28,36 +30,35 @@ import (
 // loaded returns a command that has read Stave's record, and done nothing else yet.
 func loaded(t *testing.T, to *Stave) *migration {
 	t.Helper()
-	m, _, err := loadMigration(t.Context(), to, MigrateOptions{
-		ImportOptions: ImportOptions{Log: t.Logf}, From: []string{"zk:2181"},
-	})
-	return testkit.Must(m, err)(t)
+	m := testkit.Must(loadMigration(t.Context(), to, MigrateOptions{Log: t.Logf, From: []string{"zk:2181"}}))(t)
+	t.Cleanup(m.names.Close)
+	return m
 }
 
 func TestClaim_KeepsTheRecordOfANewerFence(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
 		first := loaded(t, to)
 		second := loaded(t, to) // it reads a snapshot, or waits at its prompt
-		first.source = sourceRecord{From: first.options.From, Fenced: true}
-		testkit.Must(0, runSteps(t.Context(), first.claim, first.flushAll))(t)
-		err := runSteps(t.Context(), second.claim, second.flushAll)
-		if !loaded(t, to).source.Fenced {
+		first.record.From = first.options.From
+		testkit.Must(0, runSteps(t.Context(), first.claim, first.recordStopping))(t)
+		err := runSteps(t.Context(), second.claim, second.flush)
+		if loaded(t, to).phase() != cutover.PhaseFencing {
 			t.Fatal("Stave has forgotten the fence, so no command can finish or remove it")
 		}
 		wantError(t, err, catalog.ErrVersionConflict, "cut-over")
-		testkit.Must(0, first.flushAndStop(t.Context()))(t)
+		testkit.Must(0, first.stopNow(t.Context()))(t)
 	})
 }
 
 func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
 		first := loaded(t, to)
-		second := loaded(t, to)
-		testkit.Must(0, runSteps(t.Context(), first.claim, first.flushAndStop))(t)
-		second.token = first.token // a command that only has to finish does not claim the import
-		testkit.Must(0, first.flushAndStop(t.Context()))(t)
-		if s, err := second.serve(t.Context()); !errors.Is(err, errTakenOver) {
-			t.Errorf("serve() = %+v, %v; want an error, because Stave does not serve", s, err)
+		first.record.From = first.options.From
+		testkit.Must(0, runSteps(t.Context(), first.claim, first.stopNow))(t)
+		second := loaded(t, to) // a command that only has to finish does not claim the import
+		testkit.Must(0, first.recordStopping(t.Context()))(t)
+		if err := second.serve(t.Context()); !errors.Is(err, errTakenOver) {
+			t.Errorf("serve() = %v; want an error, because Stave does not serve", err)
 		}
 	})
 }
@@ -73,6 +74,8 @@ type fakeSource struct {
 	mu      sync.Mutex
 	epoch   znode.Zxid
 	history []packet
+	// isMute is set while the leader's packets are lost.
+	isMute  bool
 	renewed int // the number of sessions in the latest response to a ping
 }
 
@@ -85,14 +88,15 @@ func newFakeSource(t *testing.T) *fakeSource {
 		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
 	}
 
-	z.to = &Stave{Client: stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" }).Client()}
+	cluster := stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" })
+	z.to = &Stave{Client: cluster.Client(), Dial: cluster.Dial}
 	z.stopLeader = z.listen(z.quorum, z.lead)
 	z.openSession()
 
 	// With this record, and while the client port is closed, the command needs no session.
 	r := newReplica(z.to, t.Logf)
-	r.source = sourceRecord{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
-	testkit.Must(0, runSteps(t.Context(), r.claim, r.flushAll))(t)
+	r.record = cutover.Record{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
+	testkit.Must(0, runSteps(t.Context(), r.claim, r.recordStopping))(t)
 	return z
 }
 
@@ -140,6 +144,9 @@ func (z *fakeSource) lead(conn net.Conn) {
 		case packetPing:
 			z.renewed = len(p.data) / 12
 		}
+		if z.isMute {
+			out = nil
+		}
 		z.mu.Unlock()
 
 		for _, p := range out {
@@ -152,8 +159,9 @@ func (z *fakeSource) lead(conn net.Conn) {
 func (z *fakeSource) options(at map[string]func()) MigrateOptions {
 	var mu sync.Mutex
 	return MigrateOptions{
-		From: []string{z.client}, ConnectTimeout: time.Second, CutOver: func(string) error { return nil },
-		ImportOptions: ImportOptions{Log: func(format string, args ...any) {
+		From: []string{z.client}, ConnectTimeout: time.Second, Goal: cutover.GoalCutOver,
+		Confirm: func(string) error { return nil },
+		Log: func(format string, args ...any) {
 			mu.Lock()
 			defer mu.Unlock()
 			z.t.Logf(format, args...)
@@ -163,8 +171,118 @@ func (z *fakeSource) options(at map[string]func()) MigrateOptions {
 					f()
 				}
 			}
-		}},
+		},
 	}
+}
+
+func (z *fakeSource) cutOver(at map[string]func()) (*Summary, error) {
+	return Migrate(z.t.Context(), z.to, z.options(at))
+}
+
+func (z *fakeSource) wantClosed() {
+	z.t.Helper()
+	if s := testkit.Must(z.to.readSummary(z.t.Context()))(z.t); s.Serving {
+		z.t.Error("Stave serves")
+	}
+}
+
+// The command loses sight of ZooKeeper, which acknowledges a write and is then stopped.
+func TestMigrate_DoesNotServeAfterLosingSight(t *testing.T) {
+	z := newFakeSource(t)
+	_, err := z.cutOver(map[string]func(){"step 2": func() {
+		z.mu.Lock()
+		z.isMute = true
+		z.mu.Unlock()
+		z.openSession()
+		time.AfterFunc(3*time.Second, z.stopLeader)
+	}})
+	wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
+	z.wantClosed()
+
+	_, err = z.cutOver(nil)
+	wantError(t, err, catalog.ErrUnavailable, "stave zookeeper import")
+
+	z.mu.Lock()
+	z.isMute = false
+	z.mu.Unlock()
+	stop := z.listen(z.quorum, z.lead)
+	if s := testkit.Must(z.cutOver(map[string]func(){"step 2": stop}))(t); s.Sessions != 2 {
+		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
+	}
+}
+
+func TestMigrate_AssumeStoppedOnlyReplacesMissingEvidence(t *testing.T) {
+	z := newFakeSource(t)
+	assuming := func(at map[string]func()) error {
+		o := z.options(at)
+		o.AssumeStopped = true
+		_, err := Migrate(t.Context(), z.to, o)
+		return err
+	}
+	wantError(t, assuming(nil), catalog.ErrInvalidArgument, "omit it")
+
+	ctx, kill := context.WithCancel(t.Context())
+	if _, err := Migrate(ctx, z.to, z.options(map[string]func(){"step 2": kill})); err == nil {
+		t.Fatal("the command was not interrupted")
+	}
+	z.stopLeader()
+	testkit.Must(0, assuming(nil))(t)
+}
+
+func TestSummarize_SilenceIsUnknown(t *testing.T) {
+	const up, down, unknown = cutover.Up, cutover.Down, cutover.Unknown
+	voter := func(addr string, quorum, election cutover.Presence) voterProbe {
+		return voterProbe{
+			server: server{quorum: addr}, quorumPort: portProbe{presence: quorum}, electionPort: portProbe{presence: election},
+		}
+	}
+	stopped := voter("a", down, down)
+	follower := voter("b", down, up)
+	silent := voter("c", unknown, unknown)
+
+	for name, c := range map[string]struct {
+		voters     []voterProbe
+		lastLeader string
+		want       [3]cutover.Presence
+	}{
+		"stopped":              {[]voterProbe{stopped, stopped, stopped}, "", [3]cutover.Presence{down, down, down}},
+		"no route":             {[]voterProbe{silent, silent, silent}, "", [3]cutover.Presence{unknown, unknown, unknown}},
+		"one is silent":        {[]voterProbe{stopped, stopped, silent}, "", [3]cutover.Presence{unknown, down, unknown}},
+		"it could be the vote": {[]voterProbe{stopped, follower, silent}, "", [3]cutover.Presence{unknown, unknown, up}},
+		"fenced":               {[]voterProbe{follower, follower, silent}, "b", [3]cutover.Presence{down, up, up}},
+		"silent leader":        {[]voterProbe{follower, follower, silent}, "c", [3]cutover.Presence{unknown, up, up}},
+	} {
+		p := summarize(c.voters, c.lastLeader)
+		if got := [3]cutover.Presence{p.leader, p.majority, p.servers}; got != c.want {
+			t.Errorf("%s: the leader, the majority and the servers are %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestMigrate_NamesTheSessionsThatDoNotResume(t *testing.T) {
+	z := newFakeSource(t)
+	z.openSession()
+	const first, second = 1<<56 + 1<<32 + 1, 1<<56 + 1<<32 + 2
+	resume := func() {
+		conn := testkit.Must(z.to.Dial(t.Context(), "n1:2181"))(t)
+		session := testzk.Session{ID: first, Password: zkdata.Password(first), Timeout: time.Minute}
+		t.Cleanup(testkit.Must(testzk.Connect(conn, session))(t).Close)
+	}
+
+	o := z.options(map[string]func(){"step 2": z.stopLeader, "Stave is serving": resume})
+	o.SessionWait = time.Millisecond
+	got := testkit.Must(Migrate(t.Context(), z.to, o))(t).Resumed
+	if got.Sessions != 1 || len(got.Missing) != 1 || got.Missing[0].ID != fmt.Sprintf("%#x", second) {
+		t.Errorf("the report is %+v, want one resumed session, and %#x missing", got, second)
+	}
+}
+
+func TestMigrate_FailsIfNoSessionResumes(t *testing.T) {
+	z := newFakeSource(t)
+	o := z.options(map[string]func(){"step 2": z.stopLeader})
+	o.SessionWait = time.Millisecond
+	_, err := Migrate(t.Context(), z.to, o)
+	wantError(t, err, catalog.ErrUnavailable, "no client has found it")
 }
 
 func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
@@ -178,17 +296,15 @@ func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
 	}
 }
 
-func TestConfirm_FenceNeedsAMajorityOfElectionPorts(t *testing.T) {
+func TestFence_NeedsAMajorityOfElectionPorts(t *testing.T) {
 	z := newFakeSource(t)
-	m, _, err := loadMigration(t.Context(), z.to, z.options(nil))
-	testkit.Must(m, err)(t).source.Manual = ""
+	m := testkit.Must(loadMigration(t.Context(), z.to, z.options(nil)))(t)
+	defer m.names.Close()
 	for _, voter := range m.ensemble.voters[:2] {
-		if err := m.confirm(t.Context()); err == nil || !strings.Contains(err.Error(), voter.election) {
-			t.Fatalf("confirm() = %v, want an error that names %s", err, voter.election)
-		}
+		wantError(t, m.ensemble.checkElectionPorts(t.Context(), m.names), catalog.ErrUnavailable, voter.election)
 		z.listen(voter.election, func(net.Conn) {})
 	}
-	testkit.Must(0, m.confirm(t.Context()))(t)
+	testkit.Must(0, m.ensemble.checkElectionPorts(t.Context(), m.names))(t)
 }
 
 func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
@@ -236,7 +352,7 @@ func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
 		tree.PutSession(1<<56, 10_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		for range 2 {
-			testkit.Must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
+			testkit.Must(Import(t.Context(), &zkdata.Loaded{Tree: tree}, to, ImportOptions{Log: t.Logf}))(t)
 			wantTree(t, c, tree)
 			time.Sleep(time.Minute) // the session expires
 		}
@@ -251,11 +367,15 @@ func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
 		older.Zxid, newer.Zxid = 1<<32+1, 1<<32+2
 		newer.Put("/acknowledged", &zkdata.Node{ACL: openACL, Czxid: newer.Zxid})
 		mirror.replace(newer)
-		testkit.Must(0, runSteps(t.Context(), mirror.claim, mirror.flushAll))(t)
-		_, err := Import(t.Context(), older, to, ImportOptions{Log: t.Logf})
+		testkit.Must(0, runSteps(t.Context(), mirror.claim, mirror.flush))(t)
+		_, err := Import(t.Context(), &zkdata.Loaded{Tree: older}, to, ImportOptions{Log: t.Logf})
 		wantTree(t, c, newer)
 		wantError(t, err, catalog.ErrZnodeConflict, "0x100000002")
-		testkit.Must(Import(t.Context(), older, to, ImportOptions{Log: t.Logf, AllowOlder: true}))(t)
+		testkit.Must(
+			Import(t.Context(), &zkdata.Loaded{Tree: older}, to, ImportOptions{Log: t.Logf, AllowIncomplete: true}),
+		)(
+			t,
+		)
 		wantTree(t, c, older)
 	})
 }
@@ -265,16 +385,16 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 
-	m, _, err := loadMigration(ctx, z.to, z.options(nil))
-	testkit.Must(m, err)(t)
+	m := testkit.Must(loadMigration(ctx, z.to, z.options(nil)))(t)
+	defer m.names.Close()
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer cancel()
 
 	tasks.Go(func() { m.observe(ctx) })
-	tasks.Go(func() { _ = m.stopManually(ctx) })
 	renews := func(want int) error {
 		return pollUntil(ctx, pollInterval, func() bool {
+			m.probeBlocked(ctx)
 			_ = m.catchUp(ctx)
 			z.mu.Lock()
 			defer z.mu.Unlock()
@@ -312,21 +432,26 @@ func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)
 	defer cancel()
 
-	o := z.options(map[string]func(){"mirroring": func() {
-		z.stopLeader()
-		if _, err := Abort(ctx, z.to, z.options(nil)); err != nil {
-			t.Error(err)
-		}
-	}})
+	abort := z.options(nil)
+	abort.Goal = cutover.GoalAbort
+	abort.Manual = true
+	m := testkit.Must(loadMigration(ctx, z.to, z.options(nil)))(t)
+	defer m.names.Close()
 
-	o.CutOver = nil
-	if _, err := Migrate(ctx, z.to, o); !errors.Is(err, errTakenOver) {
+	err := withTasks(ctx, func(ctx context.Context, tasks *taskGroup) error {
+		m.commandCtx = ctx
+		m.tasks = tasks
+		testkit.Must(0, runSteps(ctx, m.startMirror, m.awaitMirror))(t)
+		z.stopLeader()
+		testkit.Must(Migrate(ctx, z.to, abort))(t)
+		return m.keepReporting(ctx)
+	})
+	if !errors.Is(err, errTakenOver) {
 		t.Errorf("the mirror returned %v, want %v", err, errTakenOver)
 	}
 }
 
-// A manual cut-over lets Stave serve as soon as no voter is running.
-func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
+func TestProbePort_DespiteDNS(t *testing.T) {
 	t.Parallel()
 	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer l.Close()
@@ -342,7 +467,7 @@ func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
 
 	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "zk.test", 1)
 	for probe := range 2 {
-		if e := (ensemble{voters: []server{{quorum: addr, election: addr}}}); !e.isRunning(t.Context(), names) {
+		if probePort(t.Context(), names, addr).presence != cutover.Up {
 			t.Errorf("probe %d found no running voter", probe)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
@@ -18,6 +19,9 @@ type observation struct {
 	ensemble ensemble
 	// link is nil unless the observer is up to date with a leader.
 	link *link
+	// isJoined is true while the observer is connected to a leader. Otherwise, failure is the reason.
+	isJoined bool
+	failure  error
 	// syncsSent is the number of sync requests.
 	syncsSent int
 	// syncsDone is the number of sync requests that have a response, or whose link has failed.
@@ -26,8 +30,9 @@ type observation struct {
 	verified bool
 	// mismatches is the number of consecutive digests that did not match.
 	mismatches int
-	// marker is the latest marker.
-	marker zkdata.Txn
+	// marker is the latest marker, and markerLeader is the quorum address of the leader that has sent it.
+	marker       zkdata.Txn
+	markerLeader string
 	// If keepAlive is true, the observer renews all sessions.
 	keepAlive bool
 	// If ending is true, the leader is expected to disappear.
@@ -37,16 +42,23 @@ type observation struct {
 // errDiverged means that the observer must start again with a snapshot.
 var errDiverged = errors.New("the leader has a different history")
 
+var errNoLeader = rejectf(catalog.ErrUnavailable, "the command cannot follow ZooKeeper's leader")
+
 // observe keeps the replica equal to the leader's committed state until ctx is done.
 func (m *migration) observe(ctx context.Context) {
 	var from znode.Zxid
 	reported := "" // the last reason, which is not repeated
+	failingSince := time.Now()
 	for {
-		err := m.follow(ctx, &from)
+		wasUpToDate, err := m.follow(ctx, &from)
+		m.withLock(func() { m.failure = err })
+		if wasUpToDate {
+			failingSince = time.Now()
+		}
 		if errors.Is(err, errDiverged) {
 			from = 0
 		}
-		if canceled := platform.Sleep(ctx, retryInterval); canceled != nil {
+		if canceled := platform.Sleep(ctx, max(retryInterval, backoff(failingSince))); canceled != nil {
 			return
 		}
 
@@ -59,11 +71,12 @@ func (m *migration) observe(ctx context.Context) {
 
 // follow joins the leader, and applies the transactions after *from until the link fails. It advances *from whenever
 // the replica changes. It always returns an error.
-func (m *migration) follow(ctx context.Context, from *znode.Zxid) error {
+func (m *migration) follow(ctx context.Context, from *znode.Zxid) (wasUpToDate bool, _ error) {
 	l, err := joinLeader(ctx, m.names, m.currentObservation().ensemble, packetObserverInfo, observerID)
 	if err != nil {
-		return err
+		return false, err
 	}
+	m.withLock(func() { m.isJoined = true })
 
 	s := &observerStream{link: l, applied: *from, stopped: make(chan struct{})}
 	if s.applied == 0 {
@@ -76,10 +89,12 @@ func (m *migration) follow(ctx context.Context, from *znode.Zxid) error {
 	l.close()
 	s.heartbeats.Wait()
 	m.withLock(func() {
+		wasUpToDate = m.link != nil
 		m.link = nil
+		m.isJoined = false
 		m.syncsDone = m.syncsSent
 	})
-	return fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
+	return wasUpToDate, fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
 }
 
 // observerStream is the state of one connection of the observer.
@@ -217,6 +232,7 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	}
 	if isMarker(x) {
 		m.marker = *x
+		m.markerLeader = l.addr
 	}
 	if x.Type == zkdata.TxnReconfig {
 		return m.configure(l, x.Data)
@@ -236,10 +252,11 @@ func (m *migration) configure(l *link, text []byte) error {
 	if err != nil {
 		return err
 	}
-	if len(e.voters) > 0 && string(text) != m.source.Config {
+	if len(e.voters) > 0 && string(text) != m.record.Config {
 		m.ensemble = e
-		m.source.Config = string(text)
-		m.source.Host = l.host
+		m.record.Config = string(text)
+		m.record.Host = l.host
+		m.record.QuorumAddrs = e.quorumAddrs()
 	}
 	return nil
 }
@@ -261,25 +278,45 @@ func (m *migration) currentObservation() (o observation) {
 	return o
 }
 
-// catchUp returns when the replica has every transaction that the leader had proposed before the call.
+// catchUp returns when the replica has every transaction that the leader had proposed before the call. It returns
+// errNoLeader if the observer is without a leader for too long. Receiving a snapshot can take any time.
 func (m *migration) catchUp(ctx context.Context) error {
+	var unjoined time.Duration
 	for {
-		if l, ticket := m.requestSync(); l != nil {
-			if err := pollUntil(ctx, pollInterval,
-				func() bool { return m.currentObservation().syncsDone >= ticket }); err != nil {
-				return err
-			}
-			if m.currentObservation().link == l { // otherwise, the request may only count as done because the link has failed
-				return nil
-			}
+		isSynced, err := m.syncOnce(ctx)
+		if isSynced || err != nil {
+			return err
 		}
 		if err := platform.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
+
+		o := m.currentObservation()
+		if !o.isJoined {
+			unjoined += pollInterval
+		}
+		if unjoined > m.options.patience && o.failure != nil {
+			return fmt.Errorf("%w: %s; check that it has one, and that this host can reach its quorum port under the name in "+
+				"its configuration, or stop it and use 'stave zookeeper import'", errNoLeader, o.failure.Error())
+		}
 	}
 }
 
-// requestSync sends a sync request, and returns its link and its number. The link is nil if nothing was sent.
+// syncOnce is one attempt of catchUp. It returns false if there is no link, or if the link fails.
+func (m *migration) syncOnce(ctx context.Context) (bool, error) {
+	l, ticket := m.requestSync()
+	if l == nil {
+		return false, nil
+	}
+
+	isDone := func() bool { return m.currentObservation().syncsDone >= ticket }
+	if err := pollUntil(ctx, pollInterval, isDone); err != nil {
+		return false, err
+	}
+	return m.currentObservation().link == l, nil
+}
+
+// requestSync sends a sync request, and returns its link and its number. The link is nil if there is none.
 func (m *migration) requestSync() (l *link, ticket int) {
 	m.withLock(func() {
 		l = m.link
@@ -294,8 +331,8 @@ func (m *migration) requestSync() (l *link, ticket int) {
 
 	const opSync = int32(9)
 	request := jute.Encode(int64(0), int32(0), opSync, []byte("/")) // without a session or an xid
-	if err := l.send(packet{kind: packetRequest, data: request}); err != nil {
-		return nil, 0
-	}
+	_ = l.send(
+		packet{kind: packetRequest, data: request},
+	) // the reader notices a failure, after the data before it
 	return l, ticket
 }

@@ -2,9 +2,9 @@ package zkmigrate
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -17,34 +17,23 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
-
-// sourceRecord is what Stave stores about the source, so that a later command can continue when ZooKeeper no
-// longer serves clients.
-type sourceRecord struct {
-	From []string `json:"from,omitempty"`
-	// Config is ZooKeeper's configuration as received from Host.
-	Config string `json:"config,omitempty"`
-	Host   string `json:"host,omitempty"`
-	// Manual is the reason why the operator must stop ZooKeeper. It is empty if a reconfiguration can.
-	Manual string `json:"manual,omitempty"`
-	// Fenced is set before the reconfiguration is requested.
-	Fenced bool `json:"fenced,omitempty"`
-}
 
 // replica is a ZooKeeper tree in memory, together with what Stave lacks of it. It writes rows, not transactions,
 // so it can continue from whatever an earlier command has left in Stave.
 type replica struct {
 	stave *Stave
 	Log   func(format string, args ...any)
+	// warnings are those of the latest check.
+	warnings []string
 
 	mu     sync.Mutex // protects the fields below
 	tree   *zkdata.Tree
-	source sourceRecord
+	record cutover.Record
 	// epoch is the zxid at which the leader's epoch starts. Clients can have seen it before any transaction.
 	epoch znode.Zxid
 	// These sets have every znode and session that may differ in Stave.
@@ -54,8 +43,8 @@ type replica struct {
 	writeMu sync.Mutex // serializes the steps, and protects the fields below
 	token   uint64
 	failed  error
-	stored  string // the sourceRecord in Stave
-	// claimed is the half of the token that identifies this command. It does not change after claim.
+	stored  string // the record in Stave
+	// claimed is the half of the token that identifies this command. It is 0 until claim, and then constant.
 	claimed uint32
 }
 
@@ -84,11 +73,38 @@ func (r *replica) digest() uint64 {
 	return r.tree.Digest()
 }
 
-// readSource adopts the record that an earlier command has stored. Anything else counts as no record.
-func (r *replica) readSource(im *pb.GetZnodeImportResponse) {
-	if err := json.Unmarshal([]byte(im.GetSource()), &r.source); err != nil {
-		r.source = sourceRecord{}
+func (r *replica) phase() (phase cutover.Phase) {
+	r.withLock(func() { phase = r.record.Phase })
+	return phase
+}
+
+// load adopts the record and the token that an earlier command has left.
+func (r *replica) load(ctx context.Context) (*pb.GetZnodeImportResponse, error) {
+	im, err := r.stave.readImportState(ctx)
+	if err != nil {
+		return nil, err
 	}
+	r.token = im.GetToken()
+	r.stored = im.GetSource()
+	r.record = cutover.Decode(r.stored)
+
+	// The record lags behind the import after a restore, or if the importer has another format.
+	recorded := r.record.Phase
+	switch im.GetPhase() {
+	case pb.ImportPhase_IMPORT_PHASE_MIRRORING:
+		if recorded == cutover.PhaseStopped {
+			r.record.Phase = r.record.StoppingPhase()
+		}
+		r.record.Phase = cmp.Or(r.record.Phase, cutover.PhaseMirroring)
+	case pb.ImportPhase_IMPORT_PHASE_STOPPED:
+		if len(r.record.From) == 0 { // an import of files has no source to wait for
+			r.record.Phase = cutover.PhaseMirroring
+		}
+	case pb.ImportPhase_IMPORT_PHASE_REVOCABLE, pb.ImportPhase_IMPORT_PHASE_FINISHED:
+		r.record.Phase = cmp.Or(recorded, cutover.PhaseServing)
+	default:
+	}
+	return im, nil
 }
 
 // replace switches to another tree, and marks its differences from the current one.
@@ -153,12 +169,13 @@ func (s *Stave) readImportState(ctx context.Context) (*pb.GetZnodeImportResponse
 
 // retry calls f until it succeeds, or fails for another reason than Stave being unavailable.
 func (r *replica) retry(ctx context.Context, f func() error) error {
+	start := time.Now()
 	for {
 		err := f()
 		if !isTransient(err) {
 			return withoutCode(err)
 		}
-		if stopped := platform.Sleep(ctx, retryInterval); stopped != nil {
+		if stopped := platform.Sleep(ctx, backoff(start)); stopped != nil {
 			return stopped
 		}
 		r.Log("waiting for Stave: %s", err)
@@ -173,28 +190,28 @@ func isTransient(err error) bool {
 	return slices.ContainsFunc(transient, func(target error) bool { return errors.Is(err, target) })
 }
 
-// claim starts the import, or takes it over.
+// claim starts the import, or takes it over. It is idempotent.
 func (r *replica) claim(ctx context.Context) error {
+	if r.claimed != 0 {
+		return nil
+	}
 	// The first check leaves a running cut-over alone. The second is decisive, because the record can no longer change.
-	return runSteps(ctx, r.checkFenceKnown, r.takeToken, r.checkFenceKnown)
+	return runSteps(ctx, r.checkPhaseKnown, r.takeToken, r.checkPhaseKnown)
 }
 
-// checkFenceKnown fails if another command has recorded a fence since readSource. This command would overwrite the
+// checkPhaseKnown fails if another command has advanced a cut-over since load. This command would overwrite the
 // record, without which a fenced ensemble can be neither cut over nor returned to service.
-func (r *replica) checkFenceKnown(ctx context.Context) error {
+func (r *replica) checkPhaseKnown(ctx context.Context) error {
 	return r.retry(ctx, func() error {
 		im, err := r.stave.readImportState(ctx)
 		if err != nil {
 			return err
 		}
 
-		var now replica
-		now.readSource(im)
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		fenced := now.source.Fenced && im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED
-		if fenced && !r.source.Fenced {
-			return rejectf(catalog.ErrVersionConflict, "another command has started a cut-over in the meantime; if it has "+
+		now := cutover.Decode(im.GetSource()).Phase
+		isCutOver := now.IsInterrupted() || now.IsFinished()
+		if isCutOver && now != cutover.Decode(r.stored).Phase {
+			return rejectf(catalog.ErrVersionConflict, "another command has advanced a cut-over in the meantime; if it has "+
 				"failed, run 'stave zookeeper migrate' with --cut-over or --abort")
 		}
 		return nil
@@ -252,20 +269,18 @@ func (r *replica) executeStep(ctx context.Context, c catalog.MirrorZnodes) error
 	}
 
 	r.token++
+	r.stored = cmp.Or(c.Source, r.stored)
 	return nil
 }
 
 // wasApplied reports whether the state of the import is the result of c.
 func wasApplied(c catalog.MirrorZnodes, st *pb.GetZnodeImportResponse) bool {
-	tokenUsed := st.GetToken() == c.Token+1
-	switch c.Step {
-	case znode.StepAbort:
+	if c.Step == znode.StepAbort {
 		return st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED
-	case znode.StepFinish: // a command that only finishes shares the token with the command that claimed it
-		return tokenUsed && st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
-	default:
-		return tokenUsed
 	}
+	// A command that has not claimed the import shares the token with the one that has.
+	hasSameRecord := c.Source == "" || st.GetSource() == c.Source
+	return st.GetToken() == c.Token+1 && hasSameRecord
 }
 
 // compare reads what Stave has, and marks exactly the differences. It must follow claim, and precede flush.
@@ -286,16 +301,11 @@ func (r *replica) compare(ctx context.Context) error {
 			return err
 		}
 
-		pages, err := client.Collect[pb.ListSessionsResponse](ctx, r.stave.Client, pb.KV_ListSessions_FullMethodName,
-			&pb.ListSessionsRequest{All: true})
+		sessions, err := r.stave.listSessions(ctx)
 		r.withLock(func() {
 			r.dirtyZnodes["/"] = struct{}{}
-			for _, page := range pages {
-				for _, s := range page.GetSessions() {
-					if s.GetZookeeper() != nil {
-						r.dirtySessions[int64(s.GetSessionId())] = struct{}{}
-					}
-				}
+			for id := range sessions {
+				r.dirtySessions[int64(id)] = struct{}{}
 			}
 		})
 		return err
@@ -303,13 +313,15 @@ func (r *replica) compare(ctx context.Context) error {
 }
 
 // takeChanges returns everything that Stave lacks as one step of any size, and assumes that it will be written.
-func (r *replica) takeChanges() (c catalog.MirrorZnodes) {
+// The zxid is that of the last transaction.
+func (r *replica) takeChanges() (c catalog.MirrorZnodes, zxid znode.Zxid) {
 	r.withLock(func() {
+		zxid = r.tree.Zxid
 		c.Step = znode.StepWrite
 		c.Zxid = max(r.tree.Zxid, r.epoch)
 		c.Digest = r.digest()
-		if source, _ := json.Marshal(r.source); string(source) != r.stored { // it only has strings
-			c.Source = string(source)
+		if record := r.record.Encode(); record != r.stored {
+			c.Source = record
 		}
 
 		for _, id := range slices.Sorted(maps.Keys(r.dirtySessions)) {
@@ -343,25 +355,72 @@ func (r *replica) takeChanges() (c catalog.MirrorZnodes) {
 	// A parent sorts before its children.
 	slices.SortFunc(c.Znodes, func(a, b catalog.ImportedZnode) int { return strings.Compare(a.Path, b.Path) })
 	slices.SortFunc(c.Deletes, func(a, b string) int { return strings.Compare(b, a) })
-	return c
+	return c, zxid
 }
 
-// flush writes what Stave lacks. If stop is true, it then records that the source has stopped, which Stave only
-// accepts if its znodes have the tree's digest. After an error, every later flush fails.
-func (r *replica) flush(ctx context.Context, stop bool) error {
+// flush writes what Stave lacks, unless the source counts as stopped. After an error, every later flush fails.
+func (r *replica) flush(ctx context.Context) error {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
+
+	if phase := r.phase(); phase == cutover.PhaseStopped || phase.IsFinished() {
+		return nil
+	}
 	if r.failed == nil {
-		r.failed = r.writeChanges(ctx, stop)
+		changes, _ := r.takeChanges()
+		r.failed = r.writeChanges(ctx, changes)
 	}
 	return r.failed
 }
 
-func (r *replica) writeChanges(ctx context.Context, stop bool) error {
-	all := r.takeChanges()
-	if all.Source != "" {
-		r.stored = all.Source
+// flushAndStop writes what Stave lacks, and records cutover.PhaseStopped, which Stave only accepts if its znodes have the
+// tree's digest. It returns the zxid of the last transaction that Stave has.
+func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
+	r.writeMu.Lock()
+	defer r.writeMu.Unlock()
+	if r.failed != nil {
+		return 0, r.failed
 	}
+
+	changes, zxid := r.takeChanges()
+	r.failed = r.writeChanges(ctx, changes)
+	if r.failed != nil {
+		return 0, r.failed
+	}
+	return zxid, r.advanceLocked(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Digest: changes.Digest},
+		cutover.PhaseStopped)
+}
+
+// advance records a phase, atomically with a step that changes no rows.
+func (r *replica) advance(ctx context.Context, step znode.ImportStep, phase cutover.Phase) error {
+	r.writeMu.Lock()
+	defer r.writeMu.Unlock()
+	return r.advanceLocked(ctx, catalog.MirrorZnodes{Step: step}, phase)
+}
+
+func (r *replica) advanceLocked(ctx context.Context, c catalog.MirrorZnodes, phase cutover.Phase) error {
+	r.withLock(func() {
+		next := r.record
+		next.Phase = phase
+		c.Source = next.Encode()
+		c.Zxid = max(r.tree.Zxid, r.epoch)
+	})
+	if err := r.executeStep(ctx, c); err != nil {
+		return err
+	}
+	r.withLock(func() { r.record.Phase = phase })
+	return nil
+}
+
+// recordStopping records the intent to take ZooKeeper out of service. Without the record, no later command would restore
+// a fenced ensemble's quorum.
+func (r *replica) recordStopping(ctx context.Context) error {
+	var phase cutover.Phase
+	r.withLock(func() { phase = r.record.StoppingPhase() })
+	return r.advance(ctx, znode.StepWrite, phase)
+}
+
+func (r *replica) writeChanges(ctx context.Context, all catalog.MirrorZnodes) error {
 	total := countItems(all)
 	reported := time.Now()
 	rest := all
@@ -383,15 +442,8 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 			reported = time.Now()
 		}
 	}
-
-	if !stop {
-		return nil
-	}
-	return r.executeStep(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Zxid: all.Zxid, Digest: all.Digest})
+	return nil
 }
-
-func (r *replica) flushAndStop(ctx context.Context) error { return r.flush(ctx, true) }
-func (r *replica) finish(ctx context.Context) error       { return r.end(ctx, znode.StepFinish) }
 
 func countItems(c catalog.MirrorZnodes) int {
 	return len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
@@ -438,11 +490,4 @@ func takeFitting[T any](budget *batchBudget, list []T, size func(T) int) (taken,
 		taken = append(taken, item)
 	}
 	return taken, list[len(taken):]
-}
-
-// end executes StepFinish or StepAbort.
-func (r *replica) end(ctx context.Context, step znode.ImportStep) error {
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
-	return r.executeStep(ctx, catalog.MirrorZnodes{Step: step})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -28,7 +29,7 @@ func inCluster(t *testing.T, test func(*testing.T, *stavetest.Cluster, *Stave)) 
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 3, func(cfg *stave.Config) { cfg.ZooKeeper.Addr = cfg.ID + ":2181" })
-		test(t, c, &Stave{Client: c.Client()})
+		test(t, c, &Stave{Client: c.Client(), Dial: c.Dial})
 	})
 }
 
@@ -108,7 +109,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 			command := newReplica(to, t.Logf)
 			command.replace(tree)
 			testkit.Must(0, runSteps(t.Context(), command.claim, command.compare))(t)
-			if previous != nil && !errors.Is(previous.flushAndStop(t.Context()), catalog.ErrVersionConflict) {
+			if previous != nil && !errors.Is(previous.stopNow(t.Context()), catalog.ErrVersionConflict) {
 				t.Fatal("a command can write after another one has taken over")
 			}
 
@@ -122,7 +123,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 					c.Isolate(c.IDs()[(slices.Index(c.IDs(), leader)+1)%3])
 					time.AfterFunc(40*time.Second, c.Heal)
 				}
-				testkit.Must(0, command.flushAndStop(t.Context()))(t)
+				testkit.Must(0, command.stopNow(t.Context()))(t)
 				wantTree(t, c, tree)
 			}
 
@@ -131,7 +132,8 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 				mutate(r, tree)
 			}
 
-			first, _ := cut(command.takeChanges(), 5)
+			changes, _ := command.takeChanges()
+			first, _ := cut(changes, 5)
 			testkit.Must(0, command.executeStep(t.Context(), first))(t)
 		}
 	})
@@ -146,11 +148,11 @@ func TestReplica_ReplacesLargeZnodes(t *testing.T) {
 			tree.Put(fmt.Sprint("/", i), &zkdata.Node{ACL: openACL, Data: make([]byte, 450<<10)})
 		}
 		command.replace(tree)
-		testkit.Must(0, runSteps(t.Context(), command.claim, command.flushAndStop))(t)
+		testkit.Must(0, runSteps(t.Context(), command.claim, command.stopNow))(t)
 		wantTree(t, c, tree)
 		command.replace(zkdata.NewTree()) // one step cannot delete this much
-		testkit.Must(0, command.flushAll(t.Context()))(t)
-		testkit.Must(0, command.end(t.Context(), znode.StepAbort))(t)
+		testkit.Must(0, runSteps(t.Context(), command.recordStopping, command.flush))(t)
+		testkit.Must(0, command.advance(t.Context(), znode.StepAbort, cutover.PhaseNone))(t)
 		wantTree(t, c, zkdata.NewTree())
 	})
 }
@@ -175,7 +177,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 
 		early := newReplica(to, t.Logf)
 		early.replace(tree)
-		testkit.Must(0, runSteps(t.Context(), early.claim, early.flushAll))(t)
+		testkit.Must(0, runSteps(t.Context(), early.claim, early.flush))(t)
 		time.Sleep(time.Minute)
 		for _, session := range []int64{0, id, 77} {
 			if _, err := resume(session, zkdata.Password(session)); err == nil || errors.Is(err, testzk.ErrExpired) {
@@ -184,7 +186,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		}
 
 		for range 2 {
-			testkit.Must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
+			testkit.Must(Import(t.Context(), &zkdata.Loaded{Tree: tree}, to, ImportOptions{Log: t.Logf}))(t)
 		}
 
 		time.Sleep(10 * time.Second)
@@ -219,18 +221,27 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 		}
 		tree.Put("/custom", &zkdata.Node{ACL: acl("custom", "x")})
 		tree.Put("/kerberos", &zkdata.Node{ACL: acl("sasl", "ann@REALM")})
+		tree.Put("/sha256", &zkdata.Node{ACL: acl("digest", "ann:n4bQgYhMfWWaL+qgxVrQFaO/TxsrC4Is0V1sFbDwCgg=")})
+		tree.Put("/ip", &zkdata.Node{ACL: acl("ip", "10.0.0.0/8")})
 		tree.Put("/large", &zkdata.Node{ACL: openACL, Data: make([]byte, znode.MaxDataBytes+1)})
 		tree.Put("/medium", &zkdata.Node{ACL: openACL, Data: make([]byte, 2<<20)})
 		tree.Put("/zookeeper/quota/a", &zkdata.Node{ACL: openACL})
 		tree.PutSession(1<<56, 4000)
 		testkit.Must(to.Client.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: 1 << 20}}))(t)
 		var text strings.Builder
-		_, err := Import(context.Background(), tree, to, ImportOptions{Log: func(format string, args ...any) {
-			fmt.Fprintf(&text, format+"\n", args...)
-		}})
+		_, err := Import(
+			context.Background(),
+			&zkdata.Loaded{Tree: tree},
+			to,
+			ImportOptions{Log: func(format string, args ...any) {
+				fmt.Fprintf(&text, format+"\n", args...)
+			}},
+		)
 
 		fmt.Fprint(&text, err)
-		for _, want := range []string{"4 problems", "/custom", "Kerberos", "/large", "znode quota", "quotas", "timeout below"} {
+		for _, want := range []string{
+			"6 problems", "/custom", "Kerberos", "/sha256", "another address", "/large", "znode quota", "quotas", "timeout below",
+		} {
 			if !strings.Contains(text.String(), want) {
 				t.Errorf("the output lacks %q:\n%s", want, &text)
 			}
@@ -276,15 +287,75 @@ func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 		tree.PutSession(1<<56, 30_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		interrupted.replace(tree)
-		interrupted.source = sourceRecord{From: []string{"127.0.0.1:1"}, Fenced: true}
-		testkit.Must(0, runSteps(t.Context(), interrupted.claim, interrupted.flushAll))(t)
-		o := MigrateOptions{From: interrupted.source.From, Manual: true, ImportOptions: ImportOptions{Log: t.Logf}}
-		if s := testkit.Must(Abort(t.Context(), to, o))(t); !s.Serving {
-			t.Error("the import is still in progress")
+		interrupted.record = cutover.Record{Phase: cutover.PhaseFencing, From: []string{"127.0.0.1:1"}}
+		testkit.Must(0, runSteps(t.Context(), interrupted.claim, interrupted.flush))(t)
+
+		o := MigrateOptions{Goal: cutover.GoalAbort, Log: t.Logf}
+		_, err := Migrate(t.Context(), to, o)
+		wantError(t, err, catalog.ErrUnavailable, "Stave keeps its copy")
+		wantTree(t, c, tree)
+
+		o.Manual = true
+		if s := testkit.Must(Migrate(t.Context(), to, o))(t); s.Serving {
+			t.Error("the empty cluster serves")
 		}
 		wantTree(t, c, zkdata.NewTree())
+
+		o.Goal = cutover.GoalReopen
+		if s := testkit.Must(Migrate(t.Context(), to, o))(t); !s.Serving {
+			t.Error("the import is still in progress")
+		}
 	})
 }
 
-// flushAll is flush in the form that runSteps takes.
-func (r *replica) flushAll(ctx context.Context) error { return r.flush(ctx, false) }
+// Sessions that end change the digest, which Stave must still know if the abort is followed by another attempt.
+func TestAbort_UntilTheFirstWrite(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+		const id, lost = 1 << 56, 2 << 56
+		tree := zkdata.NewTree()
+		tree.PutSession(id, 30_000)
+		tree.PutSession(lost, 4000)
+		tree.Put("/app", &zkdata.Node{ACL: openACL, Data: []byte("data")})
+		tree.Put("/app/lost", &zkdata.Node{ACL: openACL, Owner: lost})
+		cutOverAndResume := func() *testzk.Conn {
+			r := newReplica(to, t.Logf)
+			testkit.Must(r.load(t.Context()))(t)
+			r.replace(tree)
+			r.record = cutover.Record{From: []string{"127.0.0.1:1"}}
+			testkit.Must(0, runSteps(t.Context(), r.claim, r.compare, r.stopNow))(t)
+			testkit.Must(0, r.advance(t.Context(), znode.StepFinish, cutover.PhaseServing))(t)
+
+			conn := testkit.Must(c.Dial(t.Context(), "n1:2181"))(t)
+			z := testkit.Must(
+				testzk.Connect(conn, testzk.Session{ID: id, Password: zkdata.Password(id), Timeout: time.Minute}),
+			)(
+				t,
+			)
+			t.Cleanup(z.Close)
+			return z
+		}
+		abort := MigrateOptions{Goal: cutover.GoalAbort, Manual: true, Log: t.Logf}
+
+		reader := cutOverAndResume()
+		time.Sleep(10 * time.Second)
+		if f := testkit.Must(reader.Do(testzk.Delete("/app/lost", testzk.Any)))(t); f.Code != int32(znode.NoNode) {
+			t.Fatalf("deleting an expired znode returned the code %d", f.Code)
+		}
+		testkit.Must(Migrate(t.Context(), to, abort))(t)
+		if _, err := reader.Do(testzk.Exists("/", false)); err == nil {
+			t.Error("a client is still served after the abort")
+		}
+
+		writer := cutOverAndResume()
+		testkit.Must(writer.Do(testzk.SetData("/app", nil, testzk.Any)))(t)
+		_, err := Migrate(t.Context(), to, abort)
+		wantError(t, err, catalog.ErrZnodeConflict, "stave zookeeper export")
+		testkit.Must(writer.Do(testzk.Exists("/", false)))(t)
+	})
+}
+
+// stopNow is flushAndStop in the form that runSteps takes.
+func (r *replica) stopNow(ctx context.Context) error {
+	_, err := r.flushAndStop(ctx)
+	return err
+}

@@ -1,6 +1,7 @@
 package zkmigrate
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -24,6 +25,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
+	"github.com/stavedb/stave/stavetest"
 )
 
 var ann = &sasl.Login{User: "ann", Password: "hunter2"}
@@ -70,7 +72,12 @@ func TestCopy_Secured(t *testing.T) {
 	testkit.Must(source.conn.Create("/in", []byte("a"), 0, only("sasl", "ann")))(t)
 	testkit.Must(source.conn.Create("/in/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 
-	if r := testkit.Must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
+	o := options("/in")
+	_, err := ToStave(t.Context(), source, to.stave, o)
+	wantError(t, err, catalog.ErrInvalidArgument, "node n1 does not accept a client without TLS that has no credentials")
+
+	o.Credentials = both
+	if r := testkit.Must(ToStave(t.Context(), source, to.stave, o))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
 
@@ -95,7 +102,7 @@ func TestCopy_Secured(t *testing.T) {
 	}
 
 	_, stranger := secured(t)
-	_, err := tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
+	_, err = tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
 	wantError(t, err, catalog.ErrUnavailable, "unknown authority")
 
 	// The connection is closed once, at the first request after the handshake.
@@ -134,8 +141,10 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		testkit.Must(k.conn.Create(parent, nil, 0, append(zk.WorldACL(zk.PermRead), only(c.scheme, c.id)...)))(t)
 		testkit.Must(k.conn.Create(parent+"/child", nil, 0, only("ip", "10.0.0.0/8")))(t)
 		for _, root := range []string{parent, parent + "/child"} {
-			_, err := ToStave(t.Context(), k, to.stave, options(root))
-			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s with the ACL entry "%s:%s"`, parent, c.scheme, c.id))
+			o := options(root)
+			o.Credentials = rootLogin
+			_, err := ToStave(t.Context(), k, to.stave, o)
+			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s has the ACL entry "%s:%s"`, parent, c.scheme, c.id))
 			wantError(t, err, catalog.ErrInvalidArgument, c.remedy)
 		}
 
@@ -144,12 +153,70 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		}
 
 		o := options(parent)
+		o.Credentials = rootLogin
 		o.AllowUnusableACLs = true
 		got := fmt.Sprint(testkit.Must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
 		if !strings.Contains(got, c.id) || !strings.Contains(got, "ip:10.0.0.0/8") {
 			t.Errorf("reported losses = %s, want both ACL entries", got)
 		}
 	}
+}
+
+func TestCheck_RehearsesOnEveryNode(t *testing.T) {
+	t.Parallel()
+	requireAuth, client := secured(t)
+	acceptAnonymous := func(z *stave.ZooKeeperConfig) {
+		requireAuth(z)
+		z.RequireAuth = false
+	}
+	onlyTLS := func(z *stave.ZooKeeperConfig) {
+		acceptAnonymous(z)
+		z.Plaintext = false
+		z.TLSAddr = ""
+	}
+	advertise := func(addr string) func(*stave.ZooKeeperConfig) {
+		return func(z *stave.ZooKeeperConfig) { z.Advertise = cmp.Or(addr, z.Addr) }
+	}
+
+	for name, c := range map[string]struct {
+		target      func(*stave.ZooKeeperConfig)
+		credentials Credentials
+		want        string
+	}{
+		"plaintext to TLS": {onlyTLS, Credentials{}, "does not accept a client without TLS"},
+		"TLS to plaintext": {func(*stave.ZooKeeperConfig) {}, Credentials{TLS: client}, "does not accept a client with TLS"},
+		"unknown user":     {func(*stave.ZooKeeperConfig) {}, Credentials{SASL: ann}, "JAAS file with users"},
+		"anonymous source": {requireAuth, Credentials{SASL: ann}, "ZooKeeper accepts clients without a login"},
+		"wrong address":    {advertise(testkit.Addrs(t, 1)[0]), Credentials{}, "refused"},
+		"another server":   {advertise(fakeServer(t, sending(slices.Concat(session, response(0, nil))))), Credentials{}, "not Stave"},
+		"chroot":           {advertise(""), Credentials{}, "would drop the chroot"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			from, to := newNodes(t, acceptAnonymous, c.target)
+			from.create("/app")
+			o := options("/app")
+			o.Credentials = c.credentials
+			_, err := toStave(t.Context(), from, to, o)
+			wantError(t, err, catalog.ErrInvalidArgument, c.want)
+
+			o.AllowUnreachable = true
+			o.AllowAdvertised = true
+			testkit.Must(toStave(t.Context(), from, to, o))(t)
+		})
+	}
+
+	t.Run("one node of three", func(t *testing.T) {
+		inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+			to.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+				return c.Dial(ctx, strings.Replace(addr, "n2:2181", "n2:1", 1))
+			}
+			c.Stop("n3")
+			_, err := check(t.Context(), to, newInventory(), CheckOptions{})
+			wantError(t, err, catalog.ErrInvalidArgument, "(2 problems): node n2 does not accept")
+			wantError(t, err, catalog.ErrInvalidArgument, "node n3 has not responded")
+		})
+	})
 }
 
 // fakeServer serves each connection with f, and then waits until the client closes it.

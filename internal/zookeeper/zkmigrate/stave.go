@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"slices"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -16,7 +17,33 @@ import (
 
 // Stave is a Stave cluster that acts as the target of a copy or migration. The Client field must be
 // authenticated as a principal that has the operator role.
-type Stave struct{ Client *client.Client }
+type Stave struct {
+	Client *client.Client
+	// Dial, if set, connects to the nodes' ZooKeeper ports instead of TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
+}
+
+func (s *Stave) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if s.Dial != nil {
+		return s.Dial(ctx, addr)
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+// listSessions returns the ZooKeeper sessions by ID.
+func (s *Stave) listSessions(ctx context.Context) (map[uint64]*pb.Session, error) {
+	pages, err := client.Collect[pb.ListSessionsResponse](ctx, s.Client, pb.KV_ListSessions_FullMethodName,
+		&pb.ListSessionsRequest{All: true})
+	sessions := map[uint64]*pb.Session{}
+	for _, page := range pages {
+		for _, session := range page.GetSessions() {
+			if session.GetZookeeper() != nil {
+				sessions[session.GetSessionId()] = session
+			}
+		}
+	}
+	return sessions, err
+}
 
 func znodeFromProto(p *pb.Znode) *record {
 	s := p.GetStat()
@@ -114,16 +141,6 @@ func (j *job) importRow(z *record) catalog.ImportedZnode {
 		Sequence:   z.sequence(),
 		NewChild:   parent == "/" || j.source.byPath[parent] == nil,
 	}
-}
-
-// validateRows checks that Stave can store every znode of the source.
-func (j *job) validateRows() error {
-	for _, z := range slices.Concat(j.ancestors, j.source.list) {
-		if err := new(j.importRow(z)).Validate(); err != nil {
-			return withoutCode(err)
-		}
-	}
-	return nil
 }
 
 // findConflict returns the first property that rules out that a target znode (have) is a partial copy of a

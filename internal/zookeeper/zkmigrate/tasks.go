@@ -13,6 +13,11 @@ const (
 	retryInterval = 100 * time.Millisecond
 )
 
+// backoff returns the pause before the next attempt, which grows with the time since the first one.
+func backoff(since time.Time) time.Duration {
+	return min(max(time.Since(since)/20, 5*pollInterval), 2*time.Second)
+}
+
 // taskGroup has the tasks that run alongside the body of withTasks.
 type taskGroup struct {
 	running sync.WaitGroup
@@ -65,13 +70,12 @@ func repeat(ctx context.Context, f func(context.Context) error) error {
 	}
 }
 
-// pollUntil waits until a condition holds. It fails if ctx is done by then, because a canceled probe makes a running
-// server look stopped.
+// pollUntil waits until a condition holds.
 func pollUntil(ctx context.Context, interval time.Duration, condition func() bool) error {
 	for !condition() {
 		if err := platform.Sleep(ctx, interval); err != nil {
 			return err
 		}
 	}
-	return context.Cause(ctx)
+	return nil
 }

@@ -25,7 +25,8 @@ const (
 
 // ZooKeeper is a session with a ZooKeeper ensemble. The ensemble is the source of a copy.
 type ZooKeeper struct {
-	conn *zk.Conn
+	conn    *zk.Conn
+	servers []string
 }
 
 // Close closes the session.
@@ -43,6 +44,9 @@ func explain(operation, path string, err error) error {
 			operation, path)
 	case errors.Is(err, zk.ErrNoNode), errors.Is(err, zk.ErrNodeExists), errors.Is(err, zk.ErrBadVersion):
 		return rejectf(catalog.ErrZnodeConflict, "%s znode %s: another client has changed it: %s", operation, path, err)
+	case errors.Is(err, zk.ErrReconfigDisabled):
+		return rejectf(catalog.ErrInvalidArgument, "%s znode %s: ZooKeeper has lost reconfigEnabled, and with it any fence; "+
+			"run the command with --abort --manual, and start over", operation, path)
 	case errors.Is(err, zk.ErrInvalidACL):
 		return rejectf(catalog.ErrInvalidArgument, "%s znode %s: ZooKeeper does not accept its ACL", operation, path)
 	}

@@ -186,7 +186,8 @@ func (f *serverFlags) defineLoggingFlags(s *pflag.FlagSet) {
 func (f *serverFlags) defineZooKeeperFlags(s *pflag.FlagSet) {
 	defineZooKeeperPortFlags(s, &f.node.ZooKeeper)
 	s.StringVar(&f.node.ZooKeeper.Advertise, "advertise-zookeeper", "",
-		"HOST:PORT to publish in /zookeeper/config, which Curator clients follow (default: none)")
+		"HOST:PORT to publish in /zookeeper/config, which Curator clients follow; before 5.6, they drop their chroot "+
+			"(default: none)")
 	s.StringVar(&f.node.ZooKeeper.TLSAddr, "zookeeper-tls-addr", "",
 		"HOST:PORT of a second port for ZooKeeper clients, which always uses TLS (default: disabled)")
 	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-tls-cert", "",

@@ -36,8 +36,8 @@ run the same command again. Do not start clients until it has succeeded.
 The copy preserves versions, sequence counters, times and zxids. To return to ZooKeeper, use
 'stave zookeeper export'.
 
-The command also fails, before it writes anything, if no client of the target can satisfy an
-ACL entry, such as a sasl entry for a user that Stave does not have.
+The command also fails, before it writes anything, if a node does not accept a client that
+connects as it does to ZooKeeper, or if a client may be unable to satisfy an ACL entry.
 
 The command requires the operator role. The flags that start with --zookeeper apply
 to ZooKeeper, and the other certificate flags to Stave. Unusable ZooKeeper addresses are
@@ -50,20 +50,19 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 				return err
 			}
 
-			credentials, err := files.read()
+			o.Credentials, err = files.read()
 			if err != nil {
 				return err
 			}
 
 			o.Root = cmp.Or(from.path, "/")
 			o.Progress = inv.NewProgress("znodes")
-			return copyZnodes(c.Context(), inv, from, to, credentials, o)
+			return copyZnodes(c.Context(), inv, from, to, o)
 		},
 	}
 
 	files.define(c.Flags())
-	c.Flags().BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
-		"copy ACL entries that no client of the target can satisfy, and list them")
+	defineCheckOptions(c.Flags(), &o.CheckOptions)
 	c.Flags().DurationVar(&o.Settle, "settle", 3*time.Second,
 		"time for which the source must stay unchanged before anything is written")
 	return c
@@ -220,13 +219,7 @@ func readDigestFile(name string) (credentials []string, err error) {
 	return credentials, nil
 }
 
-func copyZnodes(
-	ctx context.Context,
-	inv *command.Invocation,
-	from, to copyLocation,
-	credentials zkmigrate.Credentials,
-	o zkmigrate.Options,
-) error {
+func copyZnodes(ctx context.Context, inv *command.Invocation, from, to copyLocation, o zkmigrate.Options) error {
 	if len(to.hosts) > 0 {
 		inv.Endpoints = to.hosts
 	}
@@ -235,7 +228,7 @@ func copyZnodes(
 		connecting, cancel := inv.WithTimeout(ctx)
 		defer cancel()
 
-		zookeeper, err := zkmigrate.DialZooKeeper(connecting, from.hosts, credentials)
+		zookeeper, err := zkmigrate.DialZooKeeper(connecting, from.hosts, o.Credentials)
 		if err != nil {
 			return err
 		}

@@ -10,28 +10,38 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 	"github.com/stavedb/stave/snapshots"
 )
 
-func defineImportOptions(inv *command.Invocation, c *cobra.Command, o *zkmigrate.ImportOptions) {
+func newLog(inv *command.Invocation) func(format string, args ...any) {
 	var mu sync.Mutex
-	o.Log = func(format string, args ...any) {
+	return func(format string, args ...any) {
 		mu.Lock()
 		defer mu.Unlock()
 		inv.Warn(format, args...)
 	}
-	c.Flags().BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
-		"import ACL entries that no client of Stave can satisfy, and list them")
+}
+
+func defineCheckOptions(f *pflag.FlagSet, o *zkmigrate.CheckOptions) {
+	f.BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
+		"accept ACL entries that a client of Stave may be unable to satisfy, and list them")
+	f.BoolVar(&o.AllowUnreachable, "allow-unreachable", false,
+		"accept nodes to which a client of ZooKeeper may be unable to connect, and list them")
+	f.BoolVar(&o.AllowAdvertised, "allow-advertised", false,
+		"accept --advertise-zookeeper on the nodes; no Curator client before 5.6 may have a chroot")
 }
 
 func withImport(
@@ -48,46 +58,85 @@ func withImport(
 		g.Add("imported digest", r.Digest)
 		g.Add("znodes", r.Znodes)
 		g.Add("sessions", r.Sessions)
+		if r.Resumed != nil {
+			g.Add("resumed sessions", fmt.Sprintf("%d of %d", r.Resumed.Sessions, r.Resumed.Sessions+len(r.Resumed.Missing)))
+		}
 		return inv.Show(r, g)
 	})
 }
 
+// migrateGoals holds the flags that select the goal of 'stave zookeeper migrate'.
+type migrateGoals struct{ once, cutOver, decommission, abort, reopen bool }
+
+func (g migrateGoals) parse() (cutover.Goal, error) {
+	selected := slices.DeleteFunc(
+		[]bool{g.once, g.cutOver, g.decommission, g.abort},
+		func(isSet bool) bool { return !isSet },
+	)
+	switch {
+	case len(selected) > 1:
+		return 0, command.Usagef("--once, --cut-over, --decommission and --abort cannot be combined")
+	case g.reopen && !g.abort:
+		return 0, command.Usagef("--reopen requires --abort")
+	case g.reopen:
+		return cutover.GoalReopen, nil
+	case g.abort:
+		return cutover.GoalAbort, nil
+	case g.decommission:
+		return cutover.GoalDecommission, nil
+	case g.cutOver:
+		return cutover.GoalCutOver, nil
+	}
+	return cutover.GoalMirror, nil
+}
+
 func zookeeperMigrate(inv *command.Invocation) *cobra.Command {
-	var o zkmigrate.MigrateOptions
+	o := zkmigrate.MigrateOptions{Log: newLog(inv)}
 	var files copyCredentialFiles
-	var cutOver, abort, yes bool
+	var goals migrateGoals
+	var yes bool
 	c := &cobra.Command{
 		Use: "migrate", Short: "Replace a running ZooKeeper ensemble, keeping its sessions",
-		Long: `Replace a running ZooKeeper ensemble. The command joins it as an observer, reports what would
-not work, and keeps Stave equal to it until it is interrupted. ZooKeeper's data and
-configuration do not change. Stave must have no znodes or ZooKeeper sessions at first, and
-closes the connections of ZooKeeper clients until the cut-over.
+		Long: `Replace a running ZooKeeper ensemble. The command joins it as an observer, connects to every
+node as ZooKeeper's clients would, and reports what would not work. It then keeps Stave equal
+to ZooKeeper, whose data and configuration do not change, until it is interrupted. Stave must
+have no znodes or ZooKeeper sessions at first, and closes the connections of ZooKeeper clients
+until the cut-over.
 
 With --cut-over, the command then stops ZooKeeper at a known zxid, verifies that Stave has
-everything up to it, and lets Stave serve. Clients reconnect and keep their sessions. If
-ZooKeeper has reconfigEnabled and the credentials are its superuser's, this is automatic.
-Otherwise the command tells you when to block and when to stop ZooKeeper.
+everything up to it, lets Stave serve, and reports which sessions have resumed. If ZooKeeper
+has reconfigEnabled and the credentials are its superuser's, this is automatic. Otherwise the
+command tells you when to block and when to stop ZooKeeper. Afterward, stop ZooKeeper for good,
+and check that with --decommission.
 
-If the command fails or is killed, run it again. --abort undoes an unfinished migration.
+If the command is killed, run it again. If it fails, it names the next step. --abort returns
+to ZooKeeper, until a client has written to Stave.
 
 The command requires the operator role, and must be able to reach ZooKeeper's quorum and
 election ports. See docs/guides/zookeeper-migration.md.`,
 		Example: `  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181
-  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181 --zookeeper-digest-file super.txt --cut-over`,
+  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181 --zookeeper-digest-file super.txt --cut-over
+  stave zookeeper migrate --decommission`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
 			inv.DetachOutput(true) // a progress message must not interrupt a cut-over while ZooKeeper is fenced
+			o.Goal, err = goals.parse()
+			if err != nil {
+				return err
+			}
+
+			copiesSource := o.Goal == cutover.GoalMirror || o.Goal == cutover.GoalCutOver
 			switch {
-			case len(o.From) == 0:
+			case len(o.From) == 0 && copiesSource:
 				return command.Usagef("--from is required: list the addresses that ZooKeeper's clients use")
-			case cutOver && abort, o.Once && cutOver, o.Once && abort:
-				return command.Usagef("--once, --cut-over and --abort cannot be combined")
-			case cutOver && !yes && !inv.IsInteractive():
+			case o.AssumeStopped && !goals.cutOver && !goals.decommission:
+				return command.Usagef("--assume-stopped requires --cut-over or --decommission")
+			case goals.cutOver && !yes && !inv.IsInteractive():
 				return inv.Confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
 			}
 
-			o.From[0] = strings.TrimPrefix(o.From[0], "zk://") // as in 'stave zookeeper copy'
-			for _, addr := range o.From {
-				if addr == "" || strings.ContainsAny(addr, "/@ ") {
+			for i, addr := range o.From {
+				o.From[i] = strings.TrimPrefix(addr, "zk://") // as in 'stave zookeeper copy'
+				if o.From[i] == "" || strings.ContainsAny(o.From[i], "/@ ") {
 					return command.Usagef(
 						"--from has an invalid address: want HOST:PORT without a path, because the whole ensemble moves")
 				}
@@ -98,19 +147,13 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				return err
 			}
 
+			o.Once = goals.once
 			o.ConnectTimeout = cmp.Or(max(inv.Timeout, 0), time.Minute)
-			if cutOver {
-				o.CutOver = func(description string) error { return inv.Confirm(c.Context(), yes, description) }
-			}
-
+			o.Confirm = func(description string) error { return inv.Confirm(c.Context(), yes, description) }
 			err = withImport(c.Context(), inv, func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
-				if abort {
-					return zkmigrate.Abort(ctx, s, o)
-				}
 				return zkmigrate.Migrate(ctx, s, o)
 			})
-			mirroring := !cutOver && !abort && !o.Once
-			if mirroring && c.Context().Err() != nil {
+			if o.Goal == cutover.GoalMirror && !o.Once && c.Context().Err() != nil {
 				return nil //nolint:nilerr // this is the usual way to end mirroring
 			}
 			return err
@@ -119,18 +162,25 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 
 	f := c.Flags()
 	f.StringSliceVar(&o.From, "from", nil, "the HOST:PORT addresses that ZooKeeper's clients use, separated by commas")
-	f.BoolVar(&o.Once, "once", false, "exit when Stave has caught up")
-	f.BoolVar(&cutOver, "cut-over", false, "stop ZooKeeper and let Stave serve its clients")
-	f.BoolVar(&o.Manual, "manual", false, "do not reconfigure ZooKeeper, even if it allows that")
-	f.BoolVar(&abort, "abort", false, "return ZooKeeper to service if it is fenced, and delete what was imported")
+	f.BoolVar(&goals.once, "once", false, "exit when Stave has caught up")
+	f.BoolVar(&goals.cutOver, "cut-over", false, "stop ZooKeeper and let Stave serve its clients")
+	f.BoolVar(&goals.decommission, "decommission", false, "check and record that every ZooKeeper server has stopped")
+	f.BoolVar(&goals.abort, "abort", false, "return ZooKeeper to service, and delete what was imported")
+	f.BoolVar(&goals.reopen, "reopen", false, "with --abort, let the empty cluster serve ZooKeeper clients")
+	f.BoolVar(&o.Manual, "manual", false, "do not reconfigure ZooKeeper; with --abort, do not need it at all")
+	f.BoolVar(&o.AssumeStopped, "assume-stopped", false,
+		"state that ZooKeeper has stopped and has no newer writes, when the command has reported that it cannot tell")
+	f.DurationVar(&o.SessionWait, "session-wait", time.Minute,
+		"how long a cut-over waits for the clients to resume their sessions; 0 exits as soon as Stave serves")
 	f.BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	files.define(f)
-	defineImportOptions(inv, c, &o.ImportOptions)
+	defineCheckOptions(f, &o.CheckOptions)
 	return c
 }
 
 func zookeeperImport(inv *command.Invocation) *cobra.Command {
-	var o zkmigrate.ImportOptions
+	o := zkmigrate.ImportOptions{Log: newLog(inv)}
+	var files copyCredentialFiles
 	c := &cobra.Command{
 		Use: "import DATADIR...", Short: "Import the data directories of a stopped ZooKeeper ensemble",
 		Long: `Import the znodes and sessions of a stopped ZooKeeper ensemble, and serve them. Each argument
@@ -141,9 +191,17 @@ is imported without the later writes.
 The import preserves Stats, ACLs, sequence counters, modes, sessions and ephemeral znodes,
 and verifies ZooKeeper's digest. Damaged files import nothing. Stave must have no znodes or
 ZooKeeper sessions, other than those of an unfinished import or migration, which are
-replaced. If the command is interrupted, run it again. It requires the operator role.`,
+replaced. If the command is interrupted, run it again. It requires the operator role.
+
+The command first connects to every node as a client would. If the clients use TLS or log in,
+pass their credentials with the flags that start with --zookeeper.`,
 		Example: "  stave zookeeper import zk1/data zk2/data zk3/data",
-		RunE: func(c *cobra.Command, args []string) error {
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			o.Credentials, err = files.read()
+			if err != nil {
+				return err
+			}
+
 			l, err := zkdata.Load(args)
 			if err != nil {
 				return command.Localf("%w", err)
@@ -159,18 +217,20 @@ replaced. If the command is interrupted, run it again. It requires the operator 
 			}
 
 			return withImport(c.Context(), inv, func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
-				return zkmigrate.Import(ctx, l.Tree, s, o)
+				return zkmigrate.Import(ctx, l, s, o)
 			})
 		},
 	}
 
-	c.Flags().BoolVar(&o.AllowOlder, "allow-older", false, "replace an unfinished migration that has later writes")
-	defineImportOptions(inv, c, &o)
+	c.Flags().BoolVar(&o.AllowIncomplete, "allow-incomplete", false,
+		"accept files that may lack writes: of a minority, of a running ensemble, or older than an unfinished migration")
+	files.define(c.Flags())
+	defineCheckOptions(c.Flags(), &o.CheckOptions)
 	return c
 }
 
 func zookeeperExport(inv *command.Invocation) *cobra.Command {
-	var withSessions bool
+	var o exportOptions
 	c := &cobra.Command{
 		Use: "export DATADIR", Short: "Write the znodes as a data directory for ZooKeeper",
 		Long: `Write all znodes to a snapshot in DATADIR/version-2, from which ZooKeeper starts with the same
@@ -179,7 +239,11 @@ of that directory in place of its own version-2, and an empty dataLogDir.
 
 Stop the clients first, because their later writes would be missing. With --with-sessions,
 open sessions are exported, and keep their ephemeral znodes for one more timeout. Clients
-cannot resume them in ZooKeeper. The command requires the operator role.`,
+cannot resume them in ZooKeeper.
+
+ZooKeeper does not start with a znode that exceeds its jute.maxbuffer, so the command fails
+unless --jute-maxbuffer is large enough. It prints the JVM options that the data needs, and
+requires the operator role.`,
 		Example: "  stave zookeeper export rollback",
 		RunE: func(c *cobra.Command, args []string) error {
 			dir := filepath.Join(args[0], "version-2")
@@ -201,29 +265,44 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 				if err != nil {
 					return err
 				}
-				return exportZnodes(inv, snapshot.State, dir, withSessions)
+				return exportZnodes(inv, snapshot.State, dir, o)
 			})
 		},
 	}
 
-	c.Flags().BoolVar(&withSessions, "with-sessions", false, "export even though ZooKeeper sessions are open")
+	c.Flags().BoolVar(&o.withSessions, "with-sessions", false, "export even though ZooKeeper sessions are open")
+	c.Flags().IntVar(&o.maxBuffer, "jute-maxbuffer", zkmigrate.DefaultMaxBuffer,
+		"the jute.maxbuffer of the ZooKeeper servers and clients, in bytes")
 	return c
 }
 
-func exportZnodes(inv *command.Invocation, st *state.State, dir string, withSessions bool) error {
+type exportOptions struct {
+	withSessions bool
+	maxBuffer    int
+}
+
+func exportZnodes(inv *command.Invocation, st *state.State, dir string, o exportOptions) error {
 	switch sessions := st.Counts().ZooKeeperSessions; {
 	case st.Cluster().Import.Active():
 		return command.Localf("an import is in progress, so the znodes may be incomplete")
-	case sessions > 0 && !withSessions:
+	case sessions > 0 && !o.withSessions:
 		return command.Localf("%d ZooKeeper sessions are open, and their later writes would be missing: stop the clients "+
 			"and wait until their sessions have expired, or pass --with-sessions", sessions)
 	}
 
 	t := zkmigrate.Exported(st)
+	needs := zkmigrate.RequirementsOf(t)
+	if needs.MaxBuffer > o.maxBuffer {
+		return command.Localf("znode %s needs a jute.maxbuffer of %d bytes, but --jute-maxbuffer is %d: set "+
+			"-Djute.maxbuffer=%[2]d on all ZooKeeper servers and clients, and pass --jute-maxbuffer %[2]d",
+			needs.LargestPath, needs.MaxBuffer, o.maxBuffer)
+	}
+
 	out := struct {
-		File   string `json:"file"`
-		Znodes int    `json:"znodes"`
-	}{File: filepath.Join(dir, fmt.Sprintf("snapshot.%x", t.Zxid)), Znodes: t.Len()}
+		File       string   `json:"file"`
+		Znodes     int      `json:"znodes"`
+		JVMOptions []string `json:"jvm_options"`
+	}{File: filepath.Join(dir, fmt.Sprintf("snapshot.%x", t.Zxid)), Znodes: t.Len(), JVMOptions: needs.JVMOptions()}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return command.Localf("%w", err)
 	}
@@ -235,5 +314,8 @@ func exportZnodes(inv *command.Invocation, st *state.State, dir string, withSess
 	g := command.NewGrid()
 	g.Add("file", out.File)
 	g.Add("znodes", out.Znodes)
+	if len(out.JVMOptions) > 0 {
+		g.Add("required JVM options", strings.Join(out.JVMOptions, " "))
+	}
 	return inv.Show(out, g)
 }
