@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -30,21 +31,30 @@ type live struct {
 	source, stave *ensemble.Ensemble
 	relays        *relay.Relays
 	toStave       *relay.Relays // used only by the application
-	manual        bool
+	// endpoints and attributes are those of the stave command.
+	endpoints  string
+	attributes *syscall.SysProcAttr
 }
 
 func startLive(t *testing.T, version ensemble.Version, manual bool) *live {
 	t.Helper()
-	l := &live{t: t, manual: manual}
-	l.source = start(t, ensemble.Config{
-		System: ensemble.ZooKeeper, Nodes: 3, Version: version,
+	return newLive(t, ensemble.Config{
+		Version:           version,
 		ZooKeeperSettings: []string{fmt.Sprintf("reconfigEnabled=%t", !manual)},
 		JVMProperties: []string{
 			"zookeeper.DigestAuthenticationProvider.superDigest=" + zk.DigestACL(0, "super", "password")[0].ID,
 		},
 	})
+}
+
+func newLive(t *testing.T, source ensemble.Config) *live {
+	t.Helper()
+	source.System = ensemble.ZooKeeper
+	source.Nodes = 3
+	l := &live{t: t, source: start(t, source)}
 
 	l.stave = start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
+	l.endpoints = strings.Join([]string{l.stave.APIAddr(0), l.stave.APIAddr(1), l.stave.APIAddr(2)}, ",")
 	l.relays = testkit.Must(relay.Start(l.source.Addrs()))(t)
 	t.Cleanup(l.relays.Close)
 
@@ -58,9 +68,9 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*time.Minute)
 	defer cancel()
 
-	endpoints := []string{l.stave.APIAddr(0), l.stave.APIAddr(1), l.stave.APIAddr(2)}
 	cmd := exec.CommandContext(ctx, testkit.Must(ensemble.StaveBinary(ctx))(l.t),
-		slices.Concat([]string{"zookeeper"}, args, []string{"--endpoints", strings.Join(endpoints, ",")})...)
+		slices.Concat([]string{"zookeeper"}, args, []string{"--endpoints", l.endpoints})...)
+	cmd.SysProcAttr = l.attributes
 	lines := bufio.NewScanner(testkit.Must(cmd.StderrPipe())(l.t))
 	var out, progress bytes.Buffer
 	cmd.Stdout = &out
@@ -83,11 +93,10 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 // migrate runs the command, and follows its instructions. It calls fault once, after the first line that starts with
 // the given text.
 func (l *live) migrate(after string, fault func(*os.Process), flags ...string) (string, error) {
-	file := filepath.Join(l.t.TempDir(), "super")
-	if err := os.WriteFile(file, []byte(superuser), 0o600); err != nil {
-		l.t.Fatal(err)
+	args := []string{
+		"migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--zookeeper-digest-file", l.superuserFile(),
+		"--session-wait", "0",
 	}
-
 	return l.command(func(line string, p *os.Process) {
 		if fault != nil && strings.HasPrefix(line, after) {
 			fault(p)
@@ -96,9 +105,28 @@ func (l *live) migrate(after string, fault func(*os.Process), flags ...string) (
 		if strings.HasPrefix(line, "step 1 of 2") {
 			l.relays.Block()
 		} else if strings.HasPrefix(line, "step 2 of 2") {
-			l.source.Close()
+			l.stopSource()
 		}
-	}, append([]string{"migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--zookeeper-digest-file", file}, flags...)...)
+	}, append(args, flags...)...)
+}
+
+func (l *live) superuserFile() string {
+	file := filepath.Join(l.t.TempDir(), "super")
+	testkit.NoError(l.t, os.WriteFile(file, []byte(superuser), 0o600))
+	return file
+}
+
+// stopSource kills ZooKeeper, but keeps its ports reserved.
+func (l *live) stopSource() {
+	for i := range 3 {
+		l.source.Kill(i)
+	}
+}
+
+func (l *live) mustImport() {
+	l.t.Helper()
+	l.stopSource()
+	testkit.Must(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1), l.source.DataDir(2)))(l.t)
 }
 
 func (l *live) mustMigrate(flags ...string) {
@@ -271,7 +299,13 @@ func TestMigrate_SurvivesKillsAtEveryStep(t *testing.T) {
 				}
 				if err != nil {
 					t.Logf("running the command again after: %v", err)
-					l.mustMigrate("--cut-over", "--yes")
+					out, err := l.migrate("", nil, "--cut-over", "--yes")
+					if wasUnwatched := step == "step 2" && victim == "command"; wasUnwatched {
+						wantFailure(t, "stave zookeeper import")(out, err)
+						l.mustImport()
+					} else {
+						testkit.NoError(t, err)
+					}
 				}
 
 				l.wantSourceStopped()
@@ -283,9 +317,7 @@ func TestMigrate_SurvivesKillsAtEveryStep(t *testing.T) {
 
 // restartSource restarts all ZooKeeper servers, and reports whether they serve again.
 func (l *live) restartSource(timeout time.Duration) bool {
-	for i := range 3 {
-		l.source.Kill(i)
-	}
+	l.stopSource()
 	ctx, cancel := context.WithTimeout(l.t.Context(), timeout)
 	defer cancel()
 	err := l.source.Restart(ctx)
@@ -314,10 +346,9 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 		},
 		"aborted": func(l *live, a *application) {
 			time.Sleep(3 * time.Second) // the leader loses its quorum
-			// The guide requires this first, because an ordinary cluster reports unknown sessions as expired.
-			l.toStave.Block()
 			l.mustMigrate("--abort")
-			a.check(l.source)
+			a.check(l.source) // it also knows Stave's addresses
+			l.wantStaveClosed()
 			if !l.restartSource(time.Minute) {
 				l.t.Error("ZooKeeper does not serve after a restart")
 			}
@@ -346,10 +377,8 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 			a.check(l.stave)
 		},
 		"finished from the files": func(l *live, a *application) {
-			l.source.Close()
-			for range 2 {
-				testkit.Must(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1), l.source.DataDir(2)))(l.t)
-			}
+			l.mustImport()
+			l.mustImport()
 			a.check(l.stave)
 		},
 	} {

@@ -129,7 +129,7 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 
 	args := slices.Concat([]string{
 		"zookeeper", "migrate", "--from", m.ConnectString(), "--zookeeper-digest-file", "superuser",
-		"--endpoints", m.Stave.APIAddr(0),
+		"--endpoints", m.Stave.APIAddr(0), "--allow-advertised", // no client has a chroot
 	}, flags)
 	m.cfg.Logf("    $ stave %s", strings.Join(args, " "))
 	cmd := exec.CommandContext(ctx, binary, args...)

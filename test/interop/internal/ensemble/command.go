@@ -126,8 +126,12 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil {
 			return err
 		}
-		lines := slices.Concat(shared, own)
-		if err := os.WriteFile(settings, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
+		n.settings = strings.Join(slices.Concat(shared, own), "\n")
+		if cfg.Wildcard {
+			ownLine := fmt.Sprintf("server.%d=", i+1)
+			n.settings = strings.Replace(n.settings, ownLine+host, ownLine+"0.0.0.0", 1)
+		}
+		if err := os.WriteFile(settings, []byte(n.settings), 0o644); err != nil {
 			return err
 		}
 		if err := os.WriteFile(logback, []byte(logbackConfig), 0o644); err != nil {

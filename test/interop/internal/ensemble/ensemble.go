@@ -33,6 +33,7 @@ type Version string
 
 // The releases that the tests use.
 const (
+	ZooKeeper34 Version = "3.4.14"
 	ZooKeeper38 Version = "3.8.4"
 	ZooKeeper39 Version = "3.9.4"
 )
@@ -54,6 +55,9 @@ type Config struct {
 	TLSPort bool
 	// Advertise lists each node's client address in /zookeeper/config, where Curator looks for servers.
 	Advertise bool
+	// Wildcard gives each ZooKeeper server the host 0.0.0.0 in its own line, as container images do. It then listens
+	// on all interfaces, so use a network namespace. Stave ignores it.
+	Wildcard bool
 	// Version is the release of ZooKeeper. The default is ZooKeeper39. Stave ignores it.
 	Version Version
 	// ZooKeeperSettings are additional lines for zoo.cfg, which override the defaults. Stave ignores
@@ -81,6 +85,7 @@ type node struct {
 	httpAddr string
 	tlsAddr  string
 	command  []string
+	settings string            // the initial zoo.cfg
 	process  *testproc.Process // nil while the node is down
 }
 
@@ -228,6 +233,16 @@ func (e *Ensemble) Restart(ctx context.Context) (err error) {
 			return err
 		}); err != nil {
 			return fmt.Errorf("wait for node %s: %w", n.name, err)
+		}
+	}
+	return nil
+}
+
+// RegenerateConfig undoes ZooKeeper's changes to each zoo.cfg, as the start of a container does.
+func (e *Ensemble) RegenerateConfig() error {
+	for _, n := range e.nodes {
+		if err := os.WriteFile(filepath.Join(n.dir, "zoo.cfg"), []byte(n.settings), 0o644); err != nil {
+			return err
 		}
 	}
 	return nil

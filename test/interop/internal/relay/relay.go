@@ -19,11 +19,14 @@ type Relays struct {
 }
 
 // Start starts relays to the targets. The caller must call Close.
-func Start(targets []string) (*Relays, error) {
+func Start(targets []string) (*Relays, error) { return StartAt("127.0.0.1", targets) }
+
+// StartAt is like Start, for another loopback address.
+func StartAt(host string, targets []string) (*Relays, error) {
 	r := &Relays{drop: func() {}}
 	r.Redirect(targets)
 	for i := range targets {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := net.Listen("tcp", host+":0")
 		if err != nil {
 			r.Close()
 			return nil, err
