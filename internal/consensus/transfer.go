@@ -130,7 +130,8 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 
 	for start := time.Now(); ; {
 		// A voter with a backlog could not serve until it has applied it, so it is the last resort.
-		acceptsBacklog := id != "" || time.Since(start) >= r.cfg.Timeout/10
+		acceptsBacklog := func() bool { return id != "" || time.Since(start) >= r.cfg.Timeout/10 }
+		var withBacklog *Member
 		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
 		for a := range r.Broadcast(round, voters, methodPosition, nil) {
 			p, ok := decodePosition(a)
@@ -140,11 +141,13 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 
 			followsUs := p.Follows && p.Leader == r.DirectoryID()
 			caughtUp := p.Last >= i.raft.LastIndex() && p.LastTerm > 0 && !p.Unsynced
-			suitable := p.Applied >= applied || acceptsBacklog
+			suitable := p.Applied >= applied || acceptsBacklog()
 			switch {
 			case followsUs && caughtUp && suitable:
 				cancel()
 				return a.Member, nil
+			case followsUs && caughtUp:
+				withBacklog = &a.Member
 			case !p.Follows && id != "":
 				cancel()
 				return Member{}, unavailable("node %s cannot become leader at this time", id)
@@ -152,6 +155,9 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 		}
 
 		cancel()
+		if withBacklog != nil && acceptsBacklog() { // a hung voter may have left no time for another round
+			return *withBacklog, nil
+		}
 		if err := platform.Sleep(ctx, time.Millisecond); err != nil {
 			if id != "" {
 				return Member{}, unavailable("node %s is not responding or has not caught up", id)
