@@ -24,6 +24,73 @@ func (s *service) GetLayout(ctx context.Context, r *pb.GetLayoutRequest) (*pb.Ge
 	return serveRead(ctx, s.Server, r, checkLayout, getLayout)
 }
 
+// EnsureLayout implements pb.CatalogServer.
+func (s *service) EnsureLayout(ctx context.Context, r *pb.EnsureLayoutRequest) (*pb.GetLayoutResponse, error) {
+	read := &pb.GetLayoutRequest{
+		Consistency: r.GetConsistency(), Table: r.GetTable(), TableId: r.TableId, Names: r.GetNames(),
+	}
+	plan, err := serveRead(ctx, s.Server, read, checkLayout, planLayout)
+	if err != nil || plan.response != nil {
+		return plan.response, err
+	}
+
+	var response *pb.GetLayoutResponse
+	rejection, err := s.createAndReread(ctx, plan.create, plan.revision, func(v view) (err error) {
+		v.ctx = ctx
+		response, err = getLayout(v, read)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if rejection != nil {
+		return nil, rejection
+	}
+	return response, nil
+}
+
+// layoutPlan has either the response, or the command that creates the missing partitions.
+type layoutPlan struct {
+	response *pb.GetLayoutResponse
+	create   catalog.CreatePartitions
+	revision catalog.Revision
+}
+
+func planLayout(v view, r *pb.GetLayoutRequest) (layoutPlan, error) {
+	t, err := findTable(v.State, r.GetTable(), r.TableId)
+	if err != nil {
+		return layoutPlan{}, err
+	}
+
+	create := catalog.CreatePartitions{Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true}
+	seen := map[string]bool{}
+	for _, name := range r.GetNames() {
+		if _, exists := partitionNamed(v.State, t, name); exists {
+			continue
+		}
+
+		spec, err := parseSpec(t, name)
+		if err != nil {
+			return layoutPlan{}, err
+		}
+		if err := checkCreatable(v, t, spec); err != nil {
+			return layoutPlan{}, err
+		}
+
+		canonical, _ := catalog.PartitionName(t, spec, true) // checkCreatable has accepted it
+		if !seen[canonical] {
+			seen[canonical] = true
+			create.Specs = append(create.Specs, spec)
+		}
+	}
+
+	if len(create.Specs) > 0 {
+		return layoutPlan{create: create, revision: v.Revision()}, nil
+	}
+	response, err := getLayout(v, r)
+	return layoutPlan{response: response}, err
+}
+
 func checkLayout(r *pb.GetLayoutRequest) error {
 	if n := len(r.GetNames()) + len(r.GetPartitionIds()); n > maxLayout {
 		return TooLarge(maxLayout, n, "names and partition_ids together exceed the limit of 4096 entries")

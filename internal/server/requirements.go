@@ -86,6 +86,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetPartitionRequest]():     {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListPartitionsRequest]():   {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.GetLayoutRequest]():        {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.EnsureLayoutRequest]():     {role: catalog.Writer, scope: tableScope},
 	// If create_partitions is set, the handler also checks the permission for
 	// CreatePartitionsRequest.
 	typeOf[pb.RoutePartitionRequest](): {role: catalog.Reader, scope: tableScope, local: true},

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
@@ -99,5 +100,33 @@ func TestCatalog_Route_BackfillExceedsQuota(t *testing.T) {
 
 		setLimits(&pb.Limits{Bytes: 64 << 20})
 		backfill(s, "")
+	})
+}
+
+func TestCatalog_EnsureLayout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newBackfillNode(t)
+		ensure := func(names ...string) (*pb.GetLayoutResponse, error) {
+			return s.Catalog.EnsureLayout(s.Ctx(), &pb.EnsureLayoutRequest{Table: "shop.orders", Names: names})
+		}
+
+		first := testkit.Must(ensure("a", "dt=b", "b", "a"))(t)
+		if len(first.GetPartitions()) != 2 || len(first.GetServers()) != 3 {
+			t.Fatalf("got %d partitions and %d servers, want 2 and 3", len(first.GetPartitions()), len(first.GetServers()))
+		}
+
+		before := s.Node.State().Revision()
+		testkit.Must(ensure("b", "a"))(t)
+		for _, invalid := range []string{"", "x$y", "__reserved", "other=1"} {
+			_, err := ensure("valid", invalid)
+			wantCode(t, err, catalog.ErrPartitionSpecInvalid)
+		}
+		_, err := s.Catalog.EnsureLayout(s.Ctx(), &pb.EnsureLayoutRequest{
+			Table: "shop.orders", TableId: new(uint64(77)), Names: []string{"valid"},
+		})
+		wantCode(t, err, catalog.ErrTableNotExist)
+		if after := s.Node.State().Revision(); after != before {
+			t.Errorf("existing and invalid partitions changed the revision from %d to %d", before, after)
+		}
 	})
 }

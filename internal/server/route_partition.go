@@ -114,19 +114,32 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 // planCreation returns the command that creates the requested partition.
 func planCreation(v view, t *catalog.Table, r *pb.RoutePartitionRequest) (routedPartition, error) {
 	spec := catalog.PartitionSpec(wire.PropertiesFromProto(r.GetSpec()))
-	if name := r.GetName(); strings.Contains(name, "=") {
-		spec = parseQualifiedName(name)
-	} else if name != "" {
-		if n := strings.Count(name, "$") + 1; n != len(t.PartitionKeys) {
-			return routedPartition{}, Reject(catalog.ErrPartitionSpecInvalid,
-				"name has %d values separated by '$', but table %s has %d partition keys", n, t.Path, len(t.PartitionKeys))
+	if r.GetName() != "" {
+		var err error
+		spec, err = parseSpec(t, r.GetName())
+		if err != nil {
+			return routedPartition{}, err
 		}
-		spec = specNamed(t, name)
 	}
 
 	return routedPartition{revision: v.Revision(), create: catalog.CreatePartitions{
 		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: []catalog.PartitionSpec{spec},
 	}}, checkCreatable(v, t, spec)
+}
+
+// parseSpec returns the spec for a partition name, which may be qualified with the partition keys.
+func parseSpec(t *catalog.Table, name string) (catalog.PartitionSpec, error) {
+	if !t.Partitioned() {
+		return nil, Reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+	}
+	if strings.Contains(name, "=") {
+		return parseQualifiedName(name), nil
+	}
+	if n := strings.Count(name, "$") + 1; n != len(t.PartitionKeys) {
+		return nil, Reject(catalog.ErrPartitionSpecInvalid,
+			"name has %d values separated by '$', but table %s has %d partition keys", n, t.Path, len(t.PartitionKeys))
+	}
+	return specNamed(t, name), nil
 }
 
 // checkCreatable returns an error if a partition with this spec cannot be created.

@@ -150,6 +150,8 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 		wantCode(t, err, catalog.ErrAuthorization)
 		_, err = bob.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Name: "x", Create: true})
 		wantCode(t, err, catalog.ErrAuthorization)
+		_, err = bob.Catalog.EnsureLayout(s.Ctx(), &pb.EnsureLayoutRequest{Table: "shop.orders", Names: []string{"x"}})
+		wantCode(t, err, catalog.ErrAuthorization)
 		s.OK(ann.Grant("bob writer shop"))
 		if o := testkit.Must(bob.Catalog.Route(s.Ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
 			t.Errorf("outcome for a writer = %v, want a route to partition x", o)

@@ -27,6 +27,8 @@ type Server struct {
 	close   context.CancelFunc
 	// planning is a semaphore that allows one rebalance plan to be computed at a time.
 	planning chan struct{}
+	// creations lets identical requests for missing partitions share a command.
+	creations creations
 	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
 	auditErr atomic.Pointer[error]
 	// requests limits the requests of each principal.

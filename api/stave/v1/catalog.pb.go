@@ -2038,6 +2038,77 @@ func (x *GetLayoutRequest) GetPartitionIds() []uint64 {
 	return nil
 }
 
+// EnsureLayoutRequest requests the routing metadata of partitions that may not exist yet.
+type EnsureLayoutRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	// If table_id is set, the request fails if the table was dropped and recreated with another ID.
+	TableId *uint64 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
+	// Each name has the same forms as GetPartitionRequest.name. There can be up to 4,096 names.
+	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnsureLayoutRequest) Reset() {
+	*x = EnsureLayoutRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnsureLayoutRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnsureLayoutRequest) ProtoMessage() {}
+
+func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnsureLayoutRequest.ProtoReflect.Descriptor instead.
+func (*EnsureLayoutRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *EnsureLayoutRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *EnsureLayoutRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *EnsureLayoutRequest) GetTableId() uint64 {
+	if x != nil && x.TableId != nil {
+		return *x.TableId
+	}
+	return 0
+}
+
+func (x *EnsureLayoutRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 // GetLayoutResponse contains the layout of a table at a single revision.
 type GetLayoutResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2057,7 +2128,7 @@ type GetLayoutResponse struct {
 
 func (x *GetLayoutResponse) Reset() {
 	*x = GetLayoutResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2140,7 @@ func (x *GetLayoutResponse) String() string {
 func (*GetLayoutResponse) ProtoMessage() {}
 
 func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2153,7 @@ func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutResponse.ProtoReflect.Descriptor instead.
 func (*GetLayoutResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetLayoutResponse) GetHeader() *ResponseHeader {
@@ -2145,7 +2216,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2228,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2241,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RouteRequest) GetConsistency() *Consistency {
@@ -2234,7 +2305,7 @@ type RouteResponse struct {
 
 func (x *RouteResponse) Reset() {
 	*x = RouteResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2317,7 @@ func (x *RouteResponse) String() string {
 func (*RouteResponse) ProtoMessage() {}
 
 func (x *RouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2330,7 @@ func (x *RouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteResponse.ProtoReflect.Descriptor instead.
 func (*RouteResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RouteResponse) GetHeader() *ResponseHeader {
@@ -2297,7 +2368,7 @@ type RouteOutcome struct {
 
 func (x *RouteOutcome) Reset() {
 	*x = RouteOutcome{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2380,7 @@ func (x *RouteOutcome) String() string {
 func (*RouteOutcome) ProtoMessage() {}
 
 func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2393,7 @@ func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteOutcome.ProtoReflect.Descriptor instead.
 func (*RouteOutcome) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RouteOutcome) GetOutcome() isRouteOutcome_Outcome {
@@ -2378,7 +2449,7 @@ type RouteError struct {
 
 func (x *RouteError) Reset() {
 	*x = RouteError{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2461,7 @@ func (x *RouteError) String() string {
 func (*RouteError) ProtoMessage() {}
 
 func (x *RouteError) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2474,7 @@ func (x *RouteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteError.ProtoReflect.Descriptor instead.
 func (*RouteError) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RouteError) GetCode() string {
@@ -2445,7 +2516,7 @@ type RowRoute struct {
 
 func (x *RowRoute) Reset() {
 	*x = RowRoute{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2457,7 +2528,7 @@ func (x *RowRoute) String() string {
 func (*RowRoute) ProtoMessage() {}
 
 func (x *RowRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2470,7 +2541,7 @@ func (x *RowRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RowRoute.ProtoReflect.Descriptor instead.
 func (*RowRoute) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RowRoute) GetPartition() string {
@@ -2542,7 +2613,7 @@ type BucketLeader struct {
 
 func (x *BucketLeader) Reset() {
 	*x = BucketLeader{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2625,7 @@ func (x *BucketLeader) String() string {
 func (*BucketLeader) ProtoMessage() {}
 
 func (x *BucketLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2638,7 @@ func (x *BucketLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketLeader.ProtoReflect.Descriptor instead.
 func (*BucketLeader) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BucketLeader) GetServerId() int32 {
@@ -2610,7 +2681,7 @@ type RouteExplanation struct {
 
 func (x *RouteExplanation) Reset() {
 	*x = RouteExplanation{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2693,7 @@ func (x *RouteExplanation) String() string {
 func (*RouteExplanation) ProtoMessage() {}
 
 func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2706,7 @@ func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteExplanation.ProtoReflect.Descriptor instead.
 func (*RouteExplanation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RouteExplanation) GetKeyColumns() []string {
@@ -2704,7 +2775,7 @@ type RoutePartitionRequest struct {
 
 func (x *RoutePartitionRequest) Reset() {
 	*x = RoutePartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2787,7 @@ func (x *RoutePartitionRequest) String() string {
 func (*RoutePartitionRequest) ProtoMessage() {}
 
 func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2800,7 @@ func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionRequest.ProtoReflect.Descriptor instead.
 func (*RoutePartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RoutePartitionRequest) GetConsistency() *Consistency {
@@ -2802,7 +2873,7 @@ type RoutePartitionResponse struct {
 
 func (x *RoutePartitionResponse) Reset() {
 	*x = RoutePartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +2885,7 @@ func (x *RoutePartitionResponse) String() string {
 func (*RoutePartitionResponse) ProtoMessage() {}
 
 func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +2898,7 @@ func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionResponse.ProtoReflect.Descriptor instead.
 func (*RoutePartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RoutePartitionResponse) GetHeader() *ResponseHeader {
@@ -2890,7 +2961,7 @@ type ImportCounters struct {
 
 func (x *ImportCounters) Reset() {
 	*x = ImportCounters{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +2973,7 @@ func (x *ImportCounters) String() string {
 func (*ImportCounters) ProtoMessage() {}
 
 func (x *ImportCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +2986,7 @@ func (x *ImportCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounters.ProtoReflect.Descriptor instead.
 func (*ImportCounters) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ImportCounters) GetNextTableId() uint64 {
@@ -2944,7 +3015,7 @@ type ImportTable struct {
 
 func (x *ImportTable) Reset() {
 	*x = ImportTable{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2956,7 +3027,7 @@ func (x *ImportTable) String() string {
 func (*ImportTable) ProtoMessage() {}
 
 func (x *ImportTable) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2969,7 +3040,7 @@ func (x *ImportTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportTable.ProtoReflect.Descriptor instead.
 func (*ImportTable) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ImportTable) GetTable() *Table {
@@ -3006,7 +3077,7 @@ type ImportPartition struct {
 
 func (x *ImportPartition) Reset() {
 	*x = ImportPartition{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3018,7 +3089,7 @@ func (x *ImportPartition) String() string {
 func (*ImportPartition) ProtoMessage() {}
 
 func (x *ImportPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3031,7 +3102,7 @@ func (x *ImportPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPartition.ProtoReflect.Descriptor instead.
 func (*ImportPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ImportPartition) GetTableId() uint64 {
@@ -3108,7 +3179,7 @@ type ImportKeyValue struct {
 
 func (x *ImportKeyValue) Reset() {
 	*x = ImportKeyValue{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3191,7 @@ func (x *ImportKeyValue) String() string {
 func (*ImportKeyValue) ProtoMessage() {}
 
 func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3204,7 @@ func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyValue.ProtoReflect.Descriptor instead.
 func (*ImportKeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImportKeyValue) GetKey() string {
@@ -3202,7 +3273,7 @@ type ImportCounter struct {
 
 func (x *ImportCounter) Reset() {
 	*x = ImportCounter{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3285,7 @@ func (x *ImportCounter) String() string {
 func (*ImportCounter) ProtoMessage() {}
 
 func (x *ImportCounter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3298,7 @@ func (x *ImportCounter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounter.ProtoReflect.Descriptor instead.
 func (*ImportCounter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportCounter) GetName() string {
@@ -3254,7 +3325,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3337,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3350,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExportRequest) GetConsistency() *Consistency {
@@ -3303,7 +3374,7 @@ type ExportCluster struct {
 
 func (x *ExportCluster) Reset() {
 	*x = ExportCluster{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3386,7 @@ func (x *ExportCluster) String() string {
 func (*ExportCluster) ProtoMessage() {}
 
 func (x *ExportCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3399,7 @@ func (x *ExportCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportCluster.ProtoReflect.Descriptor instead.
 func (*ExportCluster) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExportCluster) GetFormat() uint32 {
@@ -3370,7 +3441,7 @@ type ExportEnd struct {
 
 func (x *ExportEnd) Reset() {
 	*x = ExportEnd{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3453,7 @@ func (x *ExportEnd) String() string {
 func (*ExportEnd) ProtoMessage() {}
 
 func (x *ExportEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3466,7 @@ func (x *ExportEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportEnd.ProtoReflect.Descriptor instead.
 func (*ExportEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ExportEnd) GetRows() uint64 {
@@ -3424,7 +3495,7 @@ type ExportRow struct {
 
 func (x *ExportRow) Reset() {
 	*x = ExportRow{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3507,7 @@ func (x *ExportRow) String() string {
 func (*ExportRow) ProtoMessage() {}
 
 func (x *ExportRow) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3520,7 @@ func (x *ExportRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRow.ProtoReflect.Descriptor instead.
 func (*ExportRow) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ExportRow) GetRow() isExportRow_Row {
@@ -3579,7 +3650,7 @@ type ExportResponse struct {
 
 func (x *ExportResponse) Reset() {
 	*x = ExportResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3662,7 @@ func (x *ExportResponse) String() string {
 func (*ExportResponse) ProtoMessage() {}
 
 func (x *ExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3675,7 @@ func (x *ExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportResponse.ProtoReflect.Descriptor instead.
 func (*ExportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ExportResponse) GetHeader() *ResponseHeader {
@@ -3642,7 +3713,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3725,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3738,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ImportRequest) GetClient() *ClientRef {
@@ -3951,6 +4022,12 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x14\n" +
 	"\x05names\x18\x04 \x03(\tR\x05names\x12#\n" +
 	"\rpartition_ids\x18\x05 \x03(\x04R\fpartitionIdsB\v\n" +
+	"\t_table_id\"\xa7\x01\n" +
+	"\x13EnsureLayoutRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
+	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x14\n" +
+	"\x05names\x18\x04 \x03(\tR\x05namesB\v\n" +
 	"\t_table_id\"\x8f\x02\n" +
 	"\x11GetLayoutResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
@@ -4091,7 +4168,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x18RESCALE_STEP_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESCALE_STEP_PREPARE\x10\x01\x12\x18\n" +
 	"\x14RESCALE_STEP_CONFIRM\x10\x02\x12\x15\n" +
-	"\x11RESCALE_STEP_FAIL\x10\x032\xc4\x10\n" +
+	"\x11RESCALE_STEP_FAIL\x10\x032\xbc\x11\n" +
 	"\aCatalog\x12g\n" +
 	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
 	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
@@ -4112,7 +4189,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x0eDropPartitions\x12\x1f.stave.v1.DropPartitionsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/tables/{table}/partitions:drop\x12x\n" +
 	"\fGetPartition\x12\x1d.stave.v1.GetPartitionRequest\x1a\x1b.stave.v1.PartitionResponse\",\x82\xd3\xe4\x93\x02&\x12$/v1/tables/{table}/partitions/{name}\x12|\n" +
 	"\x0eListPartitions\x12\x1f.stave.v1.ListPartitionsRequest\x1a .stave.v1.ListPartitionsResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/tables/{table}/partitions0\x01\x12g\n" +
-	"\tGetLayout\x12\x1a.stave.v1.GetLayoutRequest\x1a\x1b.stave.v1.GetLayoutResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/tables/{table}/layout\x12]\n" +
+	"\tGetLayout\x12\x1a.stave.v1.GetLayoutRequest\x1a\x1b.stave.v1.GetLayoutResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/tables/{table}/layout\x12v\n" +
+	"\fEnsureLayout\x12\x1d.stave.v1.EnsureLayoutRequest\x1a\x1b.stave.v1.GetLayoutResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/tables/{table}:ensureLayout\x12]\n" +
 	"\x05Route\x12\x16.stave.v1.RouteRequest\x1a\x17.stave.v1.RouteResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/tables/{table}:route\x12\x81\x01\n" +
 	"\x0eRoutePartition\x12\x1f.stave.v1.RoutePartitionRequest\x1a .stave.v1.RoutePartitionResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/tables/{table}:routePartition\x12Q\n" +
 	"\x06Export\x12\x17.stave.v1.ExportRequest\x1a\x18.stave.v1.ExportResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
@@ -4133,7 +4211,7 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_stave_v1_catalog_proto_goTypes = []any{
 	(RescaleStep)(0),                // 0: stave.v1.RescaleStep
 	(*CreateDatabaseRequest)(nil),   // 1: stave.v1.CreateDatabaseRequest
@@ -4161,180 +4239,184 @@ var file_stave_v1_catalog_proto_goTypes = []any{
 	(*ListPartitionsRequest)(nil),   // 23: stave.v1.ListPartitionsRequest
 	(*ListPartitionsResponse)(nil),  // 24: stave.v1.ListPartitionsResponse
 	(*GetLayoutRequest)(nil),        // 25: stave.v1.GetLayoutRequest
-	(*GetLayoutResponse)(nil),       // 26: stave.v1.GetLayoutResponse
-	(*RouteRequest)(nil),            // 27: stave.v1.RouteRequest
-	(*RouteResponse)(nil),           // 28: stave.v1.RouteResponse
-	(*RouteOutcome)(nil),            // 29: stave.v1.RouteOutcome
-	(*RouteError)(nil),              // 30: stave.v1.RouteError
-	(*RowRoute)(nil),                // 31: stave.v1.RowRoute
-	(*BucketLeader)(nil),            // 32: stave.v1.BucketLeader
-	(*RouteExplanation)(nil),        // 33: stave.v1.RouteExplanation
-	(*RoutePartitionRequest)(nil),   // 34: stave.v1.RoutePartitionRequest
-	(*RoutePartitionResponse)(nil),  // 35: stave.v1.RoutePartitionResponse
-	(*ImportCounters)(nil),          // 36: stave.v1.ImportCounters
-	(*ImportTable)(nil),             // 37: stave.v1.ImportTable
-	(*ImportPartition)(nil),         // 38: stave.v1.ImportPartition
-	(*ImportKeyValue)(nil),          // 39: stave.v1.ImportKeyValue
-	(*ImportCounter)(nil),           // 40: stave.v1.ImportCounter
-	(*ExportRequest)(nil),           // 41: stave.v1.ExportRequest
-	(*ExportCluster)(nil),           // 42: stave.v1.ExportCluster
-	(*ExportEnd)(nil),               // 43: stave.v1.ExportEnd
-	(*ExportRow)(nil),               // 44: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 45: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 46: stave.v1.ImportRequest
-	nil,                             // 47: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 48: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 49: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 50: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 51: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 52: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 53: stave.v1.ListPartitionsRequest.FilterEntry
-	nil,                             // 54: stave.v1.RoutePartitionRequest.SpecEntry
-	(*ClientRef)(nil),               // 55: stave.v1.ClientRef
-	(*Consistency)(nil),             // 56: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 57: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 58: stave.v1.Result
-	(*Database)(nil),                // 59: stave.v1.Database
-	(*Table)(nil),                   // 60: stave.v1.Table
-	(*structpb.Struct)(nil),         // 61: google.protobuf.Struct
-	(*Partition)(nil),               // 62: stave.v1.Partition
-	(*Server)(nil),                  // 63: stave.v1.Server
-	(*PastPartition)(nil),           // 64: stave.v1.PastPartition
-	(*Incarnation)(nil),             // 65: stave.v1.Incarnation
-	(*ImportID)(nil),                // 66: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 67: stave.v1.WriteResponse
+	(*EnsureLayoutRequest)(nil),     // 26: stave.v1.EnsureLayoutRequest
+	(*GetLayoutResponse)(nil),       // 27: stave.v1.GetLayoutResponse
+	(*RouteRequest)(nil),            // 28: stave.v1.RouteRequest
+	(*RouteResponse)(nil),           // 29: stave.v1.RouteResponse
+	(*RouteOutcome)(nil),            // 30: stave.v1.RouteOutcome
+	(*RouteError)(nil),              // 31: stave.v1.RouteError
+	(*RowRoute)(nil),                // 32: stave.v1.RowRoute
+	(*BucketLeader)(nil),            // 33: stave.v1.BucketLeader
+	(*RouteExplanation)(nil),        // 34: stave.v1.RouteExplanation
+	(*RoutePartitionRequest)(nil),   // 35: stave.v1.RoutePartitionRequest
+	(*RoutePartitionResponse)(nil),  // 36: stave.v1.RoutePartitionResponse
+	(*ImportCounters)(nil),          // 37: stave.v1.ImportCounters
+	(*ImportTable)(nil),             // 38: stave.v1.ImportTable
+	(*ImportPartition)(nil),         // 39: stave.v1.ImportPartition
+	(*ImportKeyValue)(nil),          // 40: stave.v1.ImportKeyValue
+	(*ImportCounter)(nil),           // 41: stave.v1.ImportCounter
+	(*ExportRequest)(nil),           // 42: stave.v1.ExportRequest
+	(*ExportCluster)(nil),           // 43: stave.v1.ExportCluster
+	(*ExportEnd)(nil),               // 44: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 45: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 46: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 47: stave.v1.ImportRequest
+	nil,                             // 48: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 49: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 50: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 51: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 52: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 53: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 54: stave.v1.ListPartitionsRequest.FilterEntry
+	nil,                             // 55: stave.v1.RoutePartitionRequest.SpecEntry
+	(*ClientRef)(nil),               // 56: stave.v1.ClientRef
+	(*Consistency)(nil),             // 57: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 58: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 59: stave.v1.Result
+	(*Database)(nil),                // 60: stave.v1.Database
+	(*Table)(nil),                   // 61: stave.v1.Table
+	(*structpb.Struct)(nil),         // 62: google.protobuf.Struct
+	(*Partition)(nil),               // 63: stave.v1.Partition
+	(*Server)(nil),                  // 64: stave.v1.Server
+	(*PastPartition)(nil),           // 65: stave.v1.PastPartition
+	(*Incarnation)(nil),             // 66: stave.v1.Incarnation
+	(*ImportID)(nil),                // 67: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 68: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	55,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	47,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	55,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	48,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	55,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	59,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	56,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	55,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	48,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	56,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	49,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	56,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	60,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	57,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	56,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	49,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	50,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	55,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	50,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	51,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	56,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	51,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	55,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	56,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
 	0,   // 20: stave.v1.RescaleTableRequest.step:type_name -> stave.v1.RescaleStep
-	55,  // 21: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 22: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 23: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 24: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	60,  // 25: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	56,  // 26: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 27: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 28: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	55,  // 29: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	61,  // 30: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	56,  // 21: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 22: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 23: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 24: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	61,  // 25: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	57,  // 26: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 27: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 28: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	56,  // 29: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 30: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
 	17,  // 31: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	57,  // 32: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 33: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	60,  // 34: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	62,  // 35: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	55,  // 36: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	61,  // 37: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	56,  // 38: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	52,  // 39: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	57,  // 40: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 41: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	62,  // 42: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	56,  // 43: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	53,  // 44: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	57,  // 45: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 46: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	62,  // 47: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	56,  // 48: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 49: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 50: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	62,  // 51: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	63,  // 52: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	64,  // 53: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	56,  // 54: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 55: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	29,  // 56: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	31,  // 57: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	30,  // 58: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	32,  // 59: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	33,  // 60: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	56,  // 61: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
-	54,  // 62: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
-	57,  // 63: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 64: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	56,  // 65: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	65,  // 66: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	36,  // 67: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	42,  // 68: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	59,  // 69: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	37,  // 70: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	38,  // 71: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	39,  // 72: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	40,  // 73: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	43,  // 74: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
-	57,  // 75: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	44,  // 76: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	55,  // 77: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	66,  // 78: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	36,  // 79: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	59,  // 80: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	37,  // 81: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	38,  // 82: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	39,  // 83: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	40,  // 84: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	1,   // 85: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	2,   // 86: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	3,   // 87: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	4,   // 88: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	6,   // 89: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	9,   // 90: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	10,  // 91: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	11,  // 92: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	12,  // 93: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	13,  // 94: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	15,  // 95: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	18,  // 96: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	20,  // 97: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	21,  // 98: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	23,  // 99: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	25,  // 100: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	27,  // 101: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	34,  // 102: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
-	41,  // 103: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	46,  // 104: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	5,   // 105: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	5,   // 106: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	67,  // 107: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	5,   // 108: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	7,   // 109: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	14,  // 110: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	14,  // 111: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	14,  // 112: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	67,  // 113: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	14,  // 114: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	16,  // 115: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	19,  // 116: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	67,  // 117: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	22,  // 118: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	24,  // 119: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	26,  // 120: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	28,  // 121: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	35,  // 122: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
-	45,  // 123: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	67,  // 124: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	105, // [105:125] is the sub-list for method output_type
-	85,  // [85:105] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	58,  // 32: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 33: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	61,  // 34: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	63,  // 35: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	56,  // 36: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 37: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	57,  // 38: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 39: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	58,  // 40: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 41: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	63,  // 42: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	57,  // 43: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	54,  // 44: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	58,  // 45: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 46: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	63,  // 47: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	57,  // 48: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 49: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 50: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 51: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	63,  // 52: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	64,  // 53: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	65,  // 54: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	57,  // 55: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 56: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	30,  // 57: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	32,  // 58: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	31,  // 59: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	33,  // 60: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	34,  // 61: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	57,  // 62: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 63: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
+	58,  // 64: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 65: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	57,  // 66: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	66,  // 67: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	37,  // 68: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	43,  // 69: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	60,  // 70: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	38,  // 71: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	39,  // 72: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	40,  // 73: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	41,  // 74: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	44,  // 75: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	58,  // 76: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	45,  // 77: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	56,  // 78: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 79: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	37,  // 80: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	60,  // 81: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	38,  // 82: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	39,  // 83: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	40,  // 84: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	41,  // 85: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	1,   // 86: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	2,   // 87: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	3,   // 88: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	4,   // 89: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	6,   // 90: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	9,   // 91: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	10,  // 92: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	11,  // 93: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	12,  // 94: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	13,  // 95: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	15,  // 96: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	18,  // 97: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	20,  // 98: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	21,  // 99: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	23,  // 100: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	25,  // 101: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	26,  // 102: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
+	28,  // 103: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	35,  // 104: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
+	42,  // 105: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	47,  // 106: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	5,   // 107: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	5,   // 108: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	68,  // 109: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	5,   // 110: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	7,   // 111: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	14,  // 112: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	14,  // 113: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	14,  // 114: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	68,  // 115: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	14,  // 116: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	16,  // 117: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	19,  // 118: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	68,  // 119: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	22,  // 120: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	24,  // 121: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	27,  // 122: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	27,  // 123: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
+	29,  // 124: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	36,  // 125: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
+	46,  // 126: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	68,  // 127: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	107, // [107:128] is the sub-list for method output_type
+	86,  // [86:107] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -4356,19 +4438,20 @@ func file_stave_v1_catalog_proto_init() {
 	file_stave_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[22].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[24].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[29].OneofWrappers = []any{
 		(*RouteOutcome_Route)(nil),
 		(*RouteOutcome_Error)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[30].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[33].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[31].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[34].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[38].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[39].OneofWrappers = []any{
 		(*ImportKeyValue_Value)(nil),
 		(*ImportKeyValue_Text)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
 		(*ExportRow_Cluster)(nil),
 		(*ExportRow_Database)(nil),
 		(*ExportRow_Table)(nil),
@@ -4383,7 +4466,7 @@ func file_stave_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   54,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

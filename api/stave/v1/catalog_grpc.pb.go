@@ -35,6 +35,7 @@ const (
 	Catalog_GetPartition_FullMethodName     = "/stave.v1.Catalog/GetPartition"
 	Catalog_ListPartitions_FullMethodName   = "/stave.v1.Catalog/ListPartitions"
 	Catalog_GetLayout_FullMethodName        = "/stave.v1.Catalog/GetLayout"
+	Catalog_EnsureLayout_FullMethodName     = "/stave.v1.Catalog/EnsureLayout"
 	Catalog_Route_FullMethodName            = "/stave.v1.Catalog/Route"
 	Catalog_RoutePartition_FullMethodName   = "/stave.v1.Catalog/RoutePartition"
 	Catalog_Export_FullMethodName           = "/stave.v1.Catalog/Export"
@@ -111,6 +112,11 @@ type CatalogClient interface {
 	// not exist are omitted. Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions
 	// or buckets).
 	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error)
+	// EnsureLayout creates the requested partitions that do not exist, and then responds like
+	// GetLayout. It is idempotent. Concurrent identical requests to a node share one command. A large
+	// creation is split, so it is not atomic. A partition is omitted only if it was dropped
+	// concurrently. Errors: those of GetLayout and CreatePartitions.
+	EnsureLayout(ctx context.Context, in *EnsureLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error)
 	// Route computes the bucket of each row at a single revision. It is intended for clients that do
 	// not implement the hash functions. If create_partitions is set, it first creates any missing
 	// partitions. An error that affects only one row is returned in the outcome for that row. Errors:
@@ -328,6 +334,16 @@ func (c *catalogClient) GetLayout(ctx context.Context, in *GetLayoutRequest, opt
 	return out, nil
 }
 
+func (c *catalogClient) EnsureLayout(ctx context.Context, in *EnsureLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetLayoutResponse)
+	err := c.cc.Invoke(ctx, Catalog_EnsureLayout_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *catalogClient) Route(ctx context.Context, in *RouteRequest, opts ...grpc.CallOption) (*RouteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RouteResponse)
@@ -447,6 +463,11 @@ type CatalogServer interface {
 	// not exist are omitted. Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions
 	// or buckets).
 	GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutResponse, error)
+	// EnsureLayout creates the requested partitions that do not exist, and then responds like
+	// GetLayout. It is idempotent. Concurrent identical requests to a node share one command. A large
+	// creation is split, so it is not atomic. A partition is omitted only if it was dropped
+	// concurrently. Errors: those of GetLayout and CreatePartitions.
+	EnsureLayout(context.Context, *EnsureLayoutRequest) (*GetLayoutResponse, error)
 	// Route computes the bucket of each row at a single revision. It is intended for clients that do
 	// not implement the hash functions. If create_partitions is set, it first creates any missing
 	// partitions. An error that affects only one row is returned in the outcome for that row. Errors:
@@ -524,6 +545,9 @@ func (UnimplementedCatalogServer) ListPartitions(*ListPartitionsRequest, grpc.Se
 }
 func (UnimplementedCatalogServer) GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLayout not implemented")
+}
+func (UnimplementedCatalogServer) EnsureLayout(context.Context, *EnsureLayoutRequest) (*GetLayoutResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EnsureLayout not implemented")
 }
 func (UnimplementedCatalogServer) Route(context.Context, *RouteRequest) (*RouteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Route not implemented")
@@ -825,6 +849,24 @@ func _Catalog_GetLayout_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Catalog_EnsureLayout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EnsureLayoutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CatalogServer).EnsureLayout(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Catalog_EnsureLayout_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CatalogServer).EnsureLayout(ctx, req.(*EnsureLayoutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Catalog_Route_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RouteRequest)
 	if err := dec(in); err != nil {
@@ -948,6 +990,10 @@ var Catalog_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetLayout",
 			Handler:    _Catalog_GetLayout_Handler,
+		},
+		{
+			MethodName: "EnsureLayout",
+			Handler:    _Catalog_EnsureLayout_Handler,
 		},
 		{
 			MethodName: "Route",

@@ -11,6 +11,8 @@ func Mutates(req any) bool {
 		return r.GetCreatePartitions()
 	case *pb.RoutePartitionRequest:
 		return r.GetCreate()
+	case *pb.EnsureLayoutRequest:
+		return true
 	case *pb.SnapshotRestoreRequest:
 		return r.GetLast()
 	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest,

@@ -100,6 +100,7 @@ func useTableRPCs(u *user) {
 		&pb.GetTableRequest{Table: table},
 		&pb.ListTablesRequest{Database: u.name},
 		&pb.GetLayoutRequest{Table: table, Names: []string{"old", "new"}},
+		&pb.EnsureLayoutRequest{Table: table, Names: []string{"ensured", "new"}},
 		&pb.RouteRequest{Table: table, Rows: []string{`{"id":1,"day":"routed"}`}, CreatePartitions: true},
 		&pb.GetLakeSnapshotRequest{Table: table},
 		&pb.DropPartitionsRequest{Table: table, Partitions: partitionSpecs("old"), IfExists: true},
