@@ -142,7 +142,7 @@ func (c *Client) kindOf(req any) callKind {
 		}
 		return kindWrite
 	case wire.Read:
-		if wire.Mutates(req) { // a route request that creates its partition
+		if wire.Mutates(req) { // a read that creates missing partitions
 			return kindIdempotentChange
 		}
 		return kindRepeatable

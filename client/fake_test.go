@@ -372,6 +372,49 @@ func (n *fakeNode) GetLayout(_ context.Context, r *pb.GetLayoutRequest) (*pb.Get
 	return out, err
 }
 
+// EnsureLayout shows the hook its own request, and then its creation and its read as further requests.
+func (n *fakeNode) EnsureLayout(ctx context.Context, r *pb.EnsureLayoutRequest) (*pb.GetLayoutResponse, error) {
+	if err := n.createMissing(r); err != nil {
+		return nil, wireError(err)
+	}
+	return n.GetLayout(ctx, &pb.GetLayoutRequest{Table: r.GetTable(), Names: r.GetNames()})
+}
+
+func (n *fakeNode) createMissing(r *pb.EnsureLayoutRequest) error {
+	f := n.f
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if f.before != nil {
+		if err := f.before(n, r); err != nil {
+			return err
+		}
+	}
+
+	t, ok := f.state.Table(r.GetTable())
+	if !ok || uint64(t.ID) != r.GetTableId() {
+		return &catalog.Error{Code: catalog.ErrTableNotExist, Message: "no such table"}
+	}
+
+	cmd := catalog.CreatePartitions{Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true}
+	for _, name := range r.GetNames() {
+		if _, exists := f.state.Partition(t.ID, name); !exists {
+			cmd.Specs = append(cmd.Specs, t.Spec(&catalog.Partition{Name: name}))
+		}
+	}
+	if len(cmd.Specs) == 0 {
+		return nil
+	}
+
+	if f.before != nil {
+		if err := f.before(n, &pb.CreatePartitionsRequest{Table: t.Path}); err != nil {
+			return err
+		}
+	}
+	result := f.apply(noRef, cmd)
+	return result.Err()
+}
+
 func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	f := n.f
 	f.mu.Lock()

@@ -266,8 +266,10 @@ func (c *Client) Layout(
 	if err != nil {
 		return TableLayout{}, Meta{}, err
 	}
+	return layoutFromProto(res)
+}
 
-	var out TableLayout
+func layoutFromProto(res *pb.GetLayoutResponse) (out TableLayout, _ Meta, err error) {
 	out.Table, err = wire.TableFromProto(res.GetTable())
 	if err != nil {
 		return TableLayout{}, Meta{}, err

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/routing"
@@ -20,8 +21,8 @@ import (
 type lookupKey struct {
 	name   string
 	create bool
-	// table optionally holds the ID of the table that the partition name was computed
-	// for. If that table has been replaced, the lookup returns the new table's layout and creates
+	// table holds the ID of the table that the partition name was computed for, and is optional
+	// without create. If that table has been replaced, the lookup returns the new table's layout and creates
 	// nothing.
 	table catalog.Opt[catalog.TableID]
 }
@@ -46,7 +47,7 @@ type finder struct {
 	end     context.CancelFunc
 	jobs    sync.WaitGroup
 	reads   *coalescer[string, readResult]
-	creates *coalescer[missingPartition, struct{}]
+	creates *coalescer[*lookup, createResult]
 	failed  atomic.Pointer[CallError] // error of the last RPC, or nil if that RPC got a response
 
 	mu      sync.Mutex
@@ -200,12 +201,12 @@ var (
 	maxSpecsPerCreate = knob.New("client.maxSpecsPerCreate", 256, 1)
 )
 
-// find reads the partition or table for a key. If the partition is missing and key.create is set,
-// find creates it and reads back its ID and bucket count.
+// find reads the partition or table for a key. If key.create is set, the same call creates the
+// partition if it is missing.
 func (f *finder) find(q *lookup) (*routing.Layout, error) {
 	key := q.key
 	for range f.router.options.Attempts {
-		a, err := f.reads.do(key.name)
+		a, rejection, err := f.fetch(q)
 		if err != nil {
 			return nil, err
 		}
@@ -214,25 +215,19 @@ func (f *finder) find(q *lookup) (*routing.Layout, error) {
 		}
 
 		tableReplaced := key.table.Set && key.table.V != a.layout.Table().ID
-		if key.name == "" || tableReplaced {
+		_, exists := a.layout.Partition(key.name)
+		switch {
+		case key.name == "" || tableReplaced || exists:
 			return a.layout, nil
-		}
-
-		if _, there := a.layout.Partition(key.name); there {
-			return a.layout, nil
-		}
-		if !key.create || !a.layout.Table().Partitioned() {
+		case !key.create || !a.layout.Table().Partitioned():
 			return nil, &catalog.Error{
 				Code:    catalog.ErrPartitionNotExists,
 				Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.router.path),
 			}
-		}
-
-		if q.waiting.Load() == 0 {
+		case q.waiting.Load() == 0:
 			return nil, context.DeadlineExceeded // a caller that joins now starts another lookup
-		}
-		if _, err := f.creates.do(missingPartition{a.layout.Table(), key.name, q}); err != nil {
-			return nil, err
+		case rejection != nil:
+			return nil, rejection
 		}
 	}
 
@@ -244,6 +239,28 @@ func (f *finder) find(q *lookup) (*routing.Layout, error) {
 			f.router.options.Attempts,
 		),
 	}
+}
+
+// fetch returns a layout for a lookup. If the creation of its partition fails, fetch reads the
+// partition instead, because a partition that exists is usable even if the cluster rejects writes.
+// The rejection is nil if it is worth trying the creation again.
+func (f *finder) fetch(q *lookup) (_ readResult, rejection, err error) {
+	if q.key.create && q.key.name != "" {
+		a, err := f.creates.do(q)
+		switch {
+		case err == nil && a.includes(q):
+			return a.readResult, nil, nil
+		case err == nil, isAnyOf(err, catalog.ErrTableNotExist, catalog.ErrOutcomeUnknown):
+			// The read shows what has happened.
+		case errors.Is(err, context.DeadlineExceeded):
+			return readResult{}, nil, err
+		default:
+			rejection = err
+		}
+	}
+
+	a, err := f.reads.do(q.key.name)
+	return a, rejection, err
 }
 
 // newRPCContext returns the context for one RPC. Its timeout is slightly shorter than the client's default
@@ -282,7 +299,11 @@ func (f *finder) read(names []string) (readResult, error) {
 		}
 		return readResult{}, err
 	}
+	return f.addResponse(known, names, got, meta)
+}
 
+// addResponse merges a response into the cache. The known layout is from before the request.
+func (f *finder) addResponse(known *routing.Layout, names []string, got TableLayout, meta Meta) (readResult, error) {
 	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
 		return readResult{}, err
@@ -302,40 +323,50 @@ func (f *finder) read(names []string) (readResult, error) {
 	return readResult{l, current}, nil
 }
 
-// missingPartition identifies a partition that must be created.
-type missingPartition struct {
-	table  *catalog.Table
-	name   string
-	lookup *lookup
+// createResult is the result of finder.create.
+type createResult struct {
+	readResult
+	requested []*lookup
 }
 
-// create creates partitions. It ignores errors that report a dropped table or an unknown outcome.
-// This is safe because creation is idempotent and the next read shows whether the partitions exist.
-func (f *finder) create(list []missingPartition) (struct{}, error) {
+func (c createResult) includes(q *lookup) bool { return slices.Contains(c.requested, q) }
+
+// create fetches the partitions of lookups, and creates the missing ones. It skips lookups that have
+// no callers left, and lookups for a table that has been replaced.
+func (f *finder) create(lookups []*lookup) (createResult, error) {
 	ctx, cancel := f.newRPCContext()
 	defer cancel()
 
-	// If the table was replaced between two reads, only the newer table exists.
-	t := slices.MaxFunc(list, func(a, b missingPartition) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
-	var specs []catalog.PartitionSpec
-	for _, m := range list {
-		if m.table.ID == t.ID && m.lookup.waiting.Load() > 0 {
-			specs = append(specs, t.Spec(&catalog.Partition{Name: m.name}))
+	byTable := func(a, b *lookup) int { return cmp.Compare(a.key.table.V, b.key.table.V) }
+	table := slices.MaxFunc(lookups, byTable).key.table.V
+	var out createResult
+	var names []string
+	for _, q := range lookups {
+		if q.key.table.V == table && q.waiting.Load() > 0 {
+			out.requested = append(out.requested, q)
+			names = append(names, q.key.name)
 		}
 	}
-
-	if len(specs) == 0 {
-		return struct{}{}, nil
+	if len(names) == 0 {
+		return out, nil
 	}
 
-	_, err := f.router.client.Do(ctx, catalog.CreatePartitions{
-		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs,
+	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
+	known := f.router.layout.current.Load()
+	res, err := pb.NewCatalogClient(f.router.client).EnsureLayout(ctx, &pb.EnsureLayoutRequest{
+		Table: f.router.path, TableId: new(uint64(table)), Names: names,
 	})
 	f.recordError(err)
-	if errors.Is(err, catalog.ErrTableNotExist) || errors.Is(err, catalog.ErrOutcomeUnknown) {
-		err = nil
+	if err != nil {
+		return createResult{}, err
 	}
-	return struct{}{}, err
+
+	got, meta, err := layoutFromProto(res)
+	if err != nil {
+		return createResult{}, err
+	}
+	out.readResult, err = f.addResponse(known, names, got, meta)
+	return out, err
 }
 
 // routerLayout is a router's layout cache. It tolerates out-of-order responses: a stale response

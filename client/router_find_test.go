@@ -267,12 +267,19 @@ func TestRouter_Closed(t *testing.T) {
 	})
 }
 
+// A creation that waits for an earlier call is not sent if its caller has given up.
 func TestRouter_AbandonedLookupCreatesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
+		f.must(createDTs("old"))
 		r := openRouter(t, f.client(), RouterOptions{})
 		n := f.traffic()
 		f.net.Delay("n1", "client", 200*time.Millisecond)
+
+		var earlier sync.WaitGroup
+		defer earlier.Wait()
+		earlier.Go(func() { mustRoute(t, r, rowOf(3, "old"), CreatePartition()) })
+		time.Sleep(time.Millisecond)
 
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -285,5 +292,39 @@ func TestRouter_AbandonedLookupCreatesNothing(t *testing.T) {
 			t.Errorf("got %d creations, want none", got)
 		}
 		mustRoute(t, r, rowOf(3, "new"), CreatePartition())
+	})
+}
+
+// A writer can use a partition that exists while the cluster rejects its creations.
+func TestRouter_CreationRejected(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(2)
+		f.must(createDTs("old"))
+		r := openRouter(t, f.client(), RouterOptions{})
+		f.hook(func(_ *fakeNode, req any) error {
+			if _, ok := req.(*pb.EnsureLayoutRequest); ok {
+				return &catalog.Error{Code: catalog.ErrAuthorization, Message: "only a reader"}
+			}
+			return nil
+		}, nil)
+
+		mustRoute(t, r, rowOf(3, "old"), CreatePartition())
+		_, err := r.Route(t.Context(), rowOf(3, "new"), CreatePartition())
+		wantCode(t, "new partition", err, catalog.ErrAuthorization)
+	})
+}
+
+func TestRouter_CreatesInOneRoundTrip(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const roundTrip = 10 * time.Millisecond
+		f := newFake(t, 1).keyed(2)
+		r := openRouter(t, f.client(), RouterOptions{})
+		f.net.Delay("n1", "client", roundTrip)
+
+		start := time.Now()
+		mustRoute(t, r, rowOf(3, "new"), CreatePartition())
+		if took := time.Since(start); took >= 2*roundTrip {
+			t.Errorf("routing to a new partition took %s, want one round trip of %s", took, roundTrip)
+		}
 	})
 }
