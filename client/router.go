@@ -63,10 +63,10 @@ func (o RouterOptions) validate() error {
 	return errors.Join(errs...)
 }
 
-// RouteOption configures one call to Router.Do, Router.Route or Router.RouteAll.
+// RouteOption configures one call to Router.Do, Router.DoAll, Router.Route or Router.RouteAll.
 type RouteOption struct {
 	create, idempotent bool
-	roundRobin         bool // set by Do, whose callers have no batches
+	roundRobin         bool // set by Do and DoAll, whose callers do not call NewBatch
 }
 
 // CreatePartition creates a row's partition if the partition does not exist. Without this option,
@@ -93,8 +93,8 @@ func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 // partition metadata, so routing to a cached partition needs no I/O. A router tracks the table by
 // path: if the table is dropped and recreated, it routes to the new table.
 //
-// Use Do to send a single row. Writers that send batches use the lower-level methods Route,
-// RouteAll and Retry, and must:
+// Use Do to send one row, and DoAll to send many. Writers that accumulate their own batches use the
+// lower-level methods Route, RouteAll and Retry, and must:
 //
 //   - Send Route.Request with the rows.
 //   - Pass every failure to Retry.
@@ -109,7 +109,7 @@ type Router struct {
 	scratch sync.Pool // contains *routing.Scratch values
 	layout  routerLayout
 	finder  *finder
-	order   routing.KeyOrder // orders concurrent Do calls for the same key
+	order   routing.KeyOrder // orders concurrent calls of Do and DoAll for the same key
 	futile  refreshBudget
 }
 
@@ -202,7 +202,7 @@ func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, nam
 //   - A *CallError if the cluster did not respond, ctx is done or the router was closed.
 func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOption) (route routing.Route, err error) {
 	l := r.layout.current.Load()
-	if l != nil && l.RouteShort(&route, row) {
+	if l != nil && l.RouteShort(&route, row, nil) {
 		return route, nil
 	}
 
@@ -224,14 +224,19 @@ func (r *Router) routeIn(
 
 // routeCached routes a row using only layout l.
 func (r *Router) routeCached(l *routing.Layout, row []routing.Value, o RouteOption) (routing.Route, error) {
-	assign := r.layout.assign.Bucket
-	if o.roundRobin {
-		assign = r.layout.assign.Next
-	}
-
 	s := r.scratch.Get().(*routing.Scratch)
 	defer r.scratch.Put(s)
-	return l.RouteAny(row, s, assign)
+	return r.routeWith(l, row, s, o)
+}
+
+// routeWith is like routeCached, but uses the caller's buffers.
+func (r *Router) routeWith(
+	l *routing.Layout, row []routing.Value, s *routing.Scratch, o RouteOption,
+) (routing.Route, error) {
+	if o.roundRobin {
+		return l.RouteAny(row, s, r.layout.assign.Next)
+	}
+	return l.RouteAny(row, s, r.layout.assign.Bucket)
 }
 
 // lookupHelps reports whether a lookup may resolve the error.
@@ -270,7 +275,11 @@ func (r *Router) resolve(
 		}
 	}
 
-	return routing.Route{}, &catalog.Error{
+	return routing.Route{}, r.unstableLayoutError()
+}
+
+func (r *Router) unstableLayoutError() error {
+	return &catalog.Error{
 		Code:    catalog.ErrUnavailable,
 		Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.options.Attempts),
 	}
@@ -322,23 +331,77 @@ func (r *Router) RouteAll(
 // routeAllIn routes rows using layout l, and looks up the partitions that l lacks.
 func (r *Router) routeAllIn(
 	ctx context.Context, l *routing.Layout, rows [][]routing.Value, o RouteOption,
-) (routes []routing.Route, errs []error) {
-	routes = make([]routing.Route, len(rows))
-	errs = make([]error, len(rows))
+) ([]routing.Route, []error) {
+	batch := routedRows{rows: rows, routes: make([]routing.Route, len(rows)), errs: make([]error, len(rows))}
+	pending := make([]int, len(rows))
+	for i := range pending {
+		pending[i] = i
+	}
+
+	for attempt := 0; len(pending) > 0 && attempt < r.options.Attempts; attempt++ {
+		l, pending = r.routeInTable(ctx, l, batch, pending, o)
+	}
+	for _, i := range pending {
+		batch.errs[i] = r.unstableLayoutError()
+	}
+
+	if !slices.ContainsFunc(batch.errs, func(err error) bool { return err != nil }) {
+		return batch.routes, nil
+	}
+	return batch.routes, batch.errs
+}
+
+// routedRows holds the route or the error of each row.
+type routedRows struct {
+	rows   [][]routing.Value
+	routes []routing.Route
+	errs   []error
+}
+
+// routeInTable routes the rows with the given indexes in the table of l. If a lookup finds that the
+// table was replaced, the rows that waited for it may belong to other partitions. In that case,
+// routeInTable returns their indexes and the new layout.
+func (r *Router) routeInTable(
+	ctx context.Context, l *routing.Layout, batch routedRows, indexes []int, o RouteOption,
+) (replacement *routing.Layout, unrouted []int) {
 	unknown := map[string][]int{}
-	table := l.Table().ID
 	var names []string // in order of first use
 	var s routing.Scratch
-	for i, row := range rows {
-		route, err := l.RouteAny(row, &s, r.layout.assign.Bucket)
-		routes[i] = route
-		if missing, ok := errors.AsType[*routing.UnknownPartitionError](err); ok {
-			if unknown[missing.Name] == nil {
-				names = append(names, missing.Name)
+	for _, i := range indexes {
+		batch.routes[i], batch.errs[i] = r.routeWith(l, batch.rows[i], &s, o)
+		if batch.errs[i] == nil || !lookupHelps(batch.errs[i]) {
+			continue
+		}
+
+		name, err := partitionOf(l, batch.rows[i])
+		if err != nil {
+			batch.errs[i] = err
+			continue
+		}
+		if unknown[name] == nil {
+			names = append(names, name)
+		}
+		unknown[name] = append(unknown[name], i)
+	}
+
+	var mu sync.Mutex // protects the results
+	routePartition := func(name string) {
+		var s routing.Scratch
+		key := lookupKey{name: name, create: o.create, table: catalog.Some(l.Table().ID)}
+		found, err := r.finder.get(ctx, key, anyLookup)
+		if err == nil && found.Table().ID != l.Table().ID {
+			mu.Lock()
+			defer mu.Unlock()
+			replacement = found
+			unrouted = append(unrouted, unknown[name]...)
+			return
+		}
+
+		for _, i := range unknown[name] {
+			batch.errs[i] = err
+			if err == nil {
+				batch.routes[i], batch.errs[i] = r.routeWith(found, batch.rows[i], &s, o)
 			}
-			unknown[missing.Name] = append(unknown[missing.Name], i)
-		} else if err != nil {
-			routes[i], errs[i] = r.routeInLatest(ctx, row, o)
 		}
 	}
 
@@ -346,38 +409,13 @@ func (r *Router) routeAllIn(
 	for chunk := range slices.Chunk(names, max(r.options.Pending/2, 1)) {
 		var wg sync.WaitGroup
 		for _, name := range chunk {
-			wg.Go(func() {
-				var s routing.Scratch
-				key := lookupKey{name: name, create: o.create, table: catalog.Some(table)}
-				l, err := r.finder.get(ctx, key, anyLookup)
-				for _, i := range unknown[name] {
-					switch {
-					case err != nil:
-						errs[i] = err
-					case l.Table().ID != table: // the table was recreated, so the row may belong to another partition
-						routes[i], errs[i] = r.routeInLatest(ctx, rows[i], o)
-					default:
-						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign.Bucket)
-					}
-				}
-			})
+			wg.Go(func() { routePartition(name) })
 		}
 		wg.Wait()
 	}
 
-	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil }) {
-		errs = nil
-	}
-	return routes, errs
-}
-
-// routeInLatest is like routeIn, but uses the cached layout, which earlier rows may have refreshed.
-func (r *Router) routeInLatest(ctx context.Context, row []routing.Value, o RouteOption) (routing.Route, error) {
-	l, err := r.Layout(ctx)
-	if err != nil {
-		return routing.Route{}, err
-	}
-	return r.routeIn(ctx, l, row, o)
+	slices.Sort(unrouted)
+	return replacement, unrouted
 }
 
 // NewBatch tells the router that the caller's batch for a route is full. The router then switches

@@ -39,7 +39,7 @@ func TestRouter_NoAllocationWithoutBucketKey(t *testing.T) {
 }
 
 func TestRouterDo_Allocations(t *testing.T) {
-	const limit = 9
+	const limit = 1
 	f := newFake(t, 1).keyed(4)
 	f.must(registered(0), createDTs("2026-11-30"))
 	r := openRouter(t, f.client(), RouterOptions{})

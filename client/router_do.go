@@ -4,25 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"sync"
-	"time"
 
-	"google.golang.org/grpc/status"
-
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
-
-// leaderCheckInterval is how often Do checks the leader of a bucket while the send callback is
-// blocked.
-const leaderCheckInterval = time.Second
-
-// errLeaderChanged is the cancellation cause for the send callback's context after a leader change.
-var errLeaderChanged = errors.New("the server no longer leads the bucket")
 
 // Do routes a row and calls the send callback until the leader of the row's bucket accepts the
 // request. The callback must pass r.Request() to the server at r.Addr(), and return nil or the
@@ -75,45 +61,172 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 // had an unknown outcome.
 func (r *Router) Do(
 	ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption,
-) error {
-	key, err := r.orderKey(ctx, row)
-	if err != nil {
-		return err
-	}
-	if key != "" {
-		turn := r.order.Enter(key)
-		defer turn.Leave()
-		if err := turn.Wait(ctx); err != nil {
-			return fmt.Errorf("wait for earlier calls with the same key: %w", err)
+) (err error) {
+	call := &rowCall{}
+	route := &call.routes[0]
+	l := r.layout.current.Load()
+	routed := l != nil && l.RouteShort(route, row, &call.keys[0])
+	if !routed {
+		call.keys[0], err = r.orderKey(ctx, row)
+		if err != nil {
+			return err
 		}
 	}
 
-	o := mergeRouteOptions(opts)
-	o.roundRobin = true
-	unknown, err := r.deliver(ctx, row, send, o)
-	if err != nil && unknown && !errors.Is(err, catalog.ErrOutcomeUnknown) {
-		return fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
+	if call.keys[0] != 0 {
+		r.order.EnterHashes(&call.turn, call.keys[:])
+		defer call.turn.Leave()
+		if err := call.turn.Wait(ctx); err != nil {
+			return waitError(err)
+		}
 	}
-	return err
+
+	o := deliveryOptions(opts)
+	if !routed || r.layout.current.Load() != l { // an earlier call may have learned of a new leader
+		*route, err = r.Route(ctx, row, o)
+		if err != nil {
+			return err
+		}
+	}
+	if err := r.checkOpen(ctx, route); err != nil {
+		return err
+	}
+
+	failure := checkHasLeader(route)
+	if failure == nil {
+		failure = call.attempt.run(ctx, r, call.routes[:], func(ctx context.Context) error { return send(ctx, *route) })
+	}
+	if failure == nil {
+		return nil
+	}
+
+	d := &delivery{router: r, rows: [][]routing.Value{row}, option: o}
+	d.send = func(ctx context.Context, b RowBatch) error { return send(ctx, b.Buckets[0].Route) }
+	d.deliver(ctx, d.prepareRetry(ctx, BucketRows{Route: *route, Rows: []int{0}, Err: failure, attempts: 1}))
+	if d.errs == nil {
+		return nil
+	}
+	return d.errs[0]
 }
 
-// orderKey returns the key by which Do orders a row, or "" if the row has no such key. If no layout
+// rowCall holds the state of a call to Do up to its first attempt, so that one allocation suffices.
+type rowCall struct {
+	keys    [1]routing.KeyHash
+	routes  [1]routing.Route
+	turn    routing.Turn
+	attempt attemptContext
+}
+
+// RowBatch is the content of one request to a tablet server.
+type RowBatch struct {
+	// Addr is the host:port of the server, which leads all of the buckets.
+	Addr    string
+	Buckets []BucketRows
+}
+
+// BucketRows is the part of a RowBatch that belongs to one bucket.
+type BucketRows struct {
+	// Route is the route of all of the rows. Send Route.Request with them. It must not be modified.
+	Route routing.Route
+	// Rows lists indexes into the rows that were passed to DoAll. The server must store the rows in
+	// this order. It must not be modified.
+	Rows []int
+	// Err is nil when the callback is called. The callback sets it if the bucket has failed.
+	Err error
+
+	attempts      int
+	maybeExecuted bool // whether an earlier attempt had an unknown outcome
+}
+
+// DoAll is the batch form of Do, and has the same guarantees. It routes the rows, groups them by
+// leader and bucket, and calls send once for each leader. Rows that were routed with different bucket
+// counts are never in the same BucketRows. If a bucket fails, only its rows are retried or routed
+// again, and later calls of send receive them.
+//
+// The callback reports the failure of one bucket in its Err field. It returns an error only if the
+// whole request has failed, because that error applies to every bucket whose Err is nil. Do describes
+// how the errors are handled. Calls for different leaders run concurrently, and all have returned when
+// DoAll returns. A blocked call is canceled if its server no longer leads one of the buckets.
+//
+// Rows with the same key are in the same BucketRows, in their original order. DoAll sends nothing until
+// all earlier calls of Do and DoAll with one of its keys have returned. The callback must not call
+// them for these keys. In a table without a bucket key, the rows go to the buckets in turn.
+//
+// DoAll returns nil if every row was accepted. Otherwise, it returns one entry per row: nil, or the
+// error that Do would have returned. An invalid row does not affect the others.
+func (r *Router) DoAll(
+	ctx context.Context, rows [][]routing.Value, send func(ctx context.Context, b RowBatch) error, opts ...RouteOption,
+) []error {
+	d := &delivery{router: r, rows: rows, send: send, option: deliveryOptions(opts)}
+	l := r.layout.current.Load()
+	keys, buckets, routed := routeShortRows(l, rows)
+	if !routed {
+		keys = d.orderKeys(ctx)
+	}
+
+	var turn routing.Turn
+	r.order.EnterHashes(&turn, keys)
+	defer turn.Leave()
+	if err := turn.Wait(ctx); err != nil {
+		d.fail(BucketRows{Rows: d.remainingRows()}, waitError(err))
+		return d.errs
+	}
+
+	if !routed || r.layout.current.Load() != l { // an earlier call may have learned of a new leader
+		buckets = d.route(ctx, BucketRows{Rows: d.remainingRows()}, nil)
+	}
+	d.deliver(ctx, buckets)
+	return d.errs
+}
+
+// routeShortRows returns the keys and the buckets of rows, if routing.Layout.RouteShort accepts all
+// of them. The layout may be nil.
+func routeShortRows(l *routing.Layout, rows [][]routing.Value) ([]routing.KeyHash, []BucketRows, bool) {
+	if l == nil {
+		return nil, nil, false
+	}
+
+	keys := make([]routing.KeyHash, len(rows))
+	groups := newBucketGroups(len(rows))
+	var route routing.Route
+	for i, row := range rows {
+		if !l.RouteShort(&route, row, &keys[i]) {
+			return nil, nil, false
+		}
+		groups.add(i, &route)
+	}
+	return keys, groups.list(), true
+}
+
+func deliveryOptions(opts []RouteOption) RouteOption {
+	o := mergeRouteOptions(opts)
+	o.roundRobin = true
+	return o
+}
+
+func waitError(err error) error {
+	return fmt.Errorf("wait for earlier calls with the same key: %w", err)
+}
+
+// orderKey returns the key by which a row is ordered, or 0 if the row has no such key. If no layout
 // is cached, orderKey uses the table's last known key columns. It waits for a lookup only if those
 // reject the row, because calls that wait for a lookup resume in arbitrary order.
-func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
-	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
+func (r *Router) orderKey(ctx context.Context, row []routing.Value) (routing.KeyHash, error) {
+	s := r.scratch.Get().(*routing.Scratch)
+	defer r.scratch.Put(s)
+	if key, err := r.layout.keys.Load().HashRow(row, s); err == nil {
 		return key, nil
 	}
 
-	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (string, error) {
-		key, err := encodeOrderKey(l.Keys(), row)
+	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (routing.KeyHash, error) {
+		key, err := l.Keys().HashRow(row, s)
 		if isNullKey(l.Table(), row, err) { // a prefix lookup has no complete key, so it is not ordered
-			return "", nil
+			return 0, nil
 		}
 		return key, err
 	})
 	if errors.Is(err, routing.ErrRow) { // routing needs fewer columns, so it may still accept the row
-		return "", nil
+		return 0, nil
 	}
 	return key, err
 }
@@ -126,189 +239,4 @@ func isNullKey(t *catalog.Table, row []routing.Value, err error) bool {
 	}
 	i := slices.IndexFunc(t.Schema().Columns, func(c catalog.Column) bool { return c.Name == rejected.Column })
 	return i >= 0 && i < len(row) && row[i].IsNull()
-}
-
-func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error) {
-	encoder := keys.PrimaryKey()
-	if encoder == nil {
-		encoder = keys.BucketKey()
-	}
-	if encoder == nil {
-		return "", nil
-	}
-
-	key, err := keys.AppendPartition(make([]byte, 0, 64), row)
-	if err != nil {
-		return "", err
-	}
-
-	key, err = encoder.Append(append(key, 0), row)
-	return string(key), err
-}
-
-// deliver is the retry loop of Do. It returns unknown=true if any failed attempt may have been
-// executed.
-func (r *Router) deliver(
-	ctx context.Context, row []routing.Value, send func(context.Context, routing.Route) error, o RouteOption,
-) (unknown bool, err error) {
-	route, err := r.Route(ctx, row, o)
-	if err != nil {
-		return false, err
-	}
-
-	for attempt := 1; ; attempt++ {
-		if ctx.Err() != nil {
-			return unknown, context.Cause(ctx)
-		}
-		if r.finder.ctx.Err() != nil {
-			return unknown, r.finder.closedError(lookupKey{name: route.Name()})
-		}
-
-		failure := r.sendOnce(ctx, route, send)
-		if failure == nil {
-			return unknown, nil
-		}
-
-		maybeExecuted, cause := classifySendError(failure)
-		if maybeExecuted {
-			unknown = true
-			mayRepeat := o.idempotent && ctx.Err() == nil
-			if !mayRepeat {
-				r.layout.forgetLeader(route) // otherwise every later call would go to the same failed server
-				return unknown, failure
-			}
-		}
-
-		if errors.Is(cause, catalog.ErrNotEnoughReplicas) && r.layout.isKeyless(route) {
-			r.finder.refreshInBackground(route.Name()) // so that later rows avoid the bucket
-		}
-
-		next, err := r.nextRoute(ctx, row, route, attempt, cause, o)
-		if err != nil {
-			return unknown, err
-		}
-		route = r.reassign(route, next, unknown)
-	}
-}
-
-// reassign returns the next route with the bucket in which to retry a row. It only affects rows
-// without a bucket key.
-func (r *Router) reassign(failed, next routing.Route, maybeExecuted bool) routing.Route {
-	if !hasSameBuckets(failed, next) {
-		return next
-	}
-
-	if maybeExecuted { // a server can only detect a duplicate in the same bucket
-		next.Bucket = failed.Bucket
-	} else if r.layout.isKeyless(next) {
-		next.In = r.layout.latestPartition(next)
-		next.Bucket = r.layout.assign.Other(next.In, failed.Bucket)
-	}
-	return next
-}
-
-// nextRoute returns the route to use for the next attempt after an attempt has failed.
-func (r *Router) nextRoute(
-	ctx context.Context, row []routing.Value, sent routing.Route, attempt int, cause error, o RouteOption,
-) (routing.Route, error) {
-	next, err := r.Retry(ctx, sent, attempt, cause)
-	code := api.CodeOf(err)
-	if action := react(code); !action.DropPartition && !action.DropTable {
-		return next, err
-	}
-	if attempt >= r.options.Attempts {
-		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts,
-			sent.TableBucket(), attempt, err)
-	}
-
-	next, routeErr := r.Route(ctx, row, o)
-	if routeErr != nil {
-		return routing.Route{}, routeErr
-	}
-	if same := checkReroute(sent, next); same != nil {
-		if code == catalog.ErrStaleMetadata { // a partition's bucket count never changes, so waiting does not help
-			return routing.Route{}, fmt.Errorf("%w: %w", same, err)
-		}
-		// The server reported that the table or partition was dropped, but a restore has brought it
-		// back.
-		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
-			return routing.Route{}, fmt.Errorf("%w: %w", r.client.stopReason(ctx), err)
-		}
-	}
-	return next, nil
-}
-
-// classifySendError reports whether a request that failed with err may have been executed. It also
-// returns err, wrapped with the error code that Retry needs.
-func classifySendError(err error) (maybeExecuted bool, cause error) {
-	code, ok := errors.AsType[catalog.Code](err)
-	if !ok {
-		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-			return false, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
-		}
-		st, ok := status.FromError(err)
-		if !ok {
-			return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
-		}
-		err = api.ErrorFromStatus(st)
-		code = api.CodeOf(err)
-	}
-
-	switch code {
-	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
-		return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err) // makes Retry look for another leader
-	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage,
-		catalog.ErrKVStorage:
-		return true, err
-	default:
-		return false, err
-	}
-}
-
-// sendOnce calls the send callback if the route has a leader, and cancels the callback if the
-// leader changes. Without cancellation, a request to a partitioned server would hang forever. A
-// fixed timeout would not work, because it would also fail slow requests to a healthy server.
-func (r *Router) sendOnce(
-	ctx context.Context, route routing.Route, send func(context.Context, routing.Route) error,
-) error {
-	leader, ok := route.Leader()
-	if !ok {
-		return &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: route.TableBucket().String() + " has no leader"}
-	}
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	var watching sync.WaitGroup
-	watching.Add(1)
-	timer := time.AfterFunc(leaderCheckInterval, func() {
-		defer watching.Done()
-		for r.mayLead(ctx, route, leader) {
-			if platform.Sleep(ctx, leaderCheckInterval) != nil {
-				return
-			}
-		}
-		cancel(errLeaderChanged)
-	})
-	defer func() {
-		cancel(nil)
-		if !timer.Stop() {
-			watching.Wait()
-		}
-	}()
-	return send(ctx, route)
-}
-
-// mayLead reports whether the route's server may still lead the route's bucket. It returns false if
-// the cluster reports that the bucket was dropped, has no leader, or has a different leader or
-// leader address.
-func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
-	l, err := r.finder.get(ctx, lookupKey{name: route.Name()}, laterLookup)
-	if err != nil {
-		return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
-	}
-	p, ok := l.PartitionByID(route.Partition)
-	if !ok || l.Table().ID != route.Table {
-		return false
-	}
-	now, ok := p.Leader(route.Bucket)
-	return ok && now.Server == was.Server && now.Addr() == was.Addr()
 }

@@ -92,7 +92,7 @@ func TestLakeValue_AllPaths(t *testing.T) {
 			}
 		}
 
-		if l.RouteShort(&Route{}, row) {
+		if l.RouteShort(&Route{}, row, nil) {
 			t.Error("RouteShort routed a Paimon row")
 		}
 	}

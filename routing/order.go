@@ -2,6 +2,8 @@ package routing
 
 import (
 	"context"
+	"hash/maphash"
+	"math/bits"
 	"slices"
 	"sync"
 )
@@ -26,52 +28,97 @@ import (
 // for concurrent use.
 type KeyOrder struct {
 	mu     sync.Mutex
-	queues map[string][]*Turn // active turns by key, oldest first
+	queues map[KeyHash][]*Turn // active turns by key, oldest first
+	// alone is the only active turn, if there has been no other since it entered. It is not in the
+	// queues, because a single writer would spend most of its time on maintaining them.
+	alone *Turn
+}
+
+// KeyHash represents a key in a KeyOrder. It is never 0, and is only meaningful within one process.
+// If two keys have the same hash, their turns merely wait for each other.
+//
+// Unstable: only Stave's own packages may use this type.
+type KeyHash uint64
+
+var keySeed = maphash.MakeSeed()
+
+// hashKey combines the hash of a partition name with a key.
+func hashKey(partition uint64, key []byte) KeyHash {
+	// The rotation keeps a name and an equal key from canceling each other out.
+	return KeyHash(bits.RotateLeft64(partition, 1)^maphash.Bytes(keySeed, key)) | 1
 }
 
 // Turn is the position of a row, or of a batch of rows, in the per-key queues. It is not safe for
 // concurrent use.
 type Turn struct {
 	order *KeyOrder
-	keys  []string
+	keys  []KeyHash // protected by KeyOrder.mu
 	// blockedQueues counts the queues in which an older turn is ahead of this turn. Protected by
 	// KeyOrder.mu.
 	blockedQueues int
 	ready         chan struct{} // closed when blockedQueues reaches 0; nil if it started at 0
-	// These arrays back keys and the queue of the first key, so that one row needs one allocation.
-	oneKey  [1]string
-	oneTurn [1]*Turn
+	// first is the queue of all keys that had none. They can share it, because appending copies it,
+	// and a queue of one turn is deleted rather than changed.
+	first [1]*Turn
 }
 
 // Enter appends a new turn to the queue of each key. It does not block.
 func (o *KeyOrder) Enter(keys ...string) *Turn {
-	t := &Turn{order: o}
-	t.keys = t.oneKey[:0]
+	hashes := make([]KeyHash, len(keys))
+	for i, key := range keys {
+		hashes[i] = KeyHash(maphash.String(keySeed, key)) | 1
+	}
+
+	t := &Turn{}
+	o.EnterHashes(t, hashes)
+	return t
+}
+
+// EnterHashes is like Enter, but initializes a zero Turn of the caller. It takes ownership of keys.
+//
+// Unstable: only Stave's own packages may use this method.
+func (o *KeyOrder) EnterHashes(t *Turn, keys []KeyHash) {
+	t.order = o
+	t.keys = keys
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	if o.queues == nil {
-		o.queues = map[string][]*Turn{}
+	if o.alone == nil && len(o.queues) == 0 {
+		o.alone = t
+		return
+	}
+	if o.alone != nil {
+		o.enqueue(o.alone)
+		o.alone = nil
 	}
 
-	for _, k := range keys {
-		q := o.queues[k]
-		if n := len(q); n > 0 {
-			if q[n-1] == t {
-				continue // duplicate key
-			}
-			t.blockedQueues++
-		} else if len(t.keys) == 0 {
-			q = t.oneTurn[:0]
-		}
-		o.queues[k] = append(q, t)
-		t.keys = append(t.keys, k)
-	}
-
+	o.enqueue(t)
 	if t.blockedQueues > 0 {
 		t.ready = make(chan struct{})
 	}
-	return t
+}
+
+// enqueue appends a turn to the queues of its keys, and removes its duplicate keys.
+func (o *KeyOrder) enqueue(t *Turn) {
+	if o.queues == nil {
+		o.queues = map[KeyHash][]*Turn{}
+	}
+
+	t.first[0] = t
+	distinct := t.keys[:0]
+	for _, k := range t.keys {
+		switch q := o.queues[k]; {
+		case len(q) == 0:
+			o.queues[k] = t.first[:]
+		case q[len(q)-1] == t:
+			continue
+		default:
+			t.blockedQueues++
+			o.queues[k] = append(q, t)
+		}
+		distinct = append(distinct, k)
+	}
+	t.keys = distinct
 }
 
 // Wait blocks until Leave has been called on all older turns for the same keys. If ctx is done
@@ -101,15 +148,22 @@ func (t *Turn) Leave() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	for _, k := range t.keys {
+	keys := t.keys
+	t.keys = nil
+	if o.alone == t {
+		o.alone = nil
+		return
+	}
+
+	for _, k := range keys {
 		q := o.queues[k]
-		i := slices.Index(q, t)
-		q = slices.Delete(q, i, i+1)
-		if len(q) == 0 {
+		if len(q) == 1 {
 			delete(o.queues, k)
 			continue
 		}
 
+		i := slices.Index(q, t)
+		q = slices.Delete(q, i, i+1)
 		o.queues[k] = q
 		if i > 0 {
 			continue // this turn was abandoned while waiting, so later turns must still wait for the older turns
@@ -120,5 +174,4 @@ func (t *Turn) Leave() {
 			close(q[0].ready)
 		}
 	}
-	t.keys = nil
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"hash/maphash"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -133,10 +134,16 @@ func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartitio
 // RouteShort stores the route in *out and returns true. If it returns false, *out is unchanged and
 // the caller must fall back to RouteAny.
 //
+// If hash is not nil, RouteShort also stores the result of TableKeys.HashRow in it. That requires a
+// table whose rows are ordered by their bucket key, so that the key is encoded only once.
+//
 // Unstable: only Stave's own packages may use this method.
-func (l *Layout) RouteShort(out *Route, row []Value) bool {
+func (l *Layout) RouteShort(out *Route, row []Value, hash *KeyHash) bool {
 	e := l.keys.bucket
 	if e == nil || e.maxLen == 0 || !e.width.fits(row) {
+		return false
+	}
+	if hash != nil && l.keys.order != e {
 		return false
 	}
 	if len(e.text) > 0 {
@@ -170,6 +177,9 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 		return false
 	}
 
+	if hash != nil {
+		*hash = hashKey(maphash.String(keySeed, p.Name), key)
+	}
 	out.Incarnation = l.incarnation
 	out.Table = l.table.ID
 	out.Epoch = l.table.Epoch

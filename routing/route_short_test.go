@@ -80,7 +80,7 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 				}
 				var short Route
 				want, err := l.Route(row, &Scratch{})
-				if err != nil || !l.RouteShort(&short, row) || short != want {
+				if err != nil || !l.RouteShort(&short, row, nil) || short != want {
 					t.Fatalf("type %s, partition %s: RouteShort() = %+v, want %+v (Route error %v)", typ, name, short, want, err)
 				}
 			}
@@ -120,7 +120,7 @@ func TestRouteShort_UnsupportedRows(t *testing.T) {
 		"long":              {long, []Value{ts, ts, ts, Int(1), String("p1")}},
 	} {
 		var out Route
-		if tc.l.RouteShort(&out, tc.row) || out != (Route{}) {
+		if tc.l.RouteShort(&out, tc.row, nil) || out != (Route{}) {
 			t.Errorf("%s: %+v", name, out)
 		}
 	}
@@ -133,11 +133,11 @@ func TestRouteShort_CacheEviction(t *testing.T) {
 	first := w.layout()
 	r := row(2, "p1")
 	var out Route
-	if !first.RouteShort(&out, r) || out.Count != 2 {
+	if !first.RouteShort(&out, r, nil) || out.Count != 2 {
 		t.Fatalf("%+v", out)
 	}
 
-	if gone := first.Without(out.Partition); gone.RouteShort(&Route{}, r) {
+	if gone := first.Without(out.Partition); gone.RouteShort(&Route{}, r, nil) {
 		t.Error("RouteShort() = true for an evicted partition, want false")
 	}
 
@@ -145,7 +145,7 @@ func TestRouteShort_CacheEviction(t *testing.T) {
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
 	w.create("p1")
 	var again Route
-	if next := first.With(w.layout()); !next.RouteShort(&again, r) ||
+	if next := first.With(w.layout()); !next.RouteShort(&again, r, nil) ||
 		again.Partition == out.Partition || again.Count != 3 {
 		t.Errorf("route changed from %+v to %+v, want a new partition with 3 buckets", out, again)
 	}
@@ -164,7 +164,7 @@ func TestRouteShort_Concurrent(t *testing.T) {
 		wg.Go(func() {
 			for i, name := range names {
 				var out Route
-				if !l.RouteShort(&out, []Value{Int(1), String(name)}) || out.Partition != catalog.PartitionID(i+1) {
+				if !l.RouteShort(&out, []Value{Int(1), String(name)}, nil) || out.Partition != catalog.PartitionID(i+1) {
 					t.Errorf("%s: %+v", name, out)
 				}
 			}

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"fmt"
+	"hash/maphash"
 	"math"
 	"slices"
 	"strconv"
@@ -17,6 +18,7 @@ import (
 type TableKeys struct {
 	primary   *KeyEncoder
 	bucket    *KeyEncoder
+	order     *KeyEncoder // identifies a row within its partition; nil if the table has no key
 	partition *partitionNamer
 }
 
@@ -50,6 +52,8 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 			k.bucket.recordKey = hudiRecordKey(t, bucketKeys)
 		}
 	}
+
+	k.order = k.bucket
 	if len(t.PrimaryKey) > 0 {
 		version, _ := catalog.PropertyValue(t.Properties, catalog.PropKVFormatVersion)
 		format, err := primaryKeyFormat(lake, version, slices.Equal(physical, bucketKeys))
@@ -62,6 +66,9 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		k.primary, err = encoderOf(columns, "primary key", format, physical)
 		if err != nil {
 			return nil, err
+		}
+		if lake != FormatFluss || !slices.Equal(physical, bucketKeys) {
+			k.order = k.primary
 		}
 	}
 	if len(t.PartitionKeys) > 0 {
@@ -126,4 +133,25 @@ func (k *TableKeys) AppendPartition(dst []byte, row []Value) ([]byte, error) {
 		return dst, nil
 	}
 	return k.partition.Append(dst, row)
+}
+
+// HashRow returns the hash of a row's partition and primary key, or of its partition and bucket key
+// if the table has no primary key. It returns 0 if the table has neither. For an invalid row, it
+// returns an error that wraps ErrRow.
+//
+// Unstable: only Stave's own packages may use this method.
+func (k *TableKeys) HashRow(row []Value, s *Scratch) (hash KeyHash, err error) {
+	if k.order == nil {
+		return 0, nil
+	}
+
+	s.name, err = k.AppendPartition(s.name[:0], row)
+	if err != nil {
+		return 0, err
+	}
+	s.key, err = k.order.Append(s.key[:0], row)
+	if err != nil {
+		return 0, err
+	}
+	return hashKey(maphash.Bytes(keySeed, s.name), s.key), nil
 }

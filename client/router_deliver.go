@@ -1,0 +1,350 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
+)
+
+// delivery sends and retries the rows of one call to Do or DoAll.
+//
+// Its unit of work is a BucketRows. Each is accepted, fails, is retried, or is split by routing its rows
+// again. All rows of a key are routed with one layout, so they always stay together and in order.
+type delivery struct {
+	router *Router
+	rows   [][]routing.Value
+	send   func(context.Context, RowBatch) error
+	option RouteOption
+
+	mu   sync.Mutex
+	errs []error // by row; nil until a row has failed
+}
+
+// fail records the final error of the rows of b.
+func (d *delivery) fail(b BucketRows, err error) {
+	if b.maybeExecuted && !errors.Is(err, catalog.ErrOutcomeUnknown) {
+		err = fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, i := range b.Rows {
+		if d.errs == nil {
+			d.errs = make([]error, len(d.rows))
+		}
+		d.errs[i] = err
+	}
+}
+
+// remainingRows returns the indexes of the rows that have not failed. It must precede deliver.
+func (d *delivery) remainingRows() []int {
+	indexes := make([]int, 0, len(d.rows))
+	for i := range d.rows {
+		if d.errs == nil || d.errs[i] == nil {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
+}
+
+// orderKeys returns the keys of the rows that have one. A row fails if its key cannot be determined.
+func (d *delivery) orderKeys(ctx context.Context) []routing.KeyHash {
+	// Every invalid row can cause a lookup, so they share one timeout.
+	ctx, cancel := d.router.client.withDefaultTimeout(ctx)
+	defer cancel()
+
+	keys := make([]routing.KeyHash, 0, len(d.rows))
+	for i, row := range d.rows {
+		key, err := d.router.orderKey(ctx, row)
+		if err != nil {
+			d.fail(BucketRows{Rows: []int{i}}, err)
+		} else if key != 0 {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// route routes the rows of b, and returns them by bucket. Rows without a route fail. If adjust is
+// not nil, it can change or reject each route.
+func (d *delivery) route(
+	ctx context.Context, b BucketRows, adjust func(routing.Route) (routing.Route, error),
+) []BucketRows {
+	rows := make([][]routing.Value, len(b.Rows))
+	for at, i := range b.Rows {
+		rows[at] = d.rows[i]
+	}
+
+	routes, errs := d.router.RouteAll(ctx, rows, d.option)
+	groups := newBucketGroups(len(rows))
+	for at, i := range b.Rows {
+		var err error
+		if errs != nil {
+			err = errs[at]
+		}
+		if err == nil && adjust != nil {
+			routes[at], err = adjust(routes[at])
+		}
+
+		if err == nil {
+			groups.add(i, &routes[at])
+		} else {
+			d.fail(BucketRows{Rows: []int{i}, maybeExecuted: b.maybeExecuted}, err)
+		}
+	}
+
+	buckets := groups.list()
+	for i := range buckets {
+		buckets[i].attempts = b.attempts
+		buckets[i].maybeExecuted = b.maybeExecuted
+	}
+	return buckets
+}
+
+// deliver returns when each bucket has been accepted or has failed. A slow leader does not delay the
+// retries for the others.
+func (d *delivery) deliver(ctx context.Context, buckets []BucketRows) {
+	var batches []RowBatch
+	batchAt := map[string]int{}
+	for _, b := range buckets {
+		addr := b.Route.Addr()
+		at, ok := batchAt[addr]
+		if !ok {
+			at = len(batches)
+			batchAt[addr] = at
+			batches = append(batches, RowBatch{Addr: addr})
+		}
+		batches[at].Buckets = append(batches[at].Buckets, b)
+	}
+
+	concurrently(len(batches), func(i int) {
+		failed := d.attempt(ctx, batches[i])
+		retries := make([][]BucketRows, len(failed))
+		concurrently(len(failed), func(i int) { retries[i] = d.prepareRetry(ctx, failed[i]) })
+		d.deliver(ctx, slices.Concat(retries...))
+	})
+}
+
+// concurrently calls f for each number from 0 to n-1. The first call runs on the caller's goroutine.
+func concurrently(n int, f func(i int)) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for i := 1; i < n; i++ {
+		wg.Go(func() { f(i) })
+	}
+	if n > 0 {
+		f(0)
+	}
+}
+
+// attempt sends a batch once, and returns the buckets that failed, each with its Err.
+func (d *delivery) attempt(ctx context.Context, batch RowBatch) (failed []BucketRows) {
+	var routes []routing.Route
+	var sendable []BucketRows
+	for _, b := range batch.Buckets {
+		if err := d.router.checkOpen(ctx, &b.Route); err != nil {
+			d.fail(b, err)
+			continue
+		}
+
+		b.attempts++
+		b.Err = checkHasLeader(&b.Route)
+		if b.Err != nil {
+			failed = append(failed, b)
+			continue
+		}
+		routes = append(routes, b.Route)
+		sendable = append(sendable, b)
+	}
+	if len(sendable) == 0 {
+		return failed
+	}
+
+	var attempt attemptContext
+	requestErr := attempt.run(ctx, d.router, routes, func(ctx context.Context) error {
+		return d.send(ctx, RowBatch{Addr: batch.Addr, Buckets: sendable})
+	})
+	for _, b := range sendable {
+		if b.Err == nil {
+			b.Err = requestErr
+		}
+		if b.Err != nil {
+			failed = append(failed, b)
+		}
+	}
+	return failed
+}
+
+// checkOpen returns an error if ctx is done or the router is closed.
+func (r *Router) checkOpen(ctx context.Context, route *routing.Route) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if r.finder.ctx.Err() != nil {
+		return r.finder.closedError(lookupKey{name: route.Name()})
+	}
+	return nil
+}
+
+func checkHasLeader(route *routing.Route) error {
+	if _, ok := route.Leader(); ok {
+		return nil
+	}
+	return &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: route.TableBucket().String() + " has no leader"}
+}
+
+// prepareRetry handles b.Err, and waits for the backoff. It returns the rows to send again.
+func (d *delivery) prepareRetry(ctx context.Context, b BucketRows) []BucketRows {
+	r := d.router
+	failure := b.Err
+	b.Err = nil
+	maybeExecuted, cause := classifySendError(failure)
+	if maybeExecuted {
+		b.maybeExecuted = true
+		mayRepeat := d.option.idempotent && ctx.Err() == nil
+		if !mayRepeat {
+			r.layout.forgetLeader(b.Route) // otherwise every later call would go to the same failed server
+			d.fail(b, failure)
+			return nil
+		}
+	}
+
+	if errors.Is(cause, catalog.ErrNotEnoughReplicas) && r.layout.isKeyless(b.Route) {
+		r.finder.refreshInBackground(b.Route.Name()) // so that later rows avoid the bucket
+	}
+
+	next, err := r.Retry(ctx, b.Route, b.attempts, cause)
+	switch action := react(api.CodeOf(err)); {
+	case err == nil:
+		b.Route = r.reassign(b.Route, next, b.maybeExecuted)
+		return []BucketRows{b}
+	case !action.DropPartition && !action.DropTable:
+		d.fail(b, err)
+	case b.attempts >= r.options.Attempts:
+		d.fail(b, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b.Route.TableBucket(), b.attempts, err))
+	default:
+		return d.reroute(ctx, b, err)
+	}
+	return nil
+}
+
+// reroute routes the rows of b again, because their route was rejected as stale or dropped.
+func (d *delivery) reroute(ctx context.Context, b BucketRows, rejection error) []BucketRows {
+	r := d.router
+	backOff := sync.OnceValue(func() error { return platform.Sleep(ctx, backoff(b.attempts, maxRetryPause)) })
+	return d.route(ctx, b, func(next routing.Route) (routing.Route, error) {
+		same := checkReroute(b.Route, next)
+		if same == nil {
+			return next, nil
+		}
+		if api.CodeOf(rejection) == catalog.ErrStaleMetadata { // a partition's count never changes, so waiting does not help
+			return routing.Route{}, fmt.Errorf("%w: %w", same, rejection)
+		}
+
+		// The server reported that the table or partition was dropped, but a restore has brought it back.
+		if backOff() != nil {
+			return routing.Route{}, fmt.Errorf("%w: %w", r.client.stopReason(ctx), rejection)
+		}
+		return r.reassign(b.Route, next, b.maybeExecuted), nil
+	})
+}
+
+// reassign returns the next route with the bucket in which to retry a row. It only affects rows
+// without a bucket key.
+func (r *Router) reassign(failed, next routing.Route, maybeExecuted bool) routing.Route {
+	if !hasSameBuckets(failed, next) {
+		return next
+	}
+
+	if maybeExecuted { // a server can only detect a duplicate in the same bucket
+		next.Bucket = failed.Bucket
+	} else if r.layout.isKeyless(next) {
+		next.In = r.layout.latestPartition(next)
+		next.Bucket = r.layout.assign.Other(next.In, failed.Bucket)
+	}
+	return next
+}
+
+// classifySendError reports whether a request that failed with err may have been executed. It also
+// returns err, wrapped with the error code that Retry needs.
+func classifySendError(err error) (maybeExecuted bool, cause error) {
+	code, ok := errors.AsType[catalog.Code](err)
+	if !ok {
+		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+			return false, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
+		}
+		st, ok := status.FromError(err)
+		if !ok {
+			return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
+		}
+		err = api.ErrorFromStatus(st)
+		code = api.CodeOf(err)
+	}
+
+	switch code {
+	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
+		return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err) // makes Retry look for another leader
+	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage,
+		catalog.ErrKVStorage:
+		return true, err
+	default:
+		return false, err
+	}
+}
+
+// bucketGroups groups rows by bucket, and keeps their order within each bucket.
+type bucketGroups struct {
+	groupAt map[bucketInLayout]int32
+	buckets []BucketRows // without their rows
+	sizes   []int
+	rows    []groupedRow
+}
+
+// bucketInLayout identifies a bucket together with the count with which a row was routed to it.
+type bucketInLayout struct {
+	partition *routing.LayoutPartition
+	bucket    int
+}
+
+type groupedRow struct{ row, group int32 }
+
+func newBucketGroups(rows int) *bucketGroups {
+	return &bucketGroups{groupAt: map[bucketInLayout]int32{}, rows: make([]groupedRow, 0, rows)}
+}
+
+func (g *bucketGroups) add(row int, route *routing.Route) {
+	key := bucketInLayout{partition: route.In, bucket: int(route.Bucket)}
+	group, ok := g.groupAt[key]
+	if !ok {
+		group = int32(len(g.buckets))
+		g.groupAt[key] = group
+		g.buckets = append(g.buckets, BucketRows{Route: *route})
+		g.sizes = append(g.sizes, 0)
+	}
+	g.sizes[group]++
+	g.rows = append(g.rows, groupedRow{row: int32(row), group: group})
+}
+
+// list returns the buckets in the order of their first rows. Their rows share one array.
+func (g *bucketGroups) list() []BucketRows {
+	free := make([]int, len(g.rows))
+	for i, size := range g.sizes {
+		g.buckets[i].Rows = free[:0:size]
+		free = free[size:]
+	}
+	for _, r := range g.rows {
+		b := &g.buckets[r.group]
+		b.Rows = append(b.Rows, int(r.row))
+	}
+	return g.buckets
+}

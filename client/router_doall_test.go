@@ -1,0 +1,307 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+)
+
+// orderRows returns rows with the keys from 0 to keys-1, and then the same keys again.
+func orderRows(keys int32) (rows [][]routing.Value) {
+	for i := range 2 * keys {
+		rows = append(rows, orderRow(i%keys))
+	}
+	return rows
+}
+
+// receiver stands in for the tablet servers.
+type receiver struct {
+	reject func(b client.BucketRows) error // optional
+
+	mu       sync.Mutex
+	requests int
+	sent     []int // row indexes, including those that were rejected
+	stored   []int
+	routes   map[int]routing.Route // of the stored rows
+}
+
+func (r *receiver) send(_ context.Context, batch client.RowBatch) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.requests++
+	for i, b := range batch.Buckets {
+		r.sent = append(r.sent, b.Rows...)
+		if b.Route.Addr() != batch.Addr {
+			return fmt.Errorf("%w: a bucket of %s was sent to %s", catalog.ErrInvalidArgument, b.Route.Addr(), batch.Addr)
+		}
+		if r.reject != nil {
+			batch.Buckets[i].Err = r.reject(b)
+		}
+		if batch.Buckets[i].Err != nil {
+			continue
+		}
+
+		if r.routes == nil {
+			r.routes = map[int]routing.Route{}
+		}
+		for _, row := range b.Rows {
+			r.stored = append(r.stored, row)
+			r.routes[row] = b.Route
+		}
+	}
+	return nil
+}
+
+// checkStored checks that each row of orderRows is stored once, in its bucket, and in the order of its key.
+func (r *receiver) checkStored(t *testing.T, router *client.Router, rows [][]routing.Value) {
+	t.Helper()
+	if len(r.stored) != len(rows) || len(r.routes) != len(rows) {
+		t.Fatalf("stored the rows %v, want each of %d once", r.stored, len(rows))
+	}
+
+	keys := len(rows) / 2
+	for i, row := range rows {
+		want, err := router.Route(t.Context(), row)
+		checkErr(t, err, nil)
+		if got := r.routes[i]; got.BatchKey() != want.BatchKey() {
+			t.Errorf("row %d is in %+v, want %+v", i, got.BatchKey(), want.BatchKey())
+		}
+		if i >= keys && slices.Index(r.stored, i) < slices.Index(r.stored, i-keys) {
+			t.Errorf("row %d was overwritten by the older row %d", i, i-keys)
+		}
+	}
+}
+
+func TestRouterDoAll_OneRequestPerLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		rows := orderRows(50)
+		for _, cache := range []string{"empty", "filled"} {
+			var r receiver
+			checkErr(t, errors.Join(s.router.DoAll(t.Context(), rows, r.send, client.CreatePartition())...), nil)
+			r.checkStored(t, s.router, rows)
+			if r.requests != 2 {
+				t.Errorf("%s cache: sent %d requests to 2 leaders", cache, r.requests)
+			}
+		}
+	})
+}
+
+func TestRouterDoAll_ResendsOnlyRejectedRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		rows := orderRows(50)
+		rejected := 0
+		r := receiver{reject: func(b client.BucketRows) error {
+			if b.Route.Bucket == 1 && rejected == 0 {
+				rejected = len(b.Rows)
+				return catalog.ErrNotLeaderOrFollower
+			}
+			return nil
+		}}
+
+		checkErr(t, errors.Join(s.router.DoAll(t.Context(), rows, r.send, client.CreatePartition())...), nil)
+		r.checkStored(t, s.router, rows)
+		if rejected == 0 || len(r.sent) != len(rows)+rejected {
+			t.Errorf("sent %d rows, want %d and the %d that were rejected", len(r.sent), len(rows), rejected)
+		}
+	})
+}
+
+// The rows of one stale bucket belong to several new ones.
+func TestRouterDoAll_RoutesAgainWithNewCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		rows := orderRows(50)
+		old, err := s.router.Route(t.Context(), rows[0], client.CreatePartition())
+		checkErr(t, err, nil)
+		for _, cmd := range []catalog.Command{
+			catalog.RescaleTable{Table: "shop.orders", Buckets: 6},
+			catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}},
+		} {
+			_, err := s.c.Do(t.Context(), cmd)
+			checkErr(t, err, nil)
+		}
+
+		r := receiver{reject: func(b client.BucketRows) error {
+			if b.Route.Partition == old.Partition {
+				return catalog.ErrPartitionNotExists
+			}
+			return nil
+		}}
+		checkErr(t, errors.Join(s.router.DoAll(t.Context(), rows, r.send, client.CreatePartition())...), nil)
+		r.checkStored(t, s.router, rows)
+		if count := r.routes[0].Count; count != 6 {
+			t.Errorf("the rows were routed with %d buckets, want 6", count)
+		}
+	})
+}
+
+func TestRouterDoAll_OutcomePerRow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		failures := map[int32]error{0: catalog.ErrAuthorization, 1: io.EOF}
+		r := receiver{reject: func(b client.BucketRows) error { return failures[b.Route.Bucket] }}
+		valid := orderRows(20)
+		invalid := []routing.Value{routing.String("not a number"), routing.String("monday")}
+
+		errs := s.router.DoAll(t.Context(), append(valid, invalid), r.send, client.CreatePartition())
+		checkErr(t, errs[len(valid)], routing.ErrRow)
+		for i, row := range valid {
+			route, err := s.router.Route(t.Context(), row)
+			checkErr(t, err, nil)
+			checkErr(t, errs[i], failures[route.Bucket])
+			if isUnknown := errors.Is(errs[i], catalog.ErrOutcomeUnknown); isUnknown != (route.Bucket == 1) {
+				t.Errorf("row %d in bucket %d: %v", i, route.Bucket, errs[i])
+			}
+		}
+		if len(r.sent) != len(valid) {
+			t.Errorf("sent %d rows, want each of %d once", len(r.sent), len(valid))
+		}
+	})
+}
+
+// A server that does not respond delays neither the other server's rows nor their retries.
+func TestRouterDoAll_HungLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		rows := orderRows(50)
+		rejectedOnce := map[int32]bool{}
+		r := receiver{reject: func(b client.BucketRows) error {
+			if rejectedOnce[b.Route.Bucket] {
+				return nil
+			}
+			rejectedOnce[b.Route.Bucket] = true
+			return catalog.ErrStorageBackpressure
+		}}
+
+		storedMeanwhile := 0
+		send := func(ctx context.Context, batch client.RowBatch) error {
+			if batch.Addr != failingAddr {
+				return r.send(ctx, batch)
+			}
+			<-ctx.Done()
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			storedMeanwhile = len(r.stored)
+			return ctx.Err()
+		}
+
+		errs := s.router.DoAll(t.Context(), rows, send, client.CreatePartition(), client.Idempotent())
+		checkErr(t, errors.Join(errs...), nil)
+		r.checkStored(t, s.router, rows)
+		if storedMeanwhile == 0 {
+			t.Error("no row was stored while the other server was hung")
+		}
+	})
+}
+
+// Calls are ordered whether or not the router had cached the partition when they started.
+func TestRouterDoAll_WaitsForEarlierCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		var mu sync.Mutex
+		var finished []string
+		finish := func(name string, delay time.Duration) error {
+			time.Sleep(delay)
+			mu.Lock()
+			defer mu.Unlock()
+			finished = append(finished, name)
+			return nil
+		}
+
+		var wg sync.WaitGroup
+		do := func(name string, delay time.Duration, key int32) {
+			send := func(context.Context, routing.Route) error { return finish(name, delay) }
+			wg.Go(func() { checkErr(t, s.router.Do(t.Context(), orderRow(key), send, client.CreatePartition()), nil) })
+			time.Sleep(200 * time.Millisecond)
+		}
+
+		do("first", 2*time.Second, 1)
+		wg.Go(func() {
+			send := func(context.Context, client.RowBatch) error { return finish("batch", time.Second) }
+			checkErr(t, errors.Join(s.router.DoAll(t.Context(), [][]routing.Value{orderRow(1), orderRow(2)}, send)...), nil)
+		})
+		time.Sleep(200 * time.Millisecond)
+		do("last", 0, 2)
+		do("unrelated", 0, 3)
+		wg.Wait()
+
+		if want := []string{"unrelated", "first", "batch", "last"}; !slices.Equal(slices.Compact(finished), want) {
+			t.Errorf("calls finished in the order %q, want %q", finished, want)
+		}
+	})
+}
+
+// The callback's context is canceled when the callback returns, even if it is first used afterward.
+func TestRouterDo_ContextEndsWithCallback(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		type key struct{}
+		for _, isUsedEarly := range []bool{false, true} {
+			var kept context.Context
+			send := func(ctx context.Context, _ routing.Route) error {
+				kept = ctx
+				if isUsedEarly {
+					return ctx.Err()
+				}
+				return nil
+			}
+
+			parent := context.WithValue(t.Context(), key{}, "value")
+			checkErr(t, s.router.Do(parent, orderRow(1), send, client.CreatePartition()), nil)
+			<-kept.Done()
+			checkErr(t, context.Cause(kept), context.Canceled)
+			if kept.Value(key{}) != "value" {
+				t.Error("the context lacks the value of its parent")
+			}
+		}
+	})
+}
+
+// At midnight, every writer needs the same new partition.
+func TestRouter_Rush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nodes = 3
+		cluster := stavetest.NewCluster(t, nodes)
+		admin := cluster.Client()
+		checkErr(t, admin.CreateDatabase(t.Context(), "shop"), nil)
+		checkErr(t, admin.CreateTable(t.Context(), "shop.orders", ordersSpec(true)), nil)
+
+		routers := make([]*client.Router, 100)
+		for i := range routers {
+			var err error
+			routers[i], err = cluster.Client().OpenRouter(t.Context(), "shop.orders")
+			checkErr(t, err, nil)
+		}
+
+		_, before, err := admin.Table(t.Context(), "shop.orders")
+		checkErr(t, err, nil)
+		var wg sync.WaitGroup
+		for _, r := range routers {
+			wg.Go(func() {
+				_, err := r.Route(t.Context(), orderRow(1), client.CreatePartition())
+				checkErr(t, err, nil)
+			})
+		}
+		wg.Wait()
+
+		_, after, err := admin.Table(t.Context(), "shop.orders")
+		checkErr(t, err, nil)
+		if commands := after.Revision - before.Revision; commands > nodes {
+			t.Errorf("%d routers caused %d commands, want at most %d", len(routers), commands, nodes)
+		}
+	})
+}
