@@ -156,18 +156,16 @@ func checkFiles(dir string) error {
 	return err
 }
 
-// writeRow puts an older and a newer value of a row concurrently, and reads the row back. If the newer
+// writeRow puts an older and a newer value of a row in one batch, and reads the row back. If the newer
 // put was acknowledged, the row must have the newer value, unless the partition was dropped
 // afterward.
 func (l *load) writeRow(ctx context.Context, t *kv.Table, i int, partition string) {
 	row := []routing.Value{routing.Int(int32(i)), routing.String(partition)}
 	value := fmt.Sprint("value of ", i)
-	older := t.PutLater(ctx, row, []byte("older "+value))
-	newer := t.PutLater(ctx, row, []byte(value))
-	_, _ = older() // the outcome of the older put does not matter
-	put, err := newer()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "not acknowledged:", err)
+	routes, errs := t.PutAll(ctx, [][]routing.Value{row, row}, [][]byte{[]byte("older " + value), []byte(value)})
+	put := routes[1]
+	if errs != nil {
+		fmt.Fprintln(os.Stderr, "not acknowledged:", errors.Join(errs...))
 		l.mu.Lock()
 		l.unacked++
 		l.mu.Unlock()

@@ -28,10 +28,11 @@ type bug struct {
 }
 
 const (
-	appendRow = `_, err := s.tablet.Append(ctx, r.Route, r.Row.encode())`
+	appendRow = `_, err := s.tablet.Append(ctx, w.Route, w.Rows...)`
 	checkRead = `if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {`
 	readRow   = `s.tablet.Server.ReadReplica(ctx, r.Route.Bucket, b.appliedOffset(), applyRecords)`
-	newRoute  = `request := rowRequest{Route: route.Request(), Row: row{Key: []byte(key), Value: value}}`
+	readRoute = `w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))`
+	putRoute  = `request[i].Route = b.Route.Request()`
 )
 
 var bugs = []bug{
@@ -39,40 +40,44 @@ var bugs = []bug{
 		name:    "drops writes",
 		checker: "lost-rows",
 		edits: [][2]string{
-			{appendRow, `if strings.HasSuffix(string(r.Row.Value), "77") { return rowResponse{}, nil }; ` + appendRow},
+			{appendRow, `if strings.HasSuffix(string(w.Rows[0]), "77") { return }; ` + appendRow},
 		},
 	},
 	{
 		name:    "acknowledges before the commit",
 		checker: "lost-rows|stale-reads",
-		edits: [][2]string{{appendRow, `err := s.tablet.Check(r.Route)
-			if err == nil { go s.tablet.Append(context.Background(), r.Route, r.Row.encode()) }`}},
+		edits: [][2]string{{appendRow, `err := s.tablet.Check(w.Route)
+			if err == nil { go s.tablet.Append(context.Background(), w.Route, w.Rows...) }`}},
 	},
 	{
 		name:    "skips the lease check",
 		checker: "stale-reads",
 		edits: [][2]string{{checkRead, `
 			if replica, _ := s.tablet.Replica(r.Route.Bucket); replica.Leader != s.tablet.Config().ID {
-				return rowResponse{}, catalog.ErrNotLeaderOrFollower
+				return getResponse{}, catalog.ErrNotLeaderOrFollower
 			}
 			if err := ` + readRow + `; err != nil {`}},
 	},
 	{
 		name:    "routes by the table's count without a route check",
 		checker: "one-bucket",
-		edits: [][2]string{{newRoute, `
-			current, _, err := s.node.Client().Table(ctx, table, client.Stale())
-			if err != nil { return err }
-			route.Bucket = int32(crc32.ChecksumIEEE([]byte(key)) % uint32(current.Buckets)) % route.Count
-			` + newRoute}, {`route.Addr()`, `s.leaderAddr(ctx, r.PathValue("partition"), route.Bucket)`}, {`func writeError(`, `
-			func (s *service) leaderAddr(ctx context.Context, partition string, bucket int32) string {
-				got, _, err := s.node.Client().Partition(ctx, table, partition, client.Stale())
+		edits: [][2]string{
+			{readRoute, `addr := s.misroute(ctx, &route, key); ` + readRoute},
+			{`route.Addr()`, `addr`},
+			{putRoute, `batch.Addr = s.misroute(ctx, &b.Route, writes[b.Rows[0]].Key); ` + putRoute},
+			{`func writeError(`, `
+			func (s *service) misroute(ctx context.Context, route *routing.Route, key string) string {
+				current, _, err := s.node.Client().Table(ctx, table, client.Stale())
 				if err != nil { return "" }
-				leader, _ := got.Partition.Placement.Leader(int(bucket))
+				route.Bucket = int32(crc32.ChecksumIEEE([]byte(key)) % uint32(current.Buckets)) % route.Count
+				got, _, err := s.node.Client().Partition(ctx, table, route.Name(), client.Stale())
+				if err != nil { return "" }
+				leader, _ := got.Partition.Placement.Leader(int(route.Bucket))
 				addr, _ := s.tablet.PeerAddr(ctx, leader)
 				return addr
 			}
-			func writeError(`}},
+			func writeError(`},
+		},
 	},
 	{
 		name:    "serves reads from a deposed leader",
@@ -95,7 +100,7 @@ func (b bug) build(t *testing.T) string {
 		}
 		source = strings.Replace(source, edit[0], edit[1], 1)
 	}
-	for name, path := range map[string]string{"strings.": "strings", "sync.": "sync", "crc32.": "hash/crc32"} {
+	for name, path := range map[string]string{"strings.": "strings", "crc32.": "hash/crc32"} {
 		if strings.Contains(source, name) {
 			source = strings.Replace(source, "import (", "import (\n\""+path+"\"", 1)
 		}

@@ -2,6 +2,7 @@
 // partitioned table on its own disk, and forwards the requests for other buckets to their leaders.
 //
 //	PUT /rows/PARTITION/KEY    stores the body, and returns when all in-sync replicas have synced it
+//	POST /rows                 stores [{"partition": P, "key": K, "value": BASE64}], and returns each row's error, or ""
 //	GET /rows/PARTITION/KEY    returns the value
 //	GET /metrics               returns the metrics of the node and of the tablet server
 //

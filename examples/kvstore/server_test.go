@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -180,6 +181,41 @@ func TestAuthentication(t *testing.T) {
 					t.Errorf("%s as %s returned %d %s", path, name, status, text)
 				}
 			}
+		}
+	})
+}
+
+// A batch spans several partitions and leaders, one of which has crashed. An invalid row fails alone.
+func TestPutMany(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		c.awaitHealthy()
+		settings := c.credentials("test").ClientConfig()
+
+		for _, version := range []string{"before the crash", "after the crash"} {
+			writes := []write{{Partition: "not a name", Key: "k"}}
+			for i := range 40 {
+				w := write{Partition: fmt.Sprint("day", i%2), Key: fmt.Sprint("k", i)}
+				writes = append(writes, w, write{Partition: w.Partition, Key: w.Key, Value: []byte(version)})
+			}
+
+			_, body := c.call(settings, http.MethodPost, "n1", "/rows", string(must(json.Marshal(writes))))
+			var outcomes []string
+			if err := json.Unmarshal([]byte(body), &outcomes); err != nil || len(outcomes) != len(writes) {
+				t.Fatalf("%s: response = %q, want one outcome per row", version, body)
+			}
+			if outcomes[0] == "" {
+				t.Errorf("%s: the invalid row was accepted", version)
+			}
+
+			for i, w := range writes[1:] {
+				_, value := c.call(settings, http.MethodGet, "n2", "/rows/"+w.Partition+"/"+w.Key, "")
+				if outcome := outcomes[1+i]; outcome != "" || value != version {
+					t.Fatalf("row %s has the outcome %q and the value %q, want %q", w.Key, outcome, value, version)
+				}
+			}
+			c.Crash("n3")
+			time.Sleep(time.Second)
 		}
 	})
 }

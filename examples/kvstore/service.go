@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -27,6 +28,7 @@ import (
 const (
 	maxKeyBytes   = 1 << 10
 	maxValueBytes = 64 << 10
+	maxBatchBytes = 256 << 10
 	// requestTimeout covers a failover, during which a request waits for the next leader.
 	requestTimeout = 30 * time.Second
 	trimInterval   = time.Second
@@ -47,6 +49,7 @@ type service struct {
 func (s *service) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("PUT /rows/{partition}/{key}", s.put)
+	mux.HandleFunc("POST /rows", s.putMany)
 	mux.HandleFunc("GET /rows/{partition}/{key}", s.get)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 
@@ -57,33 +60,32 @@ func (s *service) handler() http.Handler {
 	return mux
 }
 
-// rowRequest is a request to the leader of a bucket.
-type rowRequest struct {
+// getRequest is a request to the leader of a bucket.
+type getRequest struct {
 	// Route has the bucket, and the bucket count that the sender has used. The leader rejects a wrong count.
 	Route routing.Request
-	Row   row
+	Key   []byte
 }
 
-type rowResponse struct {
+type getResponse struct {
 	Value []byte
 	Found bool
 }
 
-func (s *service) put(w http.ResponseWriter, r *http.Request) {
-	value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxValueBytes))
-	if err != nil {
-		http.Error(w, fmt.Sprintf("read a value of at most %d bytes: %v", maxValueBytes, err), http.StatusBadRequest)
-		return
-	}
-
-	// A put is not idempotent: repeated after a timeout, it could overwrite the value of a later caller.
-	if _, err := s.forward(w, r, "/peer/put", value, client.CreatePartition()); err != nil {
-		writeError(w, err)
-	}
-}
-
 func (s *service) get(w http.ResponseWriter, r *http.Request) {
-	response, err := s.forward(w, r, "/peer/get", nil, client.Idempotent())
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+
+	// The router finds the partition's own bucket count, and retries if the leader has changed or rejects the route.
+	var response getResponse
+	partition := r.PathValue("partition")
+	key := r.PathValue("key")
+	err := s.router.Do(ctx, columnsOf(partition, key), func(ctx context.Context, route routing.Route) error {
+		w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))
+		request := getRequest{Route: route.Request(), Key: []byte(key)}
+		return s.peers.callJSON(ctx, route.Addr(), "/peer/get", request, &response)
+	}, client.Idempotent())
+
 	switch {
 	case errors.Is(err, catalog.ErrPartitionNotExists):
 		http.NotFound(w, r)
@@ -97,31 +99,119 @@ func (s *service) get(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// forward sends a request to the leader of its row's bucket. The router finds the partition's own bucket count, and
-// retries if the leader has changed or rejects the route.
-func (s *service) forward(
-	w http.ResponseWriter, r *http.Request, path string, value []byte, option client.RouteOption,
-) (rowResponse, error) {
-	key := r.PathValue("key")
-	if len(key) > maxKeyBytes {
-		return rowResponse{}, fmt.Errorf("%w: the key has %d bytes, want at most %d",
-			catalog.ErrInvalidArgument, len(key), maxKeyBytes)
+func columnsOf(partition, key string) []routing.Value {
+	return []routing.Value{routing.String(partition), routing.String(key)}
+}
+
+// write is a row that a caller wants to store.
+type write struct {
+	Partition string `json:"partition"`
+	Key       string `json:"key"`
+	Value     []byte `json:"value"`
+}
+
+func (w write) validate() error {
+	if len(w.Key) < 1 || len(w.Key) > maxKeyBytes {
+		return fmt.Errorf("%w: a key has %d bytes, want 1 to %d", catalog.ErrInvalidArgument, len(w.Key), maxKeyBytes)
+	}
+	if len(w.Value) > maxValueBytes {
+		return fmt.Errorf("%w: a value has %d bytes, want at most %d",
+			catalog.ErrInvalidArgument, len(w.Value), maxValueBytes)
+	}
+	return nil
+}
+
+func (s *service) put(w http.ResponseWriter, r *http.Request) {
+	value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxValueBytes))
+	if err != nil {
+		http.Error(w, fmt.Sprintf("read a value of at most %d bytes: %v", maxValueBytes, err), http.StatusBadRequest)
+		return
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	only := write{Partition: r.PathValue("partition"), Key: r.PathValue("key"), Value: value}
+	if err := only.validate(); err != nil {
+		writeError(w, err)
+		return
+	}
+
+	buckets, errs := s.forwardWrites(r.Context(), []write{only})
+	if errs != nil {
+		writeError(w, errs[0])
+		return
+	}
+	w.Header().Set(bucketHeader, strconv.Itoa(int(buckets[0])))
+}
+
+// putMany stores a list of rows, and responds with a list that has the error of each row, or "".
+func (s *service) putMany(w http.ResponseWriter, r *http.Request) {
+	var writes []write
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBatchBytes)).Decode(&writes); err != nil {
+		http.Error(w, fmt.Sprintf("read a list of at most %d bytes: %v", maxBatchBytes, err), http.StatusBadRequest)
+		return
+	}
+	for i, write := range writes {
+		if err := write.validate(); err != nil {
+			writeError(w, fmt.Errorf("row %d: %w", i, err))
+			return
+		}
+	}
+
+	outcomes := make([]string, len(writes))
+	_, errs := s.forwardWrites(r.Context(), writes)
+	for i, err := range errs {
+		if err != nil {
+			outcomes[i] = routing.FormatError(err)
+		}
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(outcomes) // an error means that the caller is gone
+}
+
+// bucketWrite is the part of a request to a leader that belongs to one bucket.
+type bucketWrite struct {
+	Route routing.Request
+	Rows  [][]byte
+}
+
+// forwardWrites sends one request to each leader. It returns the bucket of each row, and the errors of
+// client.Router.DoAll.
+func (s *service) forwardWrites(ctx context.Context, writes []write) (buckets []int32, errs []error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	var response rowResponse
-	columns := []routing.Value{routing.String(r.PathValue("partition")), routing.String(key)}
-	err := s.router.Do(ctx, columns, func(ctx context.Context, route routing.Route) error {
-		request := rowRequest{Route: route.Request(), Row: row{Key: []byte(key), Value: value}}
-		if err := s.peers.callJSON(ctx, route.Addr(), path, request, &response); err != nil {
+	buckets = make([]int32, len(writes))
+	send := func(ctx context.Context, batch client.RowBatch) error {
+		request := make([]bucketWrite, len(batch.Buckets))
+		for i, b := range batch.Buckets {
+			request[i].Route = b.Route.Request()
+			for _, at := range b.Rows {
+				request[i].Rows = append(request[i].Rows, row{Key: []byte(writes[at].Key), Value: writes[at].Value}.encode())
+				buckets[at] = request[i].Route.Bucket.Bucket
+			}
+		}
+
+		var outcomes []string
+		if err := s.peers.callJSON(ctx, batch.Addr, "/peer/put", request, &outcomes); err != nil {
 			return err
 		}
-		w.Header().Set(bucketHeader, strconv.Itoa(int(request.Route.Bucket.Bucket)))
+		if len(outcomes) != len(request) {
+			return fmt.Errorf("%s has sent %d outcomes for %d buckets", batch.Addr, len(outcomes), len(request))
+		}
+		for i, outcome := range outcomes {
+			if outcome != "" {
+				batch.Buckets[i].Err = routing.ParseError(outcome)
+			}
+		}
 		return nil
-	}, option)
-	return response, err
+	}
+
+	rows := make([][]routing.Value, len(writes))
+	for i, w := range writes {
+		rows[i] = columnsOf(w.Partition, w.Key)
+	}
+
+	// A put is not idempotent: repeated after a timeout, it could overwrite the value of a later caller.
+	return buckets, s.router.DoAll(ctx, rows, send, client.CreatePartition())
 }
 
 func writeError(w http.ResponseWriter, err error) {
@@ -132,30 +222,40 @@ func writeError(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), status)
 }
 
-// putLocal writes to a bucket that this server leads. Append checks the lease and the route, and returns when the
-// row is committed.
-func (s *service) putLocal(ctx context.Context, r rowRequest) (rowResponse, error) {
-	_, err := s.tablet.Append(ctx, r.Route, r.Row.encode())
-	return rowResponse{}, err
+// putLocal writes to buckets that this server leads, and returns the error of each, or "".
+func (s *service) putLocal(ctx context.Context, request []bucketWrite) ([]string, error) {
+	outcomes := make([]string, len(request))
+	var wg sync.WaitGroup
+	for i, w := range request {
+		wg.Go(func() {
+			// Append checks the lease and the route, and returns when the rows are committed.
+			_, err := s.tablet.Append(ctx, w.Route, w.Rows...)
+			if err != nil {
+				outcomes[i] = routing.FormatError(err)
+			}
+		})
+	}
+	wg.Wait()
+	return outcomes, nil
 }
 
 // getLocal reads from a bucket that this server leads.
-func (s *service) getLocal(ctx context.Context, r rowRequest) (rowResponse, error) {
+func (s *service) getLocal(ctx context.Context, r getRequest) (getResponse, error) {
 	b, err := s.store.find(r.Route.Bucket)
 	if err != nil {
-		return rowResponse{}, err
+		return getResponse{}, err
 	}
 
 	// Read checks the lease and the route. Afterward, the rows include every write that has been acknowledged.
 	if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {
-		return rowResponse{}, err
+		return getResponse{}, err
 	}
 
-	value, found, err := b.get(r.Row.Key)
+	value, found, err := b.get(r.Key)
 	if err != nil {
-		return rowResponse{}, s.reportDamage(ctx, r.Route.Bucket, b, err)
+		return getResponse{}, s.reportDamage(ctx, r.Route.Bucket, b, err)
 	}
-	return rowResponse{Value: value, Found: found}, nil
+	return getResponse{Value: value, Found: found}, nil
 }
 
 // applyRecords is a tablet.ReadFunc that updates the rows of a bucket.

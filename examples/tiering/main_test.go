@@ -104,7 +104,7 @@ func (w *writer) put(partitions ...string) {
 		}
 	}
 
-	if errs := w.table.PutAll(w.t.Context(), rows, values); errs != nil {
+	if _, errs := w.table.PutAll(w.t.Context(), rows, values); errs != nil {
 		w.t.Fatal(errors.Join(errs...))
 	}
 }

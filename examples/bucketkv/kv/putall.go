@@ -2,115 +2,57 @@ package kv
 
 import (
 	"context"
-	"slices"
-	"sync"
+	"fmt"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
 	"github.com/stavedb/stave/routing"
 )
 
-// batch is a set of rows that can be sent together, because they were routed to the same bucket
-// with the same bucket count.
-type batch struct {
-	route routing.Route
-	rows  []int
-}
-
-// PutAll stores many rows, sending one request per server. It returns nil if all rows are stored.
-// If any row fails, it returns a slice with one element per row. A non-nil element means that the
-// row may not have been stored. PutAll waits for earlier puts of the same keys.
-func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]byte) []error {
-	names := make([]string, 0, len(rows))
-	for _, row := range rows {
-		if name, err := t.rowName(row); err == nil { // an invalid row is reported by RouteAll below
-			names = append(names, name)
-		}
-	}
-
-	turn := t.order.Enter(names...)
-	defer turn.Leave()
-
-	if err := turn.Wait(ctx); err != nil {
-		return slices.Repeat([]error{err}, len(rows))
-	}
-
-	routes, errs := t.router.RouteAll(ctx, rows, client.CreatePartition())
-	if errs == nil {
-		errs = make([]error, len(rows))
-	}
-
-	batches := map[routing.BatchKey]*batch{}
-	servers := map[string][]*batch{} // keyed by leader address, or by "" for batches that have no leader
-	for i := range rows {
-		if errs[i] != nil {
-			continue
-		}
-		b := batches[routes[i].BatchKey()]
-		if b == nil {
-			b = &batch{route: routes[i]}
-			batches[routes[i].BatchKey()] = b
-			addr := b.route.Addr()
-			servers[addr] = append(servers[addr], b)
-		}
-		b.rows = append(b.rows, i)
-	}
-
-	var wg sync.WaitGroup
-	for addr, list := range servers {
-		wg.Go(func() { t.putBatches(ctx, addr, list, rows, values, errs) })
-	}
-
-	wg.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return errs
-		}
-	}
-	return nil
-}
-
-// putBatches sends the batches for one server. If a batch is rejected or gets no response, its rows
-// are sent one by one with putNow, which retries with new routes.
-func (t *Table) putBatches(
-	ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error,
-) {
-	done := t.putMany(ctx, addr, list, rows, values)
-	for i, b := range list {
-		if done != nil && done[i].GetCode() == 0 {
-			continue
-		}
-		for _, row := range b.rows {
-			_, errs[row] = t.putNow(ctx, rows[row], values[row])
-		}
-	}
-}
-
-// putMany sends one request and returns the outcome of each batch, or nil if there is no response.
-func (t *Table) putMany(
-	ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte,
-) []*pb.Outcome {
-	req := &pb.PutManyRequest{}
-	for _, b := range list {
-		put := &pb.PutRequest{Bucket: bucketOf(&b.route)}
-		for _, row := range b.rows {
-			key, err := t.key(rows[row])
-			if err != nil {
-				return nil
+// PutAll stores many rows in order, with one request per server. It returns the route of each row's
+// last attempt. The errors are nil if all rows are stored. Otherwise, there is one per row, and a row
+// with a non-nil error may not have been stored. PutAll waits for earlier puts of the same keys.
+func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]byte) ([]routing.Route, []error) {
+	routes := make([]routing.Route, len(rows))
+	send := func(ctx context.Context, batch client.RowBatch) error {
+		req := &pb.PutManyRequest{}
+		for _, b := range batch.Buckets {
+			put := &pb.PutRequest{Bucket: bucketOf(&b.Route)}
+			for _, i := range b.Rows {
+				key, err := t.key(rows[i])
+				if err != nil {
+					return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
+				}
+				put.Rows = append(put.Rows, &pb.Row{Key: key, Value: values[i]})
+				routes[i] = b.Route
 			}
-			put.Rows = append(put.Rows, &pb.Row{Key: key, Value: values[row]})
+			req.Buckets = append(req.Buckets, put)
 		}
-		req.Buckets = append(req.Buckets, put)
+		return t.putMany(ctx, batch, req)
 	}
+	return routes, t.router.DoAll(ctx, rows, send, client.CreatePartition(), client.Idempotent())
+}
 
-	conn, err := t.conn(addr)
+// putMany sends the request for a batch, and records which of its buckets have failed.
+func (t *Table) putMany(ctx context.Context, batch client.RowBatch, req *pb.PutManyRequest) error {
+	conn, err := t.conn(batch.Addr)
 	if err != nil {
-		return nil
+		return err
 	}
 
 	res, err := pb.NewBucketKVClient(conn).PutMany(ctx, req)
-	if err != nil || len(res.GetOutcomes()) != len(list) {
-		return nil
+	if err != nil {
+		return errorOf(err)
 	}
-	return res.GetOutcomes()
+	if n := len(res.GetOutcomes()); n != len(batch.Buckets) {
+		return fmt.Errorf("%s has sent %d outcomes for %d buckets", batch.Addr, n, len(batch.Buckets))
+	}
+
+	for i, outcome := range res.GetOutcomes() {
+		if code := catalog.Code(outcome.GetCode()); code != catalog.Done {
+			batch.Buckets[i].Err = &catalog.Error{Code: code, Message: outcome.GetMessage()}
+		}
+	}
+	return nil
 }

@@ -106,7 +106,7 @@ func (h *history) putAll(ctx context.Context, t *testing.T, table *kv.Table, nam
 		}
 	}
 
-	if errs := table.PutAll(ctx, rows, values); errs != nil {
+	if _, errs := table.PutAll(ctx, rows, values); errs != nil {
 		t.Fatal(errs)
 	}
 }

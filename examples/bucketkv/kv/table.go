@@ -24,9 +24,6 @@ type Table struct {
 	path   string
 	router *client.Router
 	keys   *routing.TableKeys
-	// order extends the per-key ordering of Router.Do to PutAll and PutLater, so that a
-	// retry never overwrites a newer row.
-	order routing.KeyOrder
 
 	mu    sync.Mutex
 	conns map[string]*grpc.ClientConn
@@ -63,50 +60,6 @@ func (t *Table) Close() error {
 // Put stores a row and returns its route. Puts are idempotent, so Put retries until it gets a
 // response.
 func (t *Table) Put(ctx context.Context, row []routing.Value, value []byte) (routing.Route, error) {
-	wait := t.PutLater(ctx, row, value)
-	return wait()
-}
-
-// PutLater starts a Put and returns a function that waits for its result. If several calls put the
-// same key, the last call wins, even if requests are rejected and retried in between. The caller
-// must not modify row or value until the result is available.
-func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte) func() (routing.Route, error) {
-	var route routing.Route
-	name, err := t.rowName(row)
-	if err != nil {
-		return func() (routing.Route, error) { return route, err }
-	}
-
-	turn := t.order.Enter(name)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		defer turn.Leave()
-		err = turn.Wait(ctx)
-		if err != nil {
-			return
-		}
-		route, err = t.putNow(ctx, row, value)
-	}()
-
-	return func() (routing.Route, error) {
-		<-done
-		return route, err
-	}
-}
-
-// rowName returns a string that identifies a row by its partition and key.
-func (t *Table) rowName(row []routing.Value) (string, error) {
-	name, err := t.keys.AppendPartition(nil, row)
-	if err != nil {
-		return "", err
-	}
-	name, err = t.keys.PrimaryKey().Append(append(name, 0), row)
-	return string(name), err
-}
-
-// putNow puts a row immediately. The caller must have waited for all earlier puts of its key.
-func (t *Table) putNow(ctx context.Context, row []routing.Value, value []byte) (routing.Route, error) {
 	key, err := t.key(row)
 	if err != nil {
 		return routing.Route{}, err
