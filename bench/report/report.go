@@ -19,6 +19,7 @@ import (
 const (
 	Floor         = "floor"
 	Write         = "write"
+	WriteClients  = "write-clients"
 	WriteRPC      = "write-rpc"
 	Read          = "read"
 	ReadRPC       = "read-rpc"
@@ -38,6 +39,7 @@ const (
 	Route         = "route"
 	RouteRescale  = "route-rescale"
 	RouteDo       = "route-do"
+	RouteDoAll    = "route-do-all"
 	Rush          = "rush"
 )
 
@@ -73,9 +75,9 @@ const (
 	Peak      = "MB peak"
 	Restarted = "MB restarted"
 
+	Calls    = "calls"
 	Commands = "commands"
 	Entries  = "entries"
-	Reads    = "reads"
 	Retries  = "retries"
 )
 

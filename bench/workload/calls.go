@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
+	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
 )
 
@@ -94,6 +95,26 @@ func calls(op operation, unbatched bool) func(context.Context, *trial) error {
 		}
 		return t.measure(ctx, t.key.Size, 1, op.on(sessions...))
 	}
+}
+
+// measureSeparateClients measures the throughput of writes if no two callers share a client.
+func measureSeparateClients(ctx context.Context, t *trial) error {
+	options := t.spreadOptions
+	if t.key.Topology == report.OnLeader {
+		options = func(int) target.Options { return t.directOptions() }
+	}
+	sessions, err := t.openMany(ctx, t.key.Size, options)
+	if err != nil {
+		return err
+	}
+
+	// Some clients connect and register on first use, which is not part of the measurement.
+	write := operation(put).on(sessions...)
+	err = load.Each(ctx, openWorkers, len(sessions), func(ctx context.Context, i int) error { return write(ctx, i, 0) })
+	if err != nil {
+		return err
+	}
+	return t.measure(ctx, t.key.Size, 1, write)
 }
 
 // embedded returns a workload that measures the throughput of op on a cluster in this process.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -122,16 +123,48 @@ func checkRequest(s *tablet.Server, line string) error {
 	return s.Check(req)
 }
 
-// routeFunc routes one row, and creates its partition if necessary.
-type routeFunc func(ctx context.Context, r *client.Router, row []routing.Value) error
+// routeFunc routes routedRows rows with consecutive keys to the given partitions in turn. It creates
+// the partitions if necessary.
+type routeFunc func(ctx context.Context, r *client.Router, days *[livePartitions]routing.Value, firstKey int) error
 
-func viaRoute(ctx context.Context, r *client.Router, row []routing.Value) error {
-	_, err := r.Route(ctx, row, client.CreatePartition())
-	return err
+// rowByRow returns a routeFunc that makes one call per row.
+func rowByRow(call func(context.Context, *client.Router, []routing.Value) error) routeFunc {
+	return func(ctx context.Context, r *client.Router, days *[livePartitions]routing.Value, firstKey int) error {
+		var rows [livePartitions][2]routing.Value
+		for i := range rows {
+			rows[i][1] = days[i]
+		}
+		for i := range routedRows {
+			row := rows[i%livePartitions][:]
+			row[0] = routing.BigInt(int64(firstKey + i))
+			if err := call(ctx, r, row); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 }
 
-func viaDo(ctx context.Context, r *client.Router, row []routing.Value) error {
+var viaRoute = rowByRow(func(ctx context.Context, r *client.Router, row []routing.Value) error {
+	_, err := r.Route(ctx, row, client.CreatePartition())
+	return err
+})
+
+var viaDo = rowByRow(func(ctx context.Context, r *client.Router, row []routing.Value) error {
 	return r.Do(ctx, row, func(context.Context, routing.Route) error { return nil }, client.CreatePartition())
+})
+
+// viaDoAll returns a routeFunc that makes one call for all rows. It is not safe for concurrent use.
+func viaDoAll() routeFunc {
+	rows := slices.Collect(slices.Chunk(make([]routing.Value, 2*routedRows), 2))
+	send := func(context.Context, client.RowBatch) error { return nil }
+	return func(ctx context.Context, r *client.Router, days *[livePartitions]routing.Value, firstKey int) error {
+		for i, row := range rows {
+			row[0] = routing.BigInt(int64(firstKey + i))
+			row[1] = days[i%livePartitions]
+		}
+		return errors.Join(r.DoAll(ctx, rows, send, client.CreatePartition())...)
+	}
 }
 
 // route returns a workload in which one goroutine routes rows. A rescale only affects new
@@ -163,18 +196,11 @@ func route(via routeFunc, rescales bool) func(context.Context, *trial) error {
 		}
 
 		op := func(ctx context.Context, _, n int) error {
-			var rows [livePartitions][2]routing.Value
-			for i := range rows {
-				rows[i][1] = routing.String(target.PartitionName(int(oldest.Load()) + i))
+			var days [livePartitions]routing.Value
+			for i := range days {
+				days[i] = routing.String(target.PartitionName(int(oldest.Load()) + i))
 			}
-			for i := range routedRows {
-				row := rows[i%livePartitions][:]
-				row[0] = routing.BigInt(int64(n*routedRows + i))
-				if err := via(ctx, r, row); err != nil {
-					return err
-				}
-			}
-			return nil
+			return via(ctx, r, &days, n*routedRows)
 		}
 
 		for range t.Reps {

@@ -19,11 +19,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// These patterns match the Prometheus samples that count a router's batched and unary calls.
-const (
-	commandSamples = `stave_server_(stream_commands_total|requests_total.*(RegisterClient|CreatePartitions)")`
-	readSamples    = `stave_server_(stream_reads_total|requests_total.*GetLayout")`
-)
+// callSamples matches the Prometheus samples that count a router's batched and unary calls.
+const callSamples = `stave_server_(stream_(commands|reads)_total|` +
+	`requests_total.*(RegisterClient|CreatePartitions|GetLayout|EnsureLayout)")`
 
 // rushTimeout limits one repetition. If the load generator is starved of CPU time, its clients time
 // out and reconnect indefinitely.
@@ -147,7 +145,7 @@ func (t *trial) measureRush(ctx context.Context, writers []rowWriter, day int) e
 
 	t.add(report.Millis, millis(took))
 	for _, metric := range []string{
-		report.ServerCPU, report.ClientCPU, report.Commands, report.Entries, report.Reads, report.Retries,
+		report.ServerCPU, report.ClientCPU, report.Calls, report.Commands, report.Entries, report.Retries,
 	} {
 		t.add(metric, after[metric]-before[metric])
 	}
@@ -170,8 +168,8 @@ func (t *trial) rushTotals(ctx context.Context) (map[string]float64, error) {
 		if err != nil {
 			return nil, err
 		}
-		totals[report.Commands] += sum(commandSamples)
-		totals[report.Reads] += sum(readSamples)
+		totals[report.Calls] += sum(callSamples)
+		totals[report.Commands] = max(totals[report.Commands], sum("stave_catalog_revision"))
 		totals[report.Entries] = max(totals[report.Entries], sum("stave_raft_last_index"))
 	}
 	return totals, nil

@@ -116,10 +116,17 @@ func (t *trial) spreadOptions(n int) target.Options {
 
 // openSpread opens n sessions that are distributed over the servers.
 func (t *trial) openSpread(ctx context.Context, n int) ([]target.Session, error) {
-	const workers = 32
+	return t.openMany(ctx, n, t.spreadOptions)
+}
+
+// openWorkers is the number of sessions that are opened or closed at a time.
+const openWorkers = 32
+
+// openMany opens n sessions that last until the trial has finished.
+func (t *trial) openMany(ctx context.Context, n int, options func(i int) target.Options) ([]target.Session, error) {
 	sessions := make([]target.Session, n)
 	each := func(ctx context.Context, f func(i int) error) error {
-		return load.Each(ctx, workers, n, func(_ context.Context, i int) error { return f(i) })
+		return load.Each(ctx, openWorkers, n, func(_ context.Context, i int) error { return f(i) })
 	}
 	t.cleanups = append(t.cleanups, func() error {
 		return each(context.WithoutCancel(ctx), func(i int) error {
@@ -131,7 +138,7 @@ func (t *trial) openSpread(ctx context.Context, n int) ([]target.Session, error)
 	})
 
 	err := each(ctx, func(i int) error {
-		s, err := target.Open(ctx, t.cluster, t.spreadOptions(i))
+		s, err := target.Open(ctx, t.cluster, options(i))
 		if err != nil {
 			return err
 		}

@@ -104,8 +104,9 @@ var listenerSizes = []int{1, 256, 1024}
 // All lists the workloads in the order in which they run.
 // The caller must delay the syncs of those whose names start with report.Slow.
 var All = slices.Concat(fast, []Workload{
-	slow(report.Floor), slow(report.Write, 1, 16, 256), slow(report.Latency), slow(report.Create, 256),
-	slow(report.EmbeddedWrite, 1, 256), slow(report.RouteRescale), slow(report.Rush, 1000),
+	slow(report.Floor), slow(report.Write, 1, 16, 256), slow(report.WriteClients, 256, 1024),
+	slow(report.Latency), slow(report.Create, 256), slow(report.EmbeddedWrite, 1, 256),
+	slow(report.RouteRescale), slow(report.Rush, 1000),
 })
 
 // slow returns the variant of a workload for the slow disk.
@@ -122,6 +123,10 @@ var fast = []Workload{
 	{
 		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
 		sizes: []int{1, 16, 256, 1024}, topologies: true, run: measureWrites,
+	},
+	{
+		Name: report.WriteClients, Summary: "durable writes, each caller with its own client", systems: servers,
+		sizes: []int{256, 1024}, topologies: true, run: measureSeparateClients,
 	},
 	{
 		Name: report.WriteRPC, Summary: "durable writes, one RPC each", systems: onlyStave,
@@ -179,6 +184,10 @@ var fast = []Workload{
 	{
 		Name: report.RouteDo, Summary: "rows routed with Router.Do", stage: alone, systems: onlyStave,
 		once: true, run: route(viaDo, false),
+	},
+	{
+		Name: report.RouteDoAll, Summary: "rows routed with Router.DoAll", stage: alone, systems: onlyStave,
+		once: true, run: route(viaDoAll(), false),
 	},
 	{
 		Name: report.Rush, Summary: "many routers need the same new partition", stage: alone, systems: onlyStave,
