@@ -265,3 +265,21 @@ func TestMigrate_PointsVersion34ToImport(t *testing.T) {
 	l.mustImport()
 	l.wantZnode("/old")
 }
+
+// An operator stops one server after the other, so the remaining ones elect a leader in between.
+func TestMigrate_ServersStopOneAtATime(t *testing.T) {
+	skipIfShort(t)
+	l := startLive(t, ensemble.ZooKeeper39, true)
+	l.mustMigrate("--once")
+	a := l.startApplication()
+
+	stopSlowly := func(*os.Process) {
+		leader := testkit.Must(l.source.Leader(t.Context()))(t)
+		for i := range 3 {
+			l.source.Kill((leader + i) % 3)
+			time.Sleep(4 * time.Second)
+		}
+	}
+	testkit.Must(l.migrate("step 2", stopSlowly, "--cut-over", "--yes"))(t)
+	a.check(l.stave)
+}
