@@ -114,6 +114,14 @@ func (a *arrivals) update(ctx context.Context, to *Stave) error {
 		return err
 	}
 
+	status, err := to.readStatus(ctx, false)
+	if err != nil {
+		return err
+	}
+	if status.GetZookeeperImporting() { // an abort deletes the sessions
+		return errTakenOver
+	}
+
 	// A session that disappears before its timeout was resumed and then closed.
 	for id, s := range a.waiting {
 		hasTimedOut := time.Since(a.start).Milliseconds() >= s.GetTtlMs()

@@ -205,13 +205,13 @@ func (m *migration) observeSituation(ctx context.Context) (cutover.Situation, so
 		return s, sourceProbes{}, nil
 	}
 
-	if s.Phase.IsFinished() {
+	probes := m.probeSource(ctx)
+	if s.Phase.IsFinished() { // after the probes, because an abort closes Stave before ZooKeeper gets a leader
 		if err := m.observeStave(ctx, &s); err != nil {
 			return s, sourceProbes{}, err
 		}
 	}
 
-	probes := m.probeSource(ctx)
 	s.Leader = probes.leader
 	s.Majority = probes.majority
 	s.Servers = probes.servers
@@ -228,6 +228,9 @@ func (m *migration) observeStave(ctx context.Context, s *cutover.Situation) erro
 		summary, err := m.stave.readSummary(ctx)
 		if err != nil {
 			return err
+		}
+		if !summary.Serving {
+			return errTakenOver
 		}
 
 		s.StaveHasWrites = im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED

@@ -472,3 +472,23 @@ func TestProbePort_DespiteDNS(t *testing.T) {
 		}
 	}
 }
+
+// The operator sees that no session resumes, and aborts in another terminal.
+func TestMigrate_NoticesAnAbortWhileItWaitsForSessions(t *testing.T) {
+	z := newFakeSource(t)
+	abort := func() {
+		z.listen(z.quorum, z.lead)
+		o := z.options(nil)
+		o.Goal = cutover.GoalAbort
+		testkit.Must(Migrate(t.Context(), z.to, o))(t)
+	}
+
+	o := z.options(map[string]func(){
+		"step 2": z.stopLeader, "Stave is serving": abort,
+		"%d of %d sessions resumed": func() { t.Error("the command counts deleted sessions as resumed") },
+	})
+	o.SessionWait = time.Minute
+	if _, err := Migrate(t.Context(), z.to, o); !errors.Is(err, errTakenOver) {
+		t.Errorf("the cut-over returned %v, want %v", err, errTakenOver)
+	}
+}
