@@ -32,7 +32,7 @@ func (m *migration) restoreSource(ctx context.Context) error {
 	switch {
 	case m.isManual():
 		m.Log("unblock ZooKeeper's clients now")
-	case !m.options.Manual:
+	case !m.options.AssumeRestored:
 		if err := m.withFence(ctx, m.unfence); err != nil {
 			return err
 		}

@@ -31,11 +31,10 @@ type MigrateOptions struct {
 	Once bool
 	// Confirm is called with a description before a cut-over changes anything, and can decline by returning an error.
 	Confirm func(description string) error
-	// Manual makes the operator stop ZooKeeper even if a fence could. In an abort, it states that the operator has
-	// returned ZooKeeper to service.
+	// Manual makes the operator stop ZooKeeper even if a fence could.
 	Manual bool
-	// AssumeStopped is cutover.Situation.AssumeStopped.
-	AssumeStopped bool
+	// AssumeStopped and AssumeRestored are the operator's statements; see cutover.Situation.
+	AssumeStopped, AssumeRestored bool
 	// SessionWait is how long a cut-over waits for the clients to resume their sessions.
 	SessionWait time.Duration
 	// Log prints a line of progress or a warning. It is required, and is called concurrently.
@@ -199,7 +198,7 @@ func (m *migration) observeSituation(ctx context.Context) (cutover.Situation, so
 		Goal: o.Goal, Phase: m.phase(), IsManual: m.isManual(), HasMirrored: m.hasMirrored,
 		AwaitsSessions: m.arrivals != nil && !m.arrivals.isReported,
 		IsOverdue:      !m.waitingSince.IsZero() && time.Since(m.waitingSince) > o.patience,
-		AssumeStopped:  o.AssumeStopped, AssumeRestored: o.Manual,
+		AssumeStopped:  o.AssumeStopped, AssumeRestored: o.AssumeRestored,
 	}
 	if !cutover.NeedsProbes(s.Phase) {
 		return s, sourceProbes{}, nil

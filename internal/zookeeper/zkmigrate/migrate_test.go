@@ -434,7 +434,7 @@ func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
 
 	abort := z.options(nil)
 	abort.Goal = cutover.GoalAbort
-	abort.Manual = true
+	abort.AssumeRestored = true
 	m := testkit.Must(loadMigration(ctx, z.to, z.options(nil)))(t)
 	defer m.names.Close()
 
@@ -490,5 +490,20 @@ func TestMigrate_NoticesAnAbortWhileItWaitsForSessions(t *testing.T) {
 	o.SessionWait = time.Minute
 	if _, err := Migrate(t.Context(), z.to, o); !errors.Is(err, errTakenOver) {
 		t.Errorf("the cut-over returned %v, want %v", err, errTakenOver)
+	}
+}
+
+// The guide says to replace --cut-over with --abort, which keeps --manual.
+func TestMigrate_ManualAbortKeepsTheCopyWhileZooKeeperIsDown(t *testing.T) {
+	z := newFakeSource(t)
+	o := z.options(map[string]func(){"step 2": z.stopLeader})
+	o.Manual = true
+	testkit.Must(Migrate(t.Context(), z.to, o))(t)
+
+	o.Goal = cutover.GoalAbort
+	_, err := Migrate(t.Context(), z.to, o)
+	wantError(t, err, catalog.ErrUnavailable, "start a majority")
+	if s := testkit.Must(z.to.readSummary(t.Context()))(t); s.Sessions != 1 {
+		t.Errorf("Stave has %d sessions, want 1", s.Sessions)
 	}
 }

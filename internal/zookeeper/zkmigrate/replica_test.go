@@ -280,7 +280,7 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 	}
 }
 
-func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
+func TestAbort_AssumeRestoredEmptiesStaveWithoutZooKeeper(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree := zkdata.NewTree()
 		interrupted := newReplica(to, t.Logf)
@@ -295,7 +295,7 @@ func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 		wantError(t, err, catalog.ErrUnavailable, "Stave keeps its copy")
 		wantTree(t, c, tree)
 
-		o.Manual = true
+		o.AssumeRestored = true
 		if s := testkit.Must(Migrate(t.Context(), to, o))(t); s.Serving {
 			t.Error("the empty cluster serves")
 		}
@@ -334,7 +334,7 @@ func TestAbort_UntilTheFirstWrite(t *testing.T) {
 			t.Cleanup(z.Close)
 			return z
 		}
-		abort := MigrateOptions{Goal: cutover.GoalAbort, Manual: true, Log: t.Logf}
+		abort := MigrateOptions{Goal: cutover.GoalAbort, AssumeRestored: true, Log: t.Logf}
 
 		reader := cutOverAndResume()
 		time.Sleep(10 * time.Second)

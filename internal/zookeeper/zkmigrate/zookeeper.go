@@ -46,7 +46,7 @@ func explain(operation, path string, err error) error {
 		return rejectf(catalog.ErrZnodeConflict, "%s znode %s: another client has changed it: %s", operation, path, err)
 	case errors.Is(err, zk.ErrReconfigDisabled):
 		return rejectf(catalog.ErrInvalidArgument, "%s znode %s: ZooKeeper has lost reconfigEnabled, and with it any fence; "+
-			"run the command with --abort --manual, and start over", operation, path)
+			"run the command with --abort --assume-restored, and start over", operation, path)
 	case errors.Is(err, zk.ErrInvalidACL):
 		return rejectf(catalog.ErrInvalidArgument, "%s znode %s: ZooKeeper does not accept its ACL", operation, path)
 	}

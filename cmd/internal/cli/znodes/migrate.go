@@ -130,6 +130,8 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				return command.Usagef("--from is required: list the addresses that ZooKeeper's clients use")
 			case o.AssumeStopped && !goals.cutOver && !goals.decommission:
 				return command.Usagef("--assume-stopped requires --cut-over or --decommission")
+			case o.AssumeRestored && !goals.abort:
+				return command.Usagef("--assume-restored requires --abort")
 			case goals.cutOver && !yes && !inv.IsInteractive():
 				return inv.Confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
 			}
@@ -167,7 +169,9 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 	f.BoolVar(&goals.decommission, "decommission", false, "check and record that every ZooKeeper server has stopped")
 	f.BoolVar(&goals.abort, "abort", false, "return ZooKeeper to service, and delete what was imported")
 	f.BoolVar(&goals.reopen, "reopen", false, "with --abort, let the empty cluster serve ZooKeeper clients")
-	f.BoolVar(&o.Manual, "manual", false, "do not reconfigure ZooKeeper; with --abort, do not need it at all")
+	f.BoolVar(&o.Manual, "manual", false, "do not reconfigure ZooKeeper")
+	f.BoolVar(&o.AssumeRestored, "assume-restored", false,
+		"with --abort, state that ZooKeeper serves again without a fence, and delete the import without checking that")
 	f.BoolVar(&o.AssumeStopped, "assume-stopped", false,
 		"state that ZooKeeper has stopped and has no newer writes, when the command has reported that it cannot tell")
 	f.DurationVar(&o.SessionWait, "session-wait", time.Minute,
