@@ -124,14 +124,14 @@ func (tx *Txn) openSession(c AttachSession, account string) (catalog.Result, *ca
 	return catalog.Result{Changed: true, Client: session.ID, NextSequence: 1}, nil
 }
 
-// acceptsPassword reports whether hash belongs to the session's password, or to a replacement for it.
-func (c *Client) acceptsPassword(hash []byte) bool {
+// AcceptsPassword reports whether hash belongs to the session's password, or to a replacement for it.
+func (c *Client) AcceptsPassword(hash []byte) bool {
 	return bytes.Equal(c.PasswordHash, hash) || c.Offered(hash)
 }
 
 func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *catalog.Error) {
 	session, ok := tree.Get(&tx.state.clients, c.ID)
-	if !ok || !session.acceptsPassword(c.PasswordHash) {
+	if !ok || !session.AcceptsPassword(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
 	}
 	if session.Offered(c.PasswordHash) {

@@ -211,6 +211,25 @@ func TestRequireAuth_StrangersOpenNoSessions(t *testing.T) {
 	})
 }
 
+func TestRequireAuth_GuessedSessionsWriteNoLog(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		node := s.Server("n1").Node()
+		known := s.as("app").Session.ID
+		before := node.Status().LastIndex
+		const guesses = 200
+		for i := range int64(guesses) {
+			guess := zk.Session{ID: known + i%2, Timeout: timeout}
+			if z, err := zk.Connect(s.dialFrom("stranger", "n1"), guess); err == nil {
+				z.Close()
+				t.Fatalf("session %#x was resumed without its password", guess.ID)
+			}
+		}
+		if written := node.Status().LastIndex - before; written > guesses/10 {
+			t.Errorf("%d guesses have written %d log entries", guesses, written)
+		}
+	})
+}
+
 func TestSASL_OutdatedPasswordsDoNotDelayLogins(t *testing.T) {
 	for _, requireAuth := range []bool{false, true} {
 		t.Run(fmt.Sprint(requireAuth), func(t *testing.T) {

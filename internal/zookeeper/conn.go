@@ -156,11 +156,15 @@ func (c *conn) run() error {
 	}
 
 	var promised *promise
-	if connect.session == 0 && !c.isAuthorized() {
+	switch {
+	case c.isAuthorized():
+	case connect.session == 0:
 		promised, err = c.login(connect)
-		if err != nil {
-			return err
-		}
+	default:
+		err = c.checkResumable(connect)
+	}
+	if err != nil {
+		return err
 	}
 
 	if err := c.admit(); err != nil {

@@ -2,7 +2,9 @@ package zookeeper
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // The protocol opens a session before the client can authenticate. If authentication is required, the server therefore
@@ -80,6 +83,36 @@ func (c *conn) login(r connectRequest) (*promise, error) {
 			return nil, err
 		}
 	}
+}
+
+// checkResumable rejects a client that lacks its session's password, without admitting it or writing to the log.
+func (c *conn) checkResumable(r connectRequest) error {
+	hash := sha256.Sum256(r.password)
+	isResumable := func(st *state.State) bool {
+		session, ok := st.Client(r.session)
+		return ok && session.AcceptsPassword(hash[:])
+	}
+
+	if err := c.awaitServing(); err != nil {
+		return err
+	}
+	if isResumable(c.server.node.State()) {
+		return nil
+	}
+
+	// This node may be behind, and a client never retries after an expiry.
+	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
+	defer cancel()
+	st, err := c.server.node.Read(ctx, raftnode.Linearizable)
+	switch {
+	case err != nil:
+		return err
+	case !c.server.acceptsSessions(st):
+		return errNotServing
+	case !isResumable(st):
+		return c.rejectSession(r)
+	}
+	return nil
 }
 
 // rehearse serves a client that has presented RehearsalPassword.

@@ -44,9 +44,7 @@ func (c *conn) attach(r connectRequest) error {
 	freshHash := sha256.Sum256(fresh)
 	session, err := c.proposeAttach(r, state.AttachSession{ID: r.session, Replacement: freshHash[:]})
 	if errors.Is(err, errUnknownSession) {
-		expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
-		sendErr := c.sendLast(encodeConnected(expired))
-		return errors.Join(err, sendErr)
+		return c.rejectSession(r)
 	}
 	if err != nil {
 		return err
@@ -59,6 +57,13 @@ func (c *conn) attach(r connectRequest) error {
 	}
 	c.notify(encodeConnected(r), 1)
 	return c.register()
+}
+
+// rejectSession tells the client that its session has expired. It always returns an error.
+func (c *conn) rejectSession(r connectRequest) error {
+	expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
+	sendErr := c.sendLast(encodeConnected(expired))
+	return errors.Join(errUnknownSession, sendErr)
 }
 
 // openPromised opens the session of a client that has logged in, and queues the response that completes the login.
