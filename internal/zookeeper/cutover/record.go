@@ -58,6 +58,8 @@ type Record struct {
 	QuorumAddrs []string `json:"quorum_addrs,omitempty"`
 	// Manual is the reason why the operator must stop ZooKeeper. It is empty if a fence can.
 	Manual string `json:"manual,omitempty"`
+	// LastChange is the zxid of the last change to a znode before the cut-over, which ZooKeeper must never lack.
+	LastChange int64 `json:"last_change,omitempty"`
 	// FilesDigest is the digest of the files that an import has written, by which it recognizes a repetition.
 	FilesDigest uint64 `json:"files_digest,omitempty"`
 	// DecommissionTime is when PhaseDecommissioned started.

@@ -48,6 +48,8 @@ func (m *migration) beginCutOver(ctx context.Context) error {
 			return err
 		}
 	}
+
+	m.withLock(func() { m.record.LastChange = int64(lastChange(m.tree)) })
 	return m.recordStopping(ctx)
 }
 

@@ -283,3 +283,21 @@ func TestMigrate_ServersStopOneAtATime(t *testing.T) {
 	testkit.Must(l.migrate("step 2", stopSlowly, "--cut-over", "--yes"))(t)
 	a.check(l.stave)
 }
+
+// The command asks for a restart of ZooKeeper, whose containers have had no volumes.
+func TestMigrate_KeepsItsCopyIfZooKeeperLosesItsData(t *testing.T) {
+	skipIfShort(t)
+	l := startLive(t, ensemble.ZooKeeper39, true)
+	writer := dial(t, 40*time.Second, l.source.Addrs()...)
+	testkit.Must(writer.Create("/kept", nil, 0, zk.WorldACL(zk.PermAll)))(t)
+	writer.Close()
+	kill := func(p *os.Process) { _ = p.Kill() }
+	wantFailure(t, "step 2")(l.migrate("step 2", kill, "--cut-over", "--yes"))
+
+	for i := range 3 {
+		testkit.NoError(t, os.RemoveAll(filepath.Join(l.source.DataDir(i), "version-2")))
+	}
+	testkit.NoError(t, l.source.Restart(t.Context()))
+	wantFailure(t, "has lost transactions")(l.migrate("", nil, "--cut-over", "--yes"))
+	l.wantStaveClosed()
+}
