@@ -230,6 +230,22 @@ func TestRequireAuth_GuessedSessionsWriteNoLog(t *testing.T) {
 	})
 }
 
+// A client that has no session tries the next node. One that has been promised a session would be told that it expired.
+func TestRequireAuth_IsolatedNodePromisesNoSession(t *testing.T) {
+	s := &secured{file: filepath.Join(t.TempDir(), "jaas.conf")}
+	s.writeUsers(t, `user_app="APP"`)
+	inCluster(t, 3, func(c *cluster) {
+		c.attach(c.dial("n1"), zk.Session{Timeout: timeout}).must(zk.Auth("digest", "super:test"))
+		c.Isolate("n1")
+		if z, err := zk.Connect(c.dial("n1"), zk.Session{Timeout: timeout}); err == nil {
+			z.Close()
+			t.Errorf("the node has promised session %#x, which it cannot open", z.Session.ID)
+		}
+	}, func(cfg *stave.Config) {
+		cfg.ZooKeeper = stave.ZooKeeperConfig{JAASFile: s.file, RequireAuth: true, Superusers: []string{superDigest}}
+	})
+}
+
 func TestSASL_OutdatedPasswordsDoNotDelayLogins(t *testing.T) {
 	for _, requireAuth := range []bool{false, true} {
 		t.Run(fmt.Sprint(requireAuth), func(t *testing.T) {

@@ -59,6 +59,11 @@ func (c *conn) login(r connectRequest) (*promise, error) {
 	if err := c.awaitServing(); err != nil {
 		return nil, err
 	}
+	// Without a quorum, the promise could not be kept, and the next node would tell the client that its session expired.
+	if _, err := c.readLatest(r); err != nil {
+		return nil, err
+	}
+
 	r.password = newPassword()
 	p, err := c.promiseSession(r)
 	if err != nil {
@@ -101,18 +106,29 @@ func (c *conn) checkResumable(r connectRequest) error {
 	}
 
 	// This node may be behind, and a client never retries after an expiry.
-	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
-	defer cancel()
-	st, err := c.server.node.Read(ctx, raftnode.Linearizable)
-	switch {
-	case err != nil:
+	st, err := c.readLatest(r)
+	if err != nil {
 		return err
-	case !c.server.acceptsSessions(st):
-		return errNotServing
-	case !isResumable(st):
+	}
+	if !isResumable(st) {
 		return c.rejectSession(r)
 	}
 	return nil
+}
+
+// readLatest returns a state that a quorum has confirmed, and that accepts sessions.
+func (c *conn) readLatest(r connectRequest) (*state.State, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
+	defer cancel()
+
+	st, err := c.server.node.Read(ctx, raftnode.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+	if !c.server.acceptsSessions(st) {
+		return nil, errNotServing
+	}
+	return st, nil
 }
 
 // rehearse serves a client that has presented RehearsalPassword.
