@@ -189,6 +189,11 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 		tx.updateClient(session, func(c *Client) {
 			c.TTL = ttl
 			c.PasswordHash = s.PasswordHash
+
+			// A client may have resumed the session during an earlier cut-over, which was revoked.
+			c.Name = ImportedSessionName
+			c.Imported = true
+			c.Replacements = nil
 		})
 	case tree.Len(&tx.state.znodes.sessions) >= MaxZooKeeperSessions:
 		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)

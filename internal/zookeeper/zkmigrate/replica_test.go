@@ -326,11 +326,8 @@ func TestAbort_UntilTheFirstWrite(t *testing.T) {
 			testkit.Must(0, r.advance(t.Context(), znode.StepFinish, cutover.PhaseServing))(t)
 
 			conn := testkit.Must(c.Dial(t.Context(), "n1:2181"))(t)
-			z := testkit.Must(
-				testzk.Connect(conn, testzk.Session{ID: id, Password: zkdata.Password(id), Timeout: time.Minute}),
-			)(
-				t,
-			)
+			session := testzk.Session{ID: id, Password: zkdata.Password(id), Timeout: time.Minute}
+			z := testkit.Must(testzk.Connect(conn, session))(t)
 			t.Cleanup(z.Close)
 			return z
 		}
