@@ -60,6 +60,8 @@ type Record struct {
 	Manual string `json:"manual,omitempty"`
 	// LastChange is the zxid of the last change to a znode before the cut-over, which ZooKeeper must never lack.
 	LastChange int64 `json:"last_change,omitempty"`
+	// UsedCredentials is set if the command that started the cut-over has authenticated to ZooKeeper.
+	UsedCredentials bool `json:"used_credentials,omitempty"`
 	// FilesDigest is the digest of the files that an import has written, by which it recognizes a repetition.
 	FilesDigest uint64 `json:"files_digest,omitempty"`
 	// DecommissionTime is when PhaseDecommissioned started.

@@ -63,8 +63,12 @@ func (m *migration) explainImpasse(step cutover.Step, probes sourceProbes) error
 		message = "clients have written to Stave, so ZooKeeper's data is outdated; roll back with 'stave zookeeper export'"
 	case cutover.FailCannotReturn:
 		code = catalog.ErrUnavailable
+		forward := importFiles
+		if m.phase() == cutover.PhaseStopped {
+			forward = "run it with --cut-over --assume-stopped"
+		}
 		message = fmt.Sprintf("ZooKeeper cannot serve%s, so Stave keeps its copy, and neither serves: start a majority of "+
-			"its servers and run this command again, or if it is gone for good, run it with --cut-over instead", silence)
+			"its servers and run this command again; to move to Stave instead, %s", silence, forward)
 	default:
 		message = fmt.Sprintf("the step %q is not implemented", step)
 	}

@@ -91,6 +91,9 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 		return m.run(ctx)
 	})
 	if err != nil {
+		if ctx.Err() != nil { // the error of the interrupted call is irrelevant
+			err = context.Cause(ctx)
+		}
 		isExplained := errors.Is(err, errTakenOver) || errors.As(err, new(*impasse))
 		if m.phase().IsInterrupted() && !isExplained {
 			m.Log("ZooKeeper may be out of service: run this command again, with --cut-over or with --abort")

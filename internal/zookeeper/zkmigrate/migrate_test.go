@@ -277,6 +277,29 @@ func TestMigrate_NamesTheSessionsThatDoNotResume(t *testing.T) {
 	}
 }
 
+// A session that has resumed during a revoked cut-over must resume again.
+func TestMigrate_ForgetsTheResumptionsOfARevokedCutOver(t *testing.T) {
+	z := newFakeSource(t)
+	const id = 1<<56 + 1<<32 + 1
+	resume := func() {
+		conn := testkit.Must(z.to.Dial(t.Context(), "n1:2181"))(t)
+		session := testzk.Session{ID: id, Password: zkdata.Password(id), Timeout: time.Minute}
+		t.Cleanup(testkit.Must(testzk.Connect(conn, session))(t).Close)
+	}
+	testkit.Must(z.cutOver(map[string]func(){"step 2": z.stopLeader, "Stave is serving": resume}))(t)
+
+	o := z.options(nil)
+	o.Goal = cutover.GoalAbort
+	_, err := Migrate(t.Context(), z.to, o)
+	wantError(t, err, catalog.ErrUnavailable, "--cut-over --assume-stopped")
+
+	z.stopLeader = z.listen(z.quorum, z.lead)
+	o = z.options(map[string]func(){"step 2": z.stopLeader})
+	o.SessionWait = time.Millisecond
+	_, err = Migrate(t.Context(), z.to, o)
+	wantError(t, err, catalog.ErrUnavailable, "no client has found it")
+}
+
 func TestMigrate_FailsIfNoSessionResumes(t *testing.T) {
 	z := newFakeSource(t)
 	o := z.options(map[string]func(){"step 2": z.stopLeader})

@@ -49,7 +49,10 @@ func (m *migration) beginCutOver(ctx context.Context) error {
 		}
 	}
 
-	m.withLock(func() { m.record.LastChange = int64(lastChange(m.tree)) })
+	m.withLock(func() {
+		m.record.LastChange = int64(lastChange(m.tree))
+		m.record.UsedCredentials = m.options.Credentials.hasIdentity()
+	})
 	return m.recordStopping(ctx)
 }
 

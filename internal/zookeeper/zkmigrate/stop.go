@@ -93,7 +93,7 @@ func (m *migration) block(ctx context.Context) error {
 	}
 
 	m.instruct("step 1 of 2: block all clients from ZooKeeper, including their open connections, or send them to Stave; "+
-		"the command waits until %s no longer serve, and the zxid is still", strings.Join(m.options.From, ","))
+		"the command waits until %s no longer serve, and nothing is committed", strings.Join(m.options.From, ","))
 	if isBlocked := m.probeBlocked(ctx); !isBlocked {
 		return platform.Sleep(ctx, retryInterval)
 	}

@@ -151,6 +151,9 @@ func TestMigrate_AbortsAfterNoClientHasArrived(t *testing.T) {
 				l.wantStaveClosed()
 				testkit.NoError(t, l.source.Restart(t.Context()))
 				l.relays.Redirect(l.source.Addrs())
+			} else {
+				withoutCredentials := []string{"migrate", "--abort"}
+				wantFailure(t, "Stave still serves")(l.command(func(string, *os.Process) {}, withoutCredentials...))
 			}
 			l.mustMigrate("--abort")
 			l.toStave.Redirect(l.stave.Addrs())
@@ -298,6 +301,8 @@ func TestMigrate_KeepsItsCopyIfZooKeeperLosesItsData(t *testing.T) {
 		testkit.NoError(t, os.RemoveAll(filepath.Join(l.source.DataDir(i), "version-2")))
 	}
 	testkit.NoError(t, l.source.Restart(t.Context()))
-	wantFailure(t, "has lost transactions")(l.migrate("", nil, "--cut-over", "--yes"))
+	for _, goal := range []string{"--abort", "--cut-over"} {
+		wantFailure(t, "has lost transactions")(l.migrate("", nil, goal, "--yes"))
+	}
 	l.wantStaveClosed()
 }

@@ -53,7 +53,7 @@ func withImport(
 			return err
 		}
 		g := command.NewGrid()
-		g.Add("import in progress", !r.Serving)
+		g.Add("serving clients", r.Serving)
 		g.Add("imported zxid", r.Zxid)
 		g.Add("imported digest", r.Digest)
 		g.Add("znodes", r.Znodes)
