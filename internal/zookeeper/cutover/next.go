@@ -19,6 +19,7 @@ type Presence uint8
 const (
 	// Unknown means that there was no response, for example because of a firewall or a missing route.
 	Unknown Presence = iota
+	// Up means that the hosts have accepted a connection.
 	Up
 	// Down means that the hosts have responded that nothing listens.
 	Down
