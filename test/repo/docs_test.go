@@ -164,7 +164,7 @@ func TestExamples(t *testing.T) {
 
 		last = i
 		ran++
-		script += fmt.Sprintf("exec >%d 2>&1; echo %d of %s >last\n", i, i, e)
+		script += fmt.Sprintf("exec >%q/%d 2>&1; echo %d of %s >%q/last\n", dir, i, i, e, dir) // an example may use cd
 		switch kind {
 		case "":
 		case "before:":
