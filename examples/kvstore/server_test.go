@@ -190,7 +190,7 @@ func TestPutMany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		c.awaitHealthy()
-		settings := c.credentials("test").ClientConfig()
+		settings := c.credentials("admin").Client()
 
 		for _, version := range []string{"before the crash", "after the crash"} {
 			writes := []write{{Partition: "not a name", Key: "k"}}
