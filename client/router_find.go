@@ -320,7 +320,15 @@ func (f *finder) addResponse(known *routing.Layout, names []string, got TableLay
 	}
 
 	l, current := f.router.layout.add(fetched, names)
-	return readResult{l, current}, nil
+
+	// The cache rejects a partition that was read before its last eviction. The partition may still
+	// exist, so it must be read again.
+	wasRejected := func(name string) bool {
+		_, exists := fetched.Partition(name)
+		_, cached := l.Partition(name)
+		return exists && !cached
+	}
+	return readResult{l, current && !slices.ContainsFunc(names, wasRejected)}, nil
 }
 
 // createResult is the result of finder.create.

@@ -328,3 +328,27 @@ func TestRouter_CreatesInOneRoundTrip(t *testing.T) {
 		}
 	})
 }
+
+// A creation can overtake a read. If the cache then rejects the older response, that does not mean
+// that the partition is missing.
+func TestRouter_CreationOvertakesRead(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(2)
+		f.must(createDTs("old"))
+		r := openRouter(t, f.client(), RouterOptions{Partitions: 1})
+
+		f.locked(func() { f.late = func() time.Duration { return 100 * time.Millisecond } })
+		read := make(chan error)
+		go func() {
+			_, err := r.Route(t.Context(), rowOf(3, "old"))
+			read <- err
+		}()
+		time.Sleep(10 * time.Millisecond)
+
+		f.locked(func() { f.late = nil })
+		mustRoute(t, r, rowOf(3, "new"), CreatePartition())
+		if err := <-read; err != nil {
+			t.Error(err)
+		}
+	})
+}
