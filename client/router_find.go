@@ -252,8 +252,6 @@ func (f *finder) fetch(q *lookup) (_ readResult, rejection, err error) {
 			return a.readResult, nil, nil
 		case err == nil, isAnyOf(err, catalog.ErrTableNotExist, catalog.ErrOutcomeUnknown):
 			// The read shows what has happened.
-		case errors.Is(err, context.DeadlineExceeded):
-			return readResult{}, nil, err
 		default:
 			rejection = err
 		}

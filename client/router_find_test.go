@@ -352,3 +352,24 @@ func TestRouter_CreationOvertakesRead(t *testing.T) {
 		}
 	})
 }
+
+// A writer can use a partition that exists while the cluster is too busy for its creations.
+func TestRouter_CreationTimesOut(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(2)
+		f.must(createDTs("old"))
+		r := openRouter(t, f.client(), RouterOptions{})
+		f.hook(func(_ *fakeNode, req any) error {
+			if _, ok := req.(*pb.EnsureLayoutRequest); ok {
+				return &catalog.Error{Code: catalog.ErrBusy, Message: "too many proposals"}
+			}
+			return nil
+		}, nil)
+
+		mustRoute(t, r, rowOf(3, "old"), CreatePartition())
+		_, err := r.Route(t.Context(), rowOf(3, "new"), CreatePartition())
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Route() error = %v for a new partition, want DeadlineExceeded", err)
+		}
+	})
+}
