@@ -405,8 +405,7 @@ func (r *Router) routeInTable(
 		}
 	}
 
-	// Use only half of RouterOptions.Pending, to leave room for other callers.
-	for chunk := range slices.Chunk(names, max(r.options.Pending/2, 1)) {
+	for chunk := range slices.Chunk(names, r.lookupsPerCall()) {
 		var wg sync.WaitGroup
 		for _, name := range chunk {
 			wg.Go(func() { routePartition(name) })
@@ -417,6 +416,10 @@ func (r *Router) routeInTable(
 	slices.Sort(unrouted)
 	return replacement, unrouted
 }
+
+// lookupsPerCall returns how many lookups one batch may wait for at one time. It is only half of
+// RouterOptions.Pending, to leave room for other callers.
+func (r *Router) lookupsPerCall() int { return max(r.options.Pending/2, 1) }
 
 // NewBatch tells the router that the caller's batch for a route is full. The router then switches
 // to another bucket of the route's partition, if there is one. NewBatch has no effect with

@@ -25,9 +25,17 @@ type delivery struct {
 	rows   [][]routing.Value
 	send   func(context.Context, RowBatch) error
 	option RouteOption
+	// retrySlots limits the buckets that prepare a retry at one time, because each can need a lookup.
+	retrySlots chan struct{}
 
 	mu   sync.Mutex
 	errs []error // by row; nil until a row has failed
+}
+
+func (r *Router) newDelivery(
+	rows [][]routing.Value, send func(context.Context, RowBatch) error, o RouteOption,
+) *delivery {
+	return &delivery{router: r, rows: rows, send: send, option: o, retrySlots: make(chan struct{}, r.lookupsPerCall())}
 }
 
 // fail records the final error of the rows of b.
@@ -205,6 +213,9 @@ func checkHasLeader(route *routing.Route) error {
 
 // prepareRetry handles b.Err, and waits for the backoff. It returns the rows to send again.
 func (d *delivery) prepareRetry(ctx context.Context, b BucketRows) []BucketRows {
+	d.retrySlots <- struct{}{}
+	defer func() { <-d.retrySlots }()
+
 	r := d.router
 	failure := b.Err
 	b.Err = nil

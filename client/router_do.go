@@ -100,8 +100,8 @@ func (r *Router) Do(
 		return nil
 	}
 
-	d := &delivery{router: r, rows: [][]routing.Value{row}, option: o}
-	d.send = func(ctx context.Context, b RowBatch) error { return send(ctx, b.Buckets[0].Route) }
+	sendBatch := func(ctx context.Context, b RowBatch) error { return send(ctx, b.Buckets[0].Route) }
+	d := r.newDelivery([][]routing.Value{row}, sendBatch, o)
 	d.deliver(ctx, d.prepareRetry(ctx, BucketRows{Route: *route, Rows: []int{0}, Err: failure, attempts: 1}))
 	if d.errs == nil {
 		return nil
@@ -157,7 +157,7 @@ type BucketRows struct {
 func (r *Router) DoAll(
 	ctx context.Context, rows [][]routing.Value, send func(ctx context.Context, b RowBatch) error, opts ...RouteOption,
 ) []error {
-	d := &delivery{router: r, rows: rows, send: send, option: deliveryOptions(opts)}
+	d := r.newDelivery(rows, send, deliveryOptions(opts))
 	l := r.layout.current.Load()
 	keys, buckets, routed := routeShortRows(l, rows)
 	if !routed {
