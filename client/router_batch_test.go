@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -42,6 +44,42 @@ func TestRouterDoAll_RetriesMorePartitionsThanPending(t *testing.T) {
 		}
 		if err := errors.Join(r.DoAll(t.Context(), rows, send, CreatePartition())...); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// An invalid row causes a lookup. The other rows keep their position in the meantime.
+func TestRouterDoAll_InvalidRowKeepsOrder(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newServedTable(t)
+		r := openRouter(t, f.client(), RouterOptions{})
+		row := rowOf(1, "2020")
+		mustRoute(t, r, row, CreatePartition())
+		f.net.Delay("n1", "client", time.Millisecond)
+
+		stored := make(chan string, 2)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			errs := r.DoAll(t.Context(), [][]routing.Value{row, wideRow(1)}, func(context.Context, RowBatch) error {
+				stored <- "earlier"
+				return nil
+			})
+			if errs == nil || errs[0] != nil || !errors.Is(errs[1], routing.ErrRow) {
+				t.Errorf("errors = %v, want only the second row to be rejected", errs)
+			}
+		})
+		synctest.Wait()
+
+		err := r.Do(t.Context(), row, func(context.Context, routing.Route) error {
+			stored <- "later"
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wg.Wait()
+		if first := <-stored; first != "earlier" {
+			t.Error("the earlier call overwrote the row of the later call")
 		}
 	})
 }

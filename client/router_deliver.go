@@ -65,6 +65,49 @@ func (d *delivery) remainingRows() []int {
 	return indexes
 }
 
+// enter takes the call's turn for the given keys, and takes ownership of them.
+func (d *delivery) enter(keys []routing.KeyHash) *routing.Turn {
+	turn := &routing.Turn{}
+	d.router.order.EnterHashes(turn, keys)
+	return turn
+}
+
+// enterWithLookup takes the call's turn if its keys are not known yet. An invalid row causes a lookup.
+// The valid rows enter before it, or a later call could overtake them.
+func (d *delivery) enterWithLookup(ctx context.Context) *routing.Turn {
+	known, allValid := d.knownKeys()
+	if allValid {
+		return d.enter(known)
+	}
+
+	turn := d.enter(slices.Clone(known))
+	keys := d.orderKeys(ctx)
+	if slices.Equal(keys, known) {
+		return turn
+	}
+
+	// The table was recreated with other keys.
+	turn.Leave()
+	return d.enter(keys)
+}
+
+// knownKeys returns the keys of the rows that are valid for the table's last known key columns.
+func (d *delivery) knownKeys() (keys []routing.KeyHash, allValid bool) {
+	columns := d.router.layout.keys.Load()
+	keys = make([]routing.KeyHash, 0, len(d.rows))
+	allValid = true
+	var s routing.Scratch
+	for _, row := range d.rows {
+		key, err := columns.HashRow(row, &s)
+		if err != nil {
+			allValid = false
+		} else if key != 0 {
+			keys = append(keys, key)
+		}
+	}
+	return keys, allValid
+}
+
 // orderKeys returns the keys of the rows that have one. A row fails if its key cannot be determined.
 func (d *delivery) orderKeys(ctx context.Context) []routing.KeyHash {
 	// Every invalid row can cause a lookup, so they share one timeout.

@@ -160,12 +160,12 @@ func (r *Router) DoAll(
 	d := r.newDelivery(rows, send, deliveryOptions(opts))
 	l := r.layout.current.Load()
 	keys, buckets, routed := routeShortRows(l, rows)
-	if !routed {
-		keys = d.orderKeys(ctx)
+	var turn *routing.Turn
+	if routed {
+		turn = d.enter(keys)
+	} else {
+		turn = d.enterWithLookup(ctx)
 	}
-
-	var turn routing.Turn
-	r.order.EnterHashes(&turn, keys)
 	defer turn.Leave()
 	if err := turn.Wait(ctx); err != nil {
 		d.fail(BucketRows{Rows: d.remainingRows()}, waitError(err))
