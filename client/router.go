@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -328,27 +329,26 @@ func (r *Router) RouteAll(
 	return r.routeAllIn(ctx, replacement, rows, o)
 }
 
-// routeAllIn routes rows using layout l, and looks up the partitions that l lacks.
+// routeAllIn routes rows using layout l, and looks up the partitions that l lacks. If a lookup finds
+// that the table was replaced, it routes all rows again, because any of them may now share a key.
 func (r *Router) routeAllIn(
 	ctx context.Context, l *routing.Layout, rows [][]routing.Value, o RouteOption,
 ) ([]routing.Route, []error) {
 	batch := routedRows{rows: rows, routes: make([]routing.Route, len(rows)), errs: make([]error, len(rows))}
-	pending := make([]int, len(rows))
-	for i := range pending {
-		pending[i] = i
+	for range r.options.Attempts {
+		replacement := r.routeInTable(ctx, l, batch, o)
+		if replacement != nil {
+			l = replacement
+			continue
+		}
+
+		if !slices.ContainsFunc(batch.errs, func(err error) bool { return err != nil }) {
+			return batch.routes, nil
+		}
+		return batch.routes, batch.errs
 	}
 
-	for attempt := 0; len(pending) > 0 && attempt < r.options.Attempts; attempt++ {
-		l, pending = r.routeInTable(ctx, l, batch, pending, o)
-	}
-	for _, i := range pending {
-		batch.errs[i] = r.unstableLayoutError()
-	}
-
-	if !slices.ContainsFunc(batch.errs, func(err error) bool { return err != nil }) {
-		return batch.routes, nil
-	}
-	return batch.routes, batch.errs
+	return make([]routing.Route, len(rows)), slices.Repeat([]error{r.unstableLayoutError()}, len(rows))
 }
 
 // routedRows holds the route or the error of each row.
@@ -358,22 +358,19 @@ type routedRows struct {
 	errs   []error
 }
 
-// routeInTable routes the rows with the given indexes in the table of l. If a lookup finds that the
-// table was replaced, the rows that waited for it may belong to other partitions. In that case,
-// routeInTable returns their indexes and the new layout.
-func (r *Router) routeInTable(
-	ctx context.Context, l *routing.Layout, batch routedRows, indexes []int, o RouteOption,
-) (replacement *routing.Layout, unrouted []int) {
+// routeInTable routes a batch in the table of l, and returns nil. If a lookup finds that the table was
+// replaced, routeInTable returns the new layout instead, and the results in batch are incomplete.
+func (r *Router) routeInTable(ctx context.Context, l *routing.Layout, batch routedRows, o RouteOption) *routing.Layout {
 	unknown := map[string][]int{}
 	var names []string // in order of first use
 	var s routing.Scratch
-	for _, i := range indexes {
-		batch.routes[i], batch.errs[i] = r.routeWith(l, batch.rows[i], &s, o)
+	for i, row := range batch.rows {
+		batch.routes[i], batch.errs[i] = r.routeWith(l, row, &s, o)
 		if batch.errs[i] == nil || !lookupHelps(batch.errs[i]) {
 			continue
 		}
 
-		name, err := partitionOf(l, batch.rows[i])
+		name, err := partitionOf(l, row)
 		if err != nil {
 			batch.errs[i] = err
 			continue
@@ -384,16 +381,13 @@ func (r *Router) routeInTable(
 		unknown[name] = append(unknown[name], i)
 	}
 
-	var mu sync.Mutex // protects the results
+	var replacement atomic.Pointer[routing.Layout]
 	routePartition := func(name string) {
 		var s routing.Scratch
 		key := lookupKey{name: name, create: o.create, table: catalog.Some(l.Table().ID)}
 		found, err := r.finder.get(ctx, key, anyLookup)
 		if err == nil && found.Table().ID != l.Table().ID {
-			mu.Lock()
-			defer mu.Unlock()
-			replacement = found
-			unrouted = append(unrouted, unknown[name]...)
+			replacement.Store(found)
 			return
 		}
 
@@ -412,9 +406,7 @@ func (r *Router) routeInTable(
 		}
 		wg.Wait()
 	}
-
-	slices.Sort(unrouted)
-	return replacement, unrouted
+	return replacement.Load()
 }
 
 // lookupsPerCall returns how many lookups one batch may wait for at one time. It is only half of

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -80,6 +81,34 @@ func TestRouterDoAll_InvalidRowKeepsOrder(t *testing.T) {
 		wg.Wait()
 		if first := <-stored; first != "earlier" {
 			t.Error("the earlier call overwrote the row of the later call")
+		}
+	})
+}
+
+// Only the second row needs a lookup, which finds a table in which both rows have the same key.
+func TestRouterDoAll_LookupFindsOtherKeys(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		replacement := createOrders(4)
+		replacement.PartitionKeys = nil
+		replacement.PrimaryKey = []string{"a"}
+		_, r := replacedRouter(t, replacement)
+		dropped := r.layout.current.Load().Table().ID
+
+		var stored []int
+		send := func(_ context.Context, batch RowBatch) error {
+			for i, b := range batch.Buckets {
+				if b.Route.Table == dropped {
+					batch.Buckets[i].Err = catalog.ErrTableNotExist
+					continue
+				}
+				stored = append(stored, b.Rows...)
+			}
+			return nil
+		}
+
+		errs := r.DoAll(t.Context(), [][]routing.Value{rowOf(1, "2020"), rowOf(1, "2021")}, send)
+		if errs != nil || !slices.Equal(stored, []int{0, 1}) {
+			t.Errorf("DoAll() = %v and stored the rows %v, want 0 and then 1", errs, stored)
 		}
 	})
 }
