@@ -145,12 +145,14 @@ type BucketRows struct {
 //
 // The callback reports the failure of one bucket in its Err field. It returns an error only if the
 // whole request has failed, because that error applies to every bucket whose Err is nil. Do describes
-// how the errors are handled. Calls for different leaders run concurrently, and all have returned when
-// DoAll returns. A blocked call is canceled if its server no longer leads one of the buckets.
+// how the errors are handled. Calls run concurrently, after a failure even for the same leader, and all
+// have returned when DoAll returns. A blocked call is canceled if its server no longer leads one of the
+// buckets.
 //
 // Rows with the same key are in the same BucketRows, in their original order. DoAll sends nothing until
 // all earlier calls of Do and DoAll with one of its keys have returned. The callback must not call
-// them for these keys. In a table without a bucket key, the rows go to the buckets in turn.
+// them for these keys. In a table without a bucket key, the rows go to the buckets in turn. If the
+// table is recreated with other keys, rows that share a key only in the new table may be reordered.
 //
 // DoAll returns nil if every row was accepted. Otherwise, it returns one entry per row: nil, or the
 // error that Do would have returned. An invalid row does not affect the others.
