@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -113,18 +115,34 @@ func (w *leaderWatch) stop() {
 // false if the cluster reports that a bucket was dropped, has no leader, or has a different leader or
 // leader address.
 func (r *Router) mayLeadAll(ctx context.Context, routes []routing.Route) bool {
-	fresh := map[string]*routing.Layout{} // by partition name
+	byPartition := map[string][]routing.Route{}
 	for _, route := range routes {
-		l, ok := fresh[route.Name()]
-		if !ok {
-			var err error
-			l, err = r.finder.get(ctx, lookupKey{name: route.Name()}, laterLookup)
-			if err != nil {
-				return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
-			}
-			fresh[route.Name()] = l
-		}
+		byPartition[route.Name()] = append(byPartition[route.Name()], route)
+	}
 
+	// Concurrent lookups share their RPCs, so that many partitions do not take many round trips.
+	var changed atomic.Bool
+	for chunk := range slices.Chunk(slices.Collect(maps.Values(byPartition)), r.lookupsPerCall()) {
+		concurrently(len(chunk), func(i int) {
+			if !r.mayLeadInPartition(ctx, chunk[i]) {
+				changed.Store(true)
+			}
+		})
+		if changed.Load() {
+			return false
+		}
+	}
+	return true
+}
+
+// mayLeadInPartition is like mayLeadAll, for one or more routes with the same partition name.
+func (r *Router) mayLeadInPartition(ctx context.Context, routes []routing.Route) bool {
+	l, err := r.finder.get(ctx, lookupKey{name: routes[0].Name()}, laterLookup)
+	if err != nil {
+		return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
+	}
+
+	for _, route := range routes {
 		if !hasSameLeader(l, route) {
 			return false
 		}

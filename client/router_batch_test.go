@@ -112,3 +112,30 @@ func TestRouterDoAll_LookupFindsOtherKeys(t *testing.T) {
 		}
 	})
 }
+
+// The time to notice a leader change must not grow with the number of partitions in a request.
+func TestRouterDoAll_ChecksLeadersTogether(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const partitions = 100
+		f := newServedTable(t)
+		r := openRouter(t, f.client(), RouterOptions{})
+		var rows [][]routing.Value
+		for i := range partitions {
+			rows = append(rows, rowOf(1, fmt.Sprint("p", i)))
+		}
+		if _, errs := r.RouteAll(t.Context(), rows, CreatePartition()); errs != nil {
+			t.Fatal(errors.Join(errs...))
+		}
+
+		f.must(dropDTs(fmt.Sprint("p", partitions-1)))
+		f.net.Delay("n1", "client", 50*time.Millisecond)
+		n := f.traffic()
+		r.DoAll(t.Context(), rows, func(ctx context.Context, _ RowBatch) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if got := n.layouts.Load(); got > 3 {
+			t.Errorf("the callback was canceled after %d consecutive reads, want at most 3", got)
+		}
+	})
+}
