@@ -164,6 +164,13 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 // EnsurePartition creates nothing and returns catalog.ErrTableNotExist. It can also return the
 // errors of Route.
 func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, name string) (*routing.Layout, error) {
+	if strings.Contains(name, "=") { // the cluster would create the partition under another name
+		return nil, &catalog.Error{
+			Code:    catalog.ErrPartitionSpecInvalid,
+			Message: fmt.Sprintf("partition name '%s' contains '='; pass only the values, joined by '$'", name),
+		}
+	}
+
 	ctx, cancel := r.client.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := r.finder.get(ctx, lookupKey{name: name, create: true, table: catalog.Some(table)}, laterLookup)

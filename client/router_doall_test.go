@@ -305,3 +305,17 @@ func TestRouter_Rush(t *testing.T) {
 		}
 	})
 }
+
+// The cluster would accept the command-line form, but respond with another name.
+func TestRouter_EnsurePartitionRejectsSpec(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		l, err := s.router.Layout(t.Context())
+		checkErr(t, err, nil)
+
+		_, err = s.router.EnsurePartition(t.Context(), l.Table().ID, "dt=monday")
+		checkErr(t, err, catalog.ErrPartitionSpecInvalid)
+		_, _, err = s.c.Partition(t.Context(), "shop.orders", "monday")
+		checkErr(t, err, catalog.ErrPartitionNotExists)
+	})
+}
