@@ -272,7 +272,7 @@ func (r *Router) resolve(
 
 		table := l.Table()
 		key := lookupKey{name: name, create: o.create, table: catalog.Some(table.ID)}
-		l, err = r.finder.get(ctx, key, anyLookup)
+		l, err = r.finder.get(ctx, key, cachedOrAny)
 		if err != nil {
 			return routing.Route{}, err
 		}
@@ -392,7 +392,7 @@ func (r *Router) routeInTable(ctx context.Context, l *routing.Layout, batch rout
 	routePartition := func(name string) {
 		var s routing.Scratch
 		key := lookupKey{name: name, create: o.create, table: catalog.Some(l.Table().ID)}
-		found, err := r.finder.get(ctx, key, anyLookup)
+		found, err := r.finder.get(ctx, key, cachedOrAny)
 		if err == nil && found.Table().ID != l.Table().ID {
 			replacement.Store(found)
 			return

@@ -76,6 +76,9 @@ type freshness uint8
 const (
 	// anyLookup accepts a lookup that is already in flight.
 	anyLookup freshness = iota
+	// cachedOrAny also accepts the cached partition. A lookup may have added it since the caller
+	// loaded its layout.
+	cachedOrAny
 	// laterLookup accepts only a lookup that starts after the call.
 	laterLookup
 )
@@ -131,9 +134,14 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 		q = q.next
 	}
 
+	cached := f.router.layout.current.Load()
 	switch {
 	case f.ctx.Err() != nil:
 		return nil, f.closedError(key)
+	case fresh == cachedOrAny && canRouteTo(cached, key.name):
+		q = &lookup{key: key, done: make(chan struct{}), layout: cached}
+		close(q.done)
+		return q, nil
 	case q != nil:
 		q.waiting.Add(1)
 		return q, nil
@@ -164,6 +172,15 @@ func (f *finder) startOrJoin(key lookupKey, fresh freshness) (*lookup, error) {
 	f.count++
 	f.router.client.metrics.lookups.WithLabelValues("miss").Inc()
 	return q, nil
+}
+
+// canRouteTo reports whether l, which may be nil, has a partition and its bucket count.
+func canRouteTo(l *routing.Layout, partition string) bool {
+	if l == nil {
+		return false
+	}
+	p, ok := l.Partition(partition)
+	return ok && p.Err == nil
 }
 
 func (f *finder) closedError(key lookupKey) error {

@@ -139,8 +139,8 @@ func TestRouter_ThousandCallers(t *testing.T) {
 		}
 
 		wg.Wait()
-		if len(seen) != 1 || n.creations.Load() != 1 || n.layouts.Load() > 3 {
-			t.Errorf("got routes %v after %d creations and %d reads, want 1 route, 1 creation and at most 3 reads", seen,
+		if len(seen) != 1 || n.creations.Load() != 1 || n.layouts.Load() != 1 {
+			t.Errorf("got routes %v after %d creations and %d reads, want 1 route, 1 creation and 1 read", seen,
 				n.creations.Load(), n.layouts.Load())
 		}
 	})
