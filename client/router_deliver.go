@@ -66,7 +66,7 @@ func (d *delivery) remainingRows() []int {
 }
 
 // enter takes the call's turn for the given keys, and takes ownership of them.
-func (d *delivery) enter(keys []routing.KeyHash) *routing.Turn {
+func (d *delivery) enter(keys []uint64) *routing.Turn {
 	turn := &routing.Turn{}
 	d.router.order.EnterHashes(turn, keys)
 	return turn
@@ -92,9 +92,9 @@ func (d *delivery) enterWithLookup(ctx context.Context) *routing.Turn {
 }
 
 // knownKeys returns the keys of the rows that are valid for the table's last known key columns.
-func (d *delivery) knownKeys() (keys []routing.KeyHash, allValid bool) {
+func (d *delivery) knownKeys() (keys []uint64, allValid bool) {
 	columns := d.router.layout.keys.Load()
-	keys = make([]routing.KeyHash, 0, len(d.rows))
+	keys = make([]uint64, 0, len(d.rows))
 	allValid = true
 	var s routing.Scratch
 	for _, row := range d.rows {
@@ -109,12 +109,12 @@ func (d *delivery) knownKeys() (keys []routing.KeyHash, allValid bool) {
 }
 
 // orderKeys returns the keys of the rows that have one. A row fails if its key cannot be determined.
-func (d *delivery) orderKeys(ctx context.Context) []routing.KeyHash {
+func (d *delivery) orderKeys(ctx context.Context) []uint64 {
 	// Every invalid row can cause a lookup, so they share one timeout.
 	ctx, cancel := d.router.client.withDefaultTimeout(ctx)
 	defer cancel()
 
-	keys := make([]routing.KeyHash, 0, len(d.rows))
+	keys := make([]uint64, 0, len(d.rows))
 	for i, row := range d.rows {
 		key, err := d.router.orderKey(ctx, row)
 		if err != nil {

@@ -111,7 +111,7 @@ func (r *Router) Do(
 
 // rowCall holds the state of a call to Do up to its first attempt, so that one allocation suffices.
 type rowCall struct {
-	keys    [1]routing.KeyHash
+	keys    [1]uint64
 	routes  [1]routing.Route
 	turn    routing.Turn
 	attempt attemptContext
@@ -183,12 +183,12 @@ func (r *Router) DoAll(
 
 // routeShortRows returns the keys and the buckets of rows, if routing.Layout.RouteShort accepts all
 // of them. The layout may be nil.
-func routeShortRows(l *routing.Layout, rows [][]routing.Value) ([]routing.KeyHash, []BucketRows, bool) {
+func routeShortRows(l *routing.Layout, rows [][]routing.Value) ([]uint64, []BucketRows, bool) {
 	if l == nil {
 		return nil, nil, false
 	}
 
-	keys := make([]routing.KeyHash, len(rows))
+	keys := make([]uint64, len(rows))
 	groups := newBucketGroups(len(rows))
 	var route routing.Route
 	for i, row := range rows {
@@ -213,14 +213,14 @@ func waitError(err error) error {
 // orderKey returns the key by which a row is ordered, or 0 if the row has no such key. If no layout
 // is cached, orderKey uses the table's last known key columns. It waits for a lookup only if those
 // reject the row, because calls that wait for a lookup resume in arbitrary order.
-func (r *Router) orderKey(ctx context.Context, row []routing.Value) (routing.KeyHash, error) {
+func (r *Router) orderKey(ctx context.Context, row []routing.Value) (uint64, error) {
 	s := r.scratch.Get().(*routing.Scratch)
 	defer r.scratch.Put(s)
 	if key, err := r.layout.keys.Load().HashRow(row, s); err == nil {
 		return key, nil
 	}
 
-	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (routing.KeyHash, error) {
+	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (uint64, error) {
 		key, err := l.Keys().HashRow(row, s)
 		if isNullKey(l.Table(), row, err) { // a prefix lookup has no complete key, so it is not ordered
 			return 0, nil

@@ -28,31 +28,27 @@ import (
 // for concurrent use.
 type KeyOrder struct {
 	mu     sync.Mutex
-	queues map[KeyHash][]*Turn // active turns by key, oldest first
+	queues map[uint64][]*Turn // active turns by key, oldest first
 	// alone is the only active turn, if there has been no other since it entered. It is not in the
 	// queues, because a single writer would spend most of its time on maintaining them.
 	alone *Turn
 }
 
-// KeyHash represents a key in a KeyOrder. It is never 0, and is only meaningful within one process.
-// If two keys have the same hash, their turns merely wait for each other.
-//
-// Unstable: only Stave's own packages may use this type.
-type KeyHash uint64
-
+// keySeed seeds the hashes that represent keys in a KeyOrder. A hash is never 0. If two keys have the
+// same hash, their turns merely wait for each other.
 var keySeed = maphash.MakeSeed()
 
 // hashKey combines the hash of a partition name with a key.
-func hashKey(partition uint64, key []byte) KeyHash {
+func hashKey(partition uint64, key []byte) uint64 {
 	// The rotation keeps a name and an equal key from canceling each other out.
-	return KeyHash(bits.RotateLeft64(partition, 1)^maphash.Bytes(keySeed, key)) | 1
+	return (bits.RotateLeft64(partition, 1) ^ maphash.Bytes(keySeed, key)) | 1
 }
 
 // Turn is the position of a row, or of a batch of rows, in the per-key queues. It is not safe for
 // concurrent use.
 type Turn struct {
 	order *KeyOrder
-	keys  []KeyHash // protected by KeyOrder.mu
+	keys  []uint64 // protected by KeyOrder.mu
 	// blockedQueues counts the queues in which an older turn is ahead of this turn. Protected by
 	// KeyOrder.mu.
 	blockedQueues int
@@ -64,9 +60,9 @@ type Turn struct {
 
 // Enter appends a new turn to the queue of each key. It does not block.
 func (o *KeyOrder) Enter(keys ...string) *Turn {
-	hashes := make([]KeyHash, len(keys))
+	hashes := make([]uint64, len(keys))
 	for i, key := range keys {
-		hashes[i] = KeyHash(maphash.String(keySeed, key)) | 1
+		hashes[i] = maphash.String(keySeed, key) | 1
 	}
 
 	t := &Turn{}
@@ -77,7 +73,7 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 // EnterHashes is like Enter, but initializes a zero Turn of the caller. It takes ownership of keys.
 //
 // Unstable: only Stave's own packages may use this method.
-func (o *KeyOrder) EnterHashes(t *Turn, keys []KeyHash) {
+func (o *KeyOrder) EnterHashes(t *Turn, keys []uint64) {
 	t.order = o
 	t.keys = keys
 	o.mu.Lock()
@@ -101,7 +97,7 @@ func (o *KeyOrder) EnterHashes(t *Turn, keys []KeyHash) {
 // enqueue appends a turn to the queues of its keys, and removes its duplicate keys.
 func (o *KeyOrder) enqueue(t *Turn) {
 	if o.queues == nil {
-		o.queues = map[KeyHash][]*Turn{}
+		o.queues = map[uint64][]*Turn{}
 	}
 
 	t.first[0] = t

@@ -138,7 +138,7 @@ func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartitio
 // table whose rows are ordered by their bucket key, so that the key is encoded only once.
 //
 // Unstable: only Stave's own packages may use this method.
-func (l *Layout) RouteShort(out *Route, row []Value, hash *KeyHash) bool {
+func (l *Layout) RouteShort(out *Route, row []Value, hash *uint64) bool {
 	e := l.keys.bucket
 	if e == nil || e.maxLen == 0 || !e.width.fits(row) {
 		return false

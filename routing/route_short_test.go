@@ -83,6 +83,12 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 				if err != nil || !l.RouteShort(&short, row, nil) || short != want {
 					t.Fatalf("type %s, partition %s: RouteShort() = %+v, want %+v (Route error %v)", typ, name, short, want, err)
 				}
+
+				var hash uint64
+				wantHash, err := l.keys.HashRow(row, &Scratch{})
+				if err != nil || !l.RouteShort(&short, row, &hash) || hash != wantHash {
+					t.Fatalf("type %s, partition %s: hash = %#x, want %#x (HashRow error %v)", typ, name, hash, wantHash, err)
+				}
 			}
 		}
 	}

@@ -140,7 +140,7 @@ func (k *TableKeys) AppendPartition(dst []byte, row []Value) ([]byte, error) {
 // returns an error that wraps ErrRow.
 //
 // Unstable: only Stave's own packages may use this method.
-func (k *TableKeys) HashRow(row []Value, s *Scratch) (hash KeyHash, err error) {
+func (k *TableKeys) HashRow(row []Value, s *Scratch) (hash uint64, err error) {
 	if k.order == nil {
 		return 0, nil
 	}
