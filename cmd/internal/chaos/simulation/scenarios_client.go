@@ -153,6 +153,10 @@ func (u *user) routeAcrossRescale(table string) {
 		older, err = r.Route(ctx, row("old"))
 		return err
 	})
+	u.call("Router.DoAll", func(ctx context.Context) error {
+		accept := func(context.Context, client.RowBatch) error { return nil }
+		return errors.Join(r.DoAll(ctx, [][]routing.Value{row("old"), row("new")}, accept, client.CreatePartition())...)
+	})
 	u.call("Router.Do", func(ctx context.Context) error {
 		return r.Do(ctx, row("new"), func(_ context.Context, route routing.Route) error {
 			newer = route
