@@ -190,7 +190,7 @@ func TestRun_BinaryExits(t *testing.T) {
 		t.Skip(err)
 	}
 	staveChaos(t, []string{"run", writeFile(t, "s.txt", "cluster 1\ncheck"), "--net=proxy", "--binary", binary}, 1,
-		"n1 exited unexpectedly", "n1 exited before the cluster had a leader")
+		"n1 exited unexpectedly", "n1 exited during the startup")
 }
 
 func TestRun_Verdicts(t *testing.T) {
