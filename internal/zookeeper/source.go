@@ -72,13 +72,13 @@ func (s *Server) MigrationIssues() []raftnode.HealthIssue {
 	switch {
 	case r.Phase.IsInterrupted():
 		return issue("CUT_OVER_UNFINISHED", "a cut-over is in the phase %s, so neither ZooKeeper nor Stave may be "+
-			"serving; unless 'stave zookeeper migrate' is still running, run it with --cut-over or --abort", r.Phase)
+			"serving; unless 'stave zookeeper migrate' is still running, finish or abort it with that command", r.Phase)
 	case r.Phase.IsFinished() && leader != nil && *leader != "":
 		return issue("SOURCE_ACTIVE", "the ZooKeeper ensemble that was migrated has a leader at %s, so both systems "+
 			"accept writes and grant the same locks; stop all of its servers, and move their data away", *leader)
 	case r.Phase == cutover.PhaseServing && len(r.QuorumAddrs) > 0:
 		return issue("SOURCE_NOT_DECOMMISSIONED", "the ZooKeeper ensemble that was migrated may still be running; stop "+
-			"all of its servers, move their data away, and run 'stave zookeeper migrate --decommission'")
+			"all of its servers, move their data away, and confirm that with the decommission flag of 'stave zookeeper migrate'")
 	}
 	return nil
 }
