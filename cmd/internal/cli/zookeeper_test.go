@@ -103,9 +103,11 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 
 	report := decode[zkmigrate.Report](t,
 		runner{}.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
-	if report.Znodes != 4 || len(report.NotPreserved) != 1 {
-		t.Errorf("report = %+v, want 4 znodes, with modes reported as not preserved", report)
+	if report.Znodes != 4 || len(report.NotPreserved) != 2 {
+		t.Fatalf("report = %+v, want 4 znodes and 2 warnings", report)
 	}
+	contains(report.NotPreserved[0].Message, "there is no ZooKeeper port on n1")
+	contains(report.NotPreserved[1].Message, "any container and TTL znodes")
 
 	target.fails(t, command.ExitUnavailable, []string{"connect to ZooKeeper"},
 		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
