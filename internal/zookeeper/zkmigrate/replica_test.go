@@ -107,6 +107,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 			}
 
 			command := newReplica(to, t.Logf)
+			testkit.Must(command.load(t.Context()))(t)
 			command.replace(tree)
 			testkit.Must(0, runSteps(t.Context(), command.claim, command.compare))(t)
 			if previous != nil && !errors.Is(previous.stopNow(t.Context()), catalog.ErrVersionConflict) {
