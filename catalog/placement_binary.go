@@ -167,8 +167,12 @@ func (p *Placement) Leader(i int) (ServerID, LeaderEpoch) {
 
 // Hosts reports whether the server has a replica of bucket i.
 func (p *Placement) Hosts(i int, server ServerID) bool {
-	var space [stackServers]ServerID
-	return slices.Contains(p.Unpack(i, space[:0]).Replicas, server)
+	for replicas := p.packedReplicas(i); replicas != ""; {
+		if ServerID(replicas.readNumber()) == server {
+			return true
+		}
+	}
+	return false
 }
 
 // HostsAny reports whether the server has a replica of any bucket. p may be nil.
@@ -178,8 +182,8 @@ func (p *Placement) HostsAny(server ServerID) bool {
 	if p == nil || !strings.Contains(p.data, string(binary.AppendVarint(id[:0], int64(server)))) {
 		return false
 	}
-	for id := range p.Servers {
-		if id == server {
+	for i := range p.Len() {
+		if p.Hosts(i, server) {
 			return true
 		}
 	}
@@ -198,6 +202,21 @@ func (p *Placement) Equal(q *Placement) bool {
 //
 // Unstable: only Stave's own packages may use this method.
 func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) == q.packed(i) }
+
+// SameReplicas reports whether two placements have the same replica lists. Either may be nil.
+//
+// Unstable: only Stave's own packages may use this method.
+func (p *Placement) SameReplicas(q *Placement) bool {
+	if p.Len() != q.Len() {
+		return false
+	}
+	for i := range p.Len() {
+		if p.packedReplicas(i) != q.packedReplicas(i) {
+			return false
+		}
+	}
+	return true
+}
 
 // Packed returns the in-memory form of the buckets, for hashing and accounting.
 //
@@ -232,6 +251,14 @@ func (p *Placement) packed(i int) varints {
 		to = p.offset(i + 1)
 	}
 	return varints(p.data[from:to])
+}
+
+// packedReplicas returns the encoded IDs of the replicas of bucket i.
+func (p *Placement) packedReplicas(i int) varints {
+	r := p.packed(i)[1:]
+	r = r[r.sizeOf(4):] // the leader and three epochs
+	count := int(r.readNumber())
+	return r[:r.sizeOf(count)]
 }
 
 func (p *Placement) offset(i int) int {
@@ -372,6 +399,16 @@ func (r *varints) readNumber() int64 {
 	}
 	*r = s[n:]
 	return int64(u>>1) ^ -int64(u&1)
+}
+
+// sizeOf returns the number of bytes in the next n varints.
+func (r *varints) sizeOf(n int) (size int) {
+	for ; n > 0; size++ {
+		if (*r)[size] < 0x80 {
+			n--
+		}
+	}
+	return size
 }
 
 // readServers reads a list of servers, using space as storage. It also returns the unused part of

@@ -3,7 +3,6 @@ package state
 import (
 	"maps"
 	"math/bits"
-	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
@@ -154,7 +153,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 	}
 
 	var before, after [stackServers]catalog.ServerID
-	if old.Len() == p.Len() && sameReplicas(p, old) {
+	if p.SameReplicas(old) {
 		for i := range p.Len() {
 			if old.SameBucket(p, i) {
 				continue
@@ -199,7 +198,7 @@ type serverLoad struct{ replicas, preferred int32 }
 // recountLoads updates the loads of a table when the placement of a partition is replaced. Either
 // placement may be nil. The work that rehost records for each replica covers this too.
 func (tx *Txn) recountLoads(set *partitionSet, old, p *catalog.Placement) {
-	if old.Len() == p.Len() && sameReplicas(p, old) {
+	if p.SameReplicas(old) {
 		return
 	}
 	set.countLoads(tx.state.gen, old, -1)
@@ -223,17 +222,6 @@ func (set *partitionSet) countLoads(gen uint64, p *catalog.Placement, sign int32
 			}
 		}
 	}
-}
-
-// sameReplicas reports whether two placements of equal length have the same replica lists.
-func sameReplicas(p *catalog.Placement, q *catalog.Placement) bool {
-	var a, b [stackServers]catalog.ServerID
-	for i := range p.Len() {
-		if !p.SameBucket(q, i) && !slices.Equal(p.Unpack(i, a[:0]).Replicas, q.Unpack(i, b[:0]).Replicas) {
-			return false
-		}
-	}
-	return true
 }
 
 // hosts compares the index of each server's replicas with a scan.

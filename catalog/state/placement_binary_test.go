@@ -43,7 +43,11 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 		var servers []catalog.ServerID
 		for i := range want {
 			if rapid.Bool().Draw(t, "edit") {
+				replicas := want[i].Replicas
 				want[i] = bucket.Draw(t, "new")
+				if rapid.Bool().Draw(t, "same replicas") {
+					want[i].Replicas = replicas
+				}
 				edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: want[i]})
 			}
 			servers = append(servers, want[i].Replicas...)
@@ -54,7 +58,14 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 			edits = slices.Insert(edits, 0, catalog.BucketEdit{ID: edits[0].ID})
 		}
 
+		original := p
 		p = p.With(edits)
+		sameReplicas := slices.EqualFunc(bucketsOf(original), want, func(a, b catalog.Bucket) bool {
+			return slices.Equal(a.Replicas, b.Replicas)
+		})
+		if got := p.SameReplicas(original); got != sameReplicas {
+			t.Fatalf("SameReplicas = %t, want %t", got, sameReplicas)
+		}
 		if d := cmp.Diff(want, bucketsOf(p), cmpopts.EquateEmpty()); d != "" {
 			t.Fatalf("unexpected buckets (-want +got):\n%s", d)
 		}

@@ -301,14 +301,14 @@ func (f *Feed) addObject(
 
 	for b := range max(before.Len(), after.Len()) {
 		ref.Bucket = catalog.BucketID(b)
-		old := f.hostedBucket(before, b)
-		now := f.hostedBucket(after, b)
+		wasHosted := f.hostsBucket(before, b)
 		switch {
-		case now == nil:
-			if old != nil {
+		case !f.hostsBucket(after, b):
+			if wasHosted {
 				step.Removed = append(step.Removed, ref)
 			}
-		case old == nil || sealChanged || hasChanged(old, now):
+		case !wasHosted || sealChanged || !after.SameBucket(before, b):
+			now := after.Bucket(b)
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
@@ -329,16 +329,7 @@ func (f *Feed) mustDelete(d *catalog.DroppedObject) bool {
 	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 
-// hostedBucket returns bucket b of the placement, or nil if the server has no replica of that
-// bucket.
-func (f *Feed) hostedBucket(p *catalog.Placement, b int) *catalog.Bucket {
-	if b >= p.Len() || !p.Hosts(b, f.server) {
-		return nil
-	}
-	return new(p.Bucket(b))
-}
-
-func hasChanged(a, b *catalog.Bucket) bool {
-	return a.LeaderEpoch != b.LeaderEpoch || a.BucketEpoch != b.BucketEpoch || a.Ready != b.Ready ||
-		!slices.Equal(a.Replicas, b.Replicas)
+// hostsBucket reports whether the placement, which may be nil, has a bucket b with a replica on the server.
+func (f *Feed) hostsBucket(p *catalog.Placement, b int) bool {
+	return b < p.Len() && p.Hosts(b, f.server)
 }
