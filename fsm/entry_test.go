@@ -282,7 +282,9 @@ func TestGolden_Entries(t *testing.T) {
 	for _, kind := range state.Kinds() {
 		for _, sparse := range []bool{false, true} {
 			env := testfill.New[state.Envelope](uint64(kind), sparse)
-			env.Access = catalog.Opt[catalog.Revision]{} // optional, and newer than the file
+			// These are optional, and newer than the file.
+			env.Access = catalog.Opt[catalog.Revision]{}
+			env.Previewed = catalog.Opt[catalog.Revision]{}
 			cmd := testfill.Command(kind, uint64(kind), sparse)
 			fmt.Fprintf(&text, "%s %s\n", kind, hex.EncodeToString(mustEntry(t, *env, cmd)))
 		}

@@ -32,8 +32,9 @@ const (
 
 // Bits of the varint at posFlags.
 const (
-	flagFence  = 1 << iota
-	flagAccess // a varint with Envelope.Access follows the account
+	flagFence     = 1 << iota
+	flagAccess    // a varint with Envelope.Access follows the account
+	flagPreviewed // a varint with Envelope.Previewed comes last
 )
 
 func appendEnvelope(buf []byte, env *state.Envelope) []byte {
@@ -45,6 +46,9 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	}
 	if env.Access.Set {
 		flags |= flagAccess
+	}
+	if env.Previewed.Set {
+		flags |= flagPreviewed
 	}
 
 	numbers := [envelopeNumbers]uint64{
@@ -66,6 +70,9 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	buf = append(buf, env.Account...)
 	if env.Access.Set {
 		buf = binary.AppendUvarint(buf, uint64(env.Access.V))
+	}
+	if env.Previewed.Set {
+		buf = binary.AppendUvarint(buf, uint64(env.Previewed.V))
 	}
 	return buf
 }
@@ -109,6 +116,14 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 			return nil, errors.New("access version is truncated or too long")
 		}
 		env.Access = catalog.Some(catalog.Revision(version))
+		rest = rest[size:]
+	}
+	if n[posFlags]&flagPreviewed != 0 {
+		revision, size := binary.Uvarint(rest)
+		if size <= 0 {
+			return nil, errors.New("previewed revision is truncated or too long")
+		}
+		env.Previewed = catalog.Some(catalog.Revision(revision))
 		rest = rest[size:]
 	}
 	if n[posFlags]&flagFence != 0 {

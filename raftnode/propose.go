@@ -141,12 +141,16 @@ func EndsBatch(err error) bool {
 
 // encode returns a command as it enters the log. The request is as in submitTagged.
 func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
-	if err := p.fsm.State().CheckNotAwaiting(cmd); err != nil { // keeps retries out of the log
+	st := p.fsm.State()
+	if err := st.CheckNotAwaiting(cmd); err != nil { // keeps retries out of the log
 		return nil, err
 	}
 
 	env = l.envelope(env)
-	if err := p.admitCommand(env, cmd); err != nil {
+	if altersTable(cmd) {
+		env.Previewed = catalog.Some(st.Revision())
+	}
+	if err := admitCommand(st, env, cmd); err != nil {
 		var rejection *catalog.Error
 		if env.Client == 0 || !errors.As(err, &rejection) {
 			return nil, err
@@ -161,6 +165,16 @@ func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command
 		env.Fence = catalog.Some(l.fence)
 	}
 	return fsm.AppendCommand(nil, env, cmd)
+}
+
+func altersTable(cmd catalog.Command) bool {
+	switch c := cmd.(type) {
+	case catalog.AlterTable:
+		return true
+	case catalog.Txn:
+		return c.AlterTable.Set
+	}
+	return false
 }
 
 // outcomeTimeout is how long proposer.wait waits for a command's outcome after the term has ended.
@@ -205,8 +219,7 @@ func (p *proposer) wait(ctx context.Context, l *leadership, c *call) error {
 //
 // Partitions created by the autoPartitions task are exempt from the time check, because time has
 // passed since the task planned them.
-func (p *proposer) admitCommand(env state.Envelope, cmd catalog.Command) error {
-	st := p.fsm.State()
+func admitCommand(st *state.State, env state.Envelope, cmd catalog.Command) error {
 	if err := st.Allows(cmd); err != nil {
 		return err
 	}

@@ -33,6 +33,9 @@ type Envelope struct {
 	// If it has changed by the time the command is applied, the command is rejected with ErrBusy, so that
 	// no command follows the revocation of its permission in the log.
 	Access catalog.Opt[catalog.Revision]
+	// Previewed, if set, is the revision of the state in which the leader has counted the partitions that an
+	// AlterTable expires. If that count may be outdated, the command is rejected with ErrBusy.
+	Previewed catalog.Opt[catalog.Revision]
 }
 
 // Fence identifies one leader's term within one incarnation.

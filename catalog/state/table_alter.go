@@ -80,6 +80,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, err
 	}
 
+	if err := tx.checkPreviewCurrent(t, &n); err != nil {
+		return catalog.Result{}, err
+	}
+
 	historical, err := tx.historicalRow(&n)
 	if err != nil {
 		return catalog.Result{}, err
@@ -97,10 +101,29 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	}, nil
 }
 
-// PreviewAlter returns table t with the properties that c would give it. It returns false if they are invalid.
+// checkPreviewCurrent rejects a change that can expire partitions if the leader has checked it against an earlier version
+// of the table. Two changes that are harmless alone can expire partitions together.
+func (tx *Txn) checkPreviewCurrent(t, altered *catalog.Table) *catalog.Error {
+	isOutdated := tx.previewed.Set && t.Revision > tx.previewed.V
+	canExpire := altered.AutoPartitioned() && !slices.EqualFunc(altered.Properties, t.Properties, sameProperty)
+	if isOutdated && canExpire {
+		return reject(catalog.ErrBusy,
+			"table %s changed after the request was checked; nothing was changed, so retry it", t.Path)
+	}
+	return nil
+}
+
+// PreviewAlter returns table t with the properties that c would give it. It returns false only if c is invalid whatever
+// the limits and the tablet servers are, because those can change before c is applied.
 func (*State) PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Table, bool) {
 	altered := *t
-	if alterTableProperties(&altered, c.Set, c.Reset) != nil || validateTable(&altered, catalog.MaxLimits) != nil {
+	if err := alterTableProperties(&altered, c.Set, c.Reset); err != nil {
+		return nil, false
+	}
+	if hasAutomaticReplication(&altered) {
+		altered.Replication = max(t.Replication, defaultReplication)
+	}
+	if err := validateTable(&altered, catalog.MaxLimits); err != nil {
 		return nil, false
 	}
 	return &altered, checkNewSchedule(t, &altered) == nil

@@ -18,6 +18,8 @@ type Txn struct {
 	rev     catalog.Revision // revision of the command being applied
 	actor   string           // principal that sent the command
 	account string           // account that the command's resources count toward
+	// previewed is the command's Envelope.Previewed.
+	previewed catalog.Opt[catalog.Revision]
 	// client is the record of the client that sent the command, or nil. The transaction owns this
 	// copy and may modify it in place.
 	client *Client
@@ -86,6 +88,7 @@ func (tx *Txn) Apply(
 	tx.rev = rev
 	tx.actor = env.Actor
 	tx.account = cmp.Or(env.Account, env.Actor)
+	tx.previewed = env.Previewed
 	tx.work = 0
 	tx.repairWork = 0
 	tx.overhead = 0

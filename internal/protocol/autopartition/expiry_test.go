@@ -148,3 +148,15 @@ func TestFirstWithLayout(t *testing.T) {
 		w.run()
 	}
 }
+
+// The minimum ISR is only valid with the automatic replication factor, which depends on the tablet servers.
+func TestAlter_NewReplicationFactorDoesNotSkipConfirmation(t *testing.T) {
+	w := withDays(t, "20060102", map[string]string{catalog.PropAutoRetention: "-1", catalog.PropReplication: "1"})
+	for id := range 3 {
+		w.must(catalog.RegisterServer{
+			ID: catalog.ServerID(id), DirectoryID: itoa(id), Listeners: []string{"h" + itoa(id) + ":1"}, TTL: 5000,
+		})
+	}
+	set := map[string]string{catalog.PropAutoRetention: "7", catalog.PropMinISR: "2"}
+	w.wantConfirmation(82, set, catalog.PropReplication)
+}
