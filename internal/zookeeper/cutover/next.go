@@ -55,8 +55,10 @@ type Situation struct {
 
 	// HasMirrored is set once this command has checked and copied the tree.
 	HasMirrored bool
-	// AwaitsSessions is set from this command's StepServe until its StepReportSessions.
-	AwaitsSessions bool
+	// HasReportedSessions is set after this command's StepReportSessions.
+	HasReportedSessions bool
+	// HasStoppedCopy is set if the command has found Stave's copy as it was in PhaseStopped.
+	HasStoppedCopy bool
 	// StaveHasWrites is set once a client has changed a znode in Stave. StaveIsEmpty is set if it has no znodes or
 	// sessions. They only apply while it serves.
 	StaveHasWrites, StaveIsEmpty bool
@@ -80,6 +82,7 @@ const (
 	StepAwaitShutdown  Step = "await shutdown"  // none
 	StepWait           Step = "wait"            // none
 	StepDistrust       Step = "distrust"        // PhaseFencing or PhaseBlocking
+	StepTrust          Step = "trust"           // PhaseStopped
 	StepServe          Step = "serve"           // PhaseServing
 	StepReportSessions Step = "report sessions" // none
 	StepDecommission   Step = "decommission"    // PhaseDecommissioned
@@ -159,6 +162,8 @@ func (s Situation) nextWhileStopping(stop Step) Step {
 	switch {
 	case s.canLead():
 		return stop
+	case s.AssumeStopped && s.HasStoppedCopy && s.Majority != Up: // the copy may be all that is left
+		return StepTrust
 	case s.Majority == Down:
 		return FailSourceLost
 	}
@@ -210,7 +215,7 @@ func (s Situation) nextWhileServing() Step {
 		return StepForget // Stave has nothing to lose, so this is a new migration
 	case s.Leader == Up:
 		return FailTwoWriters
-	case s.AwaitsSessions:
+	case s.Phase == PhaseServing && s.Goal == GoalCutOver && !s.HasReportedSessions:
 		return StepReportSessions
 	case s.Phase == PhaseServing && isStopped:
 		return StepDecommission

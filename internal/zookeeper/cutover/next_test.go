@@ -26,11 +26,11 @@ type world struct {
 	isReachable bool
 
 	// The command. It is running unless it has just failed, finished or crashed.
-	hasCommand                             bool
-	goal                                   Goal
-	assumesStopped                         bool
-	witness                                Witness
-	hasMirrored, awaitsSessions, isOverdue bool
+	hasCommand                          bool
+	goal                                Goal
+	assumesStopped                      bool
+	witness                             Witness
+	hasMirrored, hasReported, isOverdue bool
 }
 
 func (w world) hasLeader() bool { return w.isRunning && !w.isFenced }
@@ -41,8 +41,8 @@ func (w world) sourceIsWritable() bool {
 func (w world) situation() Situation {
 	s := Situation{
 		Goal: w.goal, Phase: w.phase, IsManual: w.isManual, Witness: w.witness, IsOverdue: w.isOverdue,
-		HasMirrored: w.hasMirrored, AwaitsSessions: w.awaitsSessions, StaveHasWrites: w.hasWrites,
-		AssumeStopped: w.assumesStopped,
+		HasMirrored: w.hasMirrored, HasReportedSessions: w.hasReported, StaveHasWrites: w.hasWrites,
+		AssumeStopped: w.assumesStopped, HasStoppedCopy: !w.lacksWrites,
 	}
 	if !w.isReachable || !NeedsProbes(w.phase) {
 		return s
@@ -118,14 +118,15 @@ func (w world) effects(step Step) (states []world) {
 		do(func() { w.isRunning = false })
 	case step == StepWait:
 		do(func() { w.isOverdue = true })
+	case step == StepTrust:
+		do(func() { w.phase = PhaseStopped })
 	case step == StepServe:
 		do(func() {
 			w.phase = PhaseServing
 			w.witness = WitnessAbsent
-			w.awaitsSessions = true
 		})
 	case step == StepReportSessions:
-		do(func() { w.awaitsSessions = false })
+		do(func() { w.hasReported = true })
 	case step == StepDecommission:
 		do(func() { w.phase = PhaseDecommissioned })
 	case step == StepRevoke:
@@ -242,6 +243,8 @@ func (w world) checkStep(step Step) string {
 		return "the command succeeds although ZooKeeper has returned"
 	case w.goal == GoalCutOver && !w.phase.IsFinished():
 		return "the cut-over succeeds although Stave does not serve"
+	case w.goal == GoalCutOver && w.phase == PhaseServing && !w.hasReported:
+		return "the cut-over succeeds without a report of the sessions"
 	case isAbort && isSourceOutOfService:
 		return "the abort succeeds although ZooKeeper cannot serve"
 	}
@@ -330,7 +333,7 @@ func TestNext_Exhaustively(t *testing.T) {
 	t.Logf("%d states", len(paths))
 	for _, step := range []Step{
 		StepServe, StepDistrust, StepWait, StepDecommission, StepRevoke, StepReopen, FailUndecided, FailSourceLost,
-		FailUnconfirmed, FailTwoWriters, FailNotFinished, FailStillRunning, FailHasWrites, FailCannotReturn,
+		FailUnconfirmed, FailTwoWriters, FailNotFinished, FailStillRunning, FailHasWrites, FailCannotReturn, StepTrust,
 	} {
 		if !chosen[step] {
 			t.Errorf("the model never reaches the step %q", step)

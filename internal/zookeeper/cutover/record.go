@@ -58,14 +58,30 @@ type Record struct {
 	QuorumAddrs []string `json:"quorum_addrs,omitempty"`
 	// Manual is the reason why the operator must stop ZooKeeper. It is empty if a fence can.
 	Manual string `json:"manual,omitempty"`
-	// LastChange is the zxid of the last change to a znode before the cut-over, which ZooKeeper must never lack.
-	LastChange int64 `json:"last_change,omitempty"`
+	// History identifies ZooKeeper's data at the start of the cut-over.
+	History History `json:"history,omitzero"`
+	// StoppedDigest is the digest of Stave's copy in PhaseStopped. It outlasts that phase, unless the copy was found to
+	// lack transactions.
+	StoppedDigest uint64 `json:"stopped_digest,omitempty"`
+	// ServeTime is when PhaseServing started, and Sessions is the number of sessions at that time.
+	ServeTime time.Time `json:"serve_time,omitzero"`
+	Sessions  uint64    `json:"sessions,omitempty"`
 	// UsedCredentials is set if the command that started the cut-over has authenticated to ZooKeeper.
 	UsedCredentials bool `json:"used_credentials,omitempty"`
 	// FilesDigest is the digest of the files that an import has written, by which it recognizes a repetition.
 	FilesDigest uint64 `json:"files_digest,omitempty"`
 	// DecommissionTime is when PhaseDecommissioned started.
 	DecommissionTime time.Time `json:"decommission_time,omitzero"`
+}
+
+// History is what every later state of an ensemble must show, unless the ensemble has lost data. A higher zxid is not
+// enough, because elections raise that of an emptied ensemble too.
+type History struct {
+	// LastChange is the zxid of the last change, and LastPath is the znode that has recorded it.
+	LastChange int64  `json:"last_change,omitempty"`
+	LastPath   string `json:"last_path,omitempty"`
+	// LastCreateTime is the latest creation time of a persistent znode, in Unix milliseconds, or 0 if there is none.
+	LastCreateTime int64 `json:"last_create_time,omitempty"`
 }
 
 // Decode parses the result of Encode. Any other text is the zero Record, because other importers have other formats.

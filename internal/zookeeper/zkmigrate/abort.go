@@ -52,7 +52,10 @@ func (m *migration) restoreSource(ctx context.Context) error {
 	if m.isManual() {
 		m.Log("unblock ZooKeeper's clients now")
 	}
-	m.withLock(func() { m.record.LastChange = 0 })
+	m.withLock(func() {
+		m.record.History = cutover.History{}
+		m.record.StoppedDigest = 0
+	})
 	return m.advance(ctx, znode.StepWrite, cutover.PhaseMirroring)
 }
 
@@ -61,7 +64,8 @@ func (m *migration) restoreSource(ctx context.Context) error {
 func (m *migration) checkSourceHasData(ctx context.Context) error {
 	reader := &migration{replica: newReplica(m.stave, m.Log), options: m.options, names: m.names}
 	reader.ensemble = m.currentObservation().ensemble
-	m.withLock(func() { reader.record = m.record })
+	reader.record = m.currentRecord()
+	reader.hasStoppedCopy = m.hasStoppedCopy
 
 	return withTasks(ctx, func(ctx context.Context, tasks *taskGroup) error {
 		reader.commandCtx = ctx

@@ -41,7 +41,7 @@ func (m *migration) withFence(ctx context.Context, f func(context.Context) error
 			return nil
 		}
 		isPermanent := errors.Is(err, errTakenOver) || errors.Is(err, catalog.ErrAuthorization) ||
-			errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, errNoLeader)
+			errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, errNoLeader) || errors.Is(err, errLostData)
 		if isPermanent || ctx.Err() != nil {
 			return err
 		}

@@ -52,15 +52,14 @@ func (m *migration) serve(ctx context.Context) error {
 		return err
 	}
 
-	var summary *Summary
-	if err := m.retry(ctx, func() (err error) {
-		summary, err = m.stave.readSummary(ctx)
-		return err
-	}); err != nil {
+	if err := m.expectSessions(ctx, time.Now()); err != nil {
 		return err
 	}
 
-	m.arrivals = &arrivals{total: int(summary.Sessions), start: time.Now(), expired: map[uint64]*pb.Session{}}
+	m.withLock(func() {
+		m.record.ServeTime = m.arrivals.start.UTC()
+		m.record.Sessions = uint64(m.arrivals.total)
+	})
 	if err := m.advance(ctx, znode.StepFinish, cutover.PhaseServing); err != nil {
 		return err
 	}
@@ -72,8 +71,28 @@ func (m *migration) serve(ctx context.Context) error {
 	return nil
 }
 
+// expectSessions starts to follow the sessions that Stave has now. Their timeouts count from start.
+func (m *migration) expectSessions(ctx context.Context, start time.Time) error {
+	return m.retry(ctx, func() error {
+		summary, err := m.stave.readSummary(ctx)
+		if err != nil {
+			return err
+		}
+		m.arrivals = &arrivals{total: int(summary.Sessions), start: start, expired: map[uint64]*pb.Session{}}
+		return nil
+	})
+}
+
 // reportSessions implements cutover.StepReportSessions.
 func (m *migration) reportSessions(ctx context.Context) error {
+	record := m.currentRecord()
+	if m.arrivals == nil {
+		m.Log("an earlier command has let Stave serve, so the report covers only the sessions that are open now")
+		if err := m.expectSessions(ctx, record.ServeTime); err != nil {
+			return err
+		}
+	}
+
 	a := m.arrivals
 	a.isReported = true
 	if m.options.SessionWait <= 0 {
@@ -101,7 +120,7 @@ func (m *migration) reportSessions(ctx context.Context) error {
 
 	a.result = a.summarize()
 	m.logMissing(a.result, "")
-	if a.total > 0 && a.result.Sessions == 0 {
+	if record.Sessions > 0 && a.result.Sessions == 0 {
 		return &impasse{rejectf(catalog.ErrUnavailable, "Stave serves, but no client has found it: send the clients to "+
 			"Stave, or return to ZooKeeper with --abort")}
 	}

@@ -17,6 +17,8 @@ type ImportOptions struct {
 	CheckOptions
 	// AllowIncomplete accepts files that may lack acknowledged writes.
 	AllowIncomplete bool
+	// AssumeStopped is the operator's statement that the ensemble has stopped, if its hosts do not respond.
+	AssumeStopped bool
 	// Log prints a line of progress or a warning. It is required, and is called concurrently.
 	Log func(format string, args ...any)
 }
@@ -85,7 +87,11 @@ func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOption
 		config = n.Data
 	}
 	e, _ := parseEnsemble(string(config), "") // it has the lines before an error
-	if gap := r.findGap(ctx, files, e, im); gap != "" {
+	gap := r.findGap(files, im)
+	if gap == "" {
+		gap = r.findRunningSource(ctx, e, o.AssumeStopped)
+	}
+	if gap != "" {
 		if !o.AllowIncomplete {
 			return nil, rejectf(catalog.ErrZnodeConflict, "%s, or pass --allow-incomplete to accept the loss of writes", gap)
 		}
@@ -119,7 +125,7 @@ func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOption
 }
 
 // findGap returns why the files may lack acknowledged writes and what to do, or "" if there is no sign of that.
-func (r *replica) findGap(ctx context.Context, files *zkdata.Loaded, e ensemble, im *pb.GetZnodeImportResponse) string {
+func (r *replica) findGap(files *zkdata.Loaded, im *pb.GetZnodeImportResponse) string {
 	hasLaterWrites := !r.record.Phase.IsFinished() && r.record.Phase != cutover.PhaseAborted &&
 		znode.Zxid(im.GetZxid()) > files.Tree.Zxid
 	if hasLaterWrites {
@@ -129,11 +135,37 @@ func (r *replica) findGap(ctx context.Context, files *zkdata.Loaded, e ensemble,
 	if files.Minority != "" {
 		return files.Minority + ": pass the directories of a majority"
 	}
+	if !r.record.Phase.IsInterrupted() {
+		return ""
+	}
+	if err := checkHistory(files.Tree, r.record.History); err != nil {
+		return err.Error() + "; Stave's copy may be the only one: pass the original data directories"
+	}
+	return ""
+}
+
+// findRunningSource is like findGap, for an ensemble that may still commit. It checks the ensemble in the files, and that of
+// an unfinished migration.
+func (r *replica) findRunningSource(ctx context.Context, inFiles ensemble, assumeStopped bool) string {
+	sources := []ensemble{inFiles}
+	if phase := r.record.Phase; phase == cutover.PhaseMirroring || phase.IsInterrupted() {
+		recorded, _ := parseEnsemble(r.record.Config, r.record.Host) // it was valid when it was recorded
+		sources = append(sources, recorded)
+	}
 
 	names := newNames(net.DefaultResolver.LookupHost)
 	defer names.Close()
-	if e.hasLeader(ctx, names) {
-		return "the ensemble in the files' configuration still has a leader: stop all of its servers"
+	for _, e := range sources {
+		probes := summarize(e.probeVoters(ctx, names), "")
+		switch {
+		case probes.leader == cutover.Up && e.hasLeader(ctx, names):
+			return "the ensemble still has a leader: stop all of its servers"
+		case probes.majority == cutover.Up:
+			return fmt.Sprintf("the ZooKeeper servers %v are still running: stop them", probes.running)
+		case probes.majority == cutover.Unknown && !assumeStopped:
+			return fmt.Sprintf("cannot tell whether ZooKeeper has stopped (%s): if it has, add --assume-stopped",
+				probes.describeSilence())
+		}
 	}
 	return ""
 }

@@ -50,6 +50,8 @@ type migration struct {
 	observation
 	options MigrateOptions
 	names   *dnscache.Cache
+	// hasStoppedCopy is as in cutover.Situation.
+	hasStoppedCopy bool
 	// sessionTasks are the requests to ZooKeeper that can outlive withSession.
 	sessionTasks sync.WaitGroup
 
@@ -71,7 +73,7 @@ type migration struct {
 	waitingSince time.Time
 	// instruction is the latest line that instruct has logged.
 	instruction string
-	// arrivals is nil unless this command has let Stave serve.
+	// arrivals is nil unless this command has let Stave serve, or has reported the sessions.
 	arrivals *arrivals
 }
 
@@ -111,7 +113,8 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 // loadMigration reads what earlier commands have recorded in Stave.
 func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration, error) {
 	r := newReplica(to, o.Log)
-	if _, err := r.load(ctx); err != nil {
+	im, err := r.load(ctx)
+	if err != nil {
 		return nil, err
 	}
 
@@ -122,12 +125,13 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 	}
 
 	phase := r.record.Phase
+	hasStoppedCopy := r.record.StoppedDigest != 0 && r.record.StoppedDigest == im.GetDigest()
 	isSameSource := len(o.From) > 0 && slices.Equal(o.From, r.record.From)
 	copiesSource := o.Goal == cutover.GoalMirror || o.Goal == cutover.GoalCutOver
 	switch {
 	case len(o.From) == 0 && copiesSource:
 		return nil, rejectf(catalog.ErrInvalidArgument, "--from is required: list the addresses that ZooKeeper's clients use")
-	case o.AssumeStopped && phase != cutover.PhaseStopped && !phase.IsFinished():
+	case o.AssumeStopped && phase != cutover.PhaseStopped && !phase.IsFinished() && !hasStoppedCopy:
 		return nil, rejectf(catalog.ErrInvalidArgument, "--assume-stopped only applies once Stave has had every "+
 			"transaction, but the phase is %q; omit it until the command asks for it", cmp.Or(phase, "none"))
 	case isSameSource:
@@ -141,8 +145,7 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 			strings.Join(o.From, ","), strings.Join(r.record.From, ","))
 	}
 
-	m := &migration{replica: r, options: o, commandCtx: ctx}
-	var err error
+	m := &migration{replica: r, options: o, commandCtx: ctx, hasStoppedCopy: hasStoppedCopy}
 	m.ensemble, err = parseEnsemble(r.record.Config, r.record.Host)
 	if err != nil {
 		return nil, err
@@ -160,6 +163,7 @@ func (m *migration) run(ctx context.Context) error {
 		cutover.StepBlock:          m.block,
 		cutover.StepAwaitShutdown:  m.awaitShutdown,
 		cutover.StepDistrust:       m.distrust,
+		cutover.StepTrust:          m.trust,
 		cutover.StepServe:          m.serve,
 		cutover.StepReportSessions: m.reportSessions,
 		cutover.StepDecommission:   m.decommission,
@@ -199,9 +203,9 @@ func (m *migration) observeSituation(ctx context.Context) (cutover.Situation, so
 	o := m.options
 	s := cutover.Situation{
 		Goal: o.Goal, Phase: m.phase(), IsManual: m.isManual(), HasMirrored: m.hasMirrored,
-		AwaitsSessions: m.arrivals != nil && !m.arrivals.isReported,
-		IsOverdue:      !m.waitingSince.IsZero() && time.Since(m.waitingSince) > o.patience,
-		AssumeStopped:  o.AssumeStopped, AssumeRestored: o.AssumeRestored,
+		HasReportedSessions: m.arrivals != nil && m.arrivals.isReported, HasStoppedCopy: m.hasStoppedCopy,
+		IsOverdue:     !m.waitingSince.IsZero() && time.Since(m.waitingSince) > o.patience,
+		AssumeStopped: o.AssumeStopped, AssumeRestored: o.AssumeRestored,
 	}
 	if !cutover.NeedsProbes(s.Phase) {
 		return s, sourceProbes{}, nil
@@ -241,10 +245,7 @@ func (m *migration) observeStave(ctx context.Context, s *cutover.Situation) erro
 	})
 }
 
-func (m *migration) isManual() (isManual bool) {
-	m.withLock(func() { isManual = m.record.Manual != "" })
-	return isManual
-}
+func (m *migration) isManual() bool { return m.currentRecord().Manual != "" }
 
 // wait implements cutover.StepWait.
 func (m *migration) wait(ctx context.Context, probes sourceProbes) error {

@@ -530,3 +530,56 @@ func TestMigrate_ManualAbortKeepsTheCopyWhileZooKeeperIsDown(t *testing.T) {
 		t.Errorf("Stave has %d sessions, want 1", s.Sessions)
 	}
 }
+
+// The probes see a new leader for a while, but the observer never gets to follow it.
+func TestMigrate_DoesNotServeAfterALeaderThatItHasNotFollowed(t *testing.T) {
+	z := newFakeSource(t)
+	_, err := z.cutOver(map[string]func(){"step 2": func() {
+		z.stopLeader()
+		stop := z.listen(z.quorum, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
+		z.openSession()
+		time.AfterFunc(3*time.Second, stop)
+	}})
+	wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
+	z.wantClosed()
+}
+
+func TestMigrate_ReportsTheSessionsAfterAnInterruption(t *testing.T) {
+	z := newFakeSource(t)
+	ctx, kill := context.WithCancel(t.Context())
+	o := z.options(map[string]func(){"step 2": z.stopLeader, "Stave is serving": kill})
+	o.SessionWait = time.Millisecond
+	if _, err := Migrate(ctx, z.to, o); err == nil {
+		t.Fatal("the command was not interrupted")
+	}
+	_, err := Migrate(t.Context(), z.to, o)
+	wantError(t, err, catalog.ErrUnavailable, "no client has found it")
+}
+
+func TestImport_NeedsEvidenceThatTheSourceHasStopped(t *testing.T) {
+	z := newFakeSource(t)
+	importFiles := func(config string, assumeStopped bool) error {
+		tree := zkdata.NewTree()
+		tree.Zxid = 1<<32 + 1
+		tree.Put(configPath, &zkdata.Node{ACL: openACL, Data: []byte(config)})
+		o := ImportOptions{Log: t.Logf, AssumeStopped: assumeStopped}
+		_, err := Import(t.Context(), &zkdata.Loaded{Tree: tree}, z.to, o)
+		return err
+	}
+
+	// Only Stave's record knows the ensemble.
+	wantError(t, importFiles("", true), catalog.ErrZnodeConflict, "still has a leader")
+	z.stopLeader()
+
+	// A majority is in an election.
+	voters := testkit.Must(parseEnsemble(z.config, ""))(t).voters
+	z.listen(voters[0].election, func(net.Conn) {})
+	stop := z.listen(voters[1].election, func(net.Conn) {})
+	wantError(t, importFiles(z.config, true), catalog.ErrZnodeConflict, "still running")
+	stop()
+
+	// These names fail without a DNS query.
+	const unknownHosts = "server.1=zk..a:2888:3888:participant\nserver.2=zk..b:2888:3888:participant\n"
+	wantError(t, importFiles(unknownHosts, false), catalog.ErrZnodeConflict, "--assume-stopped")
+	testkit.Must(0, importFiles(unknownHosts, true))(t)
+}

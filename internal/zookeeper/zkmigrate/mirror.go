@@ -50,7 +50,7 @@ func (m *migration) beginCutOver(ctx context.Context) error {
 	}
 
 	m.withLock(func() {
-		m.record.LastChange = int64(lastChange(m.tree))
+		m.record.History = historyOf(m.tree)
 		m.record.UsedCredentials = m.options.Credentials.hasIdentity()
 	})
 	return m.recordStopping(ctx)

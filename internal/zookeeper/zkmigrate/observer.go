@@ -177,7 +177,7 @@ func (m *migration) handleNewLeader(s *observerStream, p packet) (err error) {
 		if err := s.fuzzy.Check(); err != nil {
 			return fmt.Errorf("%w: %w", errDiverged, err)
 		}
-		if err := m.checkNothingLost(s.fuzzy); err != nil {
+		if err := checkHistory(s.fuzzy, m.currentRecord().History); err != nil {
 			return err
 		}
 		m.replace(s.fuzzy)
@@ -191,28 +191,6 @@ func (m *migration) handleNewLeader(s *observerStream, p packet) (err error) {
 
 	m.withLock(func() { err = m.configure(s.link, p.data) })
 	return err
-}
-
-// checkNothingLost rejects the tree of an ensemble that was restarted without its data during a cut-over. Mirroring it
-// would delete what may be the only copy.
-func (m *migration) checkNothingLost(t *zkdata.Tree) error {
-	var want znode.Zxid
-	m.withLock(func() { want = znode.Zxid(m.record.LastChange) })
-	if have := lastChange(t); have < want {
-		return fmt.Errorf("it has lost transactions: its znodes end at zxid %#x, want at least %#x; restart the servers "+
-			"with their original data directories", have, want)
-	}
-	return nil
-}
-
-// lastChange returns the zxid of the last change to the clients' znodes. An election does not raise it.
-func lastChange(t *zkdata.Tree) (last znode.Zxid) {
-	for path, n := range t.Nodes() {
-		if !znode.IsZooKeeperPath(path) {
-			last = max(last, n.Mzxid, n.Pzxid)
-		}
-	}
-	return last
 }
 
 // heartbeat keeps the leader from dropping an observer that is busy with a large tree, and so responds to pings late.
@@ -317,6 +295,9 @@ func (m *migration) catchUp(ctx context.Context) error {
 		}
 
 		o := m.currentObservation()
+		if errors.Is(o.failure, errLostData) {
+			return m.explainLostData(o.failure)
+		}
 		if !o.isJoined {
 			unjoined += pollInterval
 		}

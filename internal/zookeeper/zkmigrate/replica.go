@@ -73,10 +73,12 @@ func (r *replica) digest() uint64 {
 	return r.tree.Digest()
 }
 
-func (r *replica) phase() (phase cutover.Phase) {
-	r.withLock(func() { phase = r.record.Phase })
-	return phase
+func (r *replica) currentRecord() (record cutover.Record) {
+	r.withLock(func() { record = r.record })
+	return record
 }
+
+func (r *replica) phase() cutover.Phase { return r.currentRecord().Phase }
 
 // load adopts the record and the token that an earlier command has left.
 func (r *replica) load(ctx context.Context) (*pb.GetZnodeImportResponse, error) {
@@ -387,6 +389,7 @@ func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
 	if r.failed != nil {
 		return 0, r.failed
 	}
+	r.withLock(func() { r.record.StoppedDigest = changes.Digest })
 	return zxid, r.advanceLocked(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Digest: changes.Digest},
 		cutover.PhaseStopped)
 }

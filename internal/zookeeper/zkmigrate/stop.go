@@ -58,14 +58,15 @@ func (m *migration) witness(p sourceProbes) cutover.Witness {
 	}
 
 	// An observer learns of a commit afterward. If it is cut off when the leader stops, it never does.
-	isOutOfSight := p.observer == cutover.Unknown || p.leader == cutover.Unknown
+	// Nor does it learn what a leader commits before it has joined that leader.
+	isOutOfSight := p.observer == cutover.Unknown || p.leader != cutover.Down
 	switch {
 	case p.observer == cutover.Up:
 		w.isInterrupted = false
 		w.lastSeen = time.Now()
 	case isOutOfSight || time.Since(w.lastSeen) > maxUnwatchedTime:
 		w.isInterrupted = true
-	case p.leader == cutover.Down:
+	default:
 		w.lastSeen = time.Now()
 	}
 
@@ -79,10 +80,23 @@ func (m *migration) witness(p sourceProbes) cutover.Witness {
 func (m *migration) distrust(ctx context.Context) error {
 	if m.watch != nil {
 		m.Log("ZooKeeper may have committed more after zxid %#x", m.watch.zxid)
+		m.withLock(func() { m.record.StoppedDigest = 0 })
 	}
 	m.watch = nil
 	m.withLock(func() { m.ending = false })
 	return runSteps(ctx, m.takeOver, m.recordStopping)
+}
+
+// trust implements cutover.StepTrust. Stave rejects it if the copy has changed.
+func (m *migration) trust(ctx context.Context) error {
+	if err := m.takeOver(ctx); err != nil {
+		return err
+	}
+
+	m.writeMu.Lock()
+	defer m.writeMu.Unlock()
+	step := catalog.MirrorZnodes{Step: znode.StepStop, Digest: m.currentRecord().StoppedDigest}
+	return m.advanceLocked(ctx, step, cutover.PhaseStopped)
 }
 
 // block implements cutover.StepBlock. It makes one attempt to find ZooKeeper's client ports closed, and its zxid

@@ -228,6 +228,8 @@ pass their credentials with the flags that start with --zookeeper.`,
 
 	c.Flags().BoolVar(&o.AllowIncomplete, "allow-incomplete", false,
 		"accept files that may lack writes: of a minority, of a running ensemble, or older than an unfinished migration")
+	c.Flags().BoolVar(&o.AssumeStopped, "assume-stopped", false,
+		"state that ZooKeeper has stopped, when the command has reported that its hosts do not respond")
 	files.define(c.Flags())
 	defineCheckOptions(c.Flags(), &o.CheckOptions)
 	return c
