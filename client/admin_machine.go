@@ -381,7 +381,7 @@ func (a *Admin) checkCapacityWithout(ctx context.Context, id catalog.ServerID) e
 	}
 	others := int32(0)
 	for _, s := range servers {
-		if s.ID != id && s.Live && s.Tag != catalog.PermanentOffline {
+		if s.ID != id && s.Live && s.Tag == catalog.NoTag { // a tagged server gets no replicas
 			others++
 		}
 	}
@@ -395,8 +395,8 @@ func (a *Admin) checkCapacityWithout(ctx context.Context, id catalog.ServerID) e
 	}
 	for _, t := range tables {
 		if t.Replication > others {
-			return invalidf("table %s has a replication factor of %d, but only %d other tablet servers are running; "+
-				"replace the machine instead, or lower the factor", t.Path, t.Replication, others)
+			return invalidf("table %s has a replication factor of %d, but only %d other tablet servers are running "+
+				"without a tag; replace the machine instead, or lower the factor", t.Path, t.Replication, others)
 		}
 	}
 	return nil

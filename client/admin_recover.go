@@ -181,8 +181,8 @@ func checkAccountedFor(lost []catalog.ServerID, before, now map[catalog.ServerID
 		case now[id].Live:
 			return notYet("tablet server %d has not renewed its lease yet", id)
 		case !isLost:
-			return notYet("tablet server %d is down; start it, and let any grace period pass; list it as lost only if its "+
-				"disk is gone", id)
+			return notYet("tablet server %d has not registered; if it is running, it does so after the grace period; "+
+				"otherwise start it, or list it as lost if its disk is gone", id)
 		}
 	}
 

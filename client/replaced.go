@@ -54,7 +54,7 @@ func (p *pool) checkReplaced() {
 	if isForeign || !p.cfg.followRestore {
 		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
 		p.end(&catalog.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
-			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id,
+			"Raft group %s (incarnation %s) has replaced the cluster's group %s; reconnect if this is expected", other.id,
 			other.incarnation, own)})
 		return
 	}

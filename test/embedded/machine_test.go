@@ -145,6 +145,17 @@ func TestRemoveMachine_Mistakes(t *testing.T) {
 	})
 }
 
+func TestRemoveMachine_TaggedServerIsNoCapacity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 4)
+		_, err := c.Client().Do(t.Context(), catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.TemporaryOffline})
+		c.check(err)
+
+		err = c.Client().Admin().RemoveMachine(c.within(time.Minute), machine(4))
+		expectError(t, err, "only 2 other tablet servers")
+	})
+}
+
 // Only one of the two can go. With both tagged, no partition could be created.
 func TestRemoveMachine_TwoOperators(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -325,7 +336,7 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 		c.Stop("n1")
 		admin := c.Client().Admin()
 		_, err := admin.Recover(c.within(20*time.Second), recovery)
-		expectError(t, err, "tablet server 1 is down")
+		expectError(t, err, "tablet server 1 has not registered")
 
 		recovery.Lost = []catalog.ServerID{1, 2}
 		_, err = admin.Recover(c.within(time.Minute), recovery)
@@ -376,7 +387,7 @@ func TestRecover_ReportsWhyItStillWaits(t *testing.T) {
 		admin := c.Client().Admin()
 		admin.Progress = func(message string) { last = message }
 		_, err := admin.Recover(c.within(time.Minute), client.Recovery{Lost: []catalog.ServerID{7}})
-		const cause = "tablet server 3 is down"
+		const cause = "tablet server 3 has not registered"
 		expectError(t, err, cause)
 		if !strings.Contains(last, cause) {
 			t.Errorf("the last progress message is %q, want %q", last, cause)
