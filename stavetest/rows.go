@@ -112,7 +112,8 @@ func (r *Rows) Check() error {
 
 	var summary strings.Builder
 	verdicts := rowcheck.Check(history, rowcheck.Limits{MaxStall: r.maxStall})
-	for _, v := range append(verdicts, r.describeRestarts()) {
+	restarts := rowcheck.DescribeRestarts(r.cluster.core.Restarts() - r.earlierRestarts)
+	for _, v := range append(verdicts, restarts) {
 		status := "checked"
 		if v.IsSkipped {
 			status = "not checked"
@@ -125,16 +126,6 @@ func (r *Rows) Check() error {
 
 	r.cluster.t.Log("rows:" + summary.String())
 	return errors.Join(problems...)
-}
-
-// describeRestarts returns a verdict that cannot fail. Without restarts, a server that never writes a file passes.
-func (r *Rows) describeRestarts() rowcheck.Verdict {
-	n := r.cluster.core.Restarts() - r.earlierRestarts
-	if n == 0 {
-		const reason = "no host was restarted, so the rows may exist only in memory"
-		return rowcheck.Verdict{Checker: "restarts", Summary: reason, IsSkipped: true}
-	}
-	return rowcheck.Verdict{Checker: "restarts", Summary: fmt.Sprintf("hosts were restarted %d times", n)}
 }
 
 // rowFunctions implements rowcheck.Store.

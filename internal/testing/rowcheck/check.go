@@ -401,3 +401,12 @@ func longestStall(writes []*Call, outages []Interval) (length time.Duration, fir
 	}
 	return length, first, last
 }
+
+// DescribeRestarts returns a verdict that cannot fail. Without restarts, a server that never writes a file passes.
+func DescribeRestarts(n int) Verdict {
+	if n == 0 {
+		const reason = "no host was restarted, so the rows may exist only in memory"
+		return Verdict{Checker: "restarts", Summary: reason, IsSkipped: true}
+	}
+	return Verdict{Checker: "restarts", Summary: fmt.Sprintf("hosts were restarted %d times", n)}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stavedb/stave/client"
@@ -129,13 +130,30 @@ func (c *checker) checkServedRows() {
 		limits.Outages = append(limits.Outages, outage)
 	}
 
-	for _, v := range rowcheck.Check(c.history.Rows, limits) {
+	verdicts := rowcheck.Check(c.history.Rows, limits)
+	for _, v := range append(verdicts, rowcheck.DescribeRestarts(countRestarts(events))) {
 		if v.IsSkipped {
 			c.Skip(v.Checker, v.Summary)
 		} else {
 			c.Add(v.Checker, v.Summary, v.Problems...)
 		}
 	}
+}
+
+func countRestarts(events []cluster.Event) (restarts int) {
+	hasExited := map[string]bool{}
+	for _, e := range events {
+		host := strings.TrimPrefix(e.Text, e.Kind+" ")
+		switch e.Kind {
+		case "stop", "kill", "power-loss":
+			hasExited[host] = true
+		case "start":
+			if hasExited[host] {
+				restarts++
+			}
+		}
+	}
+	return restarts
 }
 
 // checkSharedFiles checks what the tablet servers have written to shared storage.
