@@ -36,8 +36,10 @@ type LogStoreAccess struct {
 //	}
 //
 // It covers appends, markers, truncation, trimming and deletion, a crash after Sync, a record that a crash has left
-// incomplete, and a flipped bit in a row. The last two only apply to files that grow at their end, and to rows that
-// are stored verbatim. Use the race detector for the calls that overlap with Sync. It cannot tell whether Sync
+// incomplete, and a flipped bit in a row. The last two only apply to files that grow at their end, except that a bit
+// is also flipped wherever a row is stored verbatim.
+//
+// Use the race detector for the calls that overlap with Sync. It cannot tell whether Sync
 // reaches the disk, and does not call Reset, which needs a leader.
 func TestLogStore(dir string, access LogStoreAccess) error {
 	var errs []error
@@ -398,20 +400,72 @@ func (x *logTester) checkTornWrite() {
 
 func (x *logTester) checkFlippedBit() {
 	records := testRecords("a", 0, 25)
-	x.write(testBucket, records)
+	x.write(testBucket, records[:1])
+	before := x.copyDir()
+	x.write(testBucket, records[1:2])
+	appended := appendedBytes(before, x.copyDir())
+	x.write(testBucket, records[2:])
 	must("Close", x.closeAll())
 
 	row := []byte(records[1].row)
 	damaged := bytes.Clone(row)
 	damaged[0] ^= 1
-	editFiles(x.dir, func(_ string, data []byte) []byte { return bytes.ReplaceAll(data, row, damaged) })
+	isVerbatim := false
+	x.expectDamageReported(records, func(_ string, data []byte) []byte {
+		if bytes.Contains(data, row) {
+			isVerbatim = true
+		}
+		return bytes.ReplaceAll(data, row, damaged)
+	})
+	if isVerbatim {
+		return
+	}
+
+	// The row is encoded, so it could be in any of the bytes that its append has added.
+	for _, at := range appended {
+		x.expectDamageReported(records, func(path string, data []byte) []byte {
+			if path == at.path && at.offset < len(data) {
+				data[at.offset] ^= 1
+			}
+			return data
+		})
+	}
+}
+
+type filePosition struct {
+	path   string
+	offset int
+}
+
+// appendedBytes returns the first bytes by which each file has grown between two copies of a directory.
+func appendedBytes(before, after string) (added []filePosition) {
+	const maxPerFile = 256 // the rest is padding
+	editFiles(after, func(path string, data []byte) []byte {
+		old, err := os.ReadFile(filepath.Join(before, path))
+		if err != nil || !bytes.HasPrefix(data, old) {
+			return data
+		}
+		for i := range min(len(data)-len(old), maxPerFile) {
+			added = append(added, filePosition{path: path, offset: len(old) + i})
+		}
+		return data
+	})
+	return added
+}
+
+// expectDamageReported damages a copy of the closed store, which must then have all records or return an error.
+func (x *logTester) expectDamageReported(records []testRecord, damage func(path string, data []byte) []byte) {
+	dir := x.copyDir()
+	editFiles(dir, damage)
 
 	// Any error is correct, because the replica is then rebuilt from another one.
-	store, err := x.access.Open(x.dir)
+	store, err := x.access.Open(dir)
 	if err != nil {
 		return
 	}
-	x.store = store
+	if closer, ok := store.(io.Closer); ok {
+		defer closer.Close() //nolint:errcheck // it may report the damage
+	}
 	log, err := store.Open(testBucket)
 	if err != nil {
 		return

@@ -48,8 +48,8 @@ func (c *Cluster) IDs() []string {
 	return c.core.IDs()
 }
 
-// Server returns the node with the given ID, or nil if it is stopped. Isolating the node also
-// isolates its in-process client.
+// Server returns the node with the given ID, or nil if it is stopped or its Program has not started it yet.
+// Isolating the node also isolates its in-process client.
 func (c *Cluster) Server(id string) *stave.Server {
 	c.t.Helper()
 	return c.core.Server(id)

@@ -3,6 +3,7 @@ package embedded
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -58,7 +59,7 @@ func (s fileStore) Open(id routing.TableBucket) (replog.Log, error) {
 		var r replog.Record
 		var sum uint32
 		_, err := fmt.Sscanf(string(line), "%d %d %q\n", &sum, &r.Epoch, &r.Data)
-		isDamaged := err != nil || sum != crc32.ChecksumIEEE(r.Data)
+		isDamaged := err != nil || sum != checksum(r)
 		switch {
 		case isDamaged && s.bug == stopsAtDamage:
 			return l, nil
@@ -144,10 +145,14 @@ func (l *fileLog) Close() error {
 	return nil
 }
 
+func checksum(r replog.Record) uint32 {
+	return crc32.ChecksumIEEE(fmt.Appendf(nil, "%d %s", r.Epoch, r.Data))
+}
+
 func (l *fileLog) write(flag int, records []replog.Record) error {
 	var text []byte
 	for _, r := range records {
-		text = fmt.Appendf(text, "%d %d %q\n", crc32.ChecksumIEEE(r.Data), r.Epoch, r.Data)
+		text = fmt.Appendf(text, "%d %d %q\n", checksum(r), r.Epoch, r.Data)
 	}
 	file, err := os.OpenFile(l.path, os.O_CREATE|os.O_WRONLY|flag, 0o600)
 	if err != nil {
@@ -175,6 +180,25 @@ func TestLogStore_FindsBugs(t *testing.T) {
 			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
 				records, err := replog.Unwrap(log).Read(offset, 1)
 				return records[0].Data, err
+			},
+		})
+		expectError(t, err, want)
+	}
+}
+
+func TestLogStore_FlipsBitsInEncodedRows(t *testing.T) {
+	for bug, want := range map[storeBug]string{noBug: "", ignoresChecksums: "flipped bit: wrong data"} {
+		err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
+			Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(fileStore{dir: dir, bug: bug}), nil },
+			Append: func(log tablet.Log, epoch catalog.LeaderEpoch, row []byte) error {
+				return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: hex.AppendEncode(nil, row)}})
+			},
+			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
+				records, err := replog.Unwrap(log).Read(offset, 1)
+				if err != nil {
+					return nil, err
+				}
+				return hex.AppendDecode(nil, records[0].Data)
 			},
 		})
 		expectError(t, err, want)
