@@ -83,12 +83,12 @@ func Run(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	return o.measure(ctx, c, nodes.Endpoints())
+	return o.measure(ctx, c, nodes)
 }
 
-func (o *options) measure(ctx context.Context, c *client.Client, endpoints []string) error {
+func (o *options) measure(ctx context.Context, c *client.Client, nodes *cluster.Cluster) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	fleet := &fleet{options: o, endpoints: endpoints, fail: cancel}
+	fleet := &fleet{options: o, nodes: nodes, fail: cancel}
 	defer fleet.wg.Wait()
 	defer cancel(nil)
 
@@ -109,12 +109,15 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 	}
 
 	fleet.killOne()
-	if _, err := w.run(ctx, func() (bool, error) { return fleet.isAboutToExpire(), nil }); err != nil {
+	if _, err := w.run(ctx, func() (bool, error) { return fleet.isAboutToExpire(), fleet.sampleCPU() }); err != nil {
 		return err
 	}
 
 	var finished time.Time
 	during, err := w.run(ctx, func() (bool, error) {
+		if err := fleet.sampleCPU(); err != nil {
+			return false, err
+		}
 		r, err := pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{})
 		finished = time.Now()
 		return r.GetCounts().GetExpiredServers() > 0 && r.GetCounts().GetFailingOverServers() == 0, err

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"syscall"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -19,9 +21,9 @@ import (
 // fleet is the set of tablet servers, which declare shared storage. Server 0 is the one that fails.
 type fleet struct {
 	*options
-	endpoints []string
-	fail      func(error)
-	wg        sync.WaitGroup
+	nodes *cluster.Cluster
+	fail  func(error)
+	wg    sync.WaitGroup
 
 	mu      sync.Mutex
 	killed  time.Time // when server 0 stopped renewing
@@ -36,6 +38,30 @@ type fleet struct {
 	lapses      int
 	// slowest is the longest time from sending a renewal until the feed had reached its revision.
 	slowest time.Duration
+	// These are the last samples of the CPU time before the first and before the last new leader.
+	cpuAtFirst, cpuAtLast cpuSample
+	cpuNow                cpuSample
+}
+
+// cpuSample is the CPU time that all nodes and all tablet servers have used.
+type cpuSample struct{ nodes, servers time.Duration }
+
+func (f *fleet) sampleCPU() error {
+	times, err := f.nodes.CPUTime()
+	if err != nil {
+		return err
+	}
+	var own syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &own); err != nil {
+		return err
+	}
+
+	sample := cpuSample{servers: time.Duration(own.Utime.Nano() + own.Stime.Nano())}
+	for _, d := range times {
+		sample.nodes += d
+	}
+	f.withLock(func() { f.cpuNow = sample })
+	return nil
 }
 
 func (f *fleet) withLock(update func()) {
@@ -63,7 +89,9 @@ func (f *fleet) recordElection(epoch catalog.LeaderEpoch) {
 	if epoch > 0 {
 		f.withLock(func() {
 			f.lastLeader = time.Now()
+			f.cpuAtLast = f.cpuNow
 			if f.elected == 0 {
+				f.cpuAtFirst = f.cpuNow
 				f.firstLeader = f.lastLeader
 			}
 			f.elected++
@@ -77,6 +105,8 @@ func (f *fleet) report(finished time.Time) error {
 	since := func(t time.Time) time.Duration { return max(0, t.Sub(f.expired)).Round(time.Millisecond) }
 	fmt.Printf("%d new leaders: first after %s, last after %s; all ISRs updated after %s\n", f.elected,
 		since(f.firstLeader), since(f.lastLeader), since(finished))
+	fmt.Printf("CPU time until the last leader: %.1f s on the nodes, %.1f s on the tablet servers\n",
+		(f.cpuAtLast.nodes - f.cpuAtFirst.nodes).Seconds(), (f.cpuAtLast.servers - f.cpuAtFirst.servers).Seconds())
 	fmt.Printf("other servers: %d missed renewals, %d lapsed leases, slowest confirmed renewal %s\n", f.missed, f.lapses,
 		f.slowest.Round(time.Millisecond))
 	if f.elected == 0 || f.missed+f.lapses > 0 {
@@ -87,7 +117,7 @@ func (f *fleet) report(finished time.Time) error {
 
 func (f *fleet) start(ctx context.Context) error {
 	for id := range catalog.ServerID(f.servers) {
-		c, err := client.New(f.endpoints)
+		c, err := client.New(f.nodes.Endpoints())
 		if err != nil {
 			return err
 		}
