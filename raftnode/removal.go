@@ -12,6 +12,10 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
+// restartTime is how long a member must be unreachable before its removal is suggested. During a rollout, it may be
+// back by the time that the suggestion is read.
+const restartTime = 2 * time.Minute
+
 // memberView is a member as the leader sees it.
 type memberView struct {
 	consensus.Member
@@ -49,7 +53,10 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		}
 
 		what := ""
+		needsOperator := !m.Voter || s.Voters == 0
 		switch {
+		case needsOperator && m.unreachableFor < restartTime:
+			what = "may be restarting"
 		case !m.Voter:
 			what = fmt.Sprintf("will not be removed automatically because it is a non-voter; "+
 				"run 'stave cluster remove %s' if it is permanently lost", m.ID)

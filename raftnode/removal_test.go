@@ -160,3 +160,13 @@ func TestNode_RemovalAfterSuspension(t *testing.T) {
 		c.until("the member is removed", func() bool { return !member() })
 	})
 }
+
+func TestNextRemoval_SuggestsNothingDuringARestart(t *testing.T) {
+	for _, isVoter := range []bool{false, true} {
+		restarting := memberView{Member: consensus.Member{ID: "n3", Voter: isVoter}, unreachableFor: 20 * time.Second}
+		_, next := nextRemoval(catalog.MemberSettings{}, []memberView{restarting})
+		if want := "n3 has been unreachable for 20s and may be restarting"; len(next) != 1 || next[0] != want {
+			t.Errorf("voter = %t: the messages are %q, want %q", isVoter, next, want)
+		}
+	}
+}
