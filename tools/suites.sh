@@ -43,6 +43,8 @@ suite  year            nightly  10m   -                        SEEDS years in th
 suite  model           nightly  4m    -                        the model checker with large bounds
 suite  race            nightly  30m   cc                       all tests with the race detector
 suite  mutants         nightly  1h    -                        the tests detect every bug in testdata/mutants
+suite  fuzz            nightly  20m   -                        make fuzz
+suite  workflows       nightly  1m    -                        the workflow files, with actionlint
 suite  torture         nightly  6m    cc                       random faults for DURATION, with the race detector
 suite  overload        nightly  10m   -                        attacks on three 1 GiB nodes for DURATION (Linux)
 suite  slow-commands   nightly  10m   -                        search for slow commands for DURATION
@@ -100,6 +102,8 @@ race=(-race -cpu 1 -parallel 2)
 
 suite_full() { tools/fulltests.sh $FLAGS; }
 suite_lint() { make --no-print-directory lint; }
+suite_fuzz() { make --no-print-directory fuzz; }
+suite_workflows() { go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12; }
 suite_day() { bash test/day.sh; }
 suite_kubernetes() { test/e2e/kubernetes/run.sh; }
 suite_examples() { go_test_in . ./test/repo -run 'TestExamples$' -examples; }

@@ -1,0 +1,32 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    # The tier takes about six hours, which is the limit of a hosted runner. It needs Debian with sudo, Docker, and
+    # what test/e2e/kubernetes/node.sh needs.
+    runs-on: [self-hosted, linux]
+    timeout-minutes: 720
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: sudo env "PATH=$PATH" .ci/run nightly
+      - if: always()
+        run: sudo chown -R "$(id -u)" .
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: reports
+          path: |
+            bin/reports
+            **/testdata/fuzz
