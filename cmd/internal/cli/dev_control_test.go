@@ -99,8 +99,8 @@ func TestDev_Controls(t *testing.T) {
 	}
 }
 
-// Commands are read only from a terminal, and the end of the input does not stop the cluster.
-func TestDev_ControlsNeedTerminal(t *testing.T) {
+// Commands are read from a terminal or a pipe, and the end of the input does not stop the cluster.
+func TestDev_ReadsCommands(t *testing.T) {
 	t.Parallel()
 	for _, terminal := range []bool{false, true} {
 		in := strings.NewReader("stop\nrestart\n")
@@ -115,22 +115,15 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 			return run(ctx, inv, []string{"dev", "--nodes", "1", "--base-port", "0"})
 		})
 		b.awaitText(t, "ready: ")
-		if terminal {
-			testkit.AwaitState(t, "the restart", func() (bool, string) {
-				return strings.Contains(b.errs.String(), "n1 is the leader"), b.errs.String()
-			})
-		}
+		testkit.AwaitState(t, "the restart", func() (bool, string) {
+			return strings.Contains(b.errs.String(), "n1 is the leader"), b.errs.String()
+		})
 
 		_, endpoint, _ := strings.Cut(strings.TrimSpace(b.out.String()), "=")
 		runner{endpoints: []string{endpoint}}.must(t, "kv", "put", "k", "v")
 		if code := b.end(t); code != command.ExitOK || strings.Contains(b.errs.String(), "hint: type stop") != terminal {
 			t.Errorf("terminal = %t: exit code = %d, stderr = %s; want 0, and a hint only at a terminal", terminal, code,
 				b.errs.String())
-		}
-		if !terminal {
-			if rest, err := io.ReadAll(in); err != nil || len(rest) == 0 {
-				t.Errorf("stave dev read its input, which is not a terminal (error = %v)", err)
-			}
 		}
 	}
 }

@@ -73,8 +73,8 @@ base port + 1, HTTP ports at + 101, and Raft ports at + 201. The command prints 
 that starts with "ready:" once a leader is serving requests, and shuts down gracefully
 when interrupted. Without --data-dir, all data is deleted on exit.
 
-If standard input is a terminal, you can type these commands to see how the cluster handles
-failures. If the leader fails, the time until a new leader serves requests is printed.
+You can type or pipe these commands to see how the cluster handles failures. The end of the
+input does not stop it. If the leader fails, the time until a new leader serves is printed.
 
   stop [NODE]     stop a node as if it had been killed (default: the leader)
   isolate [NODE]  drop the traffic between a node and the other nodes (default: the leader)

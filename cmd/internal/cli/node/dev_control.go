@@ -18,18 +18,14 @@ import (
 
 const devHint = "type stop or isolate to fail the leader, then restart or heal (or name a node: stop n2)"
 
-// controlDev runs until ctx is done or a node fails. It executes the commands that are typed at the terminal, which
-// is the only way to reach these controls.
+// controlDev runs until ctx is done or a node fails. It executes the commands on standard input, which is the only
+// way to reach these controls.
 func controlDev(ctx context.Context, inv *command.Invocation, d *DevCluster) error {
-	if !inv.IsInteractive() {
-		return d.wait(ctx)
-	}
-
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	lines := make(chan string)
-	go readTerminal(ctx, inv, lines) // not waited for, because a read from a terminal cannot be interrupted
+	go readCommands(ctx, inv, lines) // not waited for, because a read cannot be interrupted
 	for {
 		waiting, stopWaiting := context.WithCancel(ctx)
 		failed := make(chan error, 1)
@@ -50,8 +46,8 @@ func controlDev(ctx context.Context, inv *command.Invocation, d *DevCluster) err
 	}
 }
 
-// readTerminal sends the lines of standard input until ctx is done.
-func readTerminal(ctx context.Context, inv *command.Invocation, lines chan<- string) {
+// readCommands sends the lines of standard input until ctx is done.
+func readCommands(ctx context.Context, inv *command.Invocation, lines chan<- string) {
 	if _, ok := inv.Stdin.(*os.File); ok {
 		signal.Ignore(syscall.SIGTTIN) // in a background job, a read then fails instead of stopping the process
 	}
@@ -66,6 +62,9 @@ func readTerminal(ctx context.Context, inv *command.Invocation, lines chan<- str
 		}
 
 		// A terminal can be read again after Ctrl-D, or once the job is in the foreground.
+		if !inv.IsInteractive() {
+			return
+		}
 		if err := platform.Sleep(ctx, 250*time.Millisecond); err != nil {
 			return
 		}
