@@ -13,6 +13,15 @@
 //
 // That node opens no port. Set [Config.Peers] to start a cluster, or [Config.Join] to join one.
 //
+// # Choosing an API
+//
+//   - To execute a command exactly once, or to read an object, use the typed methods of client.Client.
+//   - To send rows, use client.Router.Do or client.Router.DoAll.
+//   - To run work in one process at a time, use client.Session.Lock or client.Election.
+//   - To follow changes, use client.Client.OpenCache, client.Client.WatchKeys or client.Client.Watch.
+//   - To manage members, backups and machines, use client.Client.Admin.
+//   - To serve buckets, call tablet.Start with a tablet.Store on shared storage, or a tablet.LogStore on local disks.
+//
 // # Related packages
 //
 //   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, elections, and row routing.

@@ -209,6 +209,62 @@ func Example_shardedServer() {
 	// friday: 6 buckets
 }
 
+// This example sends a request with the bucket count from before a rescale, which the tablet server rejects.
+func Example_staleRoute() {
+	ctx := context.Background()
+	dir, remove := tempDir()
+	defer remove()
+
+	node, err := stave.Start(ctx, stave.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close()
+
+	c := node.Client()
+	for _, cmd := range []catalog.Command{
+		catalog.CreateDatabase{Name: "shop"},
+		catalog.CreateTable{
+			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+		},
+		catalog.CreatePartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "2026-11-30"}}}},
+		catalog.RescaleTable{Table: "shop.orders", Buckets: 8},
+	} {
+		if _, err := c.Do(ctx, cmd); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	server, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer server.Close()
+
+	router, err := c.OpenRouter(ctx, "shop.orders")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer router.Close()
+
+	var request routing.Request
+	send := func(_ context.Context, route routing.Route) error {
+		request = route.Request()
+		return server.Check(request)
+	}
+	row := []routing.Value{routing.Int(1), routing.String("2026-12-01")}
+	if err := router.Do(ctx, row, send, client.CreatePartition()); err != nil {
+		log.Fatal(err)
+	}
+
+	request.Bucket.Bucket = 0
+	request.Count = 4
+	fmt.Println(server.Check(request))
+	// Output:
+	// STALE_METADATA: table 0 partition 1 bucket 0 was routed with 4 buckets, but the count is 8 (layout epoch 1)
+}
+
 func TestSurvivesLeaderLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := stavetest.NewCluster(t, 3)

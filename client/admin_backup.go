@@ -62,7 +62,7 @@ func (a *Admin) Backup(ctx context.Context, w io.Writer, opts ...ReadOption) (Me
 	}
 }
 
-// RestoreOptions modifies a restore. See docs/guides/restore.md.
+// RestoreOptions modifies a restore. See docs/guides/recover.md.
 type RestoreOptions struct {
 	// AsCopy accepts the snapshot of another cluster, and keeps this cluster's own ID.
 	AsCopy bool

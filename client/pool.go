@@ -60,6 +60,8 @@ type pool struct {
 	// mu during the call.
 	onNewCluster func()
 
+	// A batcher, the registrar and a finder take mu under their own locks to start a goroutine, so the pool never
+	// calls them while it holds mu.
 	mu struct {
 		sync.Mutex
 		peers []*peer

@@ -159,7 +159,7 @@ func (r *registration) window() (n, ack uint64) {
 type registrar struct {
 	client *Client
 
-	mu       sync.Mutex
+	mu       sync.Mutex // taken before registration.mu
 	current  *registration
 	pending  *pendingRegistration
 	count    uint64 // number of registrations

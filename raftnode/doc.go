@@ -56,5 +56,13 @@
 // What lasts for one term belongs to a leadership: the fence, the termClock, and the packer, which builds
 // log entries with its scheduler and pacer.
 //
+// # Goroutines and locks
+//
+// Only Raft's state machine goroutine modifies the state and the watch history. Readers load both from atomic
+// pointers, and a write runs on its caller's goroutine. [Node.Close] waits for all background goroutines.
+//
+// The packer takes the lock of the in-flight budget while it holds its own. Components that start a goroutine under their
+// lock take the one in consensus.Replica.Go. No other locks nest.
+//
 // This package is unstable: its API may change in any release.
 package raftnode

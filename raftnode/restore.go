@@ -93,7 +93,7 @@ type restorer struct {
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
-// docs/guides/restore.md.
+// docs/guides/recover.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
 	outcome, err := n.RestoreWithOutcome(ctx, r, opts...)
 	return outcome.Incarnation, err

@@ -64,7 +64,7 @@
 //   - On shared storage, leadership returned automatically to the preferred replica.
 //   - The old leader was replaced by a process with the same ID. Start waits until the earlier
 //     lease has expired, unless the earlier process was closed or drained, or has provably exited.
-//   - The cluster was restored from a snapshot, within the limits in docs/guides/restore.md.
+//   - The cluster was restored from a snapshot, within the limits in docs/guides/recover.md.
 //
 // # Fencing with the leader epoch
 //

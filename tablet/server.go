@@ -69,7 +69,8 @@ type Server struct {
 	done      chan struct{} // closed after drainErr is set and wg has finished
 	drainErr  error
 
-	// mu is never held during a Store call or during I/O, so those operations cannot delay Check.
+	// mu is never held during a Store call or during I/O, so those operations cannot delay Check. It is taken
+	// before the guard's lock, so that a check sees the guard, the roles and the lease of one feed step.
 	mu struct {
 		sync.RWMutex
 		// reg is nil between registrations.

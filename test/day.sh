@@ -2,8 +2,8 @@
 # Runs through years of cluster operations in about a minute: a lost machine, a full disk,
 # certificate rotation, address changes, a rolling upgrade with a partial rollback, and loss of
 # quorum. Writers run throughout. In the end, every acknowledged write must exist, except those
-# that the last surviving node never received. Each step follows docs/guides/operations.md or a page that
-# it links to. Each node has its own loopback address. Run this with `make suite NAME=day`; the full disk
+# that the last surviving node never received. Each step follows a guide that docs/README.md
+# lists. Each node has its own loopback address. Run this with `make suite NAME=day`; the full disk
 # step requires root.
 set -euo pipefail
 

@@ -65,14 +65,20 @@ func documentation(t *testing.T) []string {
 	}
 	pages = slices.DeleteFunc(pages, func(page string) bool { return page == first || page == last })
 	slices.SortFunc(pages, func(a, b string) int { return strings.Compare(filepath.Base(a), filepath.Base(b)) })
-	return slices.Concat([]string{"README.md", first}, pages, []string{last})
+	return slices.Concat([]string{"README.md", "docs/concepts.md", "docs/guarantees.md", first}, pages, []string{last})
 }
 
 // markdownFiles returns the documentation pages and the repository's other main Markdown files.
 func markdownFiles(t *testing.T) []string {
 	t.Helper()
-	return append(documentation(t), "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md",
-		"SECURITY.md", "bench/RESULTS.md", "examples/README.md", "testdata/README.md")
+	examples, err := filepath.Glob("examples/*/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.Concat(documentation(t), examples, []string{
+		"ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md", "SECURITY.md", "bench/RESULTS.md",
+		"examples/README.md", "test/RESULTS.md", "testdata/README.md",
+	})
 }
 
 func readFile(t *testing.T, name string) string {
@@ -257,7 +263,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	for page, sources := range map[string][]string{
 		"README.md":                {"example_test.go"},
 		"docs/guides/embedding.md": {"example_test.go", "examples/configstore/main.go"},
-		"docs/guides/replication.md": {
+		"docs/guides/tablet-servers.md": {
 			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
 			"examples/kvstore/store.go",
 		},
@@ -267,6 +273,11 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 			quoted := func(file string) bool { return strings.Contains(words(readFile(t, file)), words(e.text)) }
 			if e.language == "go" && !slices.ContainsFunc(sources, quoted) {
 				t.Errorf("%s: the sample is not in %v", e, sources)
+			}
+
+			isOutput := e.note == "output of the Go example"
+			if isOutput && !strings.Contains(readFile(t, sources[0]), "// Output:\n\t// "+e.text) {
+				t.Errorf("%s: the output is not that of an example in %s", e, sources[0])
 			}
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-// docs/guides/operations.md lists every metric of a node.
+// docs/reference/metrics.md lists every metric of a node.
 func TestOperations_Metrics(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile("../../../docs/guides/operations.md")
+	doc, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestOperations_Metrics(t *testing.T) {
 		n++
 		name, _, _ = strings.Cut("stave_"+name, " ")
 		if !strings.Contains(string(doc), "`"+name+"`") {
-			t.Errorf("%s is not in docs/guides/operations.md", name)
+			t.Errorf("%s is not in docs/reference/metrics.md", name)
 		}
 	}
 

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// Every dashboard query parses and uses only metrics that docs/guides/operations.md documents.
+// Every dashboard query parses and uses only metrics that docs/reference/metrics.md documents.
 func TestDashboard(t *testing.T) {
 	var board struct {
 		Panels []struct {
@@ -26,7 +26,7 @@ func TestDashboard(t *testing.T) {
 		t.Fatalf("dashboard has %d panels (error: %v), want at least one", len(board.Panels), err)
 	}
 
-	docs, err := os.ReadFile("../../../docs/guides/operations.md")
+	docs, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestDashboard(t *testing.T) {
 			parser.Inspect(e, func(n parser.Node, _ []parser.Node) error {
 				if v, ok := n.(*parser.VectorSelector); ok &&
 					!strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
-					t.Errorf("%s: docs/guides/operations.md does not document %s", p.Title, v.Name)
+					t.Errorf("%s: docs/reference/metrics.md does not document %s", p.Title, v.Name)
 				}
 				return nil
 			})

@@ -72,7 +72,7 @@ func (m module) run(name string, args ...string) string {
 // An application that also uses memberlist builds and runs with the replace directive from the
 // embedding guide.
 func TestMemberlist(t *testing.T) {
-	directive := regexp.MustCompile(`(?m)^replace .*$`).Find(readFile(t, repository+"/docs/guides/embedding.md"))
+	directive := regexp.MustCompile(`(?m)^replace .*$`).Find(readFile(t, repository+"/docs/reference/dependencies.md"))
 	if directive == nil {
 		t.Fatal("the embedding guide has no replace directive")
 	}

@@ -85,7 +85,7 @@ s3://BUCKET/PREFIX/NAME.
 
 All sessions and tablet server leases are revoked. No lock or lease is granted during a
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
-that they do not repeat. See docs/guides/restore.md.
+that they do not repeat. See docs/guides/recover.md.
 
 A cluster that was created with --await-restore replaces the snapshot's cluster, and takes
 its ID. For any other use of another cluster's snapshot, such as staging, add --as-copy.
