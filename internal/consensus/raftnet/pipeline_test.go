@@ -25,9 +25,11 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 
 		start := time.Now()
 		for i := range uint64(20) {
-			// The append is from an earlier term, so the follower rejects it.
-			_, err = p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), PrevLogEntry: i + 1, PrevLogTerm: 1},
-				&raft.AppendEntriesResponse{})
+			// The follower lacks the previous entry, so it rejects the append.
+			req := &raft.AppendEntriesRequest{
+				RPCHeader: from(l.id), Term: l.raft.CurrentTerm(), PrevLogEntry: 100 + i, PrevLogTerm: 1,
+			}
+			_, err = p.AppendEntries(req, &raft.AppendEntriesResponse{})
 		}
 
 		if err == nil || time.Since(start) > time.Second {

@@ -248,13 +248,31 @@ func (t *Transport) DecodePeer(b []byte) raft.ServerAddress { return raft.Server
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // prepare modifies an append in place before it is sent. It trims the append to maxAppend and
-// applies checkRemoval. It also limits the append's commit index to the entries on this node's
+// applies checkTerm and checkRemoval. It also limits the append's commit index to the entries on this node's
 // disk. That limit is needed because hashicorp/raft counts the leader toward the quorum as soon as
 // the log store accepts an entry, which may be before the entry is synced.
 func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) error {
+	if err := t.checkTerm(args.Term); err != nil {
+		return err
+	}
 	trim(args, maxAppend.Get())
 	args.LeaderCommitIndex = t.cfg.Owner.Synced(args.LeaderCommitIndex)
 	return checkRemoval(id, args)
+}
+
+var errTermEnded = errors.New("raftnet: the term of the message has ended")
+
+// checkTerm rejects an append or a snapshot that may have been read after its term had ended.
+//
+// A replication goroutine of hashicorp/raft can outlive its term, and then sends what the next leader has written to
+// this node under the old term. A follower that is still in that term would accept it, and have a log from a term that
+// it has not stored. Raft stores a new term before it accepts any entry of that term's leader, so a message that passes
+// this check has only what this node had as the leader.
+func (t *Transport) checkTerm(term uint64) error {
+	if t.status().term > term {
+		return errTermEnded
+	}
+	return nil
 }
 
 var errRemoved = errors.New("raftnet: the member is being removed")
@@ -363,6 +381,9 @@ func (t *Transport) InstallSnapshot(
 	resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
 	if err := t.awaitReachable(id, args.Term); err != nil {
+		return err
+	}
+	if err := t.checkTerm(args.Term); err != nil {
 		return err
 	}
 

@@ -541,3 +541,40 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 		c.close()
 	})
 }
+
+// The replication goroutines of a deposed leader can still read its log, which now has the next leader's entries.
+func TestTransport_SendsNothingFromAnEndedTerm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, clusterOptions{})
+		old := c.leader()
+		term := old.raft.CurrentTerm()
+		c.isolate(old)
+		next := c.leader(c.others(old)...)
+		c.net.HealAll()
+		poller.Await(t, "the old leader follows", func() bool { return old.raft.CurrentTerm() > term })
+		time.Sleep(30 * time.Second) // until the messages from the partition have failed
+
+		transport := old.trans
+		to := idOf(next.id)
+		transport.reachability.set(to, term, false)
+		entries := &raft.AppendEntriesRequest{Term: term, Entries: []*raft.Log{{Index: 1, Term: term + 1}}}
+		if err := transport.AppendEntries(to, "", entries, new(raft.AppendEntriesResponse)); !errors.Is(err, errTermEnded) {
+			t.Errorf("AppendEntries = %v, want %v", err, errTermEnded)
+		}
+
+		snapshot := &raft.InstallSnapshotRequest{Term: term, LastLogIndex: 1, LastLogTerm: term + 1}
+		err := transport.InstallSnapshot(to, "", snapshot, new(raft.InstallSnapshotResponse), new(bytes.Buffer))
+		if !errors.Is(err, errTermEnded) {
+			t.Errorf("InstallSnapshot = %v, want %v", err, errTermEnded)
+		}
+
+		pipeline, err := transport.AppendEntriesPipeline(to, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := pipeline.AppendEntries(entries, new(raft.AppendEntriesResponse)); !errors.Is(err, errTermEnded) {
+			t.Errorf("a pipelined append returned %v, want %v", err, errTermEnded)
+		}
+		c.close()
+	})
+}
