@@ -201,18 +201,45 @@ func (tx *Txn) recountLoads(set *partitionSet, old, p *catalog.Placement) {
 	if p.SameReplicas(old) {
 		return
 	}
+	if old == nil && tx.deferredLoads != nil {
+		tx.deferLoads(set, p)
+		return
+	}
 	set.countLoads(tx.state.gen, old, -1)
 	set.countLoads(tx.state.gen, p, 1)
 }
 
-func (set *partitionSet) countLoads(gen uint64, p *catalog.Placement, sign int32) {
+// sharedPlacement is a placement that several partitions of a table may have.
+type sharedPlacement struct {
+	set       *partitionSet
+	placement *catalog.Placement
+}
+
+// deferLoads lets a Loader count each placement once for all partitions that share it, as most of a snapshot's do.
+func (tx *Txn) deferLoads(set *partitionSet, p *catalog.Placement) {
+	const maxDeferred = 4096
+	tx.deferredLoads[sharedPlacement{set: set, placement: p}]++
+	if len(tx.deferredLoads) >= maxDeferred {
+		tx.countDeferredLoads()
+	}
+}
+
+func (tx *Txn) countDeferredLoads() {
+	for shared, partitions := range tx.deferredLoads { // sums do not depend on the order
+		shared.set.countLoads(tx.state.gen, shared.placement, partitions)
+	}
+	clear(tx.deferredLoads)
+}
+
+// countLoads adds a number of partitions that have the placement p. A negative number removes them.
+func (set *partitionSet) countLoads(gen uint64, p *catalog.Placement, partitions int32) {
 	var space [stackServers]catalog.ServerID
 	for i := range p.Len() {
 		for slot, id := range p.Unpack(i, space[:0]).Replicas {
 			n, _ := tree.Get(&set.loads, id)
-			n.replicas += sign
+			n.replicas += partitions
 			if slot == 0 {
-				n.preferred += sign
+				n.preferred += partitions
 			}
 
 			if n.replicas == 0 {

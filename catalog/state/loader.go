@@ -101,7 +101,11 @@ func yieldRows[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O], yield func(ca
 type Loader struct{ tx *Txn }
 
 // NewLoader returns an empty loader.
-func NewLoader() *Loader { return loaderOn(New()) }
+func NewLoader() *Loader {
+	l := loaderOn(New())
+	l.tx.deferredLoads = map[sharedPlacement]int32{}
+	return l
+}
 
 // loaderOn returns a loader that adds rows to an existing state.
 func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
@@ -111,7 +115,10 @@ func (l *Loader) Restore(r *Restore) { l.tx.state.restore = r }
 
 // Built returns a state that contains the rows added so far, for use as Restore.State. The state
 // has not been verified.
-func (l *Loader) Built() *State { return l.tx.Publish() }
+func (l *Loader) Built() *State {
+	l.tx.countDeferredLoads()
+	return l.tx.Publish()
+}
 
 // Add adds a row. Rows must be added in the order of [State.Rows]. A duplicate row is detected by
 // Finish, because the rolling hash then covers more rows than the state has.
@@ -143,5 +150,5 @@ func (l *Loader) Finish(rev catalog.Revision) (*State, error) {
 func (l *Loader) FinishUnverified(rev catalog.Revision) *State {
 	l.tx.state.revision = rev
 	l.tx.changes = nil
-	return l.tx.Publish()
+	return l.Built()
 }

@@ -18,6 +18,8 @@ type Txn struct {
 	rev     catalog.Revision // revision of the command being applied
 	actor   string           // principal that sent the command
 	account string           // account that the command's resources count toward
+	// deferredLoads counts the partitions whose loads a Loader has yet to add. It is nil in other transactions.
+	deferredLoads map[sharedPlacement]int32
 	// previewed is the command's Envelope.Previewed.
 	previewed catalog.Opt[catalog.Revision]
 	// client is the record of the client that sent the command, or nil. The transaction owns this
