@@ -51,35 +51,46 @@ const million = 1_000_000
 // slowRows is the table for the slow disk.
 var slowRows = []row{
 	{
-		label: "Writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate, readme: true,
+		label: "Writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate,
 		goal: goal{id: "slow-write-1", times: 1},
 	},
 	{
-		label: "Writes/s, 16 callers", workload: Slow + Write, size: 16, metric: Rate, readme: true,
+		label: "Writes/s, 16 callers", workload: Slow + Write, size: 16, metric: Rate,
 		goal: goal{id: "slow-write-16", times: 1.2},
 	},
 	{
 		label: "Writes/s, 256 callers", workload: Slow + Write, size: 256, metric: Rate, readme: true,
 		goal: goal{id: "slow-write-256", times: 2.2},
 	},
-	{label: "Writes/s, 256 separate clients", workload: Slow + WriteClients, size: 256, metric: Rate, readme: true},
-	{label: "Writes/s, 1,024 separate clients", workload: Slow + WriteClients, size: 1024, metric: Rate},
+	{
+		label: "Writes/s, 256 separate clients", workload: Slow + WriteClients, size: 256, metric: Rate, readme: true,
+		goal: goal{id: "slow-clients-256", times: 1.3},
+	},
+	{
+		label: "Writes/s, 1,024 separate clients", workload: Slow + WriteClients, size: 1024, metric: Rate,
+		goal: goal{id: "slow-clients-1024", times: 1.3},
+	},
 	{label: "Write latency, 1 caller, p50, ms", workload: Slow + Write, size: 1, metric: P50},
 	{label: "The same as a multiple of the floor", workload: Slow + Write, size: 1, metric: P50, floor: true},
 	{label: "Write latency, 16 callers, p50, ms", workload: Slow + Write, size: 16, metric: P50},
 	{label: "The same as a multiple of the floor", workload: Slow + Write, size: 16, metric: P50, floor: true},
-	{label: "Write latency at 1,000/s, p50, ms", workload: Slow + Latency, size: 1000, metric: P50, readme: true},
-	{label: "Write latency at 1,000/s, p99, ms", workload: Slow + Latency, size: 1000, metric: P99, readme: true},
+	{
+		label: "Write latency at 1,000/s, p50, ms", workload: Slow + Latency, size: 1000, metric: P50,
+		goal: goal{id: "slow-latency-p50", times: 1},
+	},
+	{
+		label: "Write latency at 1,000/s, p99, ms", workload: Slow + Latency, size: 1000, metric: P99,
+		goal: goal{id: "slow-latency-p99", times: 1},
+	},
 	{
 		label: "Partitions created/s during rescales, 256 callers", workload: Slow + Create, size: 256, metric: Rate,
-		readme: true,
 	},
 	{label: "Embedded: writes/s, 1 caller", workload: Slow + EmbeddedWrite, size: 1, metric: Rate},
-	{label: "Embedded: writes/s, 256 callers", workload: Slow + EmbeddedWrite, size: 256, metric: Rate, readme: true},
+	{label: "Embedded: writes/s, 256 callers", workload: Slow + EmbeddedWrite, size: 256, metric: Rate},
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate, listener: true},
 	{
 		label: "ZooKeeper client: writes/s, 256 callers", workload: Slow + Write, size: 256, metric: Rate,
-		listener: true, readme: true,
+		listener: true,
 	},
 }
 
@@ -95,12 +106,18 @@ var fastRows = []row{
 		goal: goal{id: "write-256", times: 3.5},
 	},
 	{label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate},
-	{label: "Writes/s, 256 separate clients", workload: WriteClients, size: 256, metric: Rate},
-	{label: "Writes/s, 1,024 separate clients", workload: WriteClients, size: 1024, metric: Rate},
+	{
+		label: "Writes/s, 256 separate clients", workload: WriteClients, size: 256, metric: Rate,
+		goal: goal{id: "clients-256", times: 1.3},
+	},
+	{
+		label: "Writes/s, 1,024 separate clients", workload: WriteClients, size: 1024, metric: Rate,
+		goal: goal{id: "clients-1024", times: 1.3},
+	},
 	{label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate},
 	{label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate},
 	{label: "Linearizable reads/s, 1 caller", workload: Read, size: 1, metric: Rate},
-	{label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate, readme: true},
+	{label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate},
 	{label: "Linearizable reads/s, 256 callers, one RPC each", workload: ReadRPC, peers: Read, size: 256, metric: Rate},
 	{label: "Stale reads/s, 256 callers", workload: StaleRead, size: 256, metric: Rate},
 	{label: "Partitions created/s during rescales, 256 callers", workload: Create, size: 256, metric: Rate},
@@ -109,7 +126,10 @@ var fastRows = []row{
 	{label: "Watch deliveries/s, 1,000 watches of one client", workload: WatchShared, size: 1000, metric: Rate},
 	{label: "Write latency, 1 caller, p50, ms", workload: Write, size: 1, metric: P50},
 	{label: "The same as a multiple of the floor", workload: Write, size: 1, metric: P50, floor: true},
-	{label: "Write latency at 1,000/s, p50, ms", workload: Latency, size: 1000, metric: P50},
+	{
+		label: "Write latency at 1,000/s, p50, ms", workload: Latency, size: 1000, metric: P50, readme: true,
+		goal: goal{id: "latency-p50", times: 0.8},
+	},
 	{label: "Write latency at 1,000/s, p99, ms", workload: Latency, size: 1000, metric: P99},
 	{
 		label: "Write latency during snapshots of a million partitions, p99.9, ms", workload: Million, size: million,
@@ -119,7 +139,7 @@ var fastRows = []row{
 		label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true,
 		goal: goal{id: "kill", limit: 100},
 	},
-	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis, readme: true},
+	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis},
 	{label: "Rescale of 100 partitions, ms", workload: Rescale, size: 100, metric: Millis},
 	{label: "Rescale of 1,000 partitions, ms", workload: Rescale, size: 1000, metric: Millis},
 	{label: "Rescale of 10,000 partitions, ms", workload: Rescale, size: 10_000, metric: Millis},
@@ -160,7 +180,7 @@ var fastRows = []row{
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Write, size: 1, metric: Rate, listener: true},
 	{
 		label: "ZooKeeper client: writes/s, 1 caller on a follower", workload: Write, size: 1, metric: Rate,
-		listener: true, topology: Spread,
+		listener: true, topology: Spread, goal: goal{id: "listener-follower", times: 1},
 	},
 	{label: "ZooKeeper client: writes/s, 256 callers", workload: Write, size: 256, metric: Rate, listener: true},
 	{label: "ZooKeeper client: writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, listener: true},
@@ -277,6 +297,9 @@ func (l line) verdict() verdict {
 func (l line) hasAllPeers() bool {
 	if l.workload == EmbeddedWrite || l.workload == EmbeddedRead {
 		return l.etcd.isMeasured() // ZooKeeper cannot be embedded
+	}
+	if l.listener {
+		return l.zooKeeper.isMeasured()
 	}
 	return l.etcd.isMeasured() && l.zooKeeper.isMeasured()
 }

@@ -8,6 +8,13 @@ var missed = map[string]string{
 		"./test/latency`). The rest is CPU time and thread wakeups; see the cost of a single write.",
 	"slow-write-256": "The limit is CPU time, as on the fast disk. In virtual time, 256 callers on the leader " +
 		"wait no longer than one does.",
+	"slow-latency-p50": "A write waits for half of the previous entry and then for its own. In a trace, an entry took " +
+		"4.9 ms, of which the sync was 4.1, and the client's call added 1 ms. Starting entries as soon as the disk is " +
+		"free changed the median by less than 2%.",
+	"slow-latency-p99": "Never waiting for callers lowers it by a sixth in virtual time, but not measurably here.",
+	"latency-p50":      "At the cost of a single write, this rate would take most of the two cores.",
+	"listener-follower": "It adds a call to the leader and a commit notification to the cost of a single write. " +
+		"No optimization has been tried yet.",
 	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
 		"0.05 messages between nodes, 0.03 syncs and 56 allocations (`go test -bench . ./inproc` in `bench`), " +
 		"so larger batches would save little. Smaller B-tree nodes and prewritten log segments gained less than 10%.",

@@ -75,7 +75,7 @@ func TestResults_Table(t *testing.T) {
 		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
 		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
 		{"ZooKeeper client: writes/s, 1 caller", "1,000", "-", "2,000", "0.50×", ""},
-		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", ""},
+		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", "1×: **missed**"},
 		{"The same as a multiple of the floor", "3.00 (2.00–4.00)", "-", "-", "", ""},
 	} {
 		var got []string
