@@ -65,7 +65,7 @@ func (m *migration) checkSourceHasData(ctx context.Context) error {
 	reader := &migration{replica: newReplica(m.stave, m.Log), options: m.options, names: m.names}
 	reader.ensemble = m.currentObservation().ensemble
 	reader.record = m.currentRecord()
-	reader.hasStoppedCopy = m.hasStoppedCopy
+	reader.loadedDigest = m.loadedDigest
 
 	return withTasks(ctx, func(ctx context.Context, tasks *taskGroup) error {
 		reader.commandCtx = ctx

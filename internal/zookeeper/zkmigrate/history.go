@@ -66,7 +66,7 @@ func checkHistory(t *zkdata.Tree, h cutover.History) error {
 // explainLostData adds the operator's next action to an error of checkHistory.
 func (m *migration) explainLostData(err error) error {
 	next := "restart its servers with their original data directories"
-	if m.hasStoppedCopy {
+	if m.hasStoppedCopy() {
 		next += "; if those are gone, stop the servers, and let Stave's copy serve with --cut-over --assume-stopped"
 	}
 	return &impasse{fmt.Errorf("%w; %s", err, next)}

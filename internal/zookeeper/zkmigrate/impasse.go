@@ -64,7 +64,7 @@ func (m *migration) explainImpasse(step cutover.Step, probes sourceProbes) error
 	case cutover.FailCannotReturn:
 		code = catalog.ErrUnavailable
 		forward := importFiles
-		if m.phase() == cutover.PhaseStopped || m.hasStoppedCopy {
+		if m.phase() == cutover.PhaseStopped || m.hasStoppedCopy() {
 			forward = "run it with --cut-over --assume-stopped"
 		}
 		message = fmt.Sprintf("ZooKeeper cannot serve%s, so Stave keeps its copy, and neither serves: start a majority of "+

@@ -50,8 +50,6 @@ type migration struct {
 	observation
 	options MigrateOptions
 	names   *dnscache.Cache
-	// hasStoppedCopy is as in cutover.Situation.
-	hasStoppedCopy bool
 	// sessionTasks are the requests to ZooKeeper that can outlive withSession.
 	sessionTasks sync.WaitGroup
 
@@ -113,8 +111,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 // loadMigration reads what earlier commands have recorded in Stave.
 func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration, error) {
 	r := newReplica(to, o.Log)
-	im, err := r.load(ctx)
-	if err != nil {
+	if _, err := r.load(ctx); err != nil {
 		return nil, err
 	}
 
@@ -125,13 +122,12 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 	}
 
 	phase := r.record.Phase
-	hasStoppedCopy := r.record.StoppedDigest != 0 && r.record.StoppedDigest == im.GetDigest()
 	isSameSource := len(o.From) > 0 && slices.Equal(o.From, r.record.From)
 	copiesSource := o.Goal == cutover.GoalMirror || o.Goal == cutover.GoalCutOver
 	switch {
 	case len(o.From) == 0 && copiesSource:
 		return nil, rejectf(catalog.ErrInvalidArgument, "--from is required: list the addresses that ZooKeeper's clients use")
-	case o.AssumeStopped && phase != cutover.PhaseStopped && !phase.IsFinished() && !hasStoppedCopy:
+	case o.AssumeStopped && phase != cutover.PhaseStopped && !phase.IsFinished() && !r.hasStoppedCopy():
 		return nil, rejectf(catalog.ErrInvalidArgument, "--assume-stopped only applies once Stave has had every "+
 			"transaction, but the phase is %q; omit it until the command asks for it", cmp.Or(phase, "none"))
 	case isSameSource:
@@ -145,7 +141,8 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 			strings.Join(o.From, ","), strings.Join(r.record.From, ","))
 	}
 
-	m := &migration{replica: r, options: o, commandCtx: ctx, hasStoppedCopy: hasStoppedCopy}
+	m := &migration{replica: r, options: o, commandCtx: ctx}
+	var err error
 	m.ensemble, err = parseEnsemble(r.record.Config, r.record.Host)
 	if err != nil {
 		return nil, err
@@ -203,7 +200,7 @@ func (m *migration) observeSituation(ctx context.Context) (cutover.Situation, so
 	o := m.options
 	s := cutover.Situation{
 		Goal: o.Goal, Phase: m.phase(), IsManual: m.isManual(), HasMirrored: m.hasMirrored,
-		HasReportedSessions: m.arrivals != nil && m.arrivals.isReported, HasStoppedCopy: m.hasStoppedCopy,
+		HasReportedSessions: m.arrivals != nil && m.arrivals.isReported, HasStoppedCopy: m.hasStoppedCopy(),
 		IsOverdue:     !m.waitingSince.IsZero() && time.Since(m.waitingSince) > o.patience,
 		AssumeStopped: o.AssumeStopped, AssumeRestored: o.AssumeRestored,
 	}

@@ -30,6 +30,8 @@ type replica struct {
 	Log   func(format string, args ...any)
 	// warnings are those of the latest check.
 	warnings []string
+	// loadedDigest is the digest of Stave's copy at the time of load.
+	loadedDigest uint64
 
 	mu     sync.Mutex // protects the fields below
 	tree   *zkdata.Tree
@@ -80,12 +82,19 @@ func (r *replica) currentRecord() (record cutover.Record) {
 
 func (r *replica) phase() cutover.Phase { return r.currentRecord().Phase }
 
+// hasStoppedCopy is as in cutover.Situation.
+func (r *replica) hasStoppedCopy() bool {
+	digest := r.currentRecord().StoppedDigest
+	return digest != 0 && digest == r.loadedDigest
+}
+
 // load adopts the record and the token that an earlier command has left.
 func (r *replica) load(ctx context.Context) (*pb.GetZnodeImportResponse, error) {
 	im, err := r.stave.readImportState(ctx)
 	if err != nil {
 		return nil, err
 	}
+	r.loadedDigest = im.GetDigest()
 	r.token = im.GetToken()
 	r.stored = im.GetSource()
 	r.record = cutover.Decode(r.stored)
