@@ -93,6 +93,8 @@ func classOf(method string, kind callKind, target linkChoice) callClass {
 		return classWrite
 	case target.readOnly:
 		return classRead
+	case kind.isIdempotent():
+		return classIdempotent
 	default:
 		return classOther
 	}

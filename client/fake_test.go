@@ -156,6 +156,7 @@ func (f *fake) start(id, addr string) *fakeNode {
 	pb.RegisterKVServer(n.srv, n)
 	pb.RegisterCatalogServer(n.srv, n)
 	pb.RegisterClusterServer(n.srv, &fakeCluster{fakeNode: n})
+	pb.RegisterPlacementServer(n.srv, &fakePlacement{node: n})
 	pb.RegisterWatchServer(n.srv, &fakeWatch{fakeNode: n})
 	go func() {
 		defer close(n.done)
@@ -308,6 +309,15 @@ func (n *fakeNode) waitIfHung(ctx context.Context) error {
 	}
 	<-ctx.Done()
 	return status.FromContextError(ctx.Err()).Err()
+}
+
+type fakePlacement struct {
+	pb.UnimplementedPlacementServer
+	node *fakeNode
+}
+
+func (p *fakePlacement) KeepAlive(ctx context.Context, _ *pb.KeepAliveRequest) (*pb.KeepAliveResponse, error) {
+	return &pb.KeepAliveResponse{}, p.node.waitIfHung(ctx)
 }
 
 func (n fakeCluster) FinalizeUpgrade(context.Context, *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {

@@ -178,32 +178,55 @@ func TestMonitor_CallsLeaveQueueOnSlowFollower(t *testing.T) {
 
 // Calls do not finish in order, so the responses to later calls say nothing about an earlier one.
 func TestMonitor_FastCallsDoNotHideSlowOne(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := withKey(newFake(t, 3))
-		c := f.client(WithBatching(false), WithTimeout(progressLimit))
-		mustRead(t, c)
-		f.nodes[0].hung.Store(true)
-		mustRead(t, c)
-		f.nodes[0].hung.Store(false)
-
-		current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
-		follower := f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.id == current.id.node })]
-		follower.turns.Store(time.NewTicker(time.Hour))
-		var slow sync.WaitGroup
-		defer slow.Wait()
-		slow.Go(func() {
-			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
-				t.Error(err)
-			}
+	calls := map[string]func(context.Context, *Client) error{
+		"read": func(ctx context.Context, c *Client) error {
+			_, _, err := c.KeyValue(ctx, "k")
+			return err
+		},
+		"keepalive": func(ctx context.Context, c *Client) error {
+			_, err := pb.NewPlacementClient(c).KeepAlive(ctx, &pb.KeepAliveRequest{})
+			return err
+		},
+		"write": func(ctx context.Context, c *Client) error {
+			_, err := c.Put(ctx, "k", nil)
+			return err
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) { checkSlowCallMoves(t, call) })
 		})
+	}
+}
 
-		time.Sleep(10 * time.Millisecond)
-		follower.turns.Store(nil)
-		for range 60 {
-			mustRead(t, c)
-			time.Sleep(100 * time.Millisecond)
+// checkSlowCallMoves lets one call hang in a follower that completes all later ones.
+func checkSlowCallMoves(t *testing.T, call func(context.Context, *Client) error) {
+	f := withKey(newFake(t, 3))
+	c := f.client(WithBatching(false), WithTimeout(progressLimit))
+	mustRead(t, c)
+	f.nodes[0].hung.Store(true)
+	mustRead(t, c)
+	f.nodes[0].hung.Store(false)
+
+	current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
+	follower := f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.id == current.id.node })]
+	follower.turns.Store(time.NewTicker(time.Hour))
+	var slow sync.WaitGroup
+	defer slow.Wait()
+	slow.Go(func() {
+		if err := call(t.Context(), c); err != nil {
+			t.Errorf("the slow call failed: %v", err)
 		}
 	})
+
+	time.Sleep(10 * time.Millisecond)
+	follower.turns.Store(nil)
+	for range 60 {
+		if err := call(t.Context(), c); err != nil {
+			t.Fatalf("a fast call failed: %v", err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 // A call that cannot be repeated must not wait in the queue of a narrow link: a dead node would fail it at once.

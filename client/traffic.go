@@ -33,8 +33,9 @@ type callClass uint8
 const (
 	classRead callClass = iota
 	classWrite
-	classOther
-	classWatch // may wait for any length of time
+	classIdempotent // changes that need no sequence number, such as the renewal of a lease
+	classOther      // cannot be repeated, so no other node could relieve a queue
+	classWatch      // may wait for any length of time
 	callClasses
 )
 
@@ -204,7 +205,7 @@ type trafficSample struct {
 	watching  bool // a watch or another stream is open
 	// stuckFor is the longest time for which a class that is in use has received no response.
 	stuckFor time.Duration
-	// backlogAge is the longest time for which reads or writes have queued, even if responses trickle in.
+	// backlogAge is the longest time for which repeatable calls have queued, even if responses trickle in.
 	backlogAge time.Duration
 }
 
@@ -260,5 +261,9 @@ func (t *linkTraffic) hasBacklog(limit time.Duration) bool {
 }
 
 func (t *linkTraffic) backlogAgeLocked() time.Duration {
-	return max(t.classes[classRead].backlogAge(), t.classes[classWrite].backlogAge())
+	return max(
+		t.classes[classRead].backlogAge(),
+		t.classes[classWrite].backlogAge(),
+		t.classes[classIdempotent].backlogAge(),
+	)
 }
