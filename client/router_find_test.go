@@ -295,23 +295,39 @@ func TestRouter_AbandonedLookupCreatesNothing(t *testing.T) {
 	})
 }
 
-// A writer can use a partition that exists while the cluster rejects its creations.
-func TestRouter_CreationRejected(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("old"))
-		r := openRouter(t, f.client(), RouterOptions{})
-		f.hook(func(_ *fakeNode, req any) error {
-			if _, ok := req.(*pb.EnsureLayoutRequest); ok {
-				return &catalog.Error{Code: catalog.ErrAuthorization, Message: "only a reader"}
-			}
-			return nil
-		}, nil)
+// A writer can use a partition that exists while its creations fail.
+func TestRouter_CreationFails(t *testing.T) {
+	tests := map[string]struct{ response, want error }{
+		"rejected": {
+			response: &catalog.Error{Code: catalog.ErrAuthorization, Message: "only a reader"},
+			want:     catalog.ErrAuthorization,
+		},
+		"timed out": {
+			response: &catalog.Error{Code: catalog.ErrBusy, Message: "too many proposals"},
+			want:     context.DeadlineExceeded,
+		},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := newFake(t, 1).keyed(2)
+				f.must(createDTs("old"))
+				r := openRouter(t, f.client(), RouterOptions{})
+				f.hook(func(_ *fakeNode, req any) error {
+					if _, ok := req.(*pb.EnsureLayoutRequest); ok {
+						return tt.response
+					}
+					return nil
+				}, nil)
 
-		mustRoute(t, r, rowOf(3, "old"), CreatePartition())
-		_, err := r.Route(t.Context(), rowOf(3, "new"), CreatePartition())
-		wantCode(t, "new partition", err, catalog.ErrAuthorization)
-	})
+				mustRoute(t, r, rowOf(3, "old"), CreatePartition())
+				_, err := r.Route(t.Context(), rowOf(3, "new"), CreatePartition())
+				if !errors.Is(err, tt.want) {
+					t.Errorf("Route() error = %v for a new partition, want %v", err, tt.want)
+				}
+			})
+		})
+	}
 }
 
 func TestRouter_CreatesInOneRoundTrip(t *testing.T) {
@@ -349,27 +365,6 @@ func TestRouter_CreationOvertakesRead(t *testing.T) {
 		mustRoute(t, r, rowOf(3, "new"), CreatePartition())
 		if err := <-read; err != nil {
 			t.Error(err)
-		}
-	})
-}
-
-// A writer can use a partition that exists while the cluster is too busy for its creations.
-func TestRouter_CreationTimesOut(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("old"))
-		r := openRouter(t, f.client(), RouterOptions{})
-		f.hook(func(_ *fakeNode, req any) error {
-			if _, ok := req.(*pb.EnsureLayoutRequest); ok {
-				return &catalog.Error{Code: catalog.ErrBusy, Message: "too many proposals"}
-			}
-			return nil
-		}, nil)
-
-		mustRoute(t, r, rowOf(3, "old"), CreatePartition())
-		_, err := r.Route(t.Context(), rowOf(3, "new"), CreatePartition())
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Route() error = %v for a new partition, want DeadlineExceeded", err)
 		}
 	})
 }
