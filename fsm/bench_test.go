@@ -176,11 +176,11 @@ func BenchmarkMillion(b *testing.B) {
 			}
 		})
 
-		for name, check := range map[string]func(func()) error{"/verify": s.CheckRows, "/audit": s.CheckPaced} {
+		for name, check := range map[string]func() error{"/verify": s.CheckRows, "/audit": s.Check} {
 			b.Run(tt.name+name, func(b *testing.B) {
 				b.ReportAllocs()
 				for range b.N {
-					if err := check(nil); err != nil {
+					if err := check(); err != nil {
 						b.Fatal(err)
 					}
 				}

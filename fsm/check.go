@@ -9,8 +9,9 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 )
 
-// After each scanSlice of work, a scan of the whole state pauses for scanPause, so that it does not keep
-// commands waiting for a CPU.
+// After each scanSlice of work, an audit pauses for scanPause, so that it does not keep commands waiting
+// for a CPU. Snapshots are not paced: they are shorter and more frequent, and spreading them out delays
+// more commands than it spares.
 const (
 	scanSlice = time.Millisecond
 	scanPause = 4 * time.Millisecond
@@ -42,7 +43,8 @@ func (f *FSM) Violation() *InvariantError { return f.violation.Load() }
 func (f *FSM) Audit() {
 	known := f.violation.Load()
 	st := f.State()
-	if f.scan(st, st.CheckPaced) == nil {
+	check := func() error { return st.CheckPaced(f.newPacer()) }
+	if f.scan(st, check) == nil {
 		f.violation.CompareAndSwap(known, nil) // one that was found meanwhile may be in a later state
 	}
 }
@@ -51,15 +53,15 @@ func (f *FSM) Audit() {
 // is faster than Audit, and is safe for concurrent use.
 func (f *FSM) Verify(st *state.State) error { return f.scan(st, st.CheckRows) }
 
-// scan runs a check of st with pauses, and records its violations.
-func (f *FSM) scan(st *state.State, check func(pause func()) error) (err error) {
+// scan runs a check of st, and records its violations.
+func (f *FSM) scan(st *state.State, check func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil { // nothing can be assumed about a corrupt state
 			err = f.recordViolation(st, fmt.Errorf("the check panicked: %v", v))
 		}
 	}()
 
-	return f.recordViolation(st, check(f.newPacer()))
+	return f.recordViolation(st, check())
 }
 
 // newPacer returns a function that a scan must call frequently, and that pauses when it is time to.

@@ -57,18 +57,7 @@ func (c *capture) write(w io.Writer) error {
 	if err := c.CheckHistory(); err != nil {
 		return err
 	}
-	return snapshots.Write(pacedWriter{Writer: w, pace: c.fsm.newPacer()}, c.Content)
-}
-
-// pacedWriter slows down the scan that writes to it.
-type pacedWriter struct {
-	io.Writer
-	pace func()
-}
-
-func (w pacedWriter) Write(p []byte) (int, error) {
-	w.pace()
-	return w.Writer.Write(p)
+	return snapshots.Write(w, c.Content)
 }
 
 // Release implements raft.FSMSnapshot.

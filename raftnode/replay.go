@@ -51,7 +51,7 @@ func replayDir(ctx context.Context, dir, scratch string, unverified bool) (*stat
 		return nil, out, err
 	}
 	if !unverified {
-		if err := machine.State().CheckRows(nil); err != nil {
+		if err := machine.State().CheckRows(); err != nil {
 			return nil, out, fmt.Errorf("%w: %w", snapshots.ErrInconsistent, err)
 		}
 	}

@@ -99,7 +99,7 @@ func load(in *input, maxLevel catalog.FeatureLevel) (_ *Snapshot, counts RowCoun
 
 // check verifies the invariants of a loaded snapshot, and compares its content with its header.
 func (s *Snapshot) check(counts RowCounts) error {
-	if err := s.State.CheckRows(nil); err != nil {
+	if err := s.State.CheckRows(); err != nil {
 		return err
 	}
 	if err := s.CheckHistory(); err != nil {

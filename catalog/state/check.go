@@ -18,7 +18,7 @@ func (s *State) Check() error { return s.CheckPaced(nil) }
 
 // CheckPaced is like Check, but calls pause every few hundred rows, unless pause is nil.
 func (s *State) CheckPaced(pause func()) error {
-	if err := s.CheckRows(pause); err != nil {
+	if err := s.checkRows(pause); err != nil {
 		return err // the remaining checks assume that the other invariants hold
 	}
 
@@ -31,9 +31,11 @@ func (s *State) CheckPaced(pause func()) error {
 	return errors.Join(c.errs...)
 }
 
-// CheckRows is the part of CheckPaced that decides whether a Loader accepts the rows of s. It skips the
+// CheckRows is the part of Check that decides whether a Loader accepts the rows of s. It skips the
 // totals and the index of replicas, which a Loader derives from the rows.
-func (s *State) CheckRows(pause func()) error {
+func (s *State) CheckRows() error { return s.checkRows(nil) }
+
+func (s *State) checkRows(pause func()) error {
 	c := checker{state: s, pause: pause, checked: map[catalog.Placement]bool{}}
 	for _, kind := range rowKinds[catalog.ObjectCluster:] {
 		kind.check(&c)

@@ -140,7 +140,7 @@ func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) er
 // Finish sets the revision and returns the state, or an error if [State.CheckRows] finds a violation.
 func (l *Loader) Finish(rev catalog.Revision) (*State, error) {
 	s := l.FinishUnverified(rev)
-	if err := s.CheckRows(nil); err != nil {
+	if err := s.CheckRows(); err != nil {
 		return nil, fmt.Errorf("check of revision %d: %w", rev, err)
 	}
 	return s, nil

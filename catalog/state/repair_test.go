@@ -21,7 +21,7 @@ func expectRecoverable(t *testing.T, s *State) *State {
 		testkit.NoError(t, codec.Unmarshal(testkit.Must(codec.Marshal(o))(t), row))
 		loader.Add(row)
 	}
-	if _, err := loader.Finish(s.revision); err != nil && s.CheckRows(nil) == nil {
+	if _, err := loader.Finish(s.revision); err != nil && s.CheckRows() == nil {
 		t.Errorf("CheckRows accepts rows that cannot be loaded: %v", err)
 	}
 
