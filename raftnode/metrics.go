@@ -169,10 +169,6 @@ func (c *collector) values() []metricValue {
 			float64(counts.Unhealthy.BelowMinISR),
 		},
 		{
-			"stave_catalog_violated_placement_goals", "Number of placement goals that a rebalance would improve.",
-			float64(len(c.violations.scan(c.fsm.State()))),
-		},
-		{
 			"stave_catalog_expired_servers", "Number of tablet servers whose lease has expired.", float64(counts.ExpiredServers),
 		},
 		{
@@ -221,6 +217,14 @@ func (c *collector) databaseDesc() *prometheus.Desc {
 		"Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.cfg.ID})
 }
 
+// violationsDesc describes a metric that is not among the values, because it takes a scan of all buckets, and
+// Describe runs whenever the node starts or stops.
+func (c *collector) violationsDesc() *prometheus.Desc {
+	return c.desc(metricValue{
+		name: "stave_catalog_violated_placement_goals", help: "Number of placement goals that a rebalance would improve.",
+	})
+}
+
 // build returns the stave_build_info metric. Its value is always 1, and its labels describe the
 // binary.
 func (c *collector) build() prometheus.Metric {
@@ -236,6 +240,7 @@ func (c *collector) build() prometheus.Metric {
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.build().Desc()
 	ch <- c.databaseDesc()
+	ch <- c.violationsDesc()
 	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
@@ -260,6 +265,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(c.desc(f), kind, f.value)
 		}
 	}
+
+	violations := c.violations.scan(c.fsm.State())
+	ch <- prometheus.MustNewConstMetric(c.violationsDesc(), prometheus.GaugeValue, float64(len(violations)))
 
 	c.appends.duration.Collect(ch)
 	c.appends.entries.Collect(ch)
