@@ -259,7 +259,9 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 		if _, err := connect(outdated); err == nil {
 			t.Error("the port accepted a certificate from the replaced CA")
 		}
-		testkit.Must(before.Do(zk.Sync()))(t)
+		if _, err := before.Do(zk.Sync()); err == nil {
+			t.Error("a connection with a certificate from the replaced CA is still open")
+		}
 	})
 }
 

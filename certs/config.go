@@ -29,13 +29,26 @@ func (m *material) baseConfig() *tls.Config {
 func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: protocols,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			t := c.loaded.Load().baseConfig()
 			t.ClientAuth = auth
 			t.NextProtos = protocols
+			if socket, ok := hello.Conn.(nodeSocket); ok {
+				t.VerifyConnection = func(s tls.ConnectionState) error {
+					stop := c.AfterDistrust(s, socket.Abort)
+					socket.AfterClose(stop)
+					return nil
+				}
+			}
 			return t, nil
 		},
 	}
+}
+
+// nodeSocket is a connection to one of a node's client ports.
+type nodeSocket interface {
+	Abort()
+	AfterClose(f func())
 }
 
 // Client returns the TLS configuration for one connection to an API or HTTP port. It does not pick
@@ -66,7 +79,7 @@ var errNotNodeCert = errors.New("the certificate is not a node certificate: it h
 	"://" + uriHost + "/ID")
 
 // AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
-// IDs in the peer's certificate.
+// IDs in the peer's certificate. Until ctx is done, Refresh closes conn if the peer's CA has been removed.
 func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	t := c.loaded.Load().baseConfig()
 	t.DynamicRecordSizingDisabled = true
@@ -76,7 +89,7 @@ func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn,
 }
 
 // DialPeer performs the client side of the TLS handshake between two nodes. It returns the node IDs
-// in the peer's certificate, and does not verify the peer's address.
+// in the peer's certificate, and does not verify the peer's address. It uses ctx as AcceptPeer does.
 func (c *Credentials) DialPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	m := c.loaded.Load()
 	t := m.baseConfig()
@@ -112,10 +125,16 @@ func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn,
 		RejectPlaintext(err)
 		return nil, nil, c.Explain(err)
 	}
-	nodes, err := nodesOf(conn.ConnectionState().PeerCertificates[0])
+
+	chain := conn.ConnectionState().PeerCertificates
+	nodes, err := nodesOf(chain[0])
 	if err != nil {
 		return nil, nil, fmt.Errorf("peer certificate: %w", err)
 	}
+
+	// Node certificates tend to expire together, and a missed renewal must not cost the quorum.
+	stop := c.track(&openPeer{chain: chain, outlivesExpiry: true, disconnect: func() { _ = conn.NetConn().Close() }})
+	context.AfterFunc(ctx, stop)
 	return conn, nodes, nil
 }
 

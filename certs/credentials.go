@@ -46,6 +46,7 @@ type Credentials struct {
 	loaded     atomic.Pointer[material]
 	refreshMu  sync.Mutex            // serializes Refresh
 	refreshErr atomic.Pointer[error] // error from the last Refresh, or nil
+	peers      sync.Map              // a set of *openPeer
 }
 
 // material is an immutable copy of the credentials, as loaded from the files.
@@ -103,10 +104,12 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 
 // Refresh reloads the files and reports whether they changed. If they are unusable, for example
 // because they are partially written, Refresh returns an error and keeps the current credentials. A
-// valid certificate is never replaced by one that has expired or is not yet valid.
+// valid certificate is never replaced by one that has expired or is not yet valid. In either case, Refresh
+// then checks the open connections; see [Credentials.AfterDistrust].
 func (c *Credentials) Refresh() (changed bool, err error) {
 	c.refreshMu.Lock()
 	defer c.refreshMu.Unlock()
+	defer c.disconnectDistrusted()
 
 	old := c.loaded.Load()
 	m, err := read(c.files, c.serverOnly)

@@ -178,6 +178,7 @@ type Conn struct {
 
 	mu           sync.Mutex // protects the fields below
 	reservations []*Reservation
+	afterClose   []func()
 	closed       bool
 }
 
@@ -256,12 +257,29 @@ func (c *Conn) Abort() {
 	_ = c.Conn.Close() // the owner's next read or write reports any failure
 }
 
+// AfterClose makes Close call f, or calls it now if the connection is closed. The function must not block
+// or use the connection.
+func (c *Conn) AfterClose(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.closed {
+		f()
+		return
+	}
+	c.afterClose = append(c.afterClose, f)
+}
+
 // Close implements net.Conn.
 func (c *Conn) Close() error {
 	c.listener.remove(c)
 	c.mu.Lock()
 	c.closed = true
 	c.releaseLocked()
+	for _, f := range c.afterClose {
+		f()
+	}
+	c.afterClose = nil
 	c.mu.Unlock()
 	return c.Conn.Close()
 }

@@ -38,9 +38,14 @@ func (f *Front) Mounted(m Mount) http.Handler {
 		response := &mountedResponse{ResponseWriter: w}
 		defer response.finish()
 		mounted := mountedRequest{Mount: m, original: r, response: response, serverRunning: f.hosts.runningContext(r)}
-		r = r.Clone(context.WithValue(r.Context(), mountKey{}, mounted))
+		ctx, cancel := context.WithCancel(context.WithValue(r.Context(), mountKey{}, mounted))
+		defer cancel()
+
+		r = r.Clone(ctx)
 		if f.tls != nil && r.TLS != nil {
 			r.TLS = new(f.tls.Verify(*r.TLS))
+			stop := f.tls.AfterDistrust(*r.TLS, cancel) // a watch never ends by itself
+			defer stop()
 		} else {
 			r.TLS = nil
 		}
