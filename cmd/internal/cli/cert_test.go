@@ -166,3 +166,24 @@ func TestServer_Certificates(t *testing.T) {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }
+
+func TestDatabase_ReportsPermissionsThatOutliveIt(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cert := filepath.Join(dir, "n1")
+	runner{}.must(t, "cert", "ca", "--dir", dir)
+	runner{}.must(t, "cert", "node", "n1", "--dir", dir)
+	args := append(oneNode(t, "n1", t.TempDir()), "--certs-dir", cert, "--initial-operator", "alice")
+	runner{}.background(t, args...)
+
+	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}.withCerts(cert)
+	r.must(t, "database", "create", "shop", "--timeout", "1m")
+	r.must(t, "access", "grant", "bob", "reader", "shop")
+	r.must(t, "access", "grant", "carol", "reader", "other")
+	for _, subcommand := range []string{"drop", "create"} {
+		o := r.run(t.Context(), "database", subcommand, "shop")
+		if o.code != command.ExitOK || !strings.Contains(o.errs, "those of bob with") {
+			t.Errorf("%s: exit code %d, output %q; want a note that names only bob", subcommand, o.code, o.errs)
+		}
+	}
+}

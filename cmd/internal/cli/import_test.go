@@ -182,3 +182,28 @@ func TestImport_Stdin(t *testing.T) {
 		}
 	}
 }
+
+func TestImport_ReportsCountThatContradictsHistory(t *testing.T) {
+	t.Parallel()
+	source, _ := newDev(t, 1)
+	source.must(t, "database", "create", "shop")
+	source.must(t, "table", "create", "shop.orders", "--column", "dt STRING", "--column", "id INT",
+		"--partition-key", "dt", "--bucket-key", "id", "--buckets", "4")
+	source.must(t, "partition", "create", "shop.orders", "dt=old")
+	source.must(t, "table", "rescale", "shop.orders", "--buckets", "6")
+	source.must(t, "partition", "create", "shop.orders", "dt=new")
+	original := source.must(t, "export")
+	edited := strings.Replace(original, `"old","bucket_count":4`, `"old","bucket_count":6`, 1)
+
+	importErrors := func(file string) string {
+		target, _ := newDev(t, 1)
+		target.in = file
+		return target.run(t.Context(), "import", "-").errs
+	}
+	if errs := importErrors(original); strings.Contains(errs, "warning") {
+		t.Errorf("import of the original printed %q, want no warning", errs)
+	}
+	if errs := importErrors(edited); !strings.Contains(errs, "partition 'old' has 6 buckets") {
+		t.Errorf("import of the edited file printed %q, want a warning", errs)
+	}
+}

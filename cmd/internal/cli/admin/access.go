@@ -172,8 +172,7 @@ func accessList(inv *command.Invocation) *cobra.Command {
 			return err
 		}
 		if len(list.GetPrincipals()) == 0 && !inv.WantsJSON() {
-			inv.Notice("no permissions found: either you have none, " +
-				"or none have been granted yet and every certificate has full access")
+			inv.Notice("no permissions found: either you have none, or none have been granted yet")
 		}
 		return showPrincipals(inv, list, list.GetPrincipals()...)
 	})

@@ -283,8 +283,17 @@ func clusterRemove(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		remindOfKey(inv, conn, args[0])
 		return showStatus(inv, resp)
 	})
+}
+
+// remindOfKey follows the removal of a member. A member without a leader cannot distinguish the removed node
+// from one that was added in its absence.
+func remindOfKey(inv *command.Invocation, conn *command.Connection, node string) {
+	if conn.Secured {
+		inv.Warn("note: the key of %s is not revoked; destroy it, or replace the CA if it may have been copied", node)
+	}
 }
 
 func clusterFinalize(inv *command.Invocation) *cobra.Command {

@@ -173,6 +173,7 @@ func resize(
 		if err := inv.Admin(conn).RemoveMember(ctx, id); err != nil {
 			return err
 		}
+		remindOfKey(inv, conn, id)
 	}
 	return nil
 }

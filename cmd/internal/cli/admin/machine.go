@@ -54,7 +54,13 @@ lost. No rows are lost, and it is safe to repeat the command.`,
 		if err != nil {
 			return err
 		}
-		return inv.Admin(conn).RemoveMachine(ctx, m)
+		if err := inv.Admin(conn).RemoveMachine(ctx, m); err != nil {
+			return err
+		}
+		if m.Node != "" {
+			remindOfKey(inv, conn, m.Node)
+		}
+		return nil
 	})
 
 	flags.define(c)

@@ -30,6 +30,8 @@ type Connection struct {
 	KV        pb.KVClient
 	Cluster   pb.ClusterClient
 	Access    pb.AccessClient
+	// Secured reports whether the connection uses TLS, in which case the cluster has access control.
+	Secured bool
 }
 
 // Connect creates a client for the configured endpoints. Batching is disabled unless opts enable
@@ -80,7 +82,7 @@ func (inv *Invocation) Connect(opts ...client.Option) (*Connection, error) {
 
 	return &Connection{
 		Client: c, Catalog: pb.NewCatalogClient(c), Placement: pb.NewPlacementClient(c), Storage: pb.NewStorageClient(c),
-		KV: pb.NewKVClient(c), Cluster: pb.NewClusterClient(c), Access: pb.NewAccessClient(c),
+		KV: pb.NewKVClient(c), Cluster: pb.NewClusterClient(c), Access: pb.NewAccessClient(c), Secured: given,
 	}, nil
 }
 

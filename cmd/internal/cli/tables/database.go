@@ -3,6 +3,8 @@ package tables
 import (
 	"cmp"
 	"context"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -46,12 +48,42 @@ func databaseCreate(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if resp.GetResult().GetChanged() {
+			reportPermissions(ctx, inv, conn, r.Name, "existing permissions apply to the new database")
+		}
 		return showDatabase(inv, resp)
 	})
 	c.Flags().StringVar(&r.Comment, "comment", "", "free-form description")
 	propertyFlag(c.Flags(), &r.Properties, "set a property, as `KEY=VALUE` (can be repeated)")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the database already exists")
 	return c
+}
+
+// reportPermissions lists the permissions that name a database, because they outlive it.
+func reportPermissions(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, database, heading string,
+) {
+	if !conn.Secured {
+		return
+	}
+
+	req := &pb.ListPrincipalsRequest{}
+	list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName, req)
+	if err != nil {
+		inv.Warn("warning: cannot list the permissions on %s: %s", database, err)
+		return
+	}
+
+	var holders []string
+	for _, principal := range list.GetPrincipals() {
+		namesDatabase := func(p *pb.Permission) bool { return p.GetDatabase() == database }
+		if slices.ContainsFunc(principal.GetPermissions(), namesDatabase) {
+			holders = append(holders, principal.GetName())
+		}
+	}
+	if len(holders) > 0 {
+		inv.Warn("note: %s; review those of %s with 'stave access list'", heading, strings.Join(holders, ", "))
+	}
 }
 
 func databaseList(inv *command.Invocation) *cobra.Command {
@@ -132,6 +164,7 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		reportPermissions(ctx, inv, conn, r.Name, "the remaining permissions would apply to a new database of this name")
 		return inv.ShowResult(w)
 	})
 

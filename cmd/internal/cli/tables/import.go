@@ -27,6 +27,12 @@ Imported tables cannot be altered or used for routing until the import completes
 			if err != nil {
 				return err
 			}
+			if lines := f.unexpectedCounts(); len(lines) > 0 {
+				first := lines[0].row.GetPartition()
+				inv.Warn("warning: %s:%d: partition '%s' has %d buckets, which its table did not have at layout epoch %d; "+
+					"its rows are misrouted unless they were written with that count (such partitions: %d)",
+					f.name, lines[0].number, first.GetName(), first.GetBucketCount(), first.GetLayoutEpoch(), len(lines))
+			}
 
 			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				sum, err := sendImport(ctx, inv, conn, f)

@@ -151,3 +151,26 @@ func (f *importFile) locate(b importBatch, err error) error {
 	}
 	return fmt.Errorf("%s:%d-%d: %w", f.name, b.lines[0].number, b.lines[len(b.lines)-1].number, err)
 }
+
+// unexpectedCounts returns the partitions whose bucket count contradicts their table's layout history. They are
+// not rejected, because another system may not have recorded a partition's epoch.
+func (f *importFile) unexpectedCounts() (lines []importLine) {
+	type layout struct{ table, epoch uint64 }
+	counts := map[layout]int32{}
+	for _, line := range f.lines { // a table precedes its partitions
+		table := line.row.GetTable().GetTable()
+		for _, entry := range table.GetHistory() {
+			counts[layout{table: table.GetTableId(), epoch: entry.GetEpoch()}] = entry.GetBucketCount()
+		}
+
+		p := line.row.GetPartition()
+		if p == nil || p.GetLegacy() || p.GetPast() || p.GetName() == catalog.HistoricalPartition {
+			continue
+		}
+		want, recorded := counts[layout{table: p.GetTableId(), epoch: p.GetLayoutEpoch()}]
+		if recorded && p.GetBucketCount() != want {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
