@@ -80,19 +80,23 @@ func (c BackupConfig) validate() error {
 	return errors.Join(errs...)
 }
 
-// storePatience is how long starting or closing a node waits for the backup destination.
-const storePatience = 5 * time.Second
+const (
+	// storePatience is how long closing a node, or a status request, waits for the backup destination.
+	storePatience = 5 * time.Second
+	// probePatience is how long starting a node waits for it. The scheduler reports a failure that takes longer.
+	probePatience = time.Second
+)
 
-// detach starts f. The wait function returns the result of f, or abandons f after storePatience and returns nil,
+// detach starts f. The wait function returns the result of f, or abandons f after the given time and returns nil,
 // because a system call on a hung mount cannot be canceled.
-func detach(f func() error) (wait func() error) {
+func detach(f func() error) (wait func(patience time.Duration) error) {
 	done := make(chan error, 1)
 	go func() { done <- f() }()
-	return func() error {
+	return func(patience time.Duration) error {
 		select {
 		case err := <-done:
 			return err
-		case <-time.After(storePatience):
+		case <-time.After(patience):
 			return nil
 		}
 	}
@@ -206,7 +210,7 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	})
 	s.tasks.Go(func() {
 		<-s.ctx.Done()
-		_ = wait() // always nil
+		_ = wait(storePatience) // always nil
 	})
 	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {

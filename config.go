@@ -230,7 +230,7 @@ func (c *Config) prepare() error {
 	}
 
 	awaitCheck := detach(c.Backup.checkDir)
-	if err := awaitCheck(); err != nil {
+	if err := awaitCheck(probePatience); err != nil {
 		return err
 	}
 	return c.listen()
