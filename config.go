@@ -93,8 +93,8 @@ type Config struct {
 	// AuditLog receives a record for each call that fails a permission check, and for each call
 	// that requires the operator role.
 	AuditLog slog.Handler
-	// MaxRequests limits the requests per second of one principal. By default there is no limit.
-	MaxRequests int
+	// MaxRequestsPerSecond limits the requests per second of one principal. By default there is no limit.
+	MaxRequestsPerSecond int
 	// AwaitRestore creates a cluster that replaces a lost one. Until a snapshot is restored, it is not ready, and the
 	// calls of all applications wait, including those of Server.Client. It then takes the snapshot's cluster ID.
 	// The setting applies if any initial member has it, and has no effect on an existing cluster.
@@ -149,9 +149,9 @@ type Config struct {
 	// The default is 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
-	// MaxInFlight limits the total size, in bytes, of the commands that a leader has accepted but
+	// MaxInFlightBytes limits the total size, in bytes, of the commands that a leader has accepted but
 	// not yet replicated. The default is 32 MiB.
-	MaxInFlight int64
+	MaxInFlightBytes int64
 
 	seams seams.Set // set by Start
 }
@@ -283,8 +283,8 @@ func (c Config) Validate() error {
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
 	}
-	if c.MaxRequests < 0 {
-		errs.addf("%s is %d, want 0 or more", field("MaxRequests"), c.MaxRequests)
+	if c.MaxRequestsPerSecond < 0 {
+		errs.addf("%s is %d, want 0 or more", field("MaxRequestsPerSecond"), c.MaxRequestsPerSecond)
 	}
 
 	errs = append(errs, c.Backup.validate(), c.validateZooKeeper())
@@ -370,7 +370,7 @@ func (c Config) nodeConfig() raftnode.Config {
 		InitialCluster: c.Peers, RequireExisting: c.RequireExisting, MovedFrom: c.MovedFrom,
 		TLS: c.TLS, Insecure: c.Insecure, InitialOperators: c.InitialOperators,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
-		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
+		MaxInFlightBytes: c.MaxInFlightBytes, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
 		AutoFinalize: c.AutoFinalize, AwaitRestore: c.AwaitRestore, LookupHost: c.lookupHost(),
 		AllowUntestedRaft: c.AllowUntestedRaft,

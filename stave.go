@@ -306,17 +306,17 @@ func (s *Server) openAPI() (err error) {
 	}
 
 	handlers := server.Config{
-		Node:           s.node,
-		Logger:         s.cfg.Logger,
-		SpoolDir:       s.cfg.Dir,
-		Registerer:     s.metrics,
-		Gatherer:       gatherer,
-		TracerProvider: s.cfg.TracerProvider,
-		AuditLog:       s.cfg.AuditLog,
-		Conditions:     conditions,
-		RecentLog:      s.recent.String,
-		LatestBackup:   s.backupFinder(),
-		MaxRequests:    s.cfg.MaxRequests,
+		Node:                 s.node,
+		Logger:               s.cfg.Logger,
+		SpoolDir:             s.cfg.Dir,
+		Registerer:           s.metrics,
+		Gatherer:             gatherer,
+		TracerProvider:       s.cfg.TracerProvider,
+		AuditLog:             s.cfg.AuditLog,
+		Conditions:           conditions,
+		RecentLog:            s.recent.String,
+		LatestBackup:         s.backupFinder(),
+		MaxRequestsPerSecond: s.cfg.MaxRequestsPerSecond,
 	}
 	s.api, err = rpc.New(rpc.Config{Config: handlers, RegisterServices: s.cfg.RegisterServices})
 	if err != nil {

@@ -269,8 +269,8 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 	l := testkit.Must(net.Listen("tcp", anyPort))(t)
 	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: l.Addr().String()})
 	wantError(t, err, "is in use", "Config.APIAddr")
-	_, err = stave.Start(t.Context(), stave.Config{HTTPListener: l, MaxRequests: -1})
-	wantError(t, err, "Config.Dir is not set", "Config.MaxRequests is -1")
+	_, err = stave.Start(t.Context(), stave.Config{HTTPListener: l, MaxRequestsPerSecond: -1})
+	wantError(t, err, "Config.Dir is not set", "Config.MaxRequestsPerSecond is -1")
 	if l.Close() == nil {
 		t.Error("a failed Start left the listener open")
 	}

@@ -320,7 +320,7 @@ func TestCluster_TooManyRequests(t *testing.T) {
 	testkit.FullOnly(t)
 	for _, batching := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t, func(c *stave.Config) { c.MaxRequests = 50 })
+			c := newCluster(t, func(c *stave.Config) { c.MaxRequestsPerSecond = 50 })
 			cl := c.client(client.WithBatching(batching))
 			var wg sync.WaitGroup
 			for i := range 200 {

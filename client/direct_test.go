@@ -241,7 +241,7 @@ func TestEmbedded_ReadsAreLinearizable(t *testing.T) {
 func TestEmbedded_RateLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, func(cfg *stave.Config) { cfg.MaxRequests = 10 })
+		c := newCluster(t, func(cfg *stave.Config) { cfg.MaxRequestsPerSecond = 10 })
 		cl := c.embedded(c.Leader())
 		start := time.Now()
 		for range 20 {

@@ -114,10 +114,10 @@ type Config struct {
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.
 	SnapshotInterval time.Duration
-	// MaxInFlight limits the total size, in bytes, of the commands that a leader has accepted but
+	// MaxInFlightBytes limits the total size, in bytes, of the commands that a leader has accepted but
 	// not yet replicated. The default is 32 MiB. All principals share the limit, and a single
 	// principal can use up to 70% of it. Commands beyond the limit fail with ErrBusy.
-	MaxInFlight int64
+	MaxInFlightBytes int64
 	// ContainerRetention is how long a container znode is kept after its last child is deleted.
 	// Only the leader's value applies. The default is 24 h. A value below 500 ms also shortens the
 	// interval at which the node checks for expired containers and TTL znodes.
@@ -184,7 +184,7 @@ type Config struct {
 func (c Config) withDefaults() Config {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 10*time.Second)
-	c.MaxInFlight = cmp.Or(c.MaxInFlight, 32<<20)
+	c.MaxInFlightBytes = cmp.Or(c.MaxInFlightBytes, 32<<20)
 	c.ContainerRetention = cmp.Or(c.ContainerRetention, 24*time.Hour)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))
 	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
@@ -295,8 +295,8 @@ func (c Config) Validate() error {
 	if c.QuotaBytes < 0 {
 		fail("%s %d must not be negative", field("QuotaBytes"), c.QuotaBytes)
 	}
-	if d.MaxInFlight < 2<<20 {
-		fail("%s %d must be at least %d bytes", field("MaxInFlight"), d.MaxInFlight, 2<<20)
+	if d.MaxInFlightBytes < 2<<20 {
+		fail("%s %d must be at least %d bytes", field("MaxInFlightBytes"), d.MaxInFlightBytes, 2<<20)
 	}
 	if d.buildInfo != nil && !c.AllowUntestedRaft {
 		errs = append(errs, checkModules(d.buildInfo))

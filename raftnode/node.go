@@ -135,7 +135,7 @@ func (n *Node) createComponents() {
 	n.history = watch.New(watch.Config{TablePath: n.tablePath})
 	n.serving = newServing(c, n.role, n.reader, n.history)
 
-	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlight)}
+	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlightBytes)}
 	merger := &merger{core: c, open: map[mergeKey]*mergedMessage{}}
 	n.dispatcher = &dispatcher{core: c, role: n.role, proposer: n.proposer, merger: merger}
 	n.session = &clientSession{core: c, dispatcher: n.dispatcher, registering: make(chan struct{}, 1)}

@@ -16,7 +16,7 @@ func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 		l := c.leader()
 		id := c.followers()[0].cfg.ID
 		full, _ := l.proposer.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
-		full.Force(l.cfg.MaxInFlight)
+		full.Force(l.cfg.MaxInFlightBytes)
 		err := l.RemoveMember(c.timeout(5*time.Second), id)
 		full.Release()
 		if _, member := l.replica.Member(id); member || !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrBusy) {

@@ -22,7 +22,7 @@ import (
 // each entry would contain fewer commands, and the per-entry cost would limit throughput.
 var maxEntriesInFlight = knob.New("raftnode.maxEntriesInFlight", 2, 1)
 
-// forwardedBytes is charged to Config.MaxInFlight for each forwarded call. It keeps the waiting
+// forwardedBytes is charged to Config.MaxInFlightBytes for each forwarded call. It keeps the waiting
 // calls below the limit of the peer connection, which also carries renewals and reads.
 const forwardedBytes = 8 << 10
 
@@ -30,7 +30,7 @@ const forwardedBytes = 8 << 10
 // its scheduler chooses. Its pacer decides when an entry is proposed.
 type packer struct {
 	replica *consensus.Replica
-	budget  *admission.Budget // Config.MaxInFlight, which all terms share
+	budget  *admission.Budget // Config.MaxInFlightBytes, which all terms share
 
 	mu sync.Mutex // protects the fields below, and all calls and queues
 	// closed is set once the term has ended. No further commands are accepted.
@@ -49,7 +49,7 @@ type call struct {
 	queue    *queue
 	commands []encodedCommand
 	request  uint64 // for forwardTag, or 0
-	reserved int64  // the part of Config.MaxInFlight that the call holds
+	reserved int64  // the part of Config.MaxInFlightBytes that the call holds
 	queued   time.Time
 	// results has one element for each command that was executed. Once done is closed,
 	// the fields do not change, and err applies to all other commands.
@@ -74,7 +74,7 @@ type segment struct {
 	charged int64 // the estimate that was charged to the queue
 }
 
-// add queues the commands of a call that fit in its share of Config.MaxInFlight, and removes the
+// add queues the commands of a call that fit in its share of Config.MaxInFlightBytes, and removes the
 // others from the call. It returns the number of queued commands, and the reason why the others will not
 // enter the log.
 func (p *packer) add(c *call, key queueKey, overhead int64) (queued int, err error) {

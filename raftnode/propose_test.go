@@ -154,7 +154,7 @@ func TestNode_UnknownOutcome(t *testing.T) {
 // principal's commands again once the earlier ones complete.
 func TestNode_Busy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlight = 2 << 20 })
+		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlightBytes = 2 << 20 })
 		l := c.leader()
 		c.isolate(l.cfg.ID)
 		put := Submission{Command: catalog.PutKV{Key: "k", Value: bytes.Repeat([]byte("x"), 500_000)}}

@@ -92,7 +92,7 @@ func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) }
 func (q *queue) isSlow() bool { return q.task == 0 && q.estimate > slowCommand }
 
 // queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
-// reserved part of Config.MaxInFlight, if it belongs to Stave, an operator or a tablet server.
+// reserved part of Config.MaxInFlightBytes, if it belongs to Stave, an operator or a tablet server.
 func (p *proposer) queueOf(list []Submission) queueKey {
 	env := list[0].Envelope
 	cmd := list[0].Command

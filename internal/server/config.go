@@ -48,11 +48,11 @@ type Config struct {
 	RequestTimeout time.Duration
 	// LatestBackup lists the node's backup destination. It is nil if there is none.
 	LatestBackup func(context.Context) *pb.BackupStatus
-	// MaxRequests is the maximum number of requests per second per principal, or per client address
+	// MaxRequestsPerSecond is the maximum number of requests per second per principal, or per client address
 	// if TLS is off. Each call counts as one request, and so does each command or read on a stream.
 	// Excess requests fail with BUSY, and clients retry them after a delay. The default is 0, which
 	// means no limit, because a principal may be one person or a thousand processes.
-	MaxRequests int
+	MaxRequestsPerSecond int
 	// MaxSnapshot is the maximum size in bytes of a snapshot uploaded for a restore. The default is
 	// 16 GiB.
 	MaxSnapshot int64
@@ -88,8 +88,8 @@ func (c Config) Validate() error {
 	if d.RequestTimeout < time.Millisecond {
 		fail("RequestTimeout is %s, must be at least 1ms", d.RequestTimeout)
 	}
-	if d.MaxRequests < 0 {
-		fail("MaxRequests is %d, must not be negative", d.MaxRequests)
+	if d.MaxRequestsPerSecond < 0 {
+		fail("MaxRequestsPerSecond is %d, must not be negative", d.MaxRequestsPerSecond)
 	}
 	if d.MaxSnapshot < 1 {
 		fail("MaxSnapshot is %d, must be at least 1 byte", d.MaxSnapshot)

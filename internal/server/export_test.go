@@ -35,7 +35,7 @@ func (s *Server) AuthorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 }
 
 func (s *Server) SetMaxRequests(n int) {
-	s.cfg.MaxRequests = n
+	s.cfg.MaxRequestsPerSecond = n
 	s.requests = newRateLimiter(n)
 }
 

@@ -17,12 +17,12 @@ import (
 // rejected.
 const maxRates = 10_000
 
-// checkRate returns BUSY if the caller has sent more than Config.MaxRequests requests within a
+// checkRate returns BUSY if the caller has sent more than Config.MaxRequestsPerSecond requests within a
 // second. Requests are counted per principal, or per client address if TLS is off. Unauthenticated
 // requests are not counted, because a caller could otherwise exhaust a principal's limit by
 // claiming that principal's name.
 func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
-	if s.cfg.MaxRequests == 0 || requirements[reflect.TypeOf(req)].role == unauthenticated {
+	if s.cfg.MaxRequestsPerSecond == 0 || requirements[reflect.TypeOf(req)].role == unauthenticated {
 		return nil
 	}
 	if r, ok := req.(*pb.StatusRequest); ok && !r.GetQueryMembers() { // clients use this request as a liveness probe
@@ -38,8 +38,8 @@ func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
 	}
 
 	s.Rejected("principal_requests")()
-	return withReason(catalog.ReasonRateLimit, Busy(s.cfg.MaxRequests,
-		"%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
+	return withReason(catalog.ReasonRateLimit, Busy(s.cfg.MaxRequestsPerSecond,
+		"%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequestsPerSecond))
 }
 
 // rateLimiter limits the number of events per second separately for each caller.

@@ -73,7 +73,7 @@ func New(cfg Config) (*Server, error) {
 		id:       cfg.Node.Status().ID,
 		metrics:  newMetrics(cfg.Registerer),
 	}
-	s.requests = newRateLimiter(s.cfg.MaxRequests)
+	s.requests = newRateLimiter(s.cfg.MaxRequestsPerSecond)
 	s.rejections = newRateLimiter(maxAuditedRejections)
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)

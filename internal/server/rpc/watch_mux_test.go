@@ -261,7 +261,7 @@ func TestWatches_Limits(t *testing.T) {
 				s := testserver.NewNode(t, func(c *testserver.Config) {
 					smallBudget(c)
 					if want == rate {
-						c.MaxRequests = 10
+						c.MaxRequestsPerSecond = 10
 					}
 				})
 

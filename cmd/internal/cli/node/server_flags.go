@@ -44,14 +44,14 @@ var serverFlagNames = map[configerr.Field]string{
 	"TLS":                          "--certs-dir (see 'stave cert')",
 	"Insecure":                     "--insecure",
 	"InitialOperators":             "--initial-operator",
-	"MaxRequests":                  "--max-requests-per-second",
+	"MaxRequestsPerSecond":         "--max-requests-per-second",
 	"Backup.Dir":                   "--backup-to",
 	"Backup.Interval":              "--backup-interval",
 	"Backup.Retention":             "--backup-retention",
 	"QuotaBytes":                   "--quota-bytes",
 	"HeartbeatTimeout":             "--heartbeat-timeout",
 	"SnapshotInterval":             "--snapshot-interval",
-	"MaxInFlight":                  "--max-in-flight-bytes",
+	"MaxInFlightBytes":             "--max-in-flight-bytes",
 	"ZooKeeper.Addr":               "--zookeeper-addr",
 	"ZooKeeper.Plaintext":          "--zookeeper-plaintext",
 	"ZooKeeper.TLSAddr":            "--zookeeper-tls-addr",
@@ -111,7 +111,7 @@ func serverUsage(c *cobra.Command, topics []flagTopic) string {
 
 func (f *serverFlags) defineNodeFlags(s *pflag.FlagSet) {
 	s.StringVar(&f.config, configFlag, "", "path to a TOML configuration file that can set any of these flags")
-	s.StringVar(&f.node.ID, "id", "", "unique ID of this node in the cluster; must never be reused")
+	s.StringVar(&f.node.ID, "id", "", "unique ID of this node in the cluster")
 	s.StringVar(&f.node.Dir, "data-dir", "", "path to the data directory")
 }
 
@@ -163,9 +163,9 @@ func (f *serverFlags) defineTuningFlags(s *pflag.FlagSet) {
 	s.Int64Var(&f.node.QuotaBytes, "quota-bytes", 0,
 		"maximum state size in bytes that this node can hold; "+
 			"the smallest value among voters is the default quota (0 derives it from the node's memory)")
-	s.Int64Var(&f.node.MaxInFlight, "max-in-flight-bytes", 0,
+	s.Int64Var(&f.node.MaxInFlightBytes, "max-in-flight-bytes", 0,
 		"maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
-	s.IntVar(&f.node.MaxRequests, "max-requests-per-second", 0,
+	s.IntVar(&f.node.MaxRequestsPerSecond, "max-requests-per-second", 0,
 		"maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
 	s.DurationVar(&f.node.HeartbeatTimeout, "heartbeat-timeout", 0,
 		"time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
