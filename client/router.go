@@ -139,8 +139,9 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 	return r, nil
 }
 
-// Close fails blocked calls with ErrClosed and waits for in-flight lookups. Routes that were
-// already returned remain valid. Close is idempotent.
+// Close fails blocked calls with ErrClosed and waits for in-flight lookups. The context of a blocked
+// callback is canceled within about a second. Routes that were already returned remain valid.
+// Close is idempotent.
 func (r *Router) Close() error {
 	r.finder.close()
 	r.layout.current.Store(nil) // later calls are rejected

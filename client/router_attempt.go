@@ -94,6 +94,10 @@ func (r *Router) watchLeaders(ctx context.Context, routes []routing.Route) *lead
 	w.timer = time.AfterFunc(leaderCheckInterval, func() {
 		defer w.checking.Done()
 		for r.mayLeadAll(w.ctx, routes) {
+			if r.finder.ctx.Err() != nil { // a closed router would never learn of a new leader
+				w.cancel(ErrClosed)
+				return
+			}
 			if platform.Sleep(w.ctx, leaderCheckInterval) != nil {
 				return
 			}

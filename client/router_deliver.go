@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -182,8 +183,29 @@ func (d *delivery) deliver(ctx context.Context, buckets []BucketRows) {
 		failed := d.attempt(ctx, batches[i])
 		retries := make([][]BucketRows, len(failed))
 		concurrently(len(failed), func(i int) { retries[i] = d.prepareRetry(ctx, failed[i]) })
-		d.deliver(ctx, slices.Concat(retries...))
+		d.deliver(ctx, mergeBuckets(slices.Concat(retries...)))
 	})
+}
+
+// mergeBuckets combines the entries for the same bucket. Failed buckets are rerouted one by one, and their rows
+// can meet in a new bucket, but many protocols have only one list of rows per bucket in a request.
+func mergeBuckets(buckets []BucketRows) (merged []BucketRows) {
+	mergedAt := map[routing.BatchKey]int{}
+	for _, b := range buckets {
+		at, seen := mergedAt[b.Route.BatchKey()]
+		if !seen {
+			mergedAt[b.Route.BatchKey()] = len(merged)
+			b.Rows = slices.Clip(b.Rows) // an append must not overwrite a shared array
+			merged = append(merged, b)
+			continue
+		}
+
+		m := &merged[at]
+		m.Rows = append(m.Rows, b.Rows...)
+		m.attempts = max(m.attempts, b.attempts)
+		m.maybeExecuted = m.maybeExecuted || b.maybeExecuted
+	}
+	return merged
 }
 
 // concurrently calls f for each number from 0 to n-1. The first call runs on the caller's goroutine.
@@ -221,19 +243,42 @@ func (d *delivery) attempt(ctx context.Context, batch RowBatch) (failed []Bucket
 		return failed
 	}
 
+	lent := slices.Clone(sendable) // the callback may sort or filter its slice
 	var attempt attemptContext
 	requestErr := attempt.run(ctx, d.router, routes, func(ctx context.Context) error {
-		return d.send(ctx, RowBatch{Addr: batch.Addr, Buckets: sendable})
+		return d.send(ctx, RowBatch{Addr: batch.Addr, Buckets: lent})
 	})
+
+	outcomes := outcomesByFirstRow(lent)
 	for _, b := range sendable {
-		if b.Err == nil {
-			b.Err = requestErr
-		}
-		if b.Err != nil {
+		err, reported := outcomes[b.Rows[0]]
+		b.Err = cmp.Or(err, requestErr)
+		if !reported {
+			d.fail(b, errBucketRemoved)
+		} else if b.Err != nil {
 			failed = append(failed, b)
 		}
 	}
 	return failed
+}
+
+var errBucketRemoved = &catalog.Error{
+	Code:    catalog.ErrOutcomeUnknown,
+	Message: "the callback removed the row's bucket from RowBatch.Buckets; leave it there, and set its Err",
+}
+
+// outcomesByFirstRow returns the Err of each bucket that a callback has left in its slice.
+func outcomesByFirstRow(buckets []BucketRows) map[int]error {
+	outcomes := make(map[int]error, len(buckets))
+	for _, b := range buckets {
+		if len(b.Rows) == 0 { // slices.Delete has cleared it
+			continue
+		}
+		if first := b.Rows[0]; outcomes[first] == nil { // filtering in place can leave a second copy
+			outcomes[first] = b.Err
+		}
+	}
+	return outcomes
 }
 
 // checkOpen returns an error if ctx is done or the router is closed.

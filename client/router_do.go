@@ -120,7 +120,8 @@ type rowCall struct {
 // RowBatch is the content of one request to a tablet server.
 type RowBatch struct {
 	// Addr is the host:port of the server, which leads all of the buckets.
-	Addr    string
+	Addr string
+	// Buckets has one entry per bucket. The callback may reorder the entries, but must not remove any.
 	Buckets []BucketRows
 }
 
@@ -147,7 +148,7 @@ type BucketRows struct {
 // whole request has failed, because that error applies to every bucket whose Err is nil. Do describes
 // how the errors are handled. Calls run concurrently, after a failure even for the same leader, and all
 // have returned when DoAll returns. A blocked call is canceled if its server no longer leads one of the
-// buckets.
+// buckets. Calls run on other goroutines, so the caller of DoAll cannot recover from their panics.
 //
 // Rows with the same key are in the same BucketRows, in their original order. DoAll sends nothing until
 // all earlier calls of Do and DoAll with one of its keys have returned. The callback must not call
@@ -155,7 +156,9 @@ type BucketRows struct {
 // table is recreated with other keys, rows that share a key only in the new table may be reordered.
 //
 // DoAll returns nil if every row was accepted. Otherwise, it returns one entry per row: nil, or the
-// error that Do would have returned. An invalid row does not affect the others.
+// error that Do would have returned. An invalid row does not cause the others to be rejected. However, all
+// rows are routed before any is sent, and a row that is invalid or has an uncached partition needs a lookup.
+// While the cluster is unreachable, such a row delays the batch until the lookup or ctx times out.
 func (r *Router) DoAll(
 	ctx context.Context, rows [][]routing.Value, send func(ctx context.Context, b RowBatch) error, opts ...RouteOption,
 ) []error {

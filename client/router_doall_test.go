@@ -319,3 +319,102 @@ func TestRouter_EnsurePartitionRejectsSpec(t *testing.T) {
 		checkErr(t, err, catalog.ErrPartitionNotExists)
 	})
 }
+
+func TestDoAll_CloseEndsBlockedCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, false)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		hang := func(ctx context.Context, b client.RowBatch) error {
+			if b.Addr != failingAddr {
+				return nil
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		}
+
+		done := make(chan []error, 2)
+		for range 2 { // the second waits for its turn
+			go func() { done <- s.router.DoAll(ctx, orderRows(20), hang) }()
+			synctest.Wait()
+		}
+
+		_ = s.router.Close()
+		time.Sleep(2 * time.Second)
+		if len(done) != 2 {
+			t.Errorf("%d of 2 calls have returned two seconds after Close", len(done))
+		}
+	})
+}
+
+func TestDoAll_ReroutedRowsShareOneEntryPerBucket(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, true)
+		rows := orderRows(50)
+		old, err := s.router.Route(t.Context(), rows[0], client.CreatePartition())
+		checkErr(t, err, nil)
+		for _, cmd := range []catalog.Command{
+			catalog.RescaleTable{Table: "shop.orders", Buckets: 3},
+			catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}},
+		} {
+			_, err := s.c.Do(t.Context(), cmd)
+			checkErr(t, err, nil)
+		}
+
+		var mu sync.Mutex
+		stored := 0
+		errs := s.router.DoAll(t.Context(), rows, func(_ context.Context, batch client.RowBatch) error {
+			request := map[routing.BatchKey][]int{}
+			for _, b := range batch.Buckets {
+				if b.Route.Partition == old.Partition {
+					return catalog.ErrPartitionNotExists
+				}
+				request[b.Route.BatchKey()] = b.Rows
+			}
+
+			mu.Lock()
+			defer mu.Unlock()
+			for _, r := range request {
+				stored += len(r)
+			}
+			return nil
+		}, client.CreatePartition())
+		if errs != nil || stored != len(rows) {
+			t.Errorf("a request keyed by bucket stored %d of %d rows; errors: %v", stored, len(rows), errs)
+		}
+	})
+}
+
+func TestDoAll_RemovedBucketIsNotAccepted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, false)
+		rows := orderRows(20)
+		errs := s.router.DoAll(t.Context(), rows, func(_ context.Context, b client.RowBatch) error {
+			b.Buckets[0].Err = catalog.ErrTooLarge // could not be encoded; send the rest
+			b.Buckets = slices.DeleteFunc(b.Buckets, func(b client.BucketRows) bool { return b.Err != nil })
+			return nil
+		})
+		if errors.Join(errs...) == nil {
+			t.Error("rows that were never sent are reported as accepted")
+		}
+	})
+}
+
+func TestDoAll_CallbackMayReorderBuckets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t, false)
+		rows := orderRows(20)
+		want := make([]error, len(rows))
+		errs := s.router.DoAll(t.Context(), rows, func(_ context.Context, b client.RowBatch) error {
+			slices.Reverse(b.Buckets)
+			b.Buckets[0].Err = catalog.ErrTooLarge
+			for _, i := range b.Buckets[0].Rows {
+				want[i] = catalog.ErrTooLarge
+			}
+			return nil
+		})
+		if !slices.EqualFunc(errs, want, errors.Is) {
+			t.Errorf("errors = %v, want %v", errs, want)
+		}
+	})
+}
