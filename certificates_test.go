@@ -18,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
@@ -185,6 +186,27 @@ func TestCertificates_NodeOfRemovedCAReceivesNoEntries(t *testing.T) {
 		time.Sleep(time.Second)
 		if got := r.Server("n3").Node().State().Revision(); got >= revision {
 			t.Errorf("n3 is at revision %d, want less than %d", got, revision)
+		}
+	})
+}
+
+func TestCertificates_ClientLeavesNodeOfRemovedCA(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startRotation(t, 3)
+		files := r.open(testkit.Must(r.newCA.Client("ann"))(t)).Files()
+		dialOnlyN3 := func(ctx context.Context, addr string) (net.Conn, error) {
+			if addr != "n3:7401" {
+				return nil, net.ErrClosed
+			}
+			return r.Dial(ctx, addr)
+		}
+		c := r.Client(client.WithCertFiles(files), client.WithDialer(dialOnlyN3))
+		testkit.Must(c.Put(t.Context(), "before", nil))(t)
+
+		r.trust(files, r.newCA)
+		time.Sleep(31 * time.Second)
+		if _, err := c.Put(t.Context(), "secret", nil); err == nil {
+			t.Error("the client still writes through n3, although it no longer trusts n3's CA")
 		}
 	})
 }

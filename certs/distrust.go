@@ -20,7 +20,7 @@ type openPeer struct {
 	verifiedWith *material // protected by Credentials.refreshMu
 }
 
-// AfterDistrust arranges for f to be called once the verified client certificate of a connection has expired,
+// AfterDistrust arranges for f to be called once the verified certificate of a connection's peer has expired,
 // or its CA has been removed. It has no effect if s has no verified certificate. Call stop when the connection
 // is closed.
 //

@@ -54,6 +54,11 @@ func (p *pool) monitor(l *link) {
 	t := time.NewTicker(probeEvery)
 	defer t.Stop()
 
+	var reload <-chan time.Time
+	if p.cfg.tls != nil {
+		reload = time.Tick(certificateInterval)
+	}
+
 	var grace <-chan time.Time
 	schedule := probeSchedule{sampledAt: time.Now(), respondedAt: time.Now()}
 	for {
@@ -65,6 +70,9 @@ func (p *pool) monitor(l *link) {
 		case <-l.raw.closed:
 			p.forget(l, nil)
 			return
+		case <-reload:
+			_, _ = p.cfg.tls.Refresh() // on error, the previous certificates are used
+			continue
 		case <-t.C:
 		}
 

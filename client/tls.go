@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -59,6 +60,10 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (bearer) RequireTransportSecurity() bool { return true }
 
+// certificateInterval is how often each link reloads the certificate files, which closes the links to nodes that
+// are no longer trusted.
+const certificateInterval = 30 * time.Second
+
 // linkCredentials are the transport credentials of one connection. They record the handshake error,
 // which gRPC would otherwise reword or drop.
 type linkCredentials struct {
@@ -87,7 +92,10 @@ func (l *linkCredentials) ClientHandshake(
 		l.recordError(err)
 		return nil, nil, err
 	}
-	return &firstRead{Conn: c, credentials: l}, info, nil
+
+	state := info.(credentials.TLSInfo).State // the only type that credentials.NewTLS returns
+	stop := l.tls.AfterDistrust(state, func() { _ = raw.Close() })
+	return &securedConn{Conn: c, credentials: l, stopTracking: stop}, info, nil
 }
 
 func (l *linkCredentials) recordError(err error) {
@@ -95,17 +103,18 @@ func (l *linkCredentials) recordError(err error) {
 	l.failed.Store(&err)
 }
 
-// firstRead is a connection that records the error from its first read. In TLS 1.3, the server
+// securedConn is a connection that records the error from its first read. In TLS 1.3, the server
 // verifies the client certificate after the client has finished its handshake, so a rejection
 // surfaces only then.
-type firstRead struct {
+type securedConn struct {
 	net.Conn
-	credentials *linkCredentials
-	done        bool
+	credentials  *linkCredentials
+	stopTracking func()
+	done         bool
 }
 
 // Read implements net.Conn.
-func (c *firstRead) Read(p []byte) (int, error) {
+func (c *securedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if !c.done {
 		c.done = true
@@ -114,4 +123,10 @@ func (c *firstRead) Read(p []byte) (int, error) {
 		}
 	}
 	return n, err
+}
+
+// Close implements net.Conn.
+func (c *securedConn) Close() error {
+	c.stopTracking()
+	return c.Conn.Close()
 }
