@@ -210,3 +210,30 @@ func TestCertificates_ClientLeavesNodeOfRemovedCA(t *testing.T) {
 		}
 	})
 }
+
+// An operator copies whole certificate directories, and thereby replaces ca.crt before the other nodes are ready.
+func TestCertificates_SwitchInOneStepKeepsQuorumAndIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startRotation(t, 3)
+		nextCA := certs.Issue{Dir: t.TempDir(), ValidFor: 1000 * time.Hour}
+		testkit.NoError(t, nextCA.CA())
+
+		for _, id := range r.IDs() {
+			from := certs.InDir(testkit.Must(nextCA.Node(id, []string{id}))(t))
+			to := r.Configs[id].TLS.Files()
+			testkit.NoError(t, os.Rename(from.CA, to.CA))
+			testkit.NoError(t, os.Rename(from.Cert, to.Cert))
+			testkit.NoError(t, os.Rename(from.Key, to.Key))
+			time.Sleep(2 * refreshTime)
+
+			testkit.Must(r.Server(id).Client().Put(t.Context(), "key", nil))(t)
+			wantIssue(t, r.Server(id), "CERTIFICATE", true)
+		}
+
+		for _, id := range r.IDs() {
+			r.Restart(id)
+			r.WaitReady()
+			wantIssue(t, r.Server(id), "CERTIFICATE", false)
+		}
+	})
+}

@@ -79,7 +79,8 @@ var errNotNodeCert = errors.New("the certificate is not a node certificate: it h
 	"://" + uriHost + "/ID")
 
 // AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
-// IDs in the peer's certificate. Until ctx is done, Refresh closes conn if the peer's CA has been removed.
+// IDs in the peer's certificate. Until ctx is done, Refresh closes conn if the peer's CA has been removed,
+// unless this node's own certificate switched CAs at the same time. Problem reports that case.
 func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	t := c.loaded.Load().baseConfig()
 	t.DynamicRecordSizingDisabled = true
@@ -132,8 +133,7 @@ func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn,
 		return nil, nil, fmt.Errorf("peer certificate: %w", err)
 	}
 
-	// Node certificates tend to expire together, and a missed renewal must not cost the quorum.
-	stop := c.track(&openPeer{chain: chain, outlivesExpiry: true, disconnect: func() { _ = conn.NetConn().Close() }})
+	stop := c.track(&openPeer{chain: chain, isRaft: true, disconnect: func() { _ = conn.NetConn().Close() }})
 	context.AfterFunc(ctx, stop)
 	return conn, nodes, nil
 }

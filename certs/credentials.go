@@ -109,9 +109,10 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 func (c *Credentials) Refresh() (changed bool, err error) {
 	c.refreshMu.Lock()
 	defer c.refreshMu.Unlock()
-	defer c.disconnectDistrusted()
 
 	old := c.loaded.Load()
+	defer c.disconnectDistrusted(old)
+
 	m, err := read(c.files, c.serverOnly)
 	if err == nil && !m.isValid() && old.isValid() {
 		err = fmt.Errorf(
@@ -185,6 +186,11 @@ func (c *Credentials) Problem(addresses ...string) string {
 		}
 	}
 
+	if nodes := c.sparedNodes(); len(nodes) > 0 {
+		out = append(out, fmt.Sprintf("the connections to %s use a CA that is no longer in %s; "+
+			"put that CA back until all nodes have new certificates, or restart this node if they have them",
+			strings.Join(nodes, ", "), c.files.CA))
+	}
 	if err := c.refreshErr.Load(); err != nil {
 		out = append(out, fmt.Sprintf("cannot reload the certificate files, still using the previous ones: %s", *err))
 	}

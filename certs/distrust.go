@@ -3,6 +3,8 @@ package certs
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,13 +13,14 @@ import (
 
 // openPeer is the peer of an open connection.
 type openPeer struct {
-	chain     []*x509.Certificate // the leaf comes first
-	connected time.Time
-	// outlivesExpiry is set if only the removal of the CA closes the connection.
-	outlivesExpiry bool
-	disconnect     func()
+	chain      []*x509.Certificate // the leaf comes first
+	connected  time.Time
+	isRaft     bool // whether the connection is between two nodes
+	disconnect func()
 
 	verifiedWith *material // protected by Credentials.refreshMu
+	// spared is set while a Raft connection stays open although its CA has been removed.
+	spared atomic.Bool
 }
 
 // AfterDistrust arranges for f to be called once the verified certificate of a connection's peer has expired,
@@ -39,17 +42,47 @@ func (c *Credentials) track(p *openPeer) (stop func()) {
 	return func() { c.peers.Delete(p) }
 }
 
-// disconnectDistrusted disconnects the peers that are no longer trusted. The caller must hold refreshMu.
-func (c *Credentials) disconnectDistrusted() {
+// disconnectDistrusted disconnects the peers that are no longer trusted after a reload of the previous material.
+// The caller must hold refreshMu.
+//
+// Two common mistakes must not cost the quorum, so Raft connections survive them. Node certificates tend to expire
+// together. And a node that switches to another CA in one step is usually ahead of its peers.
+func (c *Credentials) disconnectDistrusted(previous *material) {
 	m := c.loaded.Load()
+	switchedCA := m != previous && m.lacksIssuerOf(previous)
 	for key := range c.peers.Range {
 		p := key.(*openPeer) // the only type in the map
-		expired := !p.outlivesExpiry && p.hasExpired()
-		if expired || !p.verifyIssuer(m) {
+		expired := !p.isRaft && p.hasExpired()
+		switch {
+		case !expired && p.verifyIssuer(m):
+			p.spared.Store(false)
+		case p.isRaft && switchedCA, p.spared.Load():
+			p.spared.Store(true)
+		default:
 			c.peers.Delete(p)
 			p.disconnect()
 		}
 	}
+}
+
+// lacksIssuerOf reports whether other has a node certificate that none of the CAs in m has issued.
+func (m *material) lacksIssuerOf(other *material) bool {
+	if len(other.nodes) == 0 {
+		return false
+	}
+	_, err := m.verify(other.cert.Leaf, other.cert.Certificate[1:], x509.ExtKeyUsageAny)
+	return err != nil // the issuer of an expired certificate is not checked, so assume the worst
+}
+
+// sparedNodes returns the names of the nodes that are connected with a certificate from a removed CA.
+func (c *Credentials) sparedNodes() (names []string) {
+	for key := range c.peers.Range {
+		if p := key.(*openPeer); p.spared.Load() {
+			names = append(names, p.chain[0].Subject.CommonName)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 func (p *openPeer) hasExpired() bool {
