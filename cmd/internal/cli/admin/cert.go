@@ -100,7 +100,7 @@ with --overwrite, you must reissue all other certificates.`,
 		}
 		return showCert(inv, i.Dir, time.Now().Add(i.ValidFor), `Keep %s secret: it can sign a certificate for any name.
 Next, create a certificate for each node:
-  stave cert node ID ADDRESS...`, filepath.Join(i.Dir, certs.CAKeyFile))
+  stave cert node ID ADDRESS... --dir %s`, filepath.Join(i.Dir, certs.CAKeyFile), i.Dir)
 	})
 }
 

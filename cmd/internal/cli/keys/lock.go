@@ -300,7 +300,7 @@ func (l *heldLock) awaitLoss() error {
 	for {
 		left := time.Until(l.session.SafeUntil()) - l.ttl/3
 		if left <= 0 {
-			return errors.New("its session could not be renewed for " + (2 * l.ttl / 3).String())
+			return errors.New("its session could not be renewed for " + (2 * l.ttl / 3).Round(time.Millisecond).String())
 		}
 		if err := platform.Sleep(l.Context(), left); err != nil {
 			return err
