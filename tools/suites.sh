@@ -88,7 +88,7 @@ build() {
 	go build -o bin/ ./cmd/stave ./cmd/stave-chaos
 }
 
-# Tests that kill processes and simulate power loss need a real disk.
+# Benchmarks, and tests that kill processes and simulate power loss, need a real disk.
 use_disk() {
 	export TMPDIR=/var/tmp
 }
@@ -299,27 +299,32 @@ bench_peers() {
 }
 
 bench_scaling() {
+	use_disk
 	build_benchmarks
 	bin/bench scaling -stave bin/stave $FLAGS
 }
 
 bench_buckets() {
+	use_disk
 	build_benchmarks
 	bin/bench buckets $FLAGS
 }
 
 bench_leases() {
+	use_disk
 	build_benchmarks
 	bin/bench leases $FLAGS
 }
 
 bench_failover() {
+	use_disk
 	build_benchmarks
 	bin/bench failover -servers 6 $FLAGS
 	bin/bench failover -servers 100 $FLAGS
 }
 
 bench_watchers() {
+	use_disk
 	build_benchmarks
 	bin/bench watchers $FLAGS
 }
