@@ -22,6 +22,7 @@ type core struct {
 	// replica also runs the components' goroutines, and waits for them when it is closed.
 	replica    *consensus.Replica
 	violations violationScanner
+	feeds      feedSet
 }
 
 // retryInterval is the delay between retries.

@@ -2,10 +2,13 @@ package raftnode
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -86,6 +89,69 @@ func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 		time.Sleep(time.Minute)
 		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
 			t.Errorf("term changed from %d to %d while responses took 300ms", term, got)
+		}
+	})
+}
+
+// failOverWithFeeds lets a tablet server expire, which takes dozens of steps. One feed needs the given time for
+// an event. It returns the most events that this feed has lacked, and how long the steps took.
+func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took time.Duration) {
+	n := newCluster(t, 1, nil).leader()
+	do := func(cmd catalog.Command) { testkit.Must(n.Propose(t.Context(), cmd))(t) }
+	for id, ttl := range []catalog.Millis{5000, catalog.MaxServerTTL, catalog.MaxServerTTL} {
+		do(catalog.RegisterServer{
+			ID: catalog.ServerID(id), DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)},
+			TTL: ttl, Storage: catalog.StorageShared,
+		})
+	}
+	do(catalog.CreateDatabase{Name: "d"})
+	for i := range 80 {
+		do(catalog.CreateTable{
+			Table: fmt.Sprint("d.t", i), Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}},
+			Buckets: catalog.Some[int32](4096), ReplicationFactor: 3,
+		})
+	}
+
+	follow := func(delay time.Duration) (events *atomic.Int64) {
+		events = new(atomic.Int64)
+		sub := testkit.Must(n.Watch(watch.Options{From: n.State().Revision()}))(t)
+		t.Cleanup(n.TrackFeed(sub))
+		go func() {
+			for platform.Sleep(t.Context(), delay) == nil {
+				if _, err := sub.Next(t.Context()); err != nil {
+					return
+				}
+				events.Add(1)
+			}
+		}()
+		return events
+	}
+	fast := follow(time.Microsecond)
+	slow := follow(perEvent)
+
+	for n.State().Counts().ExpiredServers == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	start := time.Now()
+	for n.State().FailingOver() {
+		time.Sleep(time.Millisecond)
+		lag = max(lag, fast.Load()-slow.Load())
+	}
+	return lag, time.Since(start)
+}
+
+func TestFailover_DoesNotOutrunSlowFeed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		if lag, _ := failOverWithFeeds(t, 50*time.Millisecond); lag > minFeedLag+1 {
+			t.Errorf("the feed fell %d steps behind, want at most %d", lag, minFeedLag+1)
+		}
+	})
+}
+
+func TestFailover_StopsWaitingForHungFeed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		if _, took := failOverWithFeeds(t, time.Hour); took > 4*time.Second {
+			t.Errorf("the failover took %s, want at most 4s", took)
 		}
 	})
 }

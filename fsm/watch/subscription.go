@@ -270,6 +270,18 @@ func (s *Subscription) Err() error {
 // Next returned. A new subscription from this revision resumes without gaps or duplicates.
 func (s *Subscription) Last() catalog.Revision { return catalog.Revision(s.last.Load()) }
 
+// IsBehind reports whether the subscription has yet to examine an event at or before a revision. Unlike a
+// comparison with Last, it ignores revisions without events, which do not wake Next.
+func (s *Subscription) IsBehind(rev catalog.Revision) bool {
+	v := s.history.view.Load()
+	last := s.Last()
+	if last < v.floor {
+		return last < rev
+	}
+	next := v.recordsAfter(last)
+	return len(next) > 0 && next[0].rev <= rev
+}
+
 // Close terminates the subscription, and makes a blocked Next return ErrClosed. It is idempotent.
 func (s *Subscription) Close() {
 	s.close.Do(func() {

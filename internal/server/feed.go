@@ -99,6 +99,9 @@ func (f *feeder) subscribe(o watch.Options) error {
 // run sends every change until the tablet server's registration is no longer valid or the call is
 // canceled.
 func (f *feeder) run(ctx context.Context) error {
+	stopTracking := f.server.node.TrackFeed(f.sub)
+	defer stopTracking()
+
 	if f.snap != nil {
 		if err := f.snap.RenewalError(f.lease, 0); err != nil { // the lease may have changed since f.start checked it
 			return err
