@@ -12,9 +12,20 @@ var missed = map[string]string{
 		"4.9 ms, of which the sync was 4.1, and the client's call added 1 ms. Starting entries as soon as the disk is " +
 		"free changed the median by less than 2%.",
 	"slow-latency-p99": "Never waiting for callers lowers it by a sixth in virtual time, but not measurably here.",
-	"latency-p50":      "At the cost of a single write, this rate would take most of the two cores.",
-	"listener-follower": "It adds a call to the leader and a commit notification to the cost of a single write. " +
-		"No optimization has been tried yet.",
+	"latency-p50": "At the cost of a single write, this rate would take two thirds of the two cores, so writes " +
+		"queue for CPU time.",
+	"listener-follower": "Forwarding to the leader and the commit notification add 14 thread wakeups and 0.5 ms of " +
+		"CPU time to a write. The listener is behind ZooKeeper's follower even on the leader, where it needs " +
+		"neither, and bare Raft is only an eighth ahead.",
+	"clients-256": "The limit is CPU time. ZooKeeper and its clients use 92 µs per write, so the goal allows 71. " +
+		"A fully batched write takes 55 to 64 µs, and an empty gRPC round trip on a connection of its own another " +
+		"35 (`BenchmarkEcho` in `bench/inproc`). Stave is at about twice that sum, with a flat profile: system " +
+		"calls take 16% of the leader's time, allocations 8% and stack growth 5%.",
+	"clients-1024":      "The limit is the same as with 256 clients.",
+	"slow-clients-256":  "The limit is CPU time, as on the fast disk.",
+	"slow-clients-1024": "The limit is CPU time, as on the fast disk.",
+	"write-16": "Stave's rate is unchanged in a paired run against commit cc196e5c. An earlier run, on another " +
+		"machine, had a lead of 1.60, because ZooKeeper was much slower there.",
 	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
 		"0.05 messages between nodes, 0.03 syncs and 56 allocations (`go test -bench . ./inproc` in `bench`), " +
 		"so larger batches would save little. Smaller B-tree nodes and prewritten log segments gained less than 10%.",
