@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // emptyCluster returns a cluster with no nodes.
@@ -170,4 +171,19 @@ func TestOpen_LeaderIsFound(t *testing.T) {
 			t.Errorf("leader %s has unexpected addresses: %+v", l.cfg.ID, m)
 		}
 	})
+}
+
+// A member that is queried while it creates the cluster must not report its members without its ID, which the
+// caller would adopt. The window is narrow, so this test needs many attempts.
+func TestOpen_ConcurrentFoundersAllGetTheGroupID(t *testing.T) {
+	testkit.FullOnly(t)
+	for range 200 {
+		synctest.Test(t, func(t *testing.T) {
+			for id, n := range newCluster(t, 3, nil).nodes {
+				if n.Status().GroupID == "" {
+					t.Fatalf("%s has started without a group ID", id)
+				}
+			}
+		})
+	}
 }

@@ -347,12 +347,16 @@ type introduction struct {
 }
 
 func (r *Replica) introduce() ([]byte, error) {
+	// The directory is bound before the instance exists. In the other order, the response could list members
+	// but no cluster, and a new node would join that.
+	i := r.current.Load()
 	id := r.dir.identity()
+
 	// Until the log has been opened, assume that the directory has a log if it belongs to a
 	// cluster.
 	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.isBound()}
 	out.Approved = !id.isBound() && IsCreationApproved(r.cfg.Dir)
-	if i := r.current.Load(); i != nil {
+	if i != nil {
 		out.HasLog = r.lastIndex() > 0
 		out.HasLeader = r.Leader() != ""
 		out.Commit = i.raft.CommitIndex()
