@@ -99,6 +99,10 @@ func TestCluster_TokenReplaced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)
+		c.ca.ValidFor = time.Hour // only the token must expire
+		c.certify()
+		time.Sleep(10 * time.Second) // nodes check for new certificates every five seconds
+
 		alice := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
 		file := filepath.Join(t.TempDir(), "token")
 		do := func(cmd catalog.Command) {
