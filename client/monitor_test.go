@@ -151,11 +151,7 @@ func TestMonitor_ShortCallsLeaveHungNode(t *testing.T) {
 func TestMonitor_CallsLeaveQueueOnSlowFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
-		c := f.client(WithBatching(false), WithTimeout(progressLimit))
-		mustRead(t, c)
-		f.nodes[0].hung.Store(true)
-		mustRead(t, c)
-		f.nodes[0].hung.Store(false)
+		c := clientOnFollower(t, f)
 
 		current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
 		for _, n := range f.nodes[1:] {
@@ -202,11 +198,7 @@ func TestMonitor_FastCallsDoNotHideSlowOne(t *testing.T) {
 // checkSlowCallMoves lets one call hang in a follower that completes all later ones.
 func checkSlowCallMoves(t *testing.T, call func(context.Context, *Client) error) {
 	f := withKey(newFake(t, 3))
-	c := f.client(WithBatching(false), WithTimeout(progressLimit))
-	mustRead(t, c)
-	f.nodes[0].hung.Store(true)
-	mustRead(t, c)
-	f.nodes[0].hung.Store(false)
+	c := clientOnFollower(t, f)
 
 	current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
 	follower := f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.id == current.id.node })]
@@ -350,4 +342,14 @@ func TestMonitor_ReplacesBlackHoledConnection(t *testing.T) {
 		f.net.CutBoth("port1", "n1")
 		mustRead(t, c)
 	})
+}
+
+// clientOnFollower returns a client that has moved to a follower, because the leader hung for a moment.
+func clientOnFollower(t *testing.T, f *fake) *Client {
+	c := f.client(WithBatching(false), WithTimeout(progressLimit))
+	mustRead(t, c)
+	f.nodes[0].hung.Store(true)
+	mustRead(t, c)
+	f.nodes[0].hung.Store(false)
+	return c
 }

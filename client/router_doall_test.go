@@ -120,20 +120,27 @@ func TestRouterDoAll_ResendsOnlyRejectedRows(t *testing.T) {
 	})
 }
 
+// outdateRoute caches a route in the router and returns it, after rescaling the table and dropping its partition.
+func outdateRoute(t *testing.T, c *client.Client, router *client.Router, buckets int32) routing.Route {
+	old, err := router.Route(t.Context(), orderRow(0), client.CreatePartition())
+	checkErr(t, err, nil)
+
+	for _, cmd := range []catalog.Command{
+		catalog.RescaleTable{Table: "shop.orders", Buckets: buckets},
+		catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}},
+	} {
+		_, err := c.Do(t.Context(), cmd)
+		checkErr(t, err, nil)
+	}
+	return old
+}
+
 // The rows of one stale bucket belong to several new ones.
 func TestRouterDoAll_RoutesAgainWithNewCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t, true)
 		rows := orderRows(50)
-		old, err := s.router.Route(t.Context(), rows[0], client.CreatePartition())
-		checkErr(t, err, nil)
-		for _, cmd := range []catalog.Command{
-			catalog.RescaleTable{Table: "shop.orders", Buckets: 6},
-			catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}},
-		} {
-			_, err := s.c.Do(t.Context(), cmd)
-			checkErr(t, err, nil)
-		}
+		old := outdateRoute(t, s.c, s.router, 6)
 
 		r := receiver{reject: func(b client.BucketRows) error {
 			if b.Route.Partition == old.Partition {
@@ -320,7 +327,7 @@ func TestRouter_EnsurePartitionRejectsSpec(t *testing.T) {
 	})
 }
 
-func TestDoAll_CloseEndsBlockedCalls(t *testing.T) {
+func TestRouterDoAll_CloseEndsBlockedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t, false)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -347,19 +354,11 @@ func TestDoAll_CloseEndsBlockedCalls(t *testing.T) {
 	})
 }
 
-func TestDoAll_ReroutedRowsShareOneEntryPerBucket(t *testing.T) {
+func TestRouterDoAll_ReroutedRowsShareOneEntryPerBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t, true)
 		rows := orderRows(50)
-		old, err := s.router.Route(t.Context(), rows[0], client.CreatePartition())
-		checkErr(t, err, nil)
-		for _, cmd := range []catalog.Command{
-			catalog.RescaleTable{Table: "shop.orders", Buckets: 3},
-			catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}},
-		} {
-			_, err := s.c.Do(t.Context(), cmd)
-			checkErr(t, err, nil)
-		}
+		old := outdateRoute(t, s.c, s.router, 3)
 
 		var mu sync.Mutex
 		stored := 0
@@ -385,7 +384,7 @@ func TestDoAll_ReroutedRowsShareOneEntryPerBucket(t *testing.T) {
 	})
 }
 
-func TestDoAll_RemovedBucketIsNotAccepted(t *testing.T) {
+func TestRouterDoAll_RemovedBucketIsNotAccepted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t, false)
 		rows := orderRows(20)
@@ -400,7 +399,7 @@ func TestDoAll_RemovedBucketIsNotAccepted(t *testing.T) {
 	})
 }
 
-func TestDoAll_CallbackMayReorderBuckets(t *testing.T) {
+func TestRouterDoAll_CallbackMayReorderBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t, false)
 		rows := orderRows(20)
