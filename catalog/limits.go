@@ -16,12 +16,15 @@ type Limits struct {
 	ZnodeBytes uint64
 }
 
-// DefaultLimits apply when neither the cluster nor the database sets a limit. MaxLimits are the
-// highest values that SetLimits accepts.
-var (
-	DefaultLimits = Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536}
-	MaxLimits     = Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576, Bytes: 1 << 40}
-)
+// DefaultLimits returns the limits that apply when neither the cluster nor the database sets one.
+func DefaultLimits() Limits {
+	return Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536}
+}
+
+// MaxLimits returns the highest values that SetLimits accepts.
+func MaxLimits() Limits {
+	return Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576, Bytes: 1 << 40}
+}
 
 // SetLimits changes the limits of the cluster or of one database. Zero fields are left unchanged.
 type SetLimits struct {

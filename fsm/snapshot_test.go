@@ -210,7 +210,7 @@ func TestSnapshot_OmitsHugeEvent(t *testing.T) {
 		for k := range perCommand {
 			cmd.Specs = append(cmd.Specs, spec(fmt.Sprintf("p%d-%d", i, k))...)
 		}
-		fd.do(catalog.SetLimits{Limits: catalog.Limits{Replicas: catalog.MaxLimits.Replicas}})
+		fd.do(catalog.SetLimits{Limits: catalog.Limits{Replicas: catalog.MaxLimits().Replicas}})
 		fd.do(cmd)
 	}
 

@@ -139,7 +139,9 @@ func (o *options) measure(ctx context.Context, c *client.Client, nodes *cluster.
 // fill starts the tablet servers and creates the partitions.
 func (o *options) fill(ctx context.Context, c *client.Client, fleet *fleet) error {
 	for _, cmd := range []catalog.Command{
-		catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions, Bytes: catalog.MaxLimits.Bytes}},
+		catalog.SetLimits{Limits: catalog.Limits{
+			Partitions: catalog.MaxLimits().Partitions, Bytes: catalog.MaxLimits().Bytes,
+		}},
 		catalog.CreateDatabase{Name: "bench"},
 		catalog.CreateTable{
 			Table: table, Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "p", Type: "STRING"}},

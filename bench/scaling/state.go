@@ -157,7 +157,7 @@ func (o Options) Tables(ctx context.Context, voters, n int) Point {
 func prepare(ctx context.Context, b *testbed) error {
 	cmds := []catalog.Command{
 		catalog.CreateDatabase{Name: database},
-		catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions, Bytes: quota}},
+		catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits().Partitions, Bytes: quota}},
 	}
 	for id := range catalog.ServerID(servers) {
 		cmds = append(cmds, registration(id))

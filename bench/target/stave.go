@@ -58,7 +58,7 @@ func (s staveSession) createDatabase(ctx context.Context) error {
 	if err := s.client.CreateDatabase(ctx, staveDatabase); err != nil {
 		return err
 	}
-	return s.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions}})
+	return s.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits().Partitions}})
 }
 
 func stavePath(table string) string { return staveDatabase + "." + table }

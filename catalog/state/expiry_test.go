@@ -47,7 +47,7 @@ func TestAutoPartition_KeyType(t *testing.T) {
 
 				exported := *h.table("d.t")
 				exported.Properties = enable.Set
-				if _, err := newImportedTable(&exported, catalog.MaxLimits); err != nil {
+				if _, err := newImportedTable(&exported, catalog.MaxLimits()); err != nil {
 					t.Errorf("import: %v", err)
 				}
 			}

@@ -207,7 +207,7 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 // acceptExisting accepts a table that an earlier run of this import created, provided that the table
 // still equals the imported row. Revisions and placement are not compared.
 func (im *importer) acceptExisting(have, t *catalog.Table, finished bool) *catalog.Error {
-	n, err := im.checkTable(t, catalog.MaxLimits)
+	n, err := im.checkTable(t, catalog.MaxLimits())
 	if err != nil {
 		return err
 	}

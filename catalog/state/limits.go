@@ -13,7 +13,7 @@ import (
 // cluster or DefaultLimits, in that order. For an unknown or empty name, it returns the cluster's
 // limits.
 func (s *State) Limits(database string) catalog.Limits {
-	l := mergeLimits(catalog.DefaultLimits, s.cluster.Limits)
+	l := mergeLimits(catalog.DefaultLimits(), s.cluster.Limits)
 	if d, ok := tree.Get(&s.databases, database); ok {
 		l = mergeLimits(l, d.Limits)
 	}
@@ -52,7 +52,7 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 
-	quota := cmp.Or(l.Bytes, tx.state.defaultQuota(), catalog.MaxLimits.Bytes)
+	quota := cmp.Or(l.Bytes, tx.state.defaultQuota(), catalog.MaxLimits().Bytes)
 	if n := c.Limits.ZnodeBytes; n >= quota {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
 			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
@@ -123,18 +123,18 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 }
 
 func checkLimits(l catalog.Limits) *catalog.Error {
-	if l.Bytes > catalog.MaxLimits.Bytes {
-		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits.Bytes, l.Bytes,
-			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits.Bytes)
+	if l.Bytes > catalog.MaxLimits().Bytes {
+		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits().Bytes, l.Bytes,
+			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits().Bytes)
 	}
 
 	for _, f := range []struct {
 		name       string
 		value, max uint32
 	}{
-		{"buckets", l.Buckets, catalog.MaxLimits.Buckets},
-		{"partitions", l.Partitions, catalog.MaxLimits.Partitions},
-		{"replicas", l.Replicas, catalog.MaxLimits.Replicas},
+		{"buckets", l.Buckets, catalog.MaxLimits().Buckets},
+		{"partitions", l.Partitions, catalog.MaxLimits().Partitions},
+		{"replicas", l.Replicas, catalog.MaxLimits().Replicas},
 	} {
 		if f.value > f.max {
 			return rejectLimit(catalog.ErrTooLarge, uint64(f.max), uint64(f.value), "%s limit %d exceeds the maximum of %d",

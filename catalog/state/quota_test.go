@@ -220,7 +220,7 @@ func TestSetLimits_Reset(t *testing.T) {
 	h.must(catalog.PutKV{Key: "fits again"})
 
 	h.must(catalog.SetLimits{Reset: []string{"buckets", "partitions", "replicas", "znode_bytes"}})
-	if got := h.last.Limits(""); got != catalog.DefaultLimits {
+	if got := h.last.Limits(""); got != catalog.DefaultLimits() {
 		t.Errorf("limits of the cluster = %+v, want the defaults", got)
 	}
 

@@ -248,13 +248,13 @@ func TestImport_KeepsReplicationFactor(t *testing.T) {
 	source.must(plainTable("d.t", 1))
 	exported := *source.table("d.t")
 
-	got, err := newImportedTable(&exported, catalog.DefaultLimits)
+	got, err := newImportedTable(&exported, catalog.DefaultLimits())
 	if err != nil || got.Replication != 2 || !hasAutomaticReplication(got) {
 		t.Errorf("an automatic factor of 2 was imported as %+v, %v", got, err)
 	}
 
 	exported.Replication = 0
-	got, err = newImportedTable(&exported, catalog.DefaultLimits)
+	got, err = newImportedTable(&exported, catalog.DefaultLimits())
 	if err != nil || got.Replication != 1 || hasAutomaticReplication(got) {
 		t.Errorf("a table without a factor was imported as %+v, %v; want an explicit factor of 1", got, err)
 	}

@@ -206,7 +206,7 @@ func importRescale(t, exported *catalog.Table) *catalog.Error {
 	if pending.Buckets == 0 {
 		return nil
 	}
-	if !t.PropagatesRescale() || t.CheckRescale(pending.Buckets, catalog.MaxLimits.Buckets) != nil {
+	if !t.PropagatesRescale() || t.CheckRescale(pending.Buckets, catalog.MaxLimits().Buckets) != nil {
 		return reject(catalog.ErrInvalidTable,
 			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)
 	}

@@ -93,7 +93,7 @@ func (s *State) freeCapacity(p pool) int64 {
 		ownExcess := max(0, excess-s.excessOfOthers(p, quota))
 		return reserve - min(total, ownExcess)
 	case quota == 0:
-		return int64(catalog.MaxLimits.Bytes)
+		return int64(catalog.MaxLimits().Bytes)
 	}
 	return max(quota/clientFraction, minClientBytes) - total
 }

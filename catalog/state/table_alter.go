@@ -123,7 +123,7 @@ func (*State) PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Tab
 	if hasAutomaticReplication(&altered) {
 		altered.Replication = max(t.Replication, defaultReplication)
 	}
-	if err := validateTable(&altered, catalog.MaxLimits); err != nil {
+	if err := validateTable(&altered, catalog.MaxLimits()); err != nil {
 		return nil, false
 	}
 	return &altered, checkNewSchedule(t, &altered) == nil

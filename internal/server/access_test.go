@@ -159,7 +159,7 @@ func TestAccess_Import(t *testing.T) {
 			return err
 		}
 
-		limits := &pb.Limits{Buckets: catalog.MaxLimits.Buckets}
+		limits := &pb.Limits{Buckets: catalog.MaxLimits().Buckets}
 		s.OK(load(bob, "a", nil), load(ann, "b", limits))
 		wantCode(t, load(bob, "c", limits), catalog.ErrAuthorization)
 	})

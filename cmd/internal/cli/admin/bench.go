@@ -191,7 +191,7 @@ func (b *bencher) prepare(ctx context.Context) error {
 	}
 
 	_, err = conn.Cluster.SetLimits(ctx, &pb.SetLimitsRequest{
-		Database: b.database, Limits: &pb.Limits{Partitions: catalog.MaxLimits.Partitions},
+		Database: b.database, Limits: &pb.Limits{Partitions: catalog.MaxLimits().Partitions},
 	})
 	if err != nil {
 		return err

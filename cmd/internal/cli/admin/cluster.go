@@ -230,7 +230,7 @@ func limitsText(l *pb.Limits) string {
 		}
 		return fmt.Sprint(set)
 	}
-	d := catalog.DefaultLimits
+	d := catalog.DefaultLimits()
 	return fmt.Sprintf("buckets %s, partitions per table %s, replicas per command %s",
 		text(l.GetBuckets(), d.Buckets), text(l.GetPartitions(), d.Partitions), text(l.GetReplicas(), d.Replicas))
 }

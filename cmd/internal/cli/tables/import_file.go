@@ -68,7 +68,7 @@ func openImport(inv *command.Invocation, path string) (*importFile, error) {
 func (f *importFile) dryRun() error {
 	tx := state.New().Begin()
 	rev := catalog.Revision(1)
-	tx.Apply(rev, state.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits})
+	tx.Apply(rev, state.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits()})
 	for _, l := range f.lines {
 		rev++
 		cmd, _, err := wire.CommandFromRequest(f.request([]importLine{l}))
