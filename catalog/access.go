@@ -134,13 +134,14 @@ type Grant struct {
 	Permission Permission
 }
 
-// Revoke removes a permission or a token from a principal. If neither Permission nor Token is set,
-// it removes the principal. A principal that loses its last permission also loses its tokens. The
-// last operator cannot be removed.
+// Revoke removes either a permission or a token from a principal. If neither Permission nor TokenID
+// is set, it removes the principal. A principal that loses its last permission also loses its tokens.
+// The last operator cannot be removed.
 type Revoke struct {
 	Principal  string
 	Permission Opt[Permission]
-	Token      string
+	// TokenID is the result of [Token.ID], and not the token's secret.
+	TokenID string
 }
 
 // AddToken adds a token to a principal. The principal must already have a permission. The token's

@@ -170,8 +170,27 @@ func CheckPrincipal(name string) *catalog.Error {
 	return checkString("principal", name, maxNameBytes)
 }
 
+// IsTokenID reports whether s has the form of a token's ID. Another string may be a secret, and must not be logged.
+func IsTokenID(s string) bool {
+	return len(s) == tokenIDLength && strings.Trim(s, "0123456789abcdef") == ""
+}
+
+const tokenIDLength = 12
+
+// checkRevoke rejects the commands that would succeed, but leave access that the caller meant to revoke.
+func checkRevoke(c catalog.Revoke) *catalog.Error {
+	if c.TokenID != "" && c.Permission.Set {
+		return reject(catalog.ErrInvalidArgument, "both a permission and a token ID are set; revoke them one at a time")
+	}
+	if c.TokenID != "" && !IsTokenID(c.TokenID) {
+		return reject(catalog.ErrInvalidArgument, "token ID of %d bytes is invalid, want %d lowercase hexadecimal digits; "+
+			"'stave access list' shows the IDs", len(c.TokenID), tokenIDLength)
+	}
+	return CheckPrincipal(c.Principal)
+}
+
 func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
-	if err := CheckPrincipal(c.Principal); err != nil {
+	if err := checkRevoke(c); err != nil {
 		return catalog.Result{}, err
 	}
 
@@ -183,9 +202,9 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	p := *old
 	p.Revision = tx.rev
 	switch {
-	case c.Token != "":
+	case c.TokenID != "":
 		p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool {
-			return t.ID() == c.Token || t.ExpireTime <= tx.state.cluster.Wall
+			return t.ID() == c.TokenID || t.ExpireTime <= tx.state.cluster.Wall
 		})
 	case c.Permission.Set:
 		if err := checkPermission(c.Principal, c.Permission.V); err != nil {

@@ -66,6 +66,13 @@ func TestAccess_Rejections(t *testing.T) {
 		{catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "")}, catalog.ErrInvalidDatabase, ""},
 		{catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "a.b")}, catalog.ErrInvalidDatabase, "a.b"},
 		{catalog.Grant{Principal: "bob", Permission: right(catalog.Tablet, "a")}, catalog.ErrInvalidArgument, "want '*'"},
+		{catalog.Revoke{Principal: "ann", TokenID: "the secret itself"}, catalog.ErrInvalidArgument, "want 12 lowercase"},
+		{catalog.Revoke{Principal: "ann", TokenID: "0123456789AB"}, catalog.ErrInvalidArgument, "want 12 lowercase"},
+		{catalog.Revoke{Principal: "ann", TokenID: "0123456789a"}, catalog.ErrInvalidArgument, "want 12 lowercase"},
+		{
+			catalog.Revoke{Principal: "ann", TokenID: "0123456789ab", Permission: catalog.Some(right(catalog.Reader, "a"))},
+			catalog.ErrInvalidArgument, "one at a time",
+		},
 		{catalog.Revoke{Principal: ""}, catalog.ErrInvalidArgument, "principal is empty"},
 		{catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(9, "a"))}, catalog.ErrInvalidArgument, "role 9"},
 		{catalog.AddToken{Principal: "ann", Hash: tokenHash(1)[1:], TTL: 1}, catalog.ErrInvalidArgument, "31 bytes"},
@@ -109,7 +116,7 @@ func TestAccess_Tokens(t *testing.T) {
 		t.Errorf("token IDs after one token expired = %v, want [01 03]", got)
 	}
 
-	h.must(catalog.Revoke{Principal: "bob", Token: catalog.Token{Hash: tokenHash(1)}.ID()})
+	h.must(catalog.Revoke{Principal: "bob", TokenID: catalog.Token{Hash: tokenHash(1)}.ID()})
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
 		t.Errorf("unexpected tokens after one was revoked: %v", got)
 	}
@@ -291,7 +298,7 @@ func FuzzAccess(f *testing.F) {
 			case 5:
 				cmd = catalog.Revoke{
 					Principal: who,
-					Token:     catalog.Token{Hash: bytes.Repeat(steps[1:2], catalog.TokenHashBytes)}.ID(),
+					TokenID:   catalog.Token{Hash: bytes.Repeat(steps[1:2], catalog.TokenHashBytes)}.ID(),
 				}
 			}
 

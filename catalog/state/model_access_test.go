@@ -52,9 +52,9 @@ func (m *model) revoke(c catalog.Revoke) outcome {
 	if p == nil {
 		return outcome{}
 	}
-	if c.Token != "" {
+	if c.TokenID != "" {
 		before := len(p.tokens)
-		maps.DeleteFunc(p.tokens, func(id string, ends uint64) bool { return id == c.Token || ends <= m.wall })
+		maps.DeleteFunc(p.tokens, func(id string, ends uint64) bool { return id == c.TokenID || ends <= m.wall })
 		return outcome{Changed: len(p.tokens) < before}
 	}
 
@@ -114,7 +114,7 @@ func (r *modelRun) accessCommand(kind catalog.Kind) catalog.Command {
 	case kind == opcode.AddToken:
 		return catalog.AddToken{Principal: who, Hash: hash, TTL: one(r, []catalog.Millis{1, 6_000, 5_000_000})}
 	case r.between(0, 3) == 0:
-		return catalog.Revoke{Principal: who, Token: catalog.Token{Hash: hash}.ID()}
+		return catalog.Revoke{Principal: who, TokenID: catalog.Token{Hash: hash}.ID()}
 	case r.between(0, 3) == 0:
 		return catalog.Revoke{Principal: who}
 	}

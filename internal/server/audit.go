@@ -166,7 +166,7 @@ func subjects(req any) (out []slog.Attr) {
 		}.String())
 	}
 
-	if r, ok := req.(interface{ GetTokenId() string }); ok {
+	if r, ok := req.(interface{ GetTokenId() string }); ok && state.IsTokenID(r.GetTokenId()) {
 		add("token_id", r.GetTokenId())
 	}
 	if r, ok := req.(interface{ GetNodeId() string }); ok {

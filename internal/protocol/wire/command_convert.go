@@ -176,7 +176,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.GrantRequest:
 		return catalog.Grant{Principal: r.GetPrincipal(), Permission: permissionFromProto(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
-		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
+		c := catalog.Revoke{Principal: r.GetPrincipal(), TokenID: r.GetTokenId()}
 		if r.GetPermission() != nil {
 			c.Permission = catalog.Some(permissionFromProto(r.GetPermission()))
 		}
@@ -334,7 +334,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case catalog.Grant:
 		return &pb.GrantRequest{Principal: c.Principal, Permission: permissionToProto(c.Permission)}
 	case catalog.Revoke:
-		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
+		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.TokenID}
 		if c.Permission.Set {
 			r.Permission = permissionToProto(c.Permission.V)
 		}

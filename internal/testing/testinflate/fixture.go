@@ -219,7 +219,7 @@ func Commands(s *state.State) []catalog.Command {
 			Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)},
 		},
 		catalog.Grant{Principal: Principal, Permission: permission},
-		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
+		catalog.Revoke{Principal: Principal, TokenID: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
 		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
 		catalog.MirrorZnodes{
