@@ -27,6 +27,8 @@ type KeyValue struct {
 }
 
 // SessionExpired returns the error for a command that refers to an expired or closed session.
+//
+// Unstable: only Stave's own packages may use this function.
 func SessionExpired(id ClientID) *Error {
 	return reject(ErrSessionExpired, "session %d has expired or was closed", id)
 }

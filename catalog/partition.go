@@ -36,6 +36,8 @@ type Partition struct {
 }
 
 // A Namer converts partition specs to names. It is not safe for concurrent use.
+//
+// Unstable: only Stave's own packages may use this type.
 type Namer struct {
 	Table *Table
 	// If Create is true, Name also rejects values that start with the reserved prefix, and values that

@@ -92,6 +92,8 @@ func startPacked(buf []byte, i int) {
 }
 
 // BucketEdit is the new value of one bucket of a placement.
+//
+// Unstable: only Stave's own packages may use this type.
 type BucketEdit struct {
 	ID BucketID
 	Bucket
@@ -99,6 +101,8 @@ type BucketEdit struct {
 
 // With returns a copy of p in which some buckets are replaced. It sorts the edits in place. If a
 // bucket has several edits, the last one applies.
+//
+// Unstable: only Stave's own packages may use this method.
 func (p *Placement) With(edits []BucketEdit) *Placement {
 	slices.SortStableFunc(edits, func(a, b BucketEdit) int { return cmp.Compare(a.ID, b.ID) })
 	q := *p

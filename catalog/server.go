@@ -154,7 +154,9 @@ type Lease struct {
 
 // Failover records what has happened to a tablet server, and how far its buckets have been updated.
 // A table or partition whose revision is lower than that of an event is unsettled: its placement
-// does not reflect the event yet. It is not part of the API, and changes to it produce no event.
+// does not reflect the event yet. Changes to it produce no event.
+//
+// Unstable: only Stave's own packages may use this type.
 type Failover struct {
 	// These fields are the revisions of the server's latest events of each kind, or 0.
 	Registered Revision // any registration

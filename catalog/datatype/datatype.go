@@ -390,6 +390,8 @@ func (p *typeParser) parseFieldName() string {
 // CutQuotedName removes a name in backticks from the start of s, and returns the name and the
 // remaining text. As in Flink SQL, two consecutive backticks inside the name stand for one. It
 // returns false if s does not start with a quoted name.
+//
+// Unstable: only Stave's own packages may use this function.
 func CutQuotedName(s string) (name, rest string, ok bool) {
 	if !strings.HasPrefix(s, "`") {
 		return "", s, false

@@ -42,7 +42,7 @@ type goPackage struct {
 
 	path string // relative to the module
 	doc  string
-	// unstable lists the methods, as "Type.Method", that are exempt from the baseline.
+	// unstable lists the types, functions and methods (as "Type.Method") that are exempt from the baseline.
 	unstable []string
 	types    *types.Package
 }
@@ -92,7 +92,7 @@ func libraries(t *testing.T) []*goPackage {
 				t.Fatal(err)
 			}
 			p.doc += file.Doc.Text()
-			p.unstable = append(p.unstable, unstableMethods(file)...)
+			p.unstable = append(p.unstable, unstableNames(file)...)
 		}
 
 		if slices.Contains(stable, p.path) {
@@ -106,23 +106,40 @@ func libraries(t *testing.T) []*goPackage {
 	return list
 }
 
-// unstableMethods returns the methods whose doc comment has a paragraph that starts with "Unstable:".
+// unstableNames returns the declarations whose doc comment has a paragraph that starts with "Unstable:".
 // They are exported only because another package of Stave needs them.
-func unstableMethods(file *ast.File) []string {
+func unstableNames(file *ast.File) []string {
 	var names []string
 	for _, decl := range file.Decls {
-		method, ok := decl.(*ast.FuncDecl)
-		if ok && method.Recv != nil && strings.Contains(method.Doc.Text(), "\nUnstable:") {
-			names = append(names, baseName(method.Recv.List[0].Type)+"."+method.Name.Name)
+		name, doc := nameAndDoc(decl)
+		if strings.Contains(doc, "\nUnstable:") {
+			names = append(names, name)
 		}
 	}
 	return names
 }
 
+// nameAndDoc describes the declaration of a type, function or method.
+func nameAndDoc(decl ast.Decl) (name, doc string) {
+	switch decl := decl.(type) {
+	case *ast.FuncDecl:
+		if decl.Recv == nil {
+			return decl.Name.Name, decl.Doc.Text()
+		}
+		return baseName(decl.Recv.List[0].Type) + "." + decl.Name.Name, decl.Doc.Text()
+	case *ast.GenDecl:
+		if spec, ok := decl.Specs[0].(*ast.TypeSpec); ok {
+			return spec.Name.Name, decl.Doc.Text()
+		}
+	}
+	return "", ""
+}
+
 // isUnstable reports whether a line of the package's description is exempt from the baseline.
 func (p *goPackage) isUnstable(line string) bool {
 	name, _, _ := strings.Cut(line, " ")
-	return slices.Contains(p.unstable, name)
+	owner, _, _ := strings.Cut(name, ".")
+	return slices.Contains(p.unstable, name) || slices.Contains(p.unstable, owner)
 }
 
 func goList(t *testing.T, args ...string) (list []*goPackage) {
