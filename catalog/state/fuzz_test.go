@@ -36,8 +36,13 @@ func FuzzPartitionName(f *testing.F) {
 	f.Add("2025", "11", false, true)
 	f.Add("__historical__", "a$b", true, false)
 	f.Add("", "\xff", true, true)
+	f.Add("0", "0", false, true)
+	table := &catalog.Table{
+		Path: "d.t", PartitionKeys: []string{"k1", "k2"},
+		Schemas: []catalog.Schema{{Columns: []catalog.Column{{Name: "k1", Type: "STRING"}, {Name: "k2", Type: "INT"}}}},
+	}
+
 	f.Fuzz(func(t *testing.T, a, b string, swap, create bool) {
-		table := &catalog.Table{Path: "d.t", PartitionKeys: []string{"k1", "k2"}}
 		spec := catalog.PartitionSpec{{Key: "k1", Value: a}, {Key: "k2", Value: b}}
 		if swap {
 			spec[0], spec[1] = spec[1], spec[0]
