@@ -90,17 +90,18 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round,
 		o := &next.Offsets[i]
 		p, _ := l.PartitionByID(o.Bucket.Partition)
 		f := file{path: filepath.Join(dir, partitionDir(p), fmt.Sprintf("%d.parquet", o.Bucket.Bucket))}
-		reached, err := s.table.ReadLog(ctx, l.Table().ID, p, o.Bucket.Bucket, o.Offset, f.write)
+		from := int64(o.Offset)
+		reached, err := s.table.ReadLog(ctx, l.Table().ID, p, o.Bucket.Bucket, from, f.write)
 		if err := f.close(); err != nil {
 			return done, err
 		}
 		if err != nil && !errors.Is(err, catalog.ErrPartitionNotExists) { // a dropped partition has nothing more to read
 			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at offset %d: %w", o.Bucket, reached, err))
 		}
-		if reached > o.Offset {
-			done.rows += int(reached - o.Offset)
+		if reached > from {
+			done.rows += int(reached - from)
 			done.buckets++
-			o.Offset = reached
+			o.Offset = catalog.LogOffset(reached)
 			s.step("bucket copied")
 		}
 	}
@@ -152,7 +153,7 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 
 		at := &c.Offsets[len(c.Offsets)-1]
 		at.Buckets = append(at.Buckets, catalog.BucketOffset{
-			Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: catalog.LogOffset(o.Offset),
+			Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: o.Offset,
 		})
 	}
 

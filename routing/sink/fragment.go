@@ -105,6 +105,6 @@ func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
 	}
 
 	o.Bucket.Bucket = int32(binary.BigEndian.Uint32(rest))
-	o.Offset = int64(binary.BigEndian.Uint64(rest[4:]))
+	o.Offset = catalog.LogOffset(binary.BigEndian.Uint64(rest[4:]))
 	return data[size:], nil
 }

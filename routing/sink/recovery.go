@@ -10,7 +10,7 @@ import (
 // BucketOffset is the next offset of a bucket at the time of a checkpoint.
 type BucketOffset struct {
 	Bucket routing.TableBucket
-	Offset int64
+	Offset catalog.LogOffset
 }
 
 // Fragment is one subtask's part of a checkpoint. It lists the next offset of each bucket that the
@@ -26,7 +26,7 @@ type Fragment struct {
 // ErrConflictingOffsets.
 type ConflictError struct {
 	Bucket        routing.TableBucket
-	First, Second int64
+	First, Second catalog.LogOffset
 }
 
 // Error implements the error interface.
@@ -41,7 +41,7 @@ func (e *ConflictError) Unwrap() error { return ErrConflictingOffsets }
 // were lost, or the checkpoint belongs to another cluster. It wraps ErrDataInconsistency.
 type InconsistencyError struct {
 	Bucket            routing.TableBucket
-	Baseline, Current int64
+	Baseline, Current catalog.LogOffset
 }
 
 // Error implements the error interface.
@@ -68,7 +68,7 @@ func (e *InconsistencyError) Unwrap() error { return ErrDataInconsistency }
 //   - There are no fragments, or one of them is nil.
 //   - A fragment or bucket belongs to another table, for example because the table was recreated.
 //   - An offset is negative, or a bucket is out of range for its live partition.
-func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.TableBucket]int64, error) {
+func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.TableBucket]catalog.LogOffset, error) {
 	tableID := l.Table().ID
 	if err := checkFragments(tableID, fragments); err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.Table
 		return nil, err
 	}
 
-	baselines := map[routing.TableBucket]int64{}
+	baselines := map[routing.TableBucket]catalog.LogOffset{}
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
 			if o.Bucket.Table != tableID {
@@ -129,7 +129,7 @@ func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 // written after the checkpoint.
 type UndoRange struct {
 	Bucket   routing.TableBucket
-	From, To int64
+	From, To catalog.LogOffset
 }
 
 // RecoveryPlan describes what one subtask must do after a restore. Its slices list buckets in the
@@ -167,7 +167,9 @@ func OwnedBuckets(l *routing.Layout, s Shuffle, subtask int32) ([]routing.TableB
 // PlanRecovery compares the checkpointed offsets of a subtask's buckets with their current end
 // offsets. It returns ErrMissingOffset if a bucket has no current offset, and an
 // *InconsistencyError if a bucket's log ends before its checkpointed offset.
-func PlanRecovery(owned []routing.TableBucket, baselines, current map[routing.TableBucket]int64) (RecoveryPlan, error) {
+func PlanRecovery(
+	owned []routing.TableBucket, baselines, current map[routing.TableBucket]catalog.LogOffset,
+) (RecoveryPlan, error) {
 	var plan RecoveryPlan
 	for _, b := range owned {
 		now, ok := current[b]

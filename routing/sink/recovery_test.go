@@ -13,6 +13,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
+type offsetMap = map[routing.TableBucket]catalog.LogOffset
+
 const recoveryTable = 7
 
 // layoutWith returns a complete layout of recoveryTable. Without partitions, the table is not
@@ -64,7 +66,7 @@ func TestMergeFragments(t *testing.T) {
 	tests := []struct {
 		name      string
 		fragments []*Fragment
-		want      map[routing.TableBucket]int64
+		want      offsetMap
 		err       error
 	}{
 		{"conflict", []*Fragment{
@@ -75,16 +77,16 @@ func TestMergeFragments(t *testing.T) {
 		}, nil, ErrConflictingOffsets},
 		{"equal", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10}),
-		}, map[routing.TableBucket]int64{b0: 10}, nil},
+		}, offsetMap{b0: 10}, nil},
 		{
 			"disjoint",
 			[]*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})},
-			map[routing.TableBucket]int64{
+			offsetMap{
 				b0: 10, b1: 5,
 			},
 			nil,
 		},
-		{"empty fragment", []*Fragment{fragmentV2()}, map[routing.TableBucket]int64{}, nil},
+		{"empty fragment", []*Fragment{fragmentV2()}, offsetMap{}, nil},
 		{"no fragments", []*Fragment{}, nil, ErrRestoreState},
 		{"nil list", nil, nil, ErrRestoreState},
 		{"nil fragment", []*Fragment{fragmentV2(), nil}, nil, ErrRestoreState},
@@ -93,7 +95,7 @@ func TestMergeFragments(t *testing.T) {
 		{"negative offset", []*Fragment{fragmentV2(BucketOffset{b0, -1})}, nil, ErrRestoreState},
 		{"partition gone", []*Fragment{
 			fragmentV2(BucketOffset{gone, 1}), fragmentV2(BucketOffset{gone, 2}),
-		}, map[routing.TableBucket]int64{}, nil},
+		}, offsetMap{}, nil},
 		{
 			"bucket beyond the count",
 			[]*Fragment{fragmentV2(BucketOffset{recoveryBucket(0, 2), 1})},
@@ -121,27 +123,27 @@ func TestPlanRecovery(t *testing.T) {
 	b := recoveryBucket(0, 0)
 	tests := []struct {
 		name      string
-		baselines map[routing.TableBucket]int64
-		current   map[routing.TableBucket]int64
+		baselines offsetMap
+		current   offsetMap
 		want      RecoveryPlan
 		err       error
 	}{
-		{"undo", map[routing.TableBucket]int64{b: 5}, map[routing.TableBucket]int64{b: 9}, RecoveryPlan{
+		{"undo", offsetMap{b: 5}, offsetMap{b: 9}, RecoveryPlan{
 			Undo: []UndoRange{{b, 5, 9}}, Baselines: []BucketOffset{{b, 5}},
 		}, nil},
-		{"unchanged is kept", map[routing.TableBucket]int64{b: 5}, map[routing.TableBucket]int64{b: 5}, RecoveryPlan{
+		{"unchanged is kept", offsetMap{b: 5}, offsetMap{b: 5}, RecoveryPlan{
 			Baselines: []BucketOffset{{b, 5}},
 		}, nil},
-		{"absent is 0", nil, map[routing.TableBucket]int64{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
-		{"nothing written", nil, map[routing.TableBucket]int64{b: 0}, RecoveryPlan{}, nil},
+		{"absent is 0", nil, offsetMap{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
+		{"nothing written", nil, offsetMap{b: 0}, RecoveryPlan{}, nil},
 		{
 			"inconsistent",
-			map[routing.TableBucket]int64{b: 12},
-			map[routing.TableBucket]int64{b: 10},
+			offsetMap{b: 12},
+			offsetMap{b: 10},
 			RecoveryPlan{},
 			ErrDataInconsistency,
 		},
-		{"missing", map[routing.TableBucket]int64{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
+		{"missing", offsetMap{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
 	}
 
 	for _, tt := range tests {
@@ -154,8 +156,8 @@ func TestPlanRecovery(t *testing.T) {
 		})
 	}
 
-	_, err := PlanRecovery([]routing.TableBucket{b}, map[routing.TableBucket]int64{b: 12},
-		map[routing.TableBucket]int64{b: 10})
+	_, err := PlanRecovery([]routing.TableBucket{b}, offsetMap{b: 12},
+		offsetMap{b: 10})
 	const want = "Data inconsistency for table 7 partition 0 bucket 0: checkpoint offset 12 is beyond current offset 10."
 	if err == nil || err.Error() != want {
 		t.Errorf("error = %v, want %s", err, want)
@@ -174,8 +176,8 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	next := make(map[routing.TableBucket]int64)
-	states := make([]map[routing.TableBucket]int64, s.Channels())
+	next := make(offsetMap)
+	states := make([]offsetMap, s.Channels())
 	for id := range int32(40) {
 		stale, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, 4)
 		if err != nil {
@@ -195,7 +197,7 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 		at := recoveryBucket(3, bucket)
 		next[at]++
 		if states[channel] == nil {
-			states[channel] = make(map[routing.TableBucket]int64)
+			states[channel] = make(offsetMap)
 		}
 		states[channel][at] = next[at]
 	}

@@ -57,7 +57,7 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 		return Round{}, nil, err
 	}
 
-	reached := make(map[routing.TableBucket]int64, len(last.Offsets))
+	reached := make(map[routing.TableBucket]catalog.LogOffset, len(last.Offsets))
 	for _, o := range last.Offsets {
 		if _, twice := reached[o.Bucket]; twice || o.Offset < 0 {
 			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or a duplicate",

@@ -24,7 +24,7 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 		}
 
 		for i := range next.Offsets {
-			if got, want := next.Offsets[i].Offset, int64(round*10); i < 2 && got != want {
+			if got, want := next.Offsets[i].Offset, catalog.LogOffset(round*10); i < 2 && got != want {
 				t.Errorf("round %d: %s resumes at %d, want %d", round, next.Offsets[i].Bucket, got, want)
 			}
 			next.Offsets[i].Offset += 10
@@ -167,13 +167,13 @@ func (m *readers) read(t *rapid.T, all bool) {
 		o := &next.Offsets[i]
 		p, _ := l.PartitionByID(o.Bucket.Partition)
 		log := m.live[p.Name][o.Bucket.Bucket]
-		if o.Offset > int64(len(log)) {
+		if o.Offset > catalog.LogOffset(len(log)) {
 			t.Fatalf("%s (partition %s) resumes at offset %d, but has only %d rows", o.Bucket, p.Name, o.Offset, len(log))
 		}
 
-		end := int64(len(log))
+		end := catalog.LogOffset(len(log))
 		if !all {
-			end = rapid.Int64Range(o.Offset, end).Draw(t, "end")
+			end = catalog.LogOffset(rapid.Int64Range(int64(o.Offset), int64(end)).Draw(t, "end"))
 		}
 
 		for ; o.Offset < end; o.Offset++ {

@@ -27,8 +27,8 @@ type sumJob struct {
 	sums   map[routing.TableBucket]map[int32]int
 
 	channels *Channels
-	states   []map[routing.TableBucket]int64 // the next offset of each bucket, indexed by writer
-	written  int                             // number of input rows written so far
+	states   []map[routing.TableBucket]catalog.LogOffset // the next offset of each bucket, indexed by writer
+	written  int                                         // number of input rows written so far
 	// The job's last checkpoint is nil until the first checkpoint is taken.
 	checkpoint   []*Fragment
 	checkpointed int
@@ -64,12 +64,12 @@ func (j *sumJob) set(b routing.TableBucket, key int32, value int) {
 }
 
 // ends returns the log end offset of every bucket.
-func (j *sumJob) ends() (map[routing.TableBucket]int64, *routing.Layout, error) {
+func (j *sumJob) ends() (map[routing.TableBucket]catalog.LogOffset, *routing.Layout, error) {
 	l := j.w.Layout()
 	buckets, err := l.TableBuckets()
-	ends := map[routing.TableBucket]int64{}
+	ends := map[routing.TableBucket]catalog.LogOffset{}
 	for _, b := range buckets {
-		ends[b] = int64(len(j.logs[b]))
+		ends[b] = catalog.LogOffset(len(j.logs[b]))
 	}
 	return ends, l, err
 }
@@ -102,7 +102,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 		return err
 	}
 
-	j.states = make([]map[routing.TableBucket]int64, writers)
+	j.states = make([]map[routing.TableBucket]catalog.LogOffset, writers)
 	j.written = j.checkpointed
 	for writer := range writers {
 		owned, err := OwnedBuckets(live, shuffle, writer)
@@ -115,7 +115,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 			return err
 		}
 
-		j.states[writer] = map[routing.TableBucket]int64{}
+		j.states[writer] = map[routing.TableBucket]catalog.LogOffset{}
 		for _, o := range plan.Baselines {
 			j.states[writer][o.Bucket] = o.Offset
 		}
@@ -134,7 +134,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 
 // beginning returns the end offsets that the buckets had when the job first started. It
 // stores the offsets with a put-if-absent, so that a restarted job reads the original offsets.
-func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]int64) (*Fragment, error) {
+func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]catalog.LogOffset) (*Fragment, error) {
 	const key = "producers/sum"
 	f := &Fragment{TableID: table}
 	for b, end := range ends {
@@ -190,7 +190,7 @@ func (j *sumJob) write(n int) error {
 		r := j.w.Route(key, dt)
 		b := r.TableBucket()
 		j.set(b, key, j.sums[b][key]+add)
-		j.states[writer][b] = int64(len(j.logs[b]))
+		j.states[writer][b] = catalog.LogOffset(len(j.logs[b]))
 		j.written++
 	}
 	return nil
