@@ -44,8 +44,8 @@ type keyColumn struct {
 // NewKeyEncoder returns an encoder for rows that consist of exactly the key columns, in bucket key
 // order rather than table column order.
 //
-// It returns an error if key is empty, or if an Iceberg key has more than one column. It
-// returns a *ColumnError for the following column types:
+// It returns an error if key is empty, if datatype.Parse rejects a type, or if an Iceberg key has more
+// than one column. It returns a *ColumnError for the following column types:
 //
 //   - All formats: nested types.
 //   - Iceberg: BOOLEAN, TINYINT, SMALLINT and TIMESTAMP_LTZ.
@@ -79,6 +79,10 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 	e := &KeyEncoder{format: f, cols: make([]keyColumn, len(key)), width: width}
 	e.fixed = paimonNullBytes(len(key)) + paimonSlot*len(key)
 	for i, c := range key {
+		c, err := canonicalColumn(c)
+		if err != nil {
+			return nil, err
+		}
 		if !f.supports(c.Type.Root()) {
 			return nil, &ColumnError{
 				Format: f.String(), Column: c.Name, Position: i, Type: c.Type, Err: errUnsupportedType,
@@ -92,6 +96,21 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		e.maxLen, e.text = compactedMaxLen(e.cols)
 	}
 	return e, nil
+}
+
+// canonicalColumn spells the type of c as the catalog does. Otherwise, a caller's "TIMESTAMP" would have
+// precision 0 instead of 6, and its keys would go to other buckets than those of the table.
+func canonicalColumn(c catalog.Column) (catalog.Column, error) {
+	if c.Type.Root() >= datatype.Array { // it is never encoded, and can be too long to parse for every row
+		return c, nil
+	}
+
+	canonical, err := datatype.Parse(string(c.Type))
+	if err != nil {
+		return catalog.Column{}, fmt.Errorf("%w: column %q: %w", errUnsupportedType, c.Name, err)
+	}
+	c.Type = canonical
+	return c, nil
 }
 
 func compileColumn(c catalog.Column, src int) keyColumn {
@@ -109,7 +128,7 @@ func compileColumn(c catalog.Column, src int) keyColumn {
 }
 
 func (f Format) supports(k datatype.Root) bool {
-	if k == datatype.Invalid || k >= datatype.Array {
+	if k >= datatype.Array {
 		return false
 	}
 	switch f {
@@ -125,8 +144,6 @@ func (f Format) supports(k datatype.Root) bool {
 
 func (f Format) unsupportedReason(k datatype.Root) string {
 	switch {
-	case k == datatype.Invalid:
-		return "the column has no type"
 	case k >= datatype.Array:
 		return "nested types cannot be keys"
 	case f == FormatHudi && (k == datatype.Float || k == datatype.Double):

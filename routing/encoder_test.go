@@ -239,8 +239,8 @@ func TestNewKeyEncoder_Errors(t *testing.T) {
 		{"array", FormatFluss, []catalog.Column{col("ARRAY<INT>")}, errUnsupportedType, "nested"},
 		{"map", FormatPaimon, []catalog.Column{col("MAP<INT, INT>")}, errUnsupportedType, "nested"},
 		{"row", FormatLance, []catalog.Column{col("ROW<a INT>")}, errUnsupportedType, "nested"},
-		{"no type", FormatFluss, []catalog.Column{{Name: "k"}}, errUnsupportedType, "no type"},
-		{"bad kind", FormatFluss, []catalog.Column{{Name: "k", Type: "nonsense"}}, errUnsupportedType, "no type"},
+		{"no type", FormatFluss, []catalog.Column{{Name: "k"}}, errUnsupportedType, "want a type name"},
+		{"bad kind", FormatFluss, []catalog.Column{{Name: "k", Type: "nonsense"}}, errUnsupportedType, "want a type name"},
 		{
 			"iceberg boolean", FormatIceberg,
 			[]catalog.Column{col("BOOLEAN")},

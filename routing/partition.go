@@ -29,6 +29,10 @@ func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*parti
 
 	n := &partitionNamer{cols: make([]keyColumn, len(keys)), width: width}
 	for i, c := range keys {
+		c, err := canonicalColumn(c)
+		if err != nil {
+			return nil, err
+		}
 		if !partitionSupports(c.Type.Root()) {
 			return nil, &ColumnError{
 				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: errUnsupportedType,

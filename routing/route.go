@@ -125,6 +125,9 @@ func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartitio
 	if err != nil {
 		return Route{}, err
 	}
+	if b < 0 || b >= p.Count {
+		return Route{}, fmt.Errorf("%w: assign returned bucket %d, want 0 to %d", catalog.ErrInvalidArgument, b, p.Count-1)
+	}
 	return l.route(p, b), nil
 }
 

@@ -87,7 +87,11 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 			return nil, fmt.Errorf("%w: value of column %q: %w", ErrRow, name, err)
 		}
 
-		row[i], err = valueFromJSON(&columns[i], raw)
+		column, err := canonicalColumn(columns[i])
+		if err != nil {
+			return nil, err
+		}
+		row[i], err = valueFromJSON(&column, raw)
 		if err != nil {
 			return nil, err
 		}

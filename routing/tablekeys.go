@@ -38,6 +38,9 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		bucketKeys = physical
 	}
 
+	if len(t.Schemas) == 0 {
+		return nil, fmt.Errorf("%w: the table has no schema", errKeyColumns)
+	}
 	columns := t.Schemas[0].Columns
 	k := &TableKeys{}
 	k.bucket, err = encoderOf(columns, "bucket key", bucketKeyFormat(lake), bucketKeys)
