@@ -94,9 +94,18 @@ func (c *Cluster) StartRows(opts RowOptions) *Rows {
 // Check stops the load, heals the network, reads every row back, and writes through every running host. Restart the
 // hosts that have rows first. It logs what was checked and what was not.
 //
-// The error describes lost rows, stale reads, keys in two buckets and a lack of progress, each with the calls that
+// It fails the test for lost rows, stale reads, keys in two buckets and a lack of progress, each with the calls that
 // show it. A read may be stale for up to one TTL after a planned handover of its bucket, as package tablet documents.
-func (r *Rows) Check() error {
+func (r *Rows) Check() {
+	r.cluster.t.Helper()
+	if err := r.Violations(); err != nil {
+		r.cluster.t.Fatalf("stavetest: %v", err)
+	}
+}
+
+// Violations is like Check, but returns the problems instead of failing the test. Use it to show that a test
+// detects a deliberate bug.
+func (r *Rows) Violations() error {
 	r.cluster.t.Helper()
 	r.cluster.Heal()
 	history := r.load.Finish(context.Background())

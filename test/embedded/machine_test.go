@@ -81,7 +81,7 @@ func TestReplaceMachine_WithOtherIDs(t *testing.T) {
 		admin := c.Client().Admin()
 		c.interrupted(func(ctx context.Context) error { return admin.ReplaceMachine(ctx, machine(2), machine(4)) })
 		c.expectMachines(1, 3, 4)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -104,7 +104,7 @@ func TestReplaceMachine_WithSameIDs(t *testing.T) {
 			t.Errorf("after the replacement, the health is %+v, %v", health, err)
 		}
 		c.expectMachines(1, 2, 3)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -122,7 +122,7 @@ func TestRemoveMachine_Running(t *testing.T) {
 		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
 		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
 		c.expectMachines(1, 2, 3)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -261,7 +261,7 @@ func TestReplaceMachine_AfterRecover(t *testing.T) {
 		c.AddHost("n4", c.program)
 		c.check(admin.ReplaceMachine(c.within(time.Minute), machine(2), machine(4)))
 		c.expectMachines(1, 3, 4)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -300,7 +300,7 @@ func TestRecover_TwoOfThreeMachines(t *testing.T) {
 			return err
 		})
 		c.expectMachines(1, 2, 3)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -320,7 +320,7 @@ func TestRecover_LostServersHadOnlyCopies(t *testing.T) {
 		if err != nil || result.Emptied != 2 {
 			t.Fatalf("Recover = %+v, %v; want two empty buckets", result, err)
 		}
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -351,7 +351,7 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 		if err != nil || result.Emptied > 0 {
 			t.Fatalf("Recover = %+v, %v", result, err)
 		}
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -374,7 +374,7 @@ func TestRecover_WaitsForReplacement(t *testing.T) {
 		c.check(admin.AddMember(c.within(time.Minute), "n4", "n4:7601"))
 		_, err = admin.Recover(c.within(time.Minute), recovery)
 		c.check(err)
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 

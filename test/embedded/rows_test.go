@@ -35,7 +35,7 @@ func TestRows_SurviveFaults(t *testing.T) {
 		for _, id := range c.IDs() {
 			c.Restart(id)
 		}
-		c.check(rows.Check())
+		rows.Check()
 	})
 }
 
@@ -45,7 +45,7 @@ func TestRows_FindLostRows(t *testing.T) {
 		rows := c.startRows()
 		c.dropsWrites.Store(true)
 		time.Sleep(time.Second)
-		expectError(t, rows.Check(), "lost-rows: key ")
+		expectError(t, rows.Violations(), "lost-rows: key ")
 	})
 }
 
@@ -55,7 +55,7 @@ func TestRows_FindStaleReads(t *testing.T) {
 		c.skipsLeaseCheck.Store(true)
 		rows := c.startRows()
 		c.isolateEach()
-		expectError(t, rows.Check(), "stale-reads: key ")
+		expectError(t, rows.Violations(), "stale-reads: key ")
 	})
 }
 
@@ -65,7 +65,7 @@ func TestRows_FindStall(t *testing.T) {
 		rows := c.StartRows(stavetest.RowOptions{Table: table, Port: port, Interval: time.Second, MaxStall: 2 * ttl})
 		c.Partition([]string{"n1"}, []string{"n2"}, []string{"n3"})
 		time.Sleep(5 * ttl)
-		expectError(t, rows.Check(), "progress: key ")
+		expectError(t, rows.Violations(), "progress: key ")
 	})
 }
 
@@ -75,7 +75,7 @@ func TestRows_SecondLoad(t *testing.T) {
 		for range 2 {
 			rows := c.startRows()
 			time.Sleep(2 * time.Second)
-			c.check(rows.Check())
+			rows.Check()
 		}
 	})
 }
@@ -85,7 +85,7 @@ func TestRows_FindExitedProgram(t *testing.T) {
 		c := startCluster(t, 3)
 		c.AddHost("quitter", func(context.Context, *stavetest.Host) error { return nil })
 		synctest.Wait()
-		expectError(t, c.startRows().Check(), "progress: the program on quitter has exited")
+		expectError(t, c.startRows().Violations(), "progress: the program on quitter has exited")
 	})
 }
 
@@ -105,7 +105,7 @@ func expectUnchecked(t *testing.T, checker string) {
 		c.Cluster = stavetest.NewEmbeddedCluster(log, 3, c.program)
 		c.createTable(3)
 
-		c.check(c.startRows().Check())
+		c.startRows().Check()
 		if want := "not checked " + checker; !strings.Contains(log.text.String(), want) {
 			t.Errorf("the summary lacks %q: %s", want, &log.text)
 		}
