@@ -8,11 +8,14 @@
 package s3backup
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/url"
 	"path"
+	"strconv"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -30,19 +33,28 @@ type Store struct {
 // optional. Open does not contact the store. Credentials come from the AWS environment variables,
 // the AWS credentials file, or the machine's IAM role.
 func Open(text string) (*Store, error) {
+	if hasCredentials(text) { // the other errors would print them
+		return nil, errors.New("the S3 URL contains credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
+	}
+
 	u, err := url.Parse(text)
 	if err != nil {
 		return nil, err
 	}
-	if u.Scheme != "s3" || u.Host == "" {
+	if u.Scheme != "s3" || u.Host == "" || u.User != nil {
 		return nil, fmt.Errorf("%q: want s3://BUCKET/PREFIX", text)
 	}
 
 	q := u.Query()
 	for k := range q {
 		if k != "endpoint" && k != "region" && k != "insecure" {
-			return nil, fmt.Errorf("%q: unknown parameter %q, want endpoint, region or insecure", text, k)
+			return nil, fmt.Errorf("bucket %s: unknown parameter %q, want endpoint, region or insecure", u.Host, k)
 		}
+	}
+
+	insecure, err := strconv.ParseBool(cmp.Or(q.Get("insecure"), "false"))
+	if err != nil {
+		return nil, fmt.Errorf("%q: insecure is %q, want true or false", text, q.Get("insecure"))
 	}
 
 	endpoint := "s3.amazonaws.com"
@@ -54,12 +66,18 @@ func Open(text string) (*Store, error) {
 		Creds: credentials.NewChainCredentials([]credentials.Provider{
 			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},
 		}),
-		Secure: q.Get("insecure") != "true", Region: q.Get("region"),
+		Secure: !insecure, Region: q.Get("region"),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%q: %w", text, err)
 	}
 	return &Store{client: c, url: text, bucket: u.Host, prefix: strings.Trim(u.Path, "/")}, nil
+}
+
+// hasCredentials reports whether a URL contains KEY:SECRET@. url.Parse fails to see a secret that contains a slash.
+func hasCredentials(text string) bool {
+	before, _, found := strings.Cut(strings.TrimPrefix(text, "s3://"), "@")
+	return found && strings.Contains(before, ":")
 }
 
 // String returns the URL that was passed to Open.
@@ -79,6 +97,9 @@ func (s *Store) List(ctx context.Context) (map[string]int64, error) {
 			return nil, o.Err
 		}
 		out[strings.TrimPrefix(o.Key, prefix)] = o.Size
+	}
+	if err := ctx.Err(); err != nil { // the iterator ends early without an error
+		return nil, err
 	}
 	return out, nil
 }
