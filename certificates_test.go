@@ -152,6 +152,30 @@ func wantClosed(t *testing.T, ports map[string]<-chan struct{}, want bool) {
 	}
 }
 
+// renew gives a node a new certificate and key, and leaves its ca.crt unchanged.
+func (r *rotation) renew(id string, issuer certs.Issue) {
+	r.t.Helper()
+	dir := r.t.TempDir()
+	testkit.NoError(r.t, os.CopyFS(dir, os.DirFS(issuer.Dir)))
+	issuer.Dir = dir
+	issuer.Overwrite = true
+
+	from := certs.InDir(testkit.Must(issuer.Node(id, []string{id}))(r.t))
+	to := r.Configs[id].TLS.Files()
+	testkit.NoError(r.t, os.Rename(from.Cert, to.Cert))
+	testkit.NoError(r.t, os.Rename(from.Key, to.Key))
+}
+
+// wantCutOff checks that a write through n1 does not reach a node.
+func (r *rotation) wantCutOff(id string) {
+	r.t.Helper()
+	revision := testkit.Must(r.Server("n1").Client().Put(r.t.Context(), "secret", nil))(r.t)
+	time.Sleep(time.Second)
+	if got := r.Server(id).Node().State().Revision(); got >= revision {
+		r.t.Errorf("%s is at revision %d, want less than %d", id, got, revision)
+	}
+}
+
 func TestCertificates_ConnectionDoesNotOutliveTrust(t *testing.T) {
 	const validity = time.Minute
 	for name, distrust := range map[string]func(*rotation){
@@ -182,11 +206,7 @@ func TestCertificates_NodeOfRemovedCAReceivesNoEntries(t *testing.T) {
 		r.removeOldCA("n1", "n2")
 		time.Sleep(2 * refreshTime) // n3 may have been the leader
 
-		revision := testkit.Must(r.Server("n1").Client().Put(t.Context(), "secret", nil))(t)
-		time.Sleep(time.Second)
-		if got := r.Server("n3").Node().State().Revision(); got >= revision {
-			t.Errorf("n3 is at revision %d, want less than %d", got, revision)
-		}
+		r.wantCutOff("n3")
 	})
 }
 
@@ -219,11 +239,8 @@ func TestCertificates_SwitchInOneStepKeepsQuorumAndIsReported(t *testing.T) {
 		testkit.NoError(t, nextCA.CA())
 
 		for _, id := range r.IDs() {
-			from := certs.InDir(testkit.Must(nextCA.Node(id, []string{id}))(t))
-			to := r.Configs[id].TLS.Files()
-			testkit.NoError(t, os.Rename(from.CA, to.CA))
-			testkit.NoError(t, os.Rename(from.Cert, to.Cert))
-			testkit.NoError(t, os.Rename(from.Key, to.Key))
+			r.renew(id, nextCA)
+			r.trust(r.Configs[id].TLS.Files(), nextCA)
 			time.Sleep(2 * refreshTime)
 
 			testkit.Must(r.Server(id).Client().Put(t.Context(), "key", nil))(t)
@@ -234,6 +251,51 @@ func TestCertificates_SwitchInOneStepKeepsQuorumAndIsReported(t *testing.T) {
 			r.Restart(id)
 			r.WaitReady()
 			wantIssue(t, r.Server(id), "CERTIFICATE", false)
+		}
+	})
+}
+
+func TestCertificates_RenewalAfterExpiryIsNotACASwitch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startRotation(t, 3)
+		for _, id := range []string{"n1", "n2"} {
+			r.renew(id, certs.Issue{Dir: r.newCA.Dir, ValidFor: 20 * time.Second})
+		}
+		time.Sleep(31 * time.Second)
+
+		r.renew("n1", r.newCA)
+		r.renew("n2", r.newCA)
+		r.removeOldCA("n1", "n2")
+		time.Sleep(3 * refreshTime)
+		r.wantCutOff("n3")
+	})
+}
+
+func TestCertificates_TruncatedBundleKeepsConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startRotation(t, 1)
+		r.mount()
+		ports := r.connect(r.oldCA, "ann")
+		files := r.Configs["n1"].TLS.Files()
+		r.trust(files, r.newCA, r.oldCA) // the order of the guide
+		testkit.NoError(t, os.Truncate(files.CA, testkit.Must(os.Stat(files.CA))(t).Size()-100))
+		time.Sleep(refreshTime)
+		wantClosed(t, ports, false)
+		if r.Configs["n1"].TLS.Problem() == "" {
+			t.Error("no problem is reported")
+		}
+	})
+}
+
+func TestCertificates_ClientOutlastsExpiredNodeCertificate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startRotation(t, 1)
+		r.renew("n1", certs.Issue{Dir: r.newCA.Dir, ValidFor: time.Minute})
+		time.Sleep(refreshTime)
+		c := r.Client(client.WithCertFiles(r.open(testkit.Must(r.newCA.Client("ann"))(t)).Files()))
+		for range 20 {
+			testkit.Must(c.Put(t.Context(), "key", nil))(t)
+			time.Sleep(5 * time.Second)
 		}
 	})
 }

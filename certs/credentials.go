@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
@@ -187,8 +188,8 @@ func (c *Credentials) Problem(addresses ...string) string {
 	}
 
 	if nodes := c.sparedNodes(); len(nodes) > 0 {
-		out = append(out, fmt.Sprintf("the connections to %s use a CA that is no longer in %s; "+
-			"put that CA back until all nodes have new certificates, or restart this node if they have them",
+		out = append(out, fmt.Sprintf("the connections to %s use a CA that is no longer in %s, so an election may fail; "+
+			"restart this node if a key was stolen or all nodes have new certificates, and otherwise put that CA back",
 			strings.Join(nodes, ", "), c.files.CA))
 	}
 	if err := c.refreshErr.Load(); err != nil {
@@ -228,6 +229,9 @@ func read(f Files, serverOnly bool) (*material, error) {
 	hasRoots := m.roots.AppendCertsFromPEM(contents.ca)
 	if f.CA != "" && !hasRoots {
 		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
+	}
+	if isTruncatedPEM(contents.ca) { // a missing CA would close the connections that use it
+		return nil, fmt.Errorf("certificates: %s is truncated", f.CA)
 	}
 	if contents.cert == nil { // without a certificate, nothing can expire
 		m.cert.Leaf = &x509.Certificate{}
@@ -344,4 +348,15 @@ func nodesOf(c *x509.Certificate) ([]string, error) {
 		}
 	}
 	return out, nil
+}
+
+// isTruncatedPEM reports whether data ends within a block, which package x509 silently ignores.
+func isTruncatedPEM(data []byte) bool {
+	for {
+		block, rest := pem.Decode(data)
+		if block == nil {
+			return bytes.Contains(rest, []byte("-----BEGIN"))
+		}
+		data = rest
+	}
 }

@@ -24,8 +24,8 @@ type openPeer struct {
 }
 
 // AfterDistrust arranges for f to be called once the verified certificate of a connection's peer has expired,
-// or its CA has been removed. It has no effect if s has no verified certificate. Call stop when the connection
-// is closed.
+// unless it is a node's, or once its CA has been removed. It has no effect if s has no verified certificate.
+// Call stop when the connection is closed.
 //
 // Refresh calls f, which must not block. A node calls Refresh every five seconds, and closes the connections
 // to its own ports in this way.
@@ -45,14 +45,15 @@ func (c *Credentials) track(p *openPeer) (stop func()) {
 // disconnectDistrusted disconnects the peers that are no longer trusted after a reload of the previous material.
 // The caller must hold refreshMu.
 //
-// Two common mistakes must not cost the quorum, so Raft connections survive them. Node certificates tend to expire
-// together. And a node that switches to another CA in one step is usually ahead of its peers.
+// Two common mistakes must not stop the cluster. Node certificates tend to expire together, which would cost the
+// quorum and every lease, so connections outlive them. And a node that switches to another CA in one step is
+// usually ahead of its peers, so it keeps its Raft connections.
 func (c *Credentials) disconnectDistrusted(previous *material) {
 	m := c.loaded.Load()
 	switchedCA := m != previous && m.lacksIssuerOf(previous)
 	for key := range c.peers.Range {
 		p := key.(*openPeer) // the only type in the map
-		expired := !p.isRaft && p.hasExpired()
+		expired := p.hasExpired() && !isNode(p.chain[0])
 		switch {
 		case !expired && p.verifyIssuer(m):
 			p.spared.Store(false)
@@ -70,8 +71,13 @@ func (m *material) lacksIssuerOf(other *material) bool {
 	if len(other.nodes) == 0 {
 		return false
 	}
-	_, err := m.verify(other.cert.Leaf, other.cert.Certificate[1:], x509.ExtKeyUsageAny)
-	return err != nil // the issuer of an expired certificate is not checked, so assume the worst
+	chain, err := x509.ParseCertificates(slices.Concat(other.cert.Certificate...))
+	if err != nil {
+		return true
+	}
+
+	self := openPeer{chain: chain, connected: other.notBefore} // the certificate may have expired
+	return !self.verifyIssuer(m)
 }
 
 // sparedNodes returns the names of the nodes that are connected with a certificate from a removed CA.

@@ -125,8 +125,8 @@ func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) O
 
 // WithCertsDir enables TLS using the files ca.crt, tls.crt and tls.key in dir. The directory can be
 // created by "stave cert client" or by any other tool. The files are reloaded for each new
-// connection, and every 30 s. A connection is then closed if the node's certificate has expired or its CA
-// was removed. By default, the client does not use TLS.
+// connection, and every 30 s. A connection is then closed if the node's CA was removed.
+// By default, the client does not use TLS.
 func WithCertsDir(dir string) Option { return WithCertFiles(certs.InDir(dir)) }
 
 // WithCertFiles is like WithCertsDir, but takes the path of each file.
