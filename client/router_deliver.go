@@ -313,7 +313,7 @@ func (d *delivery) prepareRetry(ctx context.Context, b BucketRows) []BucketRows 
 		mayRepeat := d.option.idempotent && ctx.Err() == nil
 		if !mayRepeat {
 			r.layout.forgetLeader(b.Route) // otherwise every later call would go to the same failed server
-			d.fail(b, failure)
+			d.fail(b, r.explainCancellation(failure))
 			return nil
 		}
 	}
@@ -335,6 +335,14 @@ func (d *delivery) prepareRetry(ctx context.Context, b BucketRows) []BucketRows 
 		return d.reroute(ctx, b, err)
 	}
 	return nil
+}
+
+// explainCancellation adds ErrClosed to the error of a callback that Close has interrupted.
+func (r *Router) explainCancellation(err error) error {
+	if r.finder.ctx.Err() == nil || errors.Is(err, ErrClosed) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, ErrClosed)
 }
 
 // reroute routes the rows of b again, because their route was rejected as stale or dropped.

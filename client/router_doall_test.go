@@ -349,7 +349,17 @@ func TestRouterDoAll_CloseEndsBlockedCalls(t *testing.T) {
 		_ = s.router.Close()
 		time.Sleep(2 * time.Second)
 		if len(done) != 2 {
-			t.Errorf("%d of 2 calls have returned two seconds after Close", len(done))
+			t.Fatalf("%d of 2 calls have returned two seconds after Close", len(done))
+		}
+
+		errs := slices.Concat(<-done, <-done)
+		for _, err := range errs {
+			if err != nil && !errors.Is(err, client.ErrClosed) {
+				t.Errorf("a row failed with %v, want ErrClosed", err)
+			}
+		}
+		if err := errors.Join(errs...); !errors.Is(err, catalog.ErrOutcomeUnknown) {
+			t.Errorf("got %v, want ErrOutcomeUnknown for the rows of the interrupted callback", err)
 		}
 	})
 }
