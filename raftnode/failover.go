@@ -39,7 +39,7 @@ func (d *leaderDuties) failOver(ctx context.Context, l *leadership) error {
 		}
 
 		steps = append(steps[1:], step.Revision)
-		if err := d.feeds.await(ctx, steps[0], steps[maxFeedLag-minFeedLag]); err != nil {
+		if err := d.feeds.await(ctx, d.fsm.State(), steps[0], steps[maxFeedLag-minFeedLag]); err != nil {
 			return err
 		}
 	}
@@ -48,8 +48,8 @@ func (d *leaderDuties) failOver(ctx context.Context, l *leadership) error {
 
 // TrackFeed declares that a subscription serves a tablet server's replica feed, until stop is called. While
 // this node leads, it slows failovers down to the pace of its feeds.
-func (n *Node) TrackFeed(sub *watch.Subscription) (stop func()) {
-	n.feeds.subscriptions.Store(sub, nil)
+func (n *Node) TrackFeed(lease catalog.Lease, sub *watch.Subscription) (stop func()) {
+	n.feeds.subscriptions.Store(sub, lease)
 	return func() { n.feeds.subscriptions.Delete(sub) }
 }
 
@@ -57,16 +57,17 @@ func (n *Node) TrackFeed(sub *watch.Subscription) (stop func()) {
 // current. A feed that falls out of the watch history starts over with a snapshot, which takes even longer, so a
 // failover that outruns the feeds stops the healthy servers until it has finished.
 type feedSet struct {
-	subscriptions sync.Map // a set of *watch.Subscription
+	subscriptions sync.Map // *watch.Subscription to catalog.Lease
 }
 
 // await waits, for at most failoverInterval, until the feeds that have reached the revision "from" have also
-// reached the revision "to".
-func (f *feedSet) await(ctx context.Context, from, to catalog.Revision) error {
+// reached the revision "to". It skips the feeds of expired servers, which may be frozen.
+func (f *feedSet) await(ctx context.Context, st *state.State, from, to catalog.Revision) error {
 	deadline := time.Now().Add(failoverInterval)
-	for key := range f.subscriptions.Range {
+	for key, lease := range f.subscriptions.Range {
 		sub := key.(*watch.Subscription) // the only type in the map
-		if sub.IsBehind(from) {
+		leaseLost := st.RenewalError(lease.(catalog.Lease), 0) != nil
+		if leaseLost || sub.IsBehind(from) {
 			continue
 		}
 		for sub.IsBehind(to) && time.Now().Before(deadline) {

@@ -115,7 +115,8 @@ func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took ti
 	follow := func(delay time.Duration) (events *atomic.Int64) {
 		events = new(atomic.Int64)
 		sub := testkit.Must(n.Watch(watch.Options{From: n.State().Revision()}))(t)
-		t.Cleanup(n.TrackFeed(sub))
+		healthy, _ := n.State().Server(1)
+		t.Cleanup(n.TrackFeed(catalog.Lease{ID: healthy.ID, Incarnation: healthy.Incarnation}, sub))
 		go func() {
 			for platform.Sleep(t.Context(), delay) == nil {
 				if _, err := sub.Next(t.Context()); err != nil {

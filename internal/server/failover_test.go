@@ -147,3 +147,65 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 		}
 	})
 }
+
+// addLargeTables makes a failover take dozens of steps, and a feed's snapshot exceed the flow control window.
+func addLargeTables(t *testing.T, s *testserver.Node) {
+	t.Helper()
+	for i := range 20 {
+		testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
+			Table: fmt.Sprint("d.large", i), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
+			Buckets: catalog.Some[int32](4096), ReplicationFactor: 3,
+		}))(t)
+	}
+}
+
+func TestFeed_FailoverIgnoresFeedOfFailedServer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFailoverNode(t)
+		addLargeTables(t, s)
+		openLaggingFeed(t, s, 1)
+
+		registerTablet(s, 1) // replaces the frozen incarnation
+		time.Sleep(500 * time.Millisecond)
+		if s.Node.State().FailingOver() {
+			t.Error("the failover waits for the feed of the failed server")
+		}
+	})
+}
+
+// openLaggingFeed opens a server's feed, and reads only the start of its snapshot.
+func openLaggingFeed(t *testing.T, s *testserver.Node, id catalog.ServerID) pb.Placement_FeedClient {
+	t.Helper()
+	server, _ := s.Node.State().Server(id)
+	stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
+		ServerId: int32(id), Incarnation: uint64(server.Incarnation),
+	}))(t)
+	nextStep(t, stream)
+	return stream
+}
+
+func TestFeed_FailoverWaitsForLaggingFeed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFailoverNode(t)
+		addLargeTables(t, s)
+		stream := openLaggingFeed(t, s, 0)
+
+		registerTablet(s, 1)
+		time.Sleep(500 * time.Millisecond)
+		if !s.Node.State().FailingOver() {
+			t.Fatal("the failover did not wait for the feed")
+		}
+
+		go func() {
+			for {
+				if _, err := stream.Recv(); err != nil {
+					return
+				}
+			}
+		}()
+		time.Sleep(200 * time.Millisecond)
+		if s.Node.State().FailingOver() {
+			t.Error("the failover still waits, although the feed is being read")
+		}
+	})
+}

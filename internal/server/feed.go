@@ -99,7 +99,7 @@ func (f *feeder) subscribe(o watch.Options) error {
 // run sends every change until the tablet server's registration is no longer valid or the call is
 // canceled.
 func (f *feeder) run(ctx context.Context) error {
-	stopTracking := f.server.node.TrackFeed(f.sub)
+	stopTracking := f.server.node.TrackFeed(f.lease, f.sub)
 	defer stopTracking()
 
 	if f.snap != nil {
