@@ -87,11 +87,12 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 		return p.Node == r.cfg.ID && p.Directory == dialed
 	})
 	isClaimed := wasExpected || isListed(Member{ID: r.cfg.ID})
-	if other.Cluster == r.GroupID() || !isClaimed {
+	self := r.dir.identity() // read once, because the directory may be bound at any moment
+	if other.Cluster == self.Cluster || !isClaimed {
 		return
 	}
 
-	if !r.dir.identity().isBound() {
+	if !self.isBound() {
 		if r.startsAlone() { // if there are several initial members, Replica.decide performs this check
 			r.retire(r.duplicateReason(other))
 		}
