@@ -183,7 +183,7 @@ func TestImport_Stdin(t *testing.T) {
 	}
 }
 
-func TestImport_ReportsCountThatContradictsHistory(t *testing.T) {
+func TestImport_CountThatContradictsHistoryNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	source, _ := newDev(t, 1)
 	source.must(t, "database", "create", "shop")
@@ -195,15 +195,15 @@ func TestImport_ReportsCountThatContradictsHistory(t *testing.T) {
 	original := source.must(t, "export")
 	edited := strings.Replace(original, `"old","bucket_count":4`, `"old","bucket_count":6`, 1)
 
-	importErrors := func(file string) string {
-		target, _ := newDev(t, 1)
-		target.in = file
-		return target.run(t.Context(), "import", "-").errs
+	intact, _ := newDev(t, 1)
+	intact.in = original
+	intact.must(t, "import", "-")
+
+	target, _ := newDev(t, 1)
+	target.in = edited
+	target.fails(t, command.ExitUsage, []string{"partition 'old' has 6 buckets", "--yes"}, "import", "-")
+	if databases := target.must(t, "database", "list"); strings.Contains(databases, "shop") {
+		t.Errorf("an unconfirmed import created a database:\n%s", databases)
 	}
-	if errs := importErrors(original); strings.Contains(errs, "warning") {
-		t.Errorf("import of the original printed %q, want no warning", errs)
-	}
-	if errs := importErrors(edited); !strings.Contains(errs, "partition 'old' has 6 buckets") {
-		t.Errorf("import of the edited file printed %q, want a warning", errs)
-	}
+	target.must(t, "import", "-", "--yes")
 }

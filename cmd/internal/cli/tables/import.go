@@ -13,7 +13,8 @@ import (
 
 // ImportCommand returns 'stave import'.
 func ImportCommand(inv *command.Invocation) *cobra.Command {
-	return &cobra.Command{
+	var yes bool
+	c := &cobra.Command{
 		Use: "import FILE", Short: "Import the catalog from an export file",
 		Long: `Import a file written by 'stave export'. Use - to read from standard input.
 
@@ -29,9 +30,12 @@ Imported tables cannot be altered or used for routing until the import completes
 			}
 			if lines := f.unexpectedCounts(); len(lines) > 0 {
 				first := lines[0].row.GetPartition()
-				inv.Warn("warning: %s:%d: partition '%s' has %d buckets, which its table did not have at layout epoch %d; "+
-					"its rows are misrouted unless they were written with that count (such partitions: %d)",
+				question := fmt.Sprintf("%s:%d: partition '%s' has %d buckets, which its table did not have at layout epoch %d; "+
+					"its rows are misrouted unless they were written with that count (such partitions: %d). Import anyway?",
 					f.name, lines[0].number, first.GetName(), first.GetBucketCount(), first.GetLayoutEpoch(), len(lines))
+				if err := inv.Confirm(c.Context(), yes, question); err != nil {
+					return err
+				}
 			}
 
 			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
@@ -45,6 +49,9 @@ Imported tables cannot be altered or used for routing until the import completes
 			})
 		},
 	}
+
+	c.Flags().BoolVar(&yes, "yes", false, "do not prompt if a bucket count contradicts its table's layout history")
+	return c
 }
 
 // importSummary is the JSON output of 'stave import'.
