@@ -296,6 +296,13 @@ func remindOfKey(inv *command.Invocation, conn *command.Connection, node string)
 	}
 }
 
+// remindOfLostKeys accompanies a replacement, after which the old certificates may still name current members.
+func remindOfLostKeys(inv *command.Invocation, conn *command.Connection) {
+	if conn.Secured {
+		inv.Warn("note: the keys on a replaced disk are not revoked; erase it, or replace the CA if you cannot")
+	}
+}
+
 func clusterFinalize(inv *command.Invocation) *cobra.Command {
 	var yes bool
 	c := inv.Subcommand(&cobra.Command{

@@ -89,6 +89,7 @@ tablet server, use 'stave machine replace'.`,
 		if err := inv.Admin(conn).RemoveMember(ctx, id); err != nil {
 			return err
 		}
+		remindOfLostKeys(inv, conn)
 
 		nonVoter := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER
 		resume := "replace"

@@ -96,7 +96,11 @@ safe to repeat the command.`,
 			}
 			replacement.Node, replacement.RaftAddr, _ = strings.Cut(next.node, "=")
 		}
-		return inv.Admin(conn).ReplaceMachine(ctx, m, replacement)
+		if err := inv.Admin(conn).ReplaceMachine(ctx, m, replacement); err != nil {
+			return err
+		}
+		remindOfLostKeys(inv, conn)
+		return nil
 	})
 
 	old.define(c)
@@ -138,6 +142,8 @@ to repeat the command.`,
 		if grace != nil {
 			r.Restore.GracePeriod = catalog.Some(*grace)
 		}
+
+		remindOfLostKeys(inv, conn)
 		if len(args) == 0 {
 			_, err := inv.Admin(conn).Recover(ctx, r)
 			return err
