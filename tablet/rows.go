@@ -189,7 +189,8 @@ func (l *replicaLog) awaitDecision(ctx context.Context, b *batch) (end catalog.L
 
 // Read checks a request, and calls read for the bucket's committed records from the given offset on, unless there are
 // none. They include every record whose Append had returned on this server or an earlier leader. Appends to the
-// bucket wait for read, so read a long range in several calls.
+// bucket wait for read, so read a long range in several calls. An error from read means that the log is damaged;
+// see [ReadFunc].
 //
 // It requires Config.Logs. The errors are those of [Server.CheckRead], the error of ctx,
 // catalog.ErrLogOffsetOutOfRange if the offset is beyond the committed records or was trimmed,
