@@ -45,6 +45,8 @@ type Situation struct {
 	Phase Phase
 	// IsManual is set if the operator, and not a fence, stops ZooKeeper.
 	IsManual bool
+	// IsFromFiles is set if Stave's copy does not come from a running ensemble.
+	IsFromFiles bool
 
 	// Leader is Up if ZooKeeper has a leader, or serves clients. Majority is Up if a majority of its voters is running,
 	// and Down if no majority can be. Servers is Up if any voter is running.
@@ -57,6 +59,8 @@ type Situation struct {
 	HasMirrored bool
 	// HasReportedSessions is set after this command's StepReportSessions.
 	HasReportedSessions bool
+	// HasRestoredSource is set after this command's StepRestoreSource.
+	HasRestoredSource bool
 	// HasStoppedCopy is set if the command has found Stave's copy as it was in PhaseStopped.
 	HasStoppedCopy bool
 	// StaveHasWrites is set once a client has changed a znode in Stave. StaveIsEmpty is set if it has no znodes or
@@ -102,16 +106,27 @@ const (
 	FailStillRunning Step = "still running"
 	FailHasWrites    Step = "has writes"
 	FailCannotReturn Step = "cannot return"
+	FailOnlyCopy     Step = "only copy"
 )
 
-// NeedsProbes reports whether Next reads the Presence fields in a phase.
-func NeedsProbes(p Phase) bool { return p.IsInterrupted() || p.IsFinished() }
+// NeedsProbes reports whether Next reads the Presence fields.
+func (s Situation) NeedsProbes() bool {
+	return s.Phase.IsInterrupted() || s.Phase.IsFinished() || s.mayDeleteOnlyCopy()
+}
+
+func (s Situation) isAbort() bool { return s.Goal == GoalAbort || s.Goal == GoalReopen }
+
+// mayDeleteOnlyCopy reports whether a mirror is about to be deleted, and only a probe can show that its source exists.
+func (s Situation) mayDeleteOnlyCopy() bool {
+	sourceExists := s.IsFromFiles || s.HasRestoredSource || s.AssumeRestored
+	return s.isAbort() && s.Phase == PhaseMirroring && !sourceExists
+}
 
 // Next returns the next step. A probe that is Unknown never leads closer to serving or deleting, unless the operator has
 // made a statement instead.
 func Next(s Situation) Step {
 	switch {
-	case s.Goal == GoalAbort || s.Goal == GoalReopen:
+	case s.isAbort():
 		return s.nextInAbort()
 	case s.Phase.IsFinished():
 		return s.nextWhileServing()
@@ -238,6 +253,8 @@ func (s Situation) nextInAbort() Step {
 		return StepDistrust
 	case s.Phase.IsInterrupted():
 		return StepRestoreSource
+	case s.mayDeleteOnlyCopy() && s.Leader != Up:
+		return FailOnlyCopy
 	case s.Phase == PhaseMirroring:
 		return StepEmpty
 	case s.Phase == PhaseAborted && s.Goal == GoalReopen:

@@ -31,6 +31,7 @@ type world struct {
 	assumesStopped                      bool
 	witness                             Witness
 	hasMirrored, hasReported, isOverdue bool
+	hasRestored                         bool
 }
 
 func (w world) hasLeader() bool { return w.isRunning && !w.isFenced }
@@ -42,9 +43,9 @@ func (w world) situation() Situation {
 	s := Situation{
 		Goal: w.goal, Phase: w.phase, IsManual: w.isManual, Witness: w.witness, IsOverdue: w.isOverdue,
 		HasMirrored: w.hasMirrored, HasReportedSessions: w.hasReported, StaveHasWrites: w.hasWrites,
-		AssumeStopped: w.assumesStopped, HasStoppedCopy: !w.lacksWrites,
+		AssumeStopped: w.assumesStopped, HasStoppedCopy: !w.lacksWrites, HasRestoredSource: w.hasRestored,
 	}
-	if !w.isReachable || !NeedsProbes(w.phase) {
+	if !w.isReachable || !s.NeedsProbes() {
 		return s
 	}
 
@@ -139,7 +140,10 @@ func (w world) effects(step Step) (states []world) {
 			w.isFenced = false
 			w.isBlocked = false
 		})
-		do(func() { w.phase = PhaseMirroring })
+		do(func() {
+			w.phase = PhaseMirroring
+			w.hasRestored = true
+		})
 	case step == StepEmpty:
 		do(func() { w.lacksWrites = true })
 		do(func() { w.phase = PhaseAborted })
@@ -234,7 +238,10 @@ func (w world) checkStep(step Step) string {
 	isAbort := w.goal == GoalAbort || w.goal == GoalReopen
 	isSourceOutOfService := w.phase.IsFinished() || w.isFenced || w.isBlocked
 	needsEvidence := step == StepServe || step == StepDecommission || step == StepRestoreSource
+	seesLeader := w.isReachable && w.hasLeader()
 	switch {
+	case step == StepEmpty && !seesLeader && !w.hasRestored:
+		return "the command deletes Stave's copy without having seen ZooKeeper"
 	case needsEvidence && !w.isReachable && !w.assumesStopped:
 		return "an unknown probe has advanced the migration"
 	case step != StepDone:
@@ -268,7 +275,7 @@ func (w world) follow(t *testing.T, goal Goal) world {
 			continue
 		case step == FailTwoWriters:
 			w.isRunning = false
-		case slices.Contains([]Step{FailSourceLost, FailUnconfirmed, FailCannotReturn, StepMirror}, step):
+		case slices.Contains([]Step{FailSourceLost, FailUnconfirmed, FailCannotReturn, FailOnlyCopy, StepMirror}, step):
 			w.isRunning = true
 		}
 		w = w.withCommand(goal)
@@ -334,6 +341,7 @@ func TestNext_Exhaustively(t *testing.T) {
 	for _, step := range []Step{
 		StepServe, StepDistrust, StepWait, StepDecommission, StepRevoke, StepReopen, FailUndecided, FailSourceLost,
 		FailUnconfirmed, FailTwoWriters, FailNotFinished, FailStillRunning, FailHasWrites, FailCannotReturn, StepTrust,
+		FailOnlyCopy,
 	} {
 		if !chosen[step] {
 			t.Errorf("the model never reaches the step %q", step)

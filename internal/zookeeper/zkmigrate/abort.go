@@ -49,6 +49,7 @@ func (m *migration) restoreSource(ctx context.Context) error {
 		}
 	}
 
+	m.hasRestoredSource = true
 	if m.isManual() {
 		m.Log("unblock ZooKeeper's clients now")
 	}

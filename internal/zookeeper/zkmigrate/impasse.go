@@ -69,6 +69,11 @@ func (m *migration) explainImpasse(step cutover.Step, probes sourceProbes) error
 		}
 		message = fmt.Sprintf("ZooKeeper cannot serve%s, so Stave keeps its copy, and neither serves: start a majority of "+
 			"its servers and run this command again; to move to Stave instead, %s", silence, forward)
+	case cutover.FailOnlyCopy:
+		code = catalog.ErrUnavailable
+		message = fmt.Sprintf("found no ZooKeeper leader%s, so Stave keeps its copy, which may be the only one: "+
+			"start a majority of ZooKeeper's servers and run this command again, "+
+			"or delete the copy anyway with --assume-restored", silence)
 	default:
 		message = fmt.Sprintf("the step %q is not implemented", step)
 	}

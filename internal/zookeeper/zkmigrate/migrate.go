@@ -64,7 +64,7 @@ type migration struct {
 	compared chan struct{}
 
 	// The remaining fields belong to the goroutine that runs the steps.
-	isConfirmed, hasMirrored bool
+	isConfirmed, hasMirrored, hasRestoredSource bool
 	// watch is nil unless this command has recorded cutover.PhaseStopped.
 	watch *watch
 	// waitingSince is the start of the current run of cutover.StepWait, or zero.
@@ -203,8 +203,9 @@ func (m *migration) observeSituation(ctx context.Context) (cutover.Situation, so
 		HasReportedSessions: m.arrivals != nil && m.arrivals.isReported, HasStoppedCopy: m.hasStoppedCopy(),
 		IsOverdue:     !m.waitingSince.IsZero() && time.Since(m.waitingSince) > o.patience,
 		AssumeStopped: o.AssumeStopped, AssumeRestored: o.AssumeRestored,
+		IsFromFiles: len(m.currentRecord().From) == 0, HasRestoredSource: m.hasRestoredSource,
 	}
-	if !cutover.NeedsProbes(s.Phase) {
+	if !s.NeedsProbes() {
 		return s, sourceProbes{}, nil
 	}
 

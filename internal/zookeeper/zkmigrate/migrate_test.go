@@ -516,6 +516,20 @@ func TestMigrate_NoticesAnAbortWhileItWaitsForSessions(t *testing.T) {
 	}
 }
 
+func TestMigrate_AbortsAMirrorWhileZooKeeperServes(t *testing.T) {
+	z := newFakeSource(t)
+	r := newReplica(z.to, t.Logf)
+	testkit.Must(r.load(t.Context()))(t)
+	testkit.NoError(t, r.claim(t.Context()))
+	testkit.NoError(t, r.advance(t.Context(), znode.StepWrite, cutover.PhaseMirroring))
+
+	o := z.options(nil)
+	o.Goal = cutover.GoalReopen
+	if s := testkit.Must(Migrate(t.Context(), z.to, o))(t); !s.Serving {
+		t.Error("the import is still in progress")
+	}
+}
+
 // The guide says to replace --cut-over with --abort, which keeps --manual.
 func TestMigrate_ManualAbortKeepsTheCopyWhileZooKeeperIsDown(t *testing.T) {
 	z := newFakeSource(t)

@@ -158,7 +158,7 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	e := m.currentObservation().ensemble
 	var servingAddr string
 	var probing sync.WaitGroup
-	if isStopped {
+	if isStopped || m.phase() == cutover.PhaseMirroring {
 		addrs := m.options.From
 		if !m.isManual() {
 			addrs = slices.Concat(addrs, e.clientAddrs())

@@ -282,13 +282,19 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 }
 
 func TestAbort_AssumeRestoredEmptiesStaveWithoutZooKeeper(t *testing.T) {
+	for _, phase := range []cutover.Phase{cutover.PhaseMirroring, cutover.PhaseFencing} {
+		t.Run(string(phase), func(t *testing.T) { abortWithoutZooKeeper(t, phase) })
+	}
+}
+
+func abortWithoutZooKeeper(t *testing.T, phase cutover.Phase) {
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree := zkdata.NewTree()
 		interrupted := newReplica(to, t.Logf)
 		tree.PutSession(1<<56, 30_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		interrupted.replace(tree)
-		interrupted.record = cutover.Record{Phase: cutover.PhaseFencing, From: []string{"127.0.0.1:1"}}
+		interrupted.record = cutover.Record{Phase: phase, From: []string{"127.0.0.1:1"}}
 		testkit.Must(0, runSteps(t.Context(), interrupted.claim, interrupted.flush))(t)
 
 		o := MigrateOptions{Goal: cutover.GoalAbort, Log: t.Logf}
