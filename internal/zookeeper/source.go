@@ -75,7 +75,8 @@ func (s *Server) MigrationIssues() []raftnode.HealthIssue {
 			"serving; unless 'stave zookeeper migrate' is still running, finish or abort it with that command", r.Phase)
 	case r.Phase.IsFinished() && leader != nil && *leader != "":
 		return issue("SOURCE_ACTIVE", "the ZooKeeper ensemble that was migrated has a leader at %s, so both systems "+
-			"accept writes and grant the same locks; stop all of its servers, and move their data away", *leader)
+			"accept writes and grant the same locks; stop all of its servers and move their data away, or after a "+
+			"rollback, restart Stave's nodes without their ZooKeeper ports", *leader)
 	case r.Phase == cutover.PhaseServing && len(r.QuorumAddrs) > 0:
 		return issue("SOURCE_NOT_DECOMMISSIONED", "the ZooKeeper ensemble that was migrated may still be running; stop "+
 			"all of its servers, move their data away, and confirm that with the decommission flag of 'stave zookeeper migrate'")

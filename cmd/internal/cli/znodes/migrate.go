@@ -317,6 +317,8 @@ func exportZnodes(inv *command.Invocation, st *state.State, dir string, o export
 		return err
 	}
 
+	inv.Warn("note: Stave still accepts ZooKeeper clients; before you start ZooKeeper in its place, stop Stave's nodes " +
+		"or restart them without their ZooKeeper ports")
 	g := command.NewGrid()
 	g.Add("file", out.File)
 	g.Add("znodes", out.Znodes)
