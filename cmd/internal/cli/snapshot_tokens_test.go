@@ -28,8 +28,12 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	old.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")
 	token := decode[issuedToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
 	old.must(t, "snapshot", "save", file)
+
+	// The context ends first if the command waits for a read, which the new cluster cannot serve.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	for _, listed := range []bool{true, false} { // the second restore keeps the cluster's access list
-		o := fresh.run(t.Context(), "snapshot", "restore", file, "--yes", "--as-copy", "--timeout", "1m")
+		o := fresh.run(ctx, "snapshot", "restore", file, "--yes", "--as-copy", "--timeout", "1h")
 		if o.code != command.ExitOK || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
 			t.Errorf("exit code %d, output %q; want token listed: %v", o.code, o.errs, listed)
 		}

@@ -49,6 +49,15 @@ func unexpiredTokens(st *state.State) (out []restoredToken) {
 // hasAccessList reports whether the cluster's permissions have changed since it was created. If so, a restore
 // keeps them and ignores the snapshot's. It returns false if the query fails.
 func hasAccessList(ctx context.Context, conn *command.Connection) bool {
+	status, err := conn.Cluster.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return false
+	}
+	isNew := status.GetCluster().GetClusterId() == "" || status.GetCluster().GetAwaitsRestore()
+	if isNew { // the query would wait for the restore, and so delay it until the timeout
+		return false
+	}
+
 	list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName,
 		&pb.ListPrincipalsRequest{})
 	if err != nil || len(list.GetPrincipals()) == 0 {
