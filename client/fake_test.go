@@ -53,6 +53,8 @@ type fake struct {
 	late func() time.Duration
 	// overload delays every unary call, including status requests.
 	overload time.Duration
+	// statusRequests includes the requests that the client has canceled.
+	statusRequests atomic.Int64
 }
 
 // fakeNode is one node of the fake, at its own address.
@@ -166,6 +168,10 @@ func (f *fake) start(id, addr string) *fakeNode {
 }
 
 func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if _, ok := req.(*pb.StatusRequest); ok {
+		f.statusRequests.Add(1)
+	}
+
 	var d time.Duration
 	f.locked(func() { d = f.overload })
 	if d > 0 && platform.Sleep(ctx, d) != nil {

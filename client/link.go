@@ -62,6 +62,7 @@ type link struct {
 	needsProbe atomic.Bool
 	// rivalQueries counts the status requests of other links' contests that are in flight.
 	rivalQueries atomic.Int32
+	rivalBackoff rivalBackoff
 	timing       *nodeTiming // set when the link joins the pool
 	identifyTook time.Duration
 	// window limits reads, and writes that have no sequence number; see enterLink.

@@ -130,6 +130,7 @@ func (p *pool) probeIfDue(l *link, s *probeSchedule) error {
 	}
 
 	c := p.newContest(l, stuckFor)
+	c.wasIdle = !sample.inUse && !isRequested
 	err := c.run()
 	if c.probeReturned {
 		s.respondedAt = time.Now()
@@ -151,6 +152,8 @@ type contest struct {
 	start time.Time
 	// wasLeader is set if the link's node was the known leader at the start.
 	wasLeader bool
+	// wasIdle is set if only another link's contest was waiting for the link at the start.
+	wasIdle bool
 	// expectedSilence is how long the node may be silent, given its recent timing.
 	expectedSilence time.Duration
 	// stuckLimit is the timeout that the link's calls have exceeded, or 0.
@@ -274,8 +277,11 @@ func (c *contest) query(ctx context.Context, l *link) {
 
 		start := time.Now()
 		status, _ := l.status(ctx) // an error also shows that the node responds, or that the link is closed
+		took := time.Since(start)
+		l.rivalBackoff.observe(status != nil && took < promptStatus)
+
 		select {
-		case c.replies <- statusReply{link: l, status: status, took: time.Since(start)}:
+		case c.replies <- statusReply{link: l, status: status, took: took}:
 		case <-ctx.Done():
 		}
 	})
@@ -348,9 +354,11 @@ func (c *contest) reattach() error {
 // usually takes less than probeTimeout. A healthy former leader first gets time to respond to the probe.
 func (c *contest) awaitsSuccessor() bool { return c.wasLeader && c.isSilentFor(2*contestPoll) }
 
+// needsRivals is false for a link that has no calls to move. Otherwise, the contests of idle links would keep
+// starting each other.
 func (c *contest) needsRivals() bool {
-	vacated := c.link.timing.isDemoted() && c.link.traffic.count() == 0
-	if vacated {
+	expectsCalls := !c.wasIdle && !c.link.timing.isDemoted()
+	if !expectsCalls && c.link.traffic.count() == 0 {
 		return false
 	}
 	probeIsSlow := !c.probeReturned && c.elapsed() >= probeTimeout/2
@@ -364,6 +372,7 @@ func (c *contest) queryRivals(ctx context.Context) {
 		interval = contestPoll
 	}
 
+	slowRivalCanWin := c.probeReturned && c.isStuck()
 	promising := false
 	for _, l := range c.pool.linksExcept(c.link) {
 		r := c.rivals[l]
@@ -375,7 +384,8 @@ func (c *contest) queryRivals(ctx context.Context) {
 		if r.status != nil && c.isCurrent(r) && !l.timing.isDemoted() {
 			promising = true
 		}
-		if !r.querying && time.Since(r.queriedAt) >= interval {
+		isDue := !r.querying && time.Since(r.queriedAt) >= interval
+		if isDue && (slowRivalCanWin || !l.rivalBackoff.isPaused()) {
 			r.querying = true
 			r.queriedAt = time.Now()
 			c.query(ctx, l)

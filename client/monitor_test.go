@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -352,4 +353,77 @@ func clientOnFollower(t *testing.T, f *fake) *Client {
 	mustRead(t, c)
 	f.nodes[0].hung.Store(false)
 	return c
+}
+
+// Probes must not keep a cluster overloaded.
+func TestMonitor_OverloadCausesFewProbes(t *testing.T) {
+	for _, nodes := range []int{3, 5} {
+		for _, delay := range []time.Duration{600 * time.Millisecond, 1200 * time.Millisecond, 2 * time.Second} {
+			t.Run(fmt.Sprintf("%d nodes/%s", nodes, delay), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) { checkProbesInOverload(t, nodes, delay) })
+			})
+		}
+	}
+}
+
+func checkProbesInOverload(t *testing.T, nodes int, delay time.Duration) {
+	f := withKey(newFake(t, nodes))
+	c := f.client(WithBatching(false), WithTimeout(30*time.Second))
+	mustRead(t, c)
+
+	jitter := rand.New(rand.NewPCG(1, 2))
+	for start := time.Now(); time.Since(start) < time.Minute; {
+		f.locked(func() { f.overload = delay + time.Duration(jitter.Int64N(int64(delay/2))) })
+		mustRead(t, c)
+	}
+	if got, limit := f.statusRequests.Load(), int64(40*nodes); got > limit {
+		t.Errorf("the client sent %d status requests in a minute, want at most %d", got, limit)
+	}
+
+	time.Sleep(maxContest)
+	f.statusRequests.Store(0)
+	time.Sleep(time.Minute)
+	if got := f.statusRequests.Load(); got != 0 {
+		t.Errorf("the idle client sent %d status requests, want none", got)
+	}
+}
+
+// The pauses that spare slow rivals must not keep calls on a failed node, even if no rival is ever prompt.
+func TestMonitor_FailoverFollowsOverload(t *testing.T) {
+	faults := map[string]func(*fake, *fakeNode){
+		"silent":     func(f *fake, n *fakeNode) { f.net.CutBoth("client", n.id) },
+		"calls hang": func(_ *fake, n *fakeNode) { n.hung.Store(true) },
+	}
+	for name, inject := range faults {
+		for _, roundTrip := range []time.Duration{0, 300 * time.Millisecond, 400 * time.Millisecond} {
+			t.Run(fmt.Sprintf("%s/%s", name, roundTrip), func(t *testing.T) {
+				for slowReads := 20; slowReads < 25; slowReads++ { // the fault meets different phases of a pause
+					inBubble(t, func(t *testing.T) { checkFailoverAfterOverload(t, roundTrip, slowReads, inject) })
+				}
+			})
+		}
+	}
+}
+
+func checkFailoverAfterOverload(t *testing.T, roundTrip time.Duration, slowReads int, inject func(*fake, *fakeNode)) {
+	f := withKey(newFake(t, 3))
+	for _, n := range f.nodes {
+		f.net.Delay(n.id, "client", roundTrip)
+	}
+	c := f.client(WithBatching(false), WithTimeout(progressLimit))
+	mustRead(t, c)
+
+	f.locked(func() { f.overload = 600 * time.Millisecond })
+	for range slowReads {
+		mustRead(t, c)
+	}
+	f.locked(func() { f.overload = 0 })
+
+	current := testkit.Must(c.pool.acquire(t.Context(), linkChoice{preferLeader: true}))(t)
+	for _, n := range f.nodes {
+		if n.id == current.id.node {
+			inject(f, n)
+		}
+	}
+	mustRead(t, c)
 }

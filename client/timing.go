@@ -1,6 +1,7 @@
 package client
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -12,6 +13,13 @@ const (
 	// afterward.
 	minDemotion = 30 * time.Second
 	maxDemotion = 8 * time.Minute
+
+	// promptStatus is a little over the longest round trip on Earth.
+	promptStatus = 350 * time.Millisecond
+	// toleratedSlowRequests is the number of status requests that a single stall can delay.
+	toleratedSlowRequests = 2
+	// maxRivalPause can add to a failover that follows an overload.
+	maxRivalPause = 2 * time.Second
 )
 
 // recentDelay remembers a long delay for slowPeriod.
@@ -86,3 +94,30 @@ func (t *nodeTiming) demote() {
 }
 
 func (t *nodeTiming) endDemotion() { t.demotedUntil.Store(nil) }
+
+// rivalBackoff spares a link that keeps responding slowly from the status requests of other links' contests. It is
+// unlikely to win them, and if all nodes are slow, the requests would prolong the overload. It is safe for concurrent use.
+type rivalBackoff struct {
+	mu           sync.Mutex
+	slowRequests int // since the last prompt response
+	pausedUntil  time.Time
+}
+
+// observe records the end of a status request.
+func (b *rivalBackoff) observe(respondedPromptly bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.slowRequests++
+	if respondedPromptly {
+		b.slowRequests = 0
+	}
+	pause := time.Duration(b.slowRequests-toleratedSlowRequests) * time.Second
+	b.pausedUntil = time.Now().Add(min(pause, maxRivalPause))
+}
+
+func (b *rivalBackoff) isPaused() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Now().Before(b.pausedUntil)
+}
