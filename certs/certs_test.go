@@ -288,6 +288,15 @@ func TestOpen_InvalidFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	leaf, err := os.ReadFile(good.Cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	halfChain := filepath.Join(t.TempDir(), "half")
+	if err := os.WriteFile(halfChain, append(leaf, leaf[:100]...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	for _, tt := range []struct {
 		name   string
 		change func(*certs.Files)
@@ -296,6 +305,7 @@ func TestOpen_InvalidFiles(t *testing.T) {
 		{"missing", func(f *certs.Files) { f.Cert = "nowhere/tls.crt" }, "nowhere/tls.crt: no such file"},
 		{"no CA", func(f *certs.Files) { f.CA = junk }, "contains no PEM certificate"},
 		{"no certificate", func(f *certs.Files) { f.Cert = junk }, "junk with"},
+		{"truncated chain", func(f *certs.Files) { f.Cert = halfChain }, "half is truncated"},
 		{"key of another", func(f *certs.Files) {
 			f.Key = filepath.Join(ours.Dir, "n2", certs.KeyFile)
 		}, "private key does not match"},

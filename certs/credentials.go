@@ -233,6 +233,9 @@ func read(f Files, serverOnly bool) (*material, error) {
 	if isTruncatedPEM(contents.ca) { // a missing CA would close the connections that use it
 		return nil, fmt.Errorf("certificates: %s is truncated", f.CA)
 	}
+	if isTruncatedPEM(contents.cert) { // peers could not verify a chain that lacks an intermediate
+		return nil, fmt.Errorf("certificates: %s is truncated", f.Cert)
+	}
 	if contents.cert == nil { // without a certificate, nothing can expire
 		m.cert.Leaf = &x509.Certificate{}
 		m.notAfter = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)

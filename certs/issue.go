@@ -180,7 +180,7 @@ func checkSameKind(dir string, replacement *x509.Certificate) error {
 
 func isNode(c *x509.Certificate) bool {
 	nodes, err := nodesOf(c)
-	return len(nodes) > 0 || err != nil
+	return err == nil && len(nodes) > 0
 }
 
 func certPEM(der []byte) []byte {

@@ -32,3 +32,10 @@ func TestIssue_RejectsIdentityAsAddress(t *testing.T) {
 		t.Errorf("Node() = %v, want an error about the reserved name", err)
 	}
 }
+
+// The connections of a node outlive its certificate, so a client must not pass for one.
+func TestIsNode_MalformedName(t *testing.T) {
+	if isNode(&x509.Certificate{DNSNames: []string{"*.node.stave.invalid"}}) {
+		t.Error("isNode() = true, want false")
+	}
+}
