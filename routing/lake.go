@@ -74,15 +74,23 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 // hudiRecordKey returns the string columns of a table's primary key that are not in its bucket key.
 // Hudi joins all primary key columns and then splits the result to get the bucket key, so a comma in
 // one of these columns can change the bucket.
-func hudiRecordKey(t *catalog.Table, bucketKeys []string) []keyColumn {
+func hudiRecordKey(t *catalog.Table, bucketKeys []string) ([]keyColumn, error) {
 	var out []keyColumn
 	for i, c := range t.Schemas[0].Columns {
 		onlyInPrimaryKey := slices.Contains(t.PrimaryKey, c.Name) && !slices.Contains(bucketKeys, c.Name)
-		if onlyInPrimaryKey && valueKind(c.Type.Root()) == datatype.String {
+		if !onlyInPrimaryKey {
+			continue
+		}
+
+		c, err := canonicalColumn(c)
+		if err != nil {
+			return nil, err
+		}
+		if valueKind(c.Type.Root()) == datatype.String {
 			out = append(out, compileColumn(c, i))
 		}
 	}
-	return out
+	return out, nil
 }
 
 // lakeViolation explains why the lake might use a different bucket for v, and how to fix the value.

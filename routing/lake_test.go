@@ -67,6 +67,19 @@ func TestRoute_HudiRecordKey(t *testing.T) {
 	wantError(t, err, nil)
 }
 
+func TestRoute_HudiRecordKeyOfHandBuiltTable(t *testing.T) {
+	table := ordersTable()
+	table.PartitionKeys = nil
+	table.BucketKeys = []string{"a"}
+	table.Properties = properties(FormatHudi, "2")
+	table.Schemas[0].Columns[1].Type = "varchar(9) not null"
+	k, err := newTableKeys(table)
+	wantError(t, err, nil)
+
+	_, _, err = k.BucketKey().Bucket(nil, []Value{Null(), String("x,a:2"), Int(1), BigInt(2)}, 4)
+	wantError(t, err, ErrLakeValue)
+}
+
 // Every function that maps a row to a bucket applies the lake check.
 func TestLakeValue_AllPaths(t *testing.T) {
 	w := newTestCatalog(t)

@@ -44,7 +44,7 @@ func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*parti
 }
 
 func partitionSupports(k datatype.Root) bool {
-	return k != datatype.Invalid && k != datatype.Decimal && k < datatype.Array
+	return k != datatype.Decimal && k < datatype.Array
 }
 
 // isPlainString reports whether the row's partition key is a single string, which is then the partition name.

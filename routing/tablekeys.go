@@ -52,7 +52,10 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 			return nil, fmt.Errorf("bucket key: %w", err)
 		}
 		if lake == FormatHudi {
-			k.bucket.recordKey = hudiRecordKey(t, bucketKeys)
+			k.bucket.recordKey, err = hudiRecordKey(t, bucketKeys)
+			if err != nil {
+				return nil, fmt.Errorf("primary key: %w", err)
+			}
 		}
 	}
 
