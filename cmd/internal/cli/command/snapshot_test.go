@@ -26,3 +26,21 @@ func TestOpenBackups_InvalidURL(t *testing.T) {
 		t.Errorf("for a local file, remote = %t and err = %v, want false and nil", remote, err)
 	}
 }
+
+func TestOpenBackups_ErrorsOmitSecrets(t *testing.T) {
+	for _, url := range []string{
+		"s3://key:hunter2@b/prefix",
+		"s3://key:hunter2@b/c-1.stave",
+		"s3://b/prefix?secret=hunter2",
+		"S3://key:hunter2@b/c-1.stave",
+		"https://key:hunter2@b/c-1.stave",
+	} {
+		_, storeErr := OpenBackupStore(url)
+		_, _, _, fileErr := OpenBackupFile(url)
+		for _, err := range []error{storeErr, fileErr} {
+			if err == nil || strings.Contains(err.Error(), "hunter2") {
+				t.Errorf("%s: error = %v, want one without the secret", url, err)
+			}
+		}
+	}
+}
