@@ -177,8 +177,8 @@ func IsTokenID(s string) bool {
 
 const tokenIDLength = 12
 
-// checkRevoke rejects the commands that would succeed, but leave access that the caller meant to revoke.
-func checkRevoke(c catalog.Revoke) *catalog.Error {
+// CheckRevoke rejects the commands that would succeed, but leave access that the caller meant to revoke.
+func CheckRevoke(c catalog.Revoke) *catalog.Error {
 	if c.TokenID != "" && c.Permission.Set {
 		return reject(catalog.ErrInvalidArgument, "both a permission and a token ID are set; revoke them one at a time")
 	}
@@ -190,7 +190,7 @@ func checkRevoke(c catalog.Revoke) *catalog.Error {
 }
 
 func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
-	if err := checkRevoke(c); err != nil {
+	if err := CheckRevoke(c); err != nil {
 		return catalog.Result{}, err
 	}
 

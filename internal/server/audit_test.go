@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"errors"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -198,6 +199,26 @@ func TestAudit_DataLoss(t *testing.T) {
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		}
+	})
+}
+
+func TestAudit_SecretInPlaceOfTokenIDIsNotStored(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		s.OK(ann.Grant("ann operator"))
+		s.Log.Lines(t)
+		before := s.Nodes[0].Node.State().Revision()
+
+		_, err := ann.Access.Revoke(s.Ctx(), &pb.RevokeRequest{Principal: "bob", TokenId: "hunter2"})
+		wantCode(t, err, catalog.ErrInvalidArgument)
+		records := fmt.Sprint(s.Log.Lines(t))
+		if !strings.Contains(records, "Revoke") || strings.Contains(records, "hunter2") {
+			t.Errorf("the audit log has %s, want the call without the secret", records)
+		}
+		if after := s.Nodes[0].Node.State().Revision(); after != before {
+			t.Errorf("the command has entered the Raft log: the revision is %d, want %d", after, before)
 		}
 	})
 }
