@@ -96,6 +96,7 @@ type junit struct {
 	names    string // a pattern for the simple names of the test classes
 	uses     string // a pattern that selects test classes by the content of their class files
 	options  []string
+	sources  []string // additional Java files
 	// embedded is true for ZooKeeper's own tests; see class.embedded. The other suites start their servers
 	// through Curator.
 	embedded bool
@@ -105,11 +106,22 @@ type junit struct {
 	shadedPrefix string
 }
 
+// distantTests are Curator's tests that expect their own next statement to run before the server responds. They
+// lose that race against a fast server on a busy machine, so their clients get some latency, on both systems.
+var distantTests = []string{
+	"testParentContainerMissing", // starts its client before it listens for the connection
+	"testReentrantSingleLock",    // releases the lock before it clears its "locked" flag
+}
+
 func curator(artifact string) junit {
 	return junit{
 		project: "curator", artifact: artifact, names: `^Test|Tests$`, uses: `org/junit/|TestInterProcess|TestEvent`,
 		library: "com/google/common/", shadedPrefix: "org/apache/curator/shaded/",
-		options: []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=error"},
+		sources: []string{testdata("curator", "DistantSocket.java")},
+		options: []string{
+			"-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
+			"-Dinterop.distantTests=" + strings.Join(distantTests, ","),
+		},
 	}
 }
 
@@ -152,7 +164,8 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 		substitutes = testdata("zookeeper", "java")
 	}
 
-	classPath, err := maven.Compile(ctx, jars, testdata("java"), substitutes)
+	sources := append([]string{testdata("java"), substitutes}, j.sources...)
+	classPath, err := maven.Compile(ctx, jars, sources...)
 	if err != nil {
 		return nil, err
 	}

@@ -39,8 +39,6 @@ var shortClasses = []string{
 var racyTests = []string{
 	// It expects an ephemeral znode to outlive a reconnect, but the client sometimes closes its old session.
 	"curator-recipes/TestTreeCache/testKilledSession",
-	// It clears its "locked" flag after it has released the lock, so the next holder can still see the flag.
-	"curator-recipes/TestInterProcessMutex/testReentrantSingleLock",
 	// It inspects the coordinator without waiting for the watch event of a new partition.
 	"fluss/RebalanceManagerITCase/testBuildClusterModel",
 }
