@@ -40,7 +40,10 @@ import (
 	"github.com/stavedb/stave/stavetest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testkit.SpeedUp()
+	goleak.VerifyTestMain(m)
+}
 
 const anyPort = "127.0.0.1:0"
 

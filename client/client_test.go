@@ -23,7 +23,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testkit.TempDirInMemory()
+	testkit.SpeedUp()
 	code := m.Run()
 	if code == 0 {
 		if err := goleak.Find(); err != nil {

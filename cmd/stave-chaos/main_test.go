@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/cmd/internal/chaos"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // TestMain doubles as the main function of the workers, nodes and tablet servers that tests start.
@@ -17,5 +18,6 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "8"); err != nil { // the tests spend most of their time waiting
 		panic(err)
 	}
+	testkit.SpeedUp()
 	os.Exit(m.Run())
 }

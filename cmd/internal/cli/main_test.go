@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
-	testkit.TempDirInMemory()
+	testkit.SpeedUp()
 	os.Exit(m.Run())
 }
 

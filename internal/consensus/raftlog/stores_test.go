@@ -19,13 +19,15 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // TestMain lowers rapid's default of 100 cases, because each case waits for dozens of fsyncs. The
 // -rapid.checks flag still takes precedence.
 func TestMain(m *testing.M) {
+	testkit.TempDirInMemory() // it parses the flags
 	set := false
-	flag.Parse()
 	flag.Visit(func(f *flag.Flag) { set = set || f.Name == "rapid.checks" })
 	if !set {
 		if err := flag.Set("rapid.checks", "15"); err != nil {

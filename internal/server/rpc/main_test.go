@@ -7,6 +7,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testkit.TempDirInMemory()
+	testkit.SpeedUp()
 	m.Run()
 }

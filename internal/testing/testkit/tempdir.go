@@ -22,8 +22,7 @@ func TempDirInMemory() {
 	if os.Getenv("TMPDIR") != "" {
 		return
 	}
-	benchmarking := flag.Lookup("test.bench").Value.String() != ""
-	if benchmarking || !usableAsTempDir(memoryDir) {
+	if isBenchmarking() || !usableAsTempDir(memoryDir) {
 		return
 	}
 	if err := os.Setenv("TMPDIR", memoryDir); err != nil {

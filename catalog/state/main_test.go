@@ -1,0 +1,12 @@
+package state_test
+
+import (
+	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+func TestMain(m *testing.M) {
+	testkit.SpeedUp()
+	m.Run()
+}
