@@ -558,6 +558,23 @@ func TestMigrate_DoesNotServeAfterALeaderThatItHasNotFollowed(t *testing.T) {
 	z.wantClosed()
 }
 
+// A process that exits can close the observer's connection before its listener.
+func TestMigrate_ServesIfTheLeadersPortClosesLast(t *testing.T) {
+	z := newFakeSource(t)
+	_, err := z.cutOver(map[string]func(){"step 2": func() {
+		z.stopLeader()
+		lingering := testkit.Must(net.Listen("tcp", z.quorum))(t)
+		t.Cleanup(func() { lingering.Close() })
+		go func() {
+			if conn, err := lingering.Accept(); err == nil {
+				lingering.Close()
+				conn.Close()
+			}
+		}()
+	}})
+	testkit.NoError(t, err)
+}
+
 func TestMigrate_ReportsTheSessionsAfterAnInterruption(t *testing.T) {
 	z := newFakeSource(t)
 	ctx, kill := context.WithCancel(t.Context())

@@ -150,7 +150,7 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	if isStopped && m.watch != nil {
 		lastLeader = m.watch.fencedLeader
 		if lastLeader == "" {
-			observer = m.probeObserver(ctx)
+			observer = m.watchObserver(ctx)
 		}
 	}
 

@@ -18,6 +18,9 @@ const (
 	// maxUnwatchedTime is how long a stopping ZooKeeper may go without a conclusive probe. A round of probes takes up to
 	// two seconds, and so does an election.
 	maxUnwatchedTime = 5 * time.Second
+	// exitTime is how long the port of an exiting leader may outlast its connections. No successor can come and go
+	// in that time, because ZooKeeper's elections wait as long for the vote of a missing server.
+	exitTime = 200 * time.Millisecond
 )
 
 // watch is what this command has seen of ZooKeeper since it recorded cutover.PhaseStopped.
@@ -30,6 +33,8 @@ type watch struct {
 	// lastSeen is when ZooKeeper last had no leader, or one with nothing new.
 	lastSeen      time.Time
 	isInterrupted bool
+	// hasLostLink is set if the observer's leader did not respond in the last round of probes.
+	hasLostLink bool
 }
 
 // stop writes the last changes, and records cutover.PhaseStopped.
@@ -41,6 +46,26 @@ func (m *migration) stop(fencedLeader string) error {
 	}
 	m.watch = &watch{zxid: zxid, fencedLeader: fencedLeader, lastSeen: time.Now()}
 	return nil
+}
+
+// watchObserver probes the observer. If its link has just closed, it gives the leader time to close its port too, which
+// would otherwise look like a leader that the observer has not followed.
+func (m *migration) watchObserver(ctx context.Context) cutover.Presence {
+	observer := m.probeObserver(ctx)
+	hasJustClosed := observer == cutover.Down && !m.watch.hasLostLink
+	m.watch.hasLostLink = observer != cutover.Up
+	if !hasJustClosed {
+		return observer
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, exitTime)
+	defer cancel()
+	hasExited := func() bool {
+		voters := m.currentObservation().ensemble.probeVoters(ctx, m.names)
+		return summarize(voters, "").leader == cutover.Down
+	}
+	_ = pollUntil(ctx, pollInterval, hasExited) // the caller's probes decide
+	return observer
 }
 
 // witness updates the watch with a round of probes.
