@@ -235,8 +235,8 @@ func TestScheduler_WrongClock(t *testing.T) {
 func TestScheduler_ClockCorrected(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		revision := uint64(0)
-		next := func() uint64 { revision++; return revision }
+		var revision atomic.Uint64
+		next := func() uint64 { return revision.Add(1) }
 		for i := range 11 {
 			at := time.Now().AddDate(1, 0, 0).Add(time.Duration(i) * time.Hour)
 			if err := os.WriteFile(filepath.Join(dir, fileName("c", at, next())), nil, 0o600); err != nil {
@@ -267,8 +267,8 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 			}
 		}
 
-		if err != nil || made != int(revision)-11 {
-			t.Errorf("only %d of the %d new backups were kept: %v", made, revision-11, err)
+		if want := int(revision.Load()) - 11; err != nil || made != want {
+			t.Errorf("only %d of the %d new backups were kept: %v", made, want, err)
 		}
 	})
 }
