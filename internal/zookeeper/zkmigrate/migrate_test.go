@@ -113,6 +113,20 @@ func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
 	return func() { l.Close(); cancel() }
 }
 
+// listenUntilProbed keeps a port open until a probe has found it. Unlike the observer, a probe sends nothing.
+func (z *fakeSource) listenUntilProbed(addr string) {
+	l := testkit.Must(net.Listen("tcp", addr))(z.t)
+	z.t.Cleanup(func() { l.Close() })
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			if n, _ := conn.Read(make([]byte, 1)); n == 0 {
+				l.Close()
+			}
+			conn.Close()
+		}
+	}()
+}
+
 func (z *fakeSource) openSession() {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -563,16 +577,27 @@ func TestMigrate_ServesIfTheLeadersPortClosesLast(t *testing.T) {
 	z := newFakeSource(t)
 	_, err := z.cutOver(map[string]func(){"step 2": func() {
 		z.stopLeader()
-		lingering := testkit.Must(net.Listen("tcp", z.quorum))(t)
-		t.Cleanup(func() { lingering.Close() })
-		go func() {
-			if conn, err := lingering.Accept(); err == nil {
-				lingering.Close()
-				conn.Close()
-			}
-		}()
+		z.listenUntilProbed(z.quorum)
 	}})
 	testkit.NoError(t, err)
+}
+
+func TestMigrate_DoesNotServeAfterAShortLivedSuccessor(t *testing.T) {
+	for name, oldPortLingers := range map[string]bool{"alone": false, "beside the exiting leader": true} {
+		t.Run(name, func(t *testing.T) {
+			z := newFakeSource(t)
+			successor := testkit.Must(parseEnsemble(z.config, ""))(t).voters[1]
+			_, err := z.cutOver(map[string]func(){"step 2": func() {
+				z.stopLeader()
+				if oldPortLingers {
+					z.listenUntilProbed(z.quorum)
+				}
+				z.listenUntilProbed(successor.quorum)
+			}})
+			wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
+			z.wantClosed()
+		})
+	}
 }
 
 func TestMigrate_ReportsTheSessionsAfterAnInterruption(t *testing.T) {

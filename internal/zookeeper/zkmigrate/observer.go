@@ -19,6 +19,8 @@ type observation struct {
 	ensemble ensemble
 	// link is nil unless the observer is up to date with a leader.
 	link *link
+	// followedLeader is the quorum address of the latest link. It remains when the link fails.
+	followedLeader string
 	// isJoined is true while the observer is connected to a leader. Otherwise, failure is the reason.
 	isJoined bool
 	failure  error
@@ -147,6 +149,7 @@ func (m *migration) handlePacket(s *observerStream, p packet) (err error) {
 		err = l.send(packet{kind: packetAck, zxid: l.epoch})
 		m.withLock(func() {
 			m.link = l
+			m.followedLeader = l.addr
 			m.epoch = l.epoch
 		})
 		return err

@@ -146,11 +146,14 @@ func summarize(voters []voterProbe, lastLeader string) sourceProbes {
 func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	isStopped := m.phase() == cutover.PhaseStopped
 	observer := cutover.Down
+	hasLinkJustClosed := false
 	lastLeader := ""
 	if isStopped && m.watch != nil {
 		lastLeader = m.watch.fencedLeader
 		if lastLeader == "" {
-			observer = m.watchObserver(ctx)
+			observer = m.probeObserver(ctx)
+			hasLinkJustClosed = observer == cutover.Down && !m.watch.hasLostLink
+			m.watch.hasLostLink = observer != cutover.Up
 		}
 	}
 
@@ -165,9 +168,15 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 		}
 		probing.Go(func() { servingAddr = m.options.Credentials.findServing(ctx, m.names, addrs) })
 	}
-	p := summarize(e.probeVoters(ctx, m.names), lastLeader)
+	var voters []voterProbe
+	if hasLinkJustClosed {
+		voters = m.probeVotersAfterExit(ctx)
+	} else {
+		voters = e.probeVoters(ctx, m.names)
+	}
 	probing.Wait()
 
+	p := summarize(voters, lastLeader)
 	p.observer = observer
 	switch {
 	case servingAddr != "":

@@ -18,8 +18,7 @@ const (
 	// maxUnwatchedTime is how long a stopping ZooKeeper may go without a conclusive probe. A round of probes takes up to
 	// two seconds, and so does an election.
 	maxUnwatchedTime = 5 * time.Second
-	// exitTime is how long the port of an exiting leader may outlast its connections. No successor can come and go
-	// in that time, because ZooKeeper's elections wait as long for the vote of a missing server.
+	// exitTime is how long the port of an exiting leader may outlast its connections.
 	exitTime = 200 * time.Millisecond
 )
 
@@ -48,24 +47,30 @@ func (m *migration) stop(fencedLeader string) error {
 	return nil
 }
 
-// watchObserver probes the observer. If its link has just closed, it gives the leader time to close its port too, which
-// would otherwise look like a leader that the observer has not followed.
-func (m *migration) watchObserver(ctx context.Context) cutover.Presence {
-	observer := m.probeObserver(ctx)
-	hasJustClosed := observer == cutover.Down && !m.watch.hasLostLink
-	m.watch.hasLostLink = observer != cutover.Up
-	if !hasJustClosed {
-		return observer
+// probeVotersAfterExit gives the observer's last leader time to close its port, which would otherwise look like a leader
+// that the observer has not followed. It returns as soon as the probes show that another voter may lead.
+func (m *migration) probeVotersAfterExit(ctx context.Context) []voterProbe {
+	o := m.currentObservation()
+	deadline := time.Now().Add(exitTime)
+	voters := o.ensemble.probeVoters(ctx, m.names)
+	for isOnlyPossibleLeader(voters, o.followedLeader) && time.Now().Before(deadline) {
+		if canceled := platform.Sleep(ctx, pollInterval); canceled != nil {
+			break
+		}
+		voters = o.ensemble.probeVoters(ctx, m.names)
 	}
+	return voters
+}
 
-	ctx, cancel := context.WithTimeout(ctx, exitTime)
-	defer cancel()
-	hasExited := func() bool {
-		voters := m.currentObservation().ensemble.probeVoters(ctx, m.names)
-		return summarize(voters, "").leader == cutover.Down
+// isOnlyPossibleLeader reports whether all quorum ports are closed, except for the one at addr.
+func isOnlyPossibleLeader(voters []voterProbe, addr string) bool {
+	var possible []string
+	for _, v := range voters {
+		if v.quorumPort.presence != cutover.Down {
+			possible = append(possible, v.quorum)
+		}
 	}
-	_ = pollUntil(ctx, pollInterval, hasExited) // the caller's probes decide
-	return observer
+	return len(possible) == 1 && possible[0] == addr
 }
 
 // witness updates the watch with a round of probes.
