@@ -75,7 +75,7 @@ var faults = []fault{
 	{kind: "dns-changing", weight: 2, do: wrongDNS},
 	{kind: "dns-move", weight: 2, do: newIP},
 	{kind: "restore", weight: 2, do: restore},
-	{kind: "restore-cut", weight: 3, do: restoreWhileIsolated},
+	{kind: "restore-cut", weight: 3, do: isolateDuringRestore},
 	{kind: "install", weight: 4, do: lostAckAfterInstall},
 	{kind: "stuck-leader", weight: 3, do: stuckLeader},
 	{kind: "blank", weight: 2, do: blankLog},
@@ -461,16 +461,21 @@ func restore(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// restoreWhileIsolated restores a snapshot on a leader that cannot reach a quorum.
-func restoreWhileIsolated(ctx context.Context, s *simulation) error {
+// isolateDuringRestore cuts the leader off at a random step of a restore. A leader that is isolated beforehand would
+// never start, because it needs a quorum to authorize the call.
+func isolateDuringRestore(ctx context.Context, s *simulation) error {
 	s.save(ctx)
 	l := s.world.leader()
 	if l == nil {
 		return nil
 	}
+
+	var restoring sync.WaitGroup
+	restoring.Go(func() { s.restoreSaved(ctx, l, 300*time.Millisecond) })
+	cluster.Sleep(ctx, time.Duration(s.world.rand.IntN(40))*time.Millisecond)
 	s.world.isolate(l)
 	s.world.calls.quiet.Store(s.world.rand.IntN(3) > 0) // if writes continue, the next leader soon has a longer log
-	s.restoreSaved(ctx, l, 300*time.Millisecond)
+	restoring.Wait()
 	return nil
 }
 
