@@ -111,6 +111,35 @@ func TestWatches_EventPrecedesChange(t *testing.T) {
 	})
 }
 
+// A cache such as Curator's reads a znode when its event arrives. If the event of a client's own write could follow
+// the response, the client's next write could overtake that read, however fast the cache is.
+func TestWatches_RecursiveEventPrecedesResponse(t *testing.T) {
+	inCluster(t, 3, func(c *cluster) {
+		const znodes = 100
+		var clients sync.WaitGroup
+		defer clients.Wait()
+
+		for _, node := range []string{"n1", "n2", "n3"} {
+			root := "/" + node
+			z := c.connect(node)
+			z.must(create(root), zk.AddWatch(root, true))
+
+			clients.Go(func() {
+				for i := range znodes {
+					if _, err := z.Do(create(root + "/" + strconv.Itoa(i))); err != nil {
+						c.t.Errorf("%s: create: %v", node, err)
+						return
+					}
+					if want := i + 1; len(z.Events) != want {
+						c.t.Errorf("%s: received %d events before response %d, want %[3]d", node, len(z.Events), want)
+						return
+					}
+				}
+			})
+		}
+	})
+}
+
 // Watches in Stave's native API do not expose znodes or session passwords.
 func TestWatches_APIOmitsZnodes(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
