@@ -174,7 +174,7 @@ func (m *migration) commitMarker(ctx context.Context) error {
 	// The command's own session would otherwise stay open in Stave until it expires.
 	m.withLock(func() { m.tree.Apply(&zkdata.Txn{Type: zkdata.TxnCloseSession, Session: m.marker.Session}) })
 	m.Log("ZooKeeper has stopped committing at zxid %#x", m.zxid())
-	if err := m.stop(o.markerLeader); err != nil {
+	if err := m.stop(&o.markerLeader); err != nil {
 		return err
 	}
 

@@ -156,7 +156,7 @@ func (r *replica) findRunningSource(ctx context.Context, inFiles ensemble, assum
 	names := newNames(net.DefaultResolver.LookupHost)
 	defer names.Close()
 	for _, e := range sources {
-		probes := summarize(e.probeVoters(ctx, names), "")
+		probes := summarize(e.probeVoters(ctx, names), nil)
 		switch {
 		case probes.leader == cutover.Up && e.hasLeader(ctx, names):
 			return "the ensemble still has a leader: stop all of its servers"

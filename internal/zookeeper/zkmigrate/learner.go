@@ -70,13 +70,17 @@ func readBuffer(r io.Reader) ([]byte, error) {
 // link is a learner's connection to the leader. One goroutine reads, and any goroutine can send.
 type link struct {
 	conn net.Conn
-	// addr is the leader's quorum address, and host is its host.
-	addr, host string
-	in         *bufio.Reader
+	// host is the leader's host.
+	host string
+	in   *bufio.Reader
+	// leaderID is the leader's server ID.
+	leaderID int64
 	// epoch is the zxid at which the leader's epoch starts.
 	epoch znode.Zxid
 	close context.CancelFunc
 }
+
+func (l *link) leader() leadership { return leadership{id: l.leaderID, epoch: l.epoch} }
 
 // Read implements io.Reader, with a timeout that measures lack of progress.
 func (l *link) Read(p []byte) (int, error) {
@@ -89,17 +93,17 @@ func (l *link) Read(p []byte) (int, error) {
 // joinLeader registers with the leader, which is the only server that listens on its quorum port. The link is
 // closed when ctx is done.
 func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int32, id int64) (*link, error) {
-	var failures []any
+	joinErr := &joinError{}
 	for _, s := range e.voters {
 		conn, err := names.Dial(ctx, s.quorum)
 		if err != nil {
-			failures = append(failures, err)
+			joinErr.causes = append(joinErr.causes, err)
 			continue
 		}
 
 		linkCtx, cancel := context.WithCancel(ctx)
 		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) // reads and writes then fail
-		l := &link{conn: conn, addr: s.quorum, close: cancel}
+		l := &link{conn: conn, leaderID: s.id, close: cancel}
 		l.in = bufio.NewReaderSize(l, 64<<10)
 		l.host, _, _ = net.SplitHostPort(s.quorum) // the address has been dialed
 
@@ -110,10 +114,23 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 		}
 
 		cancel()
-		failures = append(failures, fmt.Errorf("%s rejected the learner (%w); TLS and SASL between servers are not supported",
-			s.quorum, errors.Join(err, errProtocol)))
+		err = fmt.Errorf("%s rejected the learner (%w); TLS and SASL between servers are not supported",
+			s.quorum, errors.Join(err, errProtocol))
+		joinErr.causes = append(joinErr.causes, err)
+		joinErr.listeners = append(joinErr.listeners, s.id)
 	}
-	return nil, fmt.Errorf("no leader is reachable on ZooKeeper's quorum ports: %q", failures)
+	return nil, joinErr
+}
+
+// joinError means that no voter has accepted a learner.
+type joinError struct {
+	causes []error
+	// listeners has the IDs of the voters whose quorum port was open nevertheless.
+	listeners []int64
+}
+
+func (e *joinError) Error() string {
+	return fmt.Sprintf("no leader is reachable on ZooKeeper's quorum ports: %q", e.causes)
 }
 
 // register introduces a learner, and returns the response.

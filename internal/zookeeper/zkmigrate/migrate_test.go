@@ -12,12 +12,15 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
@@ -125,6 +128,24 @@ func (z *fakeSource) listenUntilProbed(addr string) {
 			conn.Close()
 		}
 	}()
+}
+
+// leadUntilJoined runs a leader that exits once the observer has accepted its epoch. If that is 0, it exits
+// without responding.
+func (z *fakeSource) leadUntilJoined(addr string, epoch znode.Zxid) {
+	listener := testkit.Must(net.Listen("tcp", addr))(z.t)
+	defer listener.Close()
+	conn := testkit.Must(listener.Accept())(z.t)
+	defer conn.Close()
+
+	l := &link{conn: conn, in: bufio.NewReader(conn)}
+	testkit.Must(l.receive())(z.t)
+	if epoch == 0 {
+		return
+	}
+
+	testkit.NoError(z.t, l.send(packet{kind: packetLeaderInfo, zxid: epoch}))
+	testkit.Must(l.receive())(z.t)
 }
 
 func (z *fakeSource) openSession() {
@@ -245,26 +266,28 @@ func TestMigrate_AssumeStoppedOnlyReplacesMissingEvidence(t *testing.T) {
 
 func TestSummarize_SilenceIsUnknown(t *testing.T) {
 	const up, down, unknown = cutover.Up, cutover.Down, cutover.Unknown
-	voter := func(addr string, quorum, election cutover.Presence) voterProbe {
+	voter := func(id int64, quorum, election cutover.Presence) voterProbe {
 		return voterProbe{
-			server: server{quorum: addr}, quorumPort: portProbe{presence: quorum}, electionPort: portProbe{presence: election},
+			server: server{id: id}, quorumPort: portProbe{presence: quorum}, electionPort: portProbe{presence: election},
 		}
 	}
-	stopped := voter("a", down, down)
-	follower := voter("b", down, up)
-	silent := voter("c", unknown, unknown)
+	stopped := voter(0, down, down)
+	follower := voter(1, down, up)
+	silent := voter(2, unknown, unknown)
+	second := &leadership{id: 1}
+	third := &leadership{id: 2}
 
 	for name, c := range map[string]struct {
 		voters     []voterProbe
-		lastLeader string
+		lastLeader *leadership
 		want       [3]cutover.Presence
 	}{
-		"stopped":              {[]voterProbe{stopped, stopped, stopped}, "", [3]cutover.Presence{down, down, down}},
-		"no route":             {[]voterProbe{silent, silent, silent}, "", [3]cutover.Presence{unknown, unknown, unknown}},
-		"one is silent":        {[]voterProbe{stopped, stopped, silent}, "", [3]cutover.Presence{unknown, down, unknown}},
-		"it could be the vote": {[]voterProbe{stopped, follower, silent}, "", [3]cutover.Presence{unknown, unknown, up}},
-		"fenced":               {[]voterProbe{follower, follower, silent}, "b", [3]cutover.Presence{down, up, up}},
-		"silent leader":        {[]voterProbe{follower, follower, silent}, "c", [3]cutover.Presence{unknown, up, up}},
+		"stopped":              {[]voterProbe{stopped, stopped, stopped}, nil, [3]cutover.Presence{down, down, down}},
+		"no route":             {[]voterProbe{silent, silent, silent}, nil, [3]cutover.Presence{unknown, unknown, unknown}},
+		"one is silent":        {[]voterProbe{stopped, stopped, silent}, nil, [3]cutover.Presence{unknown, down, unknown}},
+		"it could be the vote": {[]voterProbe{stopped, follower, silent}, nil, [3]cutover.Presence{unknown, unknown, up}},
+		"fenced":               {[]voterProbe{follower, follower, silent}, second, [3]cutover.Presence{down, up, up}},
+		"silent leader":        {[]voterProbe{follower, follower, silent}, third, [3]cutover.Presence{unknown, up, up}},
 	} {
 		p := summarize(c.voters, c.lastLeader)
 		if got := [3]cutover.Presence{p.leader, p.majority, p.servers}; got != c.want {
@@ -593,6 +616,109 @@ func TestMigrate_DoesNotServeAfterAShortLivedSuccessor(t *testing.T) {
 					z.listenUntilProbed(z.quorum)
 				}
 				z.listenUntilProbed(successor.quorum)
+			}})
+			wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
+			z.wantClosed()
+		})
+	}
+}
+
+func TestProbeVotersAfterExit_RepeatsASlowRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := server{id: 1, quorum: "10.0.0.1:2888", election: "10.0.0.1:3888"}
+		distant := server{id: 2, quorum: "10.0.0.2:2888", election: "10.0.0.2:3888"}
+		exit := time.Now().Add(exitTime / 2)
+
+		names := dnscache.New(net.DefaultResolver.LookupHost, func(_ context.Context, addr string) (net.Conn, error) {
+			if addr == distant.election {
+				time.Sleep(2 * exitTime)
+			}
+			if addr == leader.quorum && time.Now().Before(exit) {
+				conn, _ := net.Pipe()
+				return conn, nil
+			}
+			return nil, syscall.ECONNREFUSED
+		})
+		defer names.Close()
+
+		e := ensemble{voters: []server{leader, distant}}
+		voters := e.probeVotersAfterExit(t.Context(), names, leader.id)
+		if got := voters[0].quorumPort.presence; got != cutover.Down {
+			t.Errorf("the leader's port is %v, want %v", got, cutover.Down)
+		}
+	})
+}
+
+func TestMigrate_DoesNotTrustALeaderThatHasHadARival(t *testing.T) {
+	for _, step := range []string{"step 1", "step 2"} {
+		t.Run(step, func(t *testing.T) {
+			z := newFakeSource(t)
+			rival := testkit.Must(parseEnsemble(z.config, ""))(t).voters[1]
+			_, err := z.cutOver(map[string]func(){
+				step:          func() { z.listenUntilProbed(rival.quorum) },
+				"do not stop": z.stopLeader,
+			})
+			wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
+			z.wantClosed()
+		})
+	}
+}
+
+func TestMigrate_RemembersARivalUntilALaterLeaderIsFollowed(t *testing.T) {
+	z := newFakeSource(t)
+	rival := testkit.Must(parseEnsemble(z.config, ""))(t).voters[1]
+
+	isRestarted := false
+	restartLeader := func() {
+		z.stopLeader()
+		z.mu.Lock()
+		z.epoch += 1 << 32
+		z.mu.Unlock()
+		z.stopLeader = z.listen(z.quorum, z.lead)
+		isRestarted = true
+	}
+
+	at := map[string]func(){}
+	at["step 1"] = func() { z.listenUntilProbed(rival.quorum) }
+	at["do not stop"] = z.openSession // the command returns to step 1
+	at["ZooKeeper may have committed"] = func() { at["do not stop"] = restartLeader }
+	at["step 2"] = func() { z.stopLeader() }
+
+	testkit.Must(z.cutOver(at))(t)
+	if !isRestarted {
+		t.Error("Stave serves, although the command has only followed the leader that had a rival")
+	}
+}
+
+func TestMigrate_ServesIfTheLeaderSpellsItsAddressDifferently(t *testing.T) {
+	z := newFakeSource(t)
+	z.mu.Lock()
+	z.config = strings.ReplaceAll(z.config, "127.0.0.1", "[::ffff:127.0.0.1]")
+	z.mu.Unlock()
+
+	_, err := z.cutOver(map[string]func(){"step 2": z.stopLeader, "do not stop": z.stopLeader})
+	testkit.NoError(t, err)
+}
+
+// Each leader comes and goes between two rounds of probes.
+func TestMigrate_DoesNotServeAfterALeaderThatOnlyTheObserverFound(t *testing.T) {
+	for _, tc := range []struct {
+		name  string
+		voter int
+		epoch znode.Zxid
+	}{
+		{"a successor", 1, 2 << 32},
+		{"a successor that does not respond", 1, 0},
+		{"the same server in a new epoch", 0, 2 << 32},
+		{"the same leader", 0, 1 << 32},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			z := newFakeSource(t)
+			addr := testkit.Must(parseEnsemble(z.config, ""))(t).voters[tc.voter].quorum
+			_, err := z.cutOver(map[string]func(){"step 2": func() {
+				z.stopLeader()
+				z.leadUntilJoined(addr, tc.epoch)
+				z.leadUntilJoined(z.quorum, 0) // wait for the observer's next attempt
 			}})
 			wantError(t, err, catalog.ErrUnavailable, "cannot confirm that ZooKeeper has stopped")
 			z.wantClosed()

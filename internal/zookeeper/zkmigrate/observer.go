@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
@@ -19,8 +21,13 @@ type observation struct {
 	ensemble ensemble
 	// link is nil unless the observer is up to date with a leader.
 	link *link
-	// followedLeader is the quorum address of the latest link. It remains when the link fails.
-	followedLeader string
+	// followed is the leader of the latest link. It remains when the link fails.
+	followed leadership
+	// unfollowedEpoch is the highest epoch in which the observer has joined a leader without getting up to date, or 0.
+	unfollowedEpoch znode.Zxid
+	// contestedEpoch is the epoch of the latest leader that has had a rival during the cut-over, or 0. A deposed leader
+	// responds until it notices, so only a later leader can show what the rival has committed.
+	contestedEpoch znode.Zxid
 	// isJoined is true while the observer is connected to a leader. Otherwise, failure is the reason.
 	isJoined bool
 	failure  error
@@ -32,13 +39,25 @@ type observation struct {
 	verified bool
 	// mismatches is the number of consecutive digests that did not match.
 	mismatches int
-	// marker is the latest marker, and markerLeader is the quorum address of the leader that has sent it.
+	// marker is the latest marker, and markerLeader is the leader that has sent it.
 	marker       zkdata.Txn
-	markerLeader string
+	markerLeader leadership
 	// If keepAlive is true, the observer renews all sessions.
 	keepAlive bool
 	// If ending is true, the leader is expected to disappear.
 	ending bool
+}
+
+// hasUnfollowedLeader reports whether a leader has been found whose commits the replica may lack.
+func (o observation) hasUnfollowedLeader() bool {
+	return o.unfollowedEpoch != 0 || o.followed.epoch <= o.contestedEpoch
+}
+
+// leadership identifies a leader by its server ID and the zxid at which its epoch starts. An address would not do,
+// because each server has its own configuration, and may spell it differently.
+type leadership struct {
+	id    int64
+	epoch znode.Zxid
 }
 
 // errDiverged means that the observer must start again with a snapshot.
@@ -75,10 +94,16 @@ func (m *migration) observe(ctx context.Context) {
 // the replica changes. It always returns an error.
 func (m *migration) follow(ctx context.Context, from *znode.Zxid) (wasUpToDate bool, _ error) {
 	l, err := joinLeader(ctx, m.names, m.currentObservation().ensemble, packetObserverInfo, observerID)
+	if joinErr, ok := errors.AsType[*joinError](err); ok {
+		m.recordRivals(m.currentObservation().followed, joinErr.listeners)
+	}
 	if err != nil {
 		return false, err
 	}
-	m.withLock(func() { m.isJoined = true })
+	m.withLock(func() {
+		m.isJoined = true
+		m.unfollowedEpoch = max(m.unfollowedEpoch, l.epoch)
+	})
 
 	s := &observerStream{link: l, applied: *from, stopped: make(chan struct{})}
 	if s.applied == 0 {
@@ -97,6 +122,16 @@ func (m *migration) follow(ctx context.Context, from *znode.Zxid) (wasUpToDate b
 		m.syncsDone = m.syncsSent
 	})
 	return wasUpToDate, fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
+}
+
+// recordRivals takes the IDs of the voters whose quorum port was open while followed was the observer's latest leader.
+func (m *migration) recordRivals(followed leadership, listeners []int64) {
+	phase := m.phase()
+	isCuttingOver := phase == cutover.PhaseBlocking || phase == cutover.PhaseStopped
+	hasRival := slices.ContainsFunc(listeners, func(id int64) bool { return id != followed.id })
+	if isCuttingOver && hasRival {
+		m.withLock(func() { m.contestedEpoch = max(m.contestedEpoch, followed.epoch) })
+	}
 }
 
 // observerStream is the state of one connection of the observer.
@@ -149,8 +184,11 @@ func (m *migration) handlePacket(s *observerStream, p packet) (err error) {
 		err = l.send(packet{kind: packetAck, zxid: l.epoch})
 		m.withLock(func() {
 			m.link = l
-			m.followedLeader = l.addr
+			m.followed = l.leader()
 			m.epoch = l.epoch
+			if l.epoch >= m.unfollowedEpoch {
+				m.unfollowedEpoch = 0
+			}
 		})
 		return err
 	case packetSync:
@@ -238,7 +276,7 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	}
 	if isMarker(x) {
 		m.marker = *x
-		m.markerLeader = l.addr
+		m.markerLeader = l.leader()
 	}
 	if x.Type == zkdata.TxnReconfig {
 		return m.configure(l, x.Data)

@@ -86,6 +86,8 @@ type sourceProbes struct {
 	servesClients bool
 	// observer is whether the observer's leader has responded to a request. It is Down if there is no link.
 	observer cutover.Presence
+	// listeners has the IDs of the voters whose quorum port is open.
+	listeners []int64
 	// running has the IDs of the voters that are Up.
 	running []int64
 	// silent has the errors that have made a result Unknown.
@@ -99,17 +101,18 @@ func (p sourceProbes) describeSilence() string {
 	return p.silent[0].Error()
 }
 
-// summarize combines the probes of the voters. If lastLeader is not empty, it is the quorum address of the only voter
-// that can still lead, so the silence of the others does not matter.
-func summarize(voters []voterProbe, lastLeader string) sourceProbes {
+// summarize combines the probes of the voters. If lastLeader is not nil, it is the only voter that can still lead,
+// so the silence of the others does not matter.
+func summarize(voters []voterProbe, lastLeader *leadership) sourceProbes {
 	p := sourceProbes{leader: cutover.Down}
 	stopped := 0
 	for _, v := range voters {
-		mayLead := lastLeader == "" || v.quorum == lastLeader
+		mayLead := lastLeader == nil || v.id == lastLeader.id
 		switch {
 		case v.quorumPort.presence == cutover.Up:
 			p.leader = cutover.Up
 			p.leaderAddr = v.quorum
+			p.listeners = append(p.listeners, v.id)
 		case v.quorumPort.presence == cutover.Unknown && mayLead:
 			p.silent = append(p.silent, v.quorumPort.cause)
 			if p.leader == cutover.Down {
@@ -147,10 +150,10 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	isStopped := m.phase() == cutover.PhaseStopped
 	observer := cutover.Down
 	hasLinkJustClosed := false
-	lastLeader := ""
+	var lastLeader *leadership
 	if isStopped && m.watch != nil {
 		lastLeader = m.watch.fencedLeader
-		if lastLeader == "" {
+		if lastLeader == nil {
 			observer = m.probeObserver(ctx)
 			hasLinkJustClosed = observer == cutover.Down && !m.watch.hasLostLink
 			m.watch.hasLostLink = observer != cutover.Up
@@ -158,7 +161,8 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	}
 
 	// While the clients are being blocked, block probes their addresses. After the cut-over, these may lead anywhere.
-	e := m.currentObservation().ensemble
+	o := m.currentObservation()
+	e := o.ensemble
 	var servingAddr string
 	var probing sync.WaitGroup
 	if isStopped || m.phase() == cutover.PhaseMirroring {
@@ -170,13 +174,15 @@ func (m *migration) probeSource(ctx context.Context) sourceProbes {
 	}
 	var voters []voterProbe
 	if hasLinkJustClosed {
-		voters = m.probeVotersAfterExit(ctx)
+		voters = e.probeVotersAfterExit(ctx, m.names, o.followed.id)
 	} else {
 		voters = e.probeVoters(ctx, m.names)
 	}
 	probing.Wait()
 
 	p := summarize(voters, lastLeader)
+	m.recordRivals(o.followed, p.listeners)
+
 	p.observer = observer
 	switch {
 	case servingAddr != "":

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 )
@@ -26,9 +27,9 @@ const (
 type watch struct {
 	// zxid is ZooKeeper's last transaction.
 	zxid znode.Zxid
-	// fencedLeader is the quorum address of the leader that has committed the fence's marker. It is empty in a manual
-	// cut-over, which needs the remaining fields instead.
-	fencedLeader string
+	// fencedLeader is the leader that has committed the fence's marker. It is nil in a manual cut-over, which
+	// needs the remaining fields instead.
+	fencedLeader *leadership
 	// lastSeen is when ZooKeeper last had no leader, or one with nothing new.
 	lastSeen      time.Time
 	isInterrupted bool
@@ -37,7 +38,7 @@ type watch struct {
 }
 
 // stop writes the last changes, and records cutover.PhaseStopped.
-func (m *migration) stop(fencedLeader string) error {
+func (m *migration) stop(fencedLeader *leadership) error {
 	m.withLock(func() { m.ending = true })
 	zxid, err := m.flushAndStop(m.commandCtx)
 	if err != nil {
@@ -49,28 +50,29 @@ func (m *migration) stop(fencedLeader string) error {
 
 // probeVotersAfterExit gives the observer's last leader time to close its port, which would otherwise look like a leader
 // that the observer has not followed. It returns as soon as the probes show that another voter may lead.
-func (m *migration) probeVotersAfterExit(ctx context.Context) []voterProbe {
-	o := m.currentObservation()
+func (e ensemble) probeVotersAfterExit(ctx context.Context, names *dnscache.Cache, leaderID int64) []voterProbe {
 	deadline := time.Now().Add(exitTime)
-	voters := o.ensemble.probeVoters(ctx, m.names)
-	for isOnlyPossibleLeader(voters, o.followedLeader) && time.Now().Before(deadline) {
-		if canceled := platform.Sleep(ctx, pollInterval); canceled != nil {
-			break
+	for {
+		isLastRound := time.Now().After(deadline) // a round can take longer than exitTime
+		voters := e.probeVoters(ctx, names)
+		if isLastRound || !isOnlyPossibleLeader(voters, leaderID) {
+			return voters
 		}
-		voters = o.ensemble.probeVoters(ctx, m.names)
+		if canceled := platform.Sleep(ctx, pollInterval); canceled != nil {
+			return voters
+		}
 	}
-	return voters
 }
 
-// isOnlyPossibleLeader reports whether all quorum ports are closed, except for the one at addr.
-func isOnlyPossibleLeader(voters []voterProbe, addr string) bool {
-	var possible []string
+// isOnlyPossibleLeader reports whether all quorum ports are closed, except for that of the given server.
+func isOnlyPossibleLeader(voters []voterProbe, id int64) bool {
+	var possible []int64
 	for _, v := range voters {
 		if v.quorumPort.presence != cutover.Down {
-			possible = append(possible, v.quorum)
+			possible = append(possible, v.id)
 		}
 	}
-	return len(possible) == 1 && possible[0] == addr
+	return len(possible) == 1 && possible[0] == id
 }
 
 // witness updates the watch with a round of probes.
@@ -81,16 +83,25 @@ func (m *migration) witness(p sourceProbes) cutover.Witness {
 		return cutover.WitnessAbsent
 	case m.zxid() != w.zxid:
 		return cutover.WitnessContradicted
-	case w.fencedLeader != "":
+	case w.fencedLeader != nil:
 		return cutover.WitnessIntact
 	case p.servesClients:
 		return cutover.WitnessContradicted
+	}
+
+	o := m.currentObservation()
+	if o.hasUnfollowedLeader() && p.observer == cutover.Up {
+		m.instruct("do not stop ZooKeeper yet: its leader, server %d, may be outdated, because another server's quorum "+
+			"port has accepted connections; restart the leader and wait for the next step, or run the command with --abort",
+			o.followed.id)
 	}
 
 	// An observer learns of a commit afterward. If it is cut off when the leader stops, it never does.
 	// Nor does it learn what a leader commits before it has joined that leader.
 	isOutOfSight := p.observer == cutover.Unknown || p.leader != cutover.Down
 	switch {
+	case o.hasUnfollowedLeader():
+		w.isInterrupted = true
 	case p.observer == cutover.Up:
 		w.isInterrupted = false
 		w.lastSeen = time.Now()
@@ -159,7 +170,7 @@ func (m *migration) block(ctx context.Context) error {
 		return nil
 	}
 
-	if err := m.stop(""); err != nil {
+	if err := m.stop(nil); err != nil {
 		return err
 	}
 	m.Log("Stave has every transaction up to zxid %#x", m.watch.zxid)
