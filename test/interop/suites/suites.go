@@ -50,6 +50,7 @@ var suites = []suite{
 		project: "fluss", artifact: "fluss-server", names: `(Test|ITCase)$`,
 		uses:    `/((ZooKeeper|FlussCluster)Extension|(Replica|RemoteLog|Server)TestBase|ServerITCaseBase)`,
 		library: "org/apache/commons/cli/", shadedPrefix: "org/apache/fluss/shaded/",
+		patches: "FlussPatches", sources: []string{testdata("fluss", "EventThread.java")},
 		// Restart the server asynchronously, because two tests expect it to be down after the
 		// restart call has returned.
 		options: []string{"-Dinterop.asyncRestart=true", "-Djunit.jupiter.extensions.autodetection.enabled=true"},
@@ -63,7 +64,7 @@ var suites = []suite{
 	{name: "kazoo", load: loadKazoo},
 	{name: "zookeeper", load: junit{
 		project: "zookeeper", artifact: "zookeeper", names: "^(" + strings.Join(zooKeeperClasses, "|") + ")Test$",
-		embedded: true,
+		embedded: true, patches: "ZooKeeperPatches",
 		// ZooKeeper's build also sets this superuser, whose password is "test".
 		options: []string{
 			"-Dzookeeper.forceSync=no",
@@ -97,6 +98,7 @@ type junit struct {
 	uses     string // a pattern that selects test classes by the content of their class files
 	options  []string
 	sources  []string // additional Java files
+	patches  string   // the class in testdata/patches that adapts the suite's timing, if any
 	// embedded is true for ZooKeeper's own tests; see class.embedded. The other suites start their servers
 	// through Curator.
 	embedded bool
@@ -106,22 +108,12 @@ type junit struct {
 	shadedPrefix string
 }
 
-// distantTests are Curator's tests that expect their own next statement to run before the server responds. They
-// lose that race against a fast server on a busy machine, so their clients get some latency, on both systems.
-var distantTests = []string{
-	"testParentContainerMissing", // starts its client before it listens for the connection
-	"testReentrantSingleLock",    // releases the lock before it clears its "locked" flag
-}
-
 func curator(artifact string) junit {
 	return junit{
 		project: "curator", artifact: artifact, names: `^Test|Tests$`, uses: `org/junit/|TestInterProcess|TestEvent`,
 		library: "com/google/common/", shadedPrefix: "org/apache/curator/shaded/",
-		sources: []string{testdata("curator", "DistantSocket.java")},
-		options: []string{
-			"-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
-			"-Dinterop.distantTests=" + strings.Join(distantTests, ","),
-		},
+		patches: "CuratorPatches",
+		options: []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=error"},
 	}
 }
 
@@ -165,6 +157,10 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 	}
 
 	sources := append([]string{testdata("java"), substitutes}, j.sources...)
+	if j.patches != "" {
+		sources = append(sources, testdata("patches", "Patcher.java"), testdata("patches", j.patches+".java"))
+	}
+
 	classPath, err := maven.Compile(ctx, jars, sources...)
 	if err != nil {
 		return nil, err
@@ -175,6 +171,13 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 			return nil, fmt.Errorf("unpack %s: %w", jars[i], err)
 		}
 		classPath[slices.Index(classPath, jars[i])] = relocated
+	}
+
+	if j.patches != "" {
+		classPath, err = applyPatches(ctx, classPath, j.patches)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	var classes []class

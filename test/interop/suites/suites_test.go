@@ -34,17 +34,6 @@ var shortClasses = []string{
 	"curator-recipes/TestPersistentWatcher", "kazoo/test_client", "kazoo/test_lock", "kazoo/test_watchers",
 }
 
-// racyTests fail on ZooKeeper too if the machine is busy, so they are rerun up to racyReruns times. They
-// must still pass once. Add a test only after seeing the same failure on ZooKeeper.
-var racyTests = []string{
-	// It expects an ephemeral znode to outlive a reconnect, but the client sometimes closes its old session.
-	"curator-recipes/TestTreeCache/testKilledSession",
-	// It inspects the coordinator without waiting for the watch event of a new partition.
-	"fluss/RebalanceManagerITCase/testBuildClusterModel",
-}
-
-const racyReruns = 5
-
 // job pairs a test class with its results.
 type job struct {
 	class
@@ -52,7 +41,8 @@ type job struct {
 }
 
 // TestSuites runs the suites against Stave. It fails if a test passes on ZooKeeper but not on
-// Stave, unless testdata/differences.txt lists that test with a reason.
+// Stave, unless testdata/differences.txt lists that test with a reason. No test is rerun, because that
+// could hide an intermittent bug in Stave.
 func TestSuites(t *testing.T) {
 	summary.Verdict(t, "third-party suites have no unexpected difference")
 	jobs, baselines := loadJobs(t)
@@ -67,9 +57,7 @@ func TestSuites(t *testing.T) {
 	}
 
 	reasons := readDifferences(t)
-	runJobs(t, stave, "stave", jobs, func(j *job) []string {
-		return slices.DeleteFunc(j.differences(), func(test string) bool { return reasons[j.id()+"/"+test] != "" })
-	})
+	runJobs(t, stave, "stave", jobs)
 
 	printTable(t, jobs)
 	for _, j := range jobs {
@@ -164,27 +152,27 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 
 func logDir(system string, j *job) string { return checkout.Path("bin/interop/suites", system, j.id()) }
 
-// runJobs runs the classes concurrently, starting with the slowest. It then reruns the unexpected
-// failures once, each in its own process. Many tests have timeouts that a busy machine can exceed, and
-// some of Curator's have races that they lose if both the server and a warmed-up JVM are fast.
-func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected func(*job) []string) {
-	run := func(j *job, attempt string, tests []string) result {
-		r, err := j.run(t.Context(), target, filepath.Join(logDir(system, j), attempt), tests)
-		if err != nil {
-			t.Errorf("run %s: %v", j.id(), err)
-		}
-		t.Logf("%s: %d passed, %d failed, %d launches, %d s", filepath.Join(j.id(), attempt),
-			len(r.testsWithStatus(passed)), len(r.testsWithStatus(failed)), r.Launches, r.Seconds)
-		return r
+// runTests runs the given tests of a job, or all of them, and writes their output to a directory.
+func runTests(t *testing.T, target target, j *job, logs string, tests []string) result {
+	r, err := j.run(t.Context(), target, logs, tests)
+	if err != nil {
+		t.Errorf("run %s: %v", j.id(), err)
 	}
 
+	t.Logf("%s: %d passed, %d failed, %d launches, %d s", j.id(),
+		len(r.testsWithStatus(passed)), len(r.testsWithStatus(failed)), r.Launches, r.Seconds)
+	return r
+}
+
+// runJobs runs the classes concurrently, starting with the slowest.
+func runJobs(t *testing.T, target target, system string, jobs []*job) {
 	slowestFirst := func(a, b *job) int { return b.zooKeeper.Seconds - a.zooKeeper.Seconds }
 	slots := make(chan struct{}, max(1, *jobsFlag))
 	var wg sync.WaitGroup
 	for _, j := range slices.SortedStableFunc(slices.Values(jobs), slowestFirst) {
 		slots <- struct{}{}
 		wg.Go(func() {
-			j.got = run(j, "", nil)
+			j.got = runTests(t, target, j, logDir(system, j), nil)
 			<-slots
 		})
 	}
@@ -193,28 +181,21 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 	if t.Failed() {
 		t.FailNow()
 	}
+}
 
-	for _, j := range jobs {
-		tests := unexpected(j)
-		if len(tests) == 0 {
-			continue
-		}
+// rerunFailures runs each failed test again, in its own process. It is only for baselines: a test that fails
+// on ZooKeeper by chance would no longer be required of Stave.
+func rerunFailures(t *testing.T, target target, j *job, logs string) {
+	if j.got.Tests[wholeClass] == failed {
+		t.Logf("%s: rerunning the class", j.id())
+		j.got.merge(runTests(t, target, j, filepath.Join(logs, "rerun"), nil))
+		return
+	}
 
-		t.Logf("%s: rerunning %s", j.id(), strings.Join(tests, ", "))
-		if j.got.Tests[wholeClass] == failed {
-			j.got.merge(run(j, "rerun", nil))
-			continue
-		}
-
-		for i, test := range tests {
-			reruns := 1
-			if slices.Contains(racyTests, j.id()+"/"+test) {
-				reruns = racyReruns
-			}
-			for n := 1; n <= reruns && j.got.Tests[test] != passed; n++ {
-				j.got.merge(run(j, fmt.Sprintf("rerun%d.%d", i+1, n), []string{test}))
-			}
-		}
+	for i, test := range j.got.testsWithStatus(failed) {
+		t.Logf("%s: rerunning %s", j.id(), test)
+		dir := filepath.Join(logs, fmt.Sprint("rerun", i+1))
+		j.got.merge(runTests(t, target, j, dir, []string{test}))
 	}
 }
 
@@ -226,8 +207,9 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 		t.Fatal(err)
 	}
 
-	runJobs(t, zooKeeper, "zookeeper", jobs, func(j *job) []string { return j.got.testsWithStatus(failed) })
+	runJobs(t, zooKeeper, "zookeeper", jobs)
 	for _, j := range jobs {
+		rerunFailures(t, zooKeeper, j, logDir("zookeeper", j))
 		if j.zooKeeper.Launches > 0 && j.got.Launches == 0 {
 			t.Fatalf("%s no longer launches a server; see %s", j.id(), logDir("zookeeper", j))
 		}

@@ -113,5 +113,10 @@
       <artifactId>slf4j-simple</artifactId>
       <version>1.7.30</version>
     </dependency>
+    <dependency>
+      <groupId>org.javassist</groupId>
+      <artifactId>javassist</artifactId>
+      <version>3.33.0-GA</version>
+    </dependency>
   </dependencies>
 </project>

@@ -17,10 +17,6 @@ import org.junit.platform.launcher.core.LauncherFactory;
  * run. The report has one line per test, with its status, name and failure separated by tabs.
  */
 public final class Runner implements TestExecutionListener {
-    private static final List<String> DISTANT_TESTS = List.of(System.getProperty("interop.distantTests", "").split(","));
-    private static final String SOCKET_PROPERTY = "zookeeper.clientCnxnSocket";
-    private static final String DISTANT_SOCKET = "org.apache.zookeeper.DistantSocket";
-
     private final PrintStream report;
 
     private Runner(PrintStream report) {
@@ -62,14 +58,7 @@ public final class Runner implements TestExecutionListener {
 
     @Override
     public void executionStarted(TestIdentifier test) {
-        String name = name(test.getUniqueIdObject());
-        System.err.println("=== " + name);
-
-        if (DISTANT_TESTS.contains(name)) {
-            System.setProperty(SOCKET_PROPERTY, DISTANT_SOCKET);
-        } else {
-            System.getProperties().remove(SOCKET_PROPERTY, DISTANT_SOCKET);
-        }
+        System.err.println("=== " + name(test.getUniqueIdObject()));
     }
 
     @Override

@@ -1,0 +1,82 @@
+import javassist.CtMethod;
+
+/** Removes races from Curator's tests. The argument is the directory for the patched classes. */
+final class CuratorPatches {
+    private static final String RECIPES = "org.apache.curator.framework.recipes.";
+    private static final String PAUSE = "Thread.sleep(500L);";
+
+    private static final Patcher patcher = new Patcher();
+
+    public static void main(String[] args) throws Exception {
+        separateConnectionEvent();
+        closeBeforeInjectedExpiration();
+        keepExpiredHandle();
+        letListenersFinish();
+        resetBeforeElection();
+        letLockHolderClearFlag();
+        patcher.write(args[0]);
+    }
+
+    /**
+     * Many tests start a client before they listen for its connection event. Others assume that the event
+     * has been delivered once a request has returned. So pause before and after a client's first handshake.
+     */
+    private static void separateConnectionEvent() throws Exception {
+        String sendThread = "org.apache.zookeeper.ClientCnxn$SendThread";
+        patcher.method(sendThread, "run").insertBefore("Thread.sleep(200L);");
+        patcher.addField(sendThread, "private boolean hasConnected;");
+        patcher.method(sendThread, "onConnected").insertAfter("""
+                if (!hasConnected) {
+                    hasConnected = true;
+                    Thread.sleep(200L);
+                }""");
+    }
+
+    /**
+     * An injected expiration is announced before the handle is marked as closed. If Curator reacts in between,
+     * it closes the session on the server, but TestTreeCache expects the session to time out.
+     */
+    private static void closeBeforeInjectedExpiration() throws Exception {
+        patcher.method("org.apache.zookeeper.ZooKeeperTestable", "injectSessionExpiration")
+                .insertBefore("clientCnxn.state = org.apache.zookeeper.ZooKeeper$States.CLOSED;");
+    }
+
+    /** The test expires its handle and expects the next call to fail, but Curator may have replaced the handle. */
+    private static void keepExpiredHandle() throws Exception {
+        String test = "org.apache.curator.TestRetryLoop";
+        patcher.addField(test, "private org.apache.zookeeper.ZooKeeper firstHandle;");
+        Patcher.replaceCalls(patcher.method(test, "testRetryForeverWithSessionFailed"), "getZooKeeper", """
+                if (firstHandle == null) {
+                    firstHandle = $proceed();
+                }
+                $_ = firstHandle;""");
+    }
+
+    /** The listeners of these tests release the test before their last call has been counted. */
+    private static void letListenersFinish() throws Exception {
+        String test = RECIPES + "leader.TestLeaderLatch";
+        Patcher.afterCalls(patcher.method(test, "testNoServerAtStart"), "awaitLatch", PAUSE);
+        Patcher.afterCalls(patcher.method(test, "testCallbackNotifyLeader"), "await", PAUSE);
+    }
+
+    /**
+     * The test that sets this debug latch resets a follower on another thread, and expects that thread to start
+     * before the follower is elected.
+     */
+    private static void resetBeforeElection() throws Exception {
+        patcher.method(RECIPES + "leader.LeaderLatch", "checkLeadership").insertBefore("""
+                if (debugResetWaitBeforeNodeDeleteLatch != null) {
+                    Thread.sleep(500L);
+                }""");
+    }
+
+    /** The workers of testReentrantSingleLock release the lock before they clear their flag. Swap those steps. */
+    private static void letLockHolderClearFlag() throws Exception {
+        CtMethod worker = patcher.method(RECIPES + "locks.TestInterProcessMutexBase$6", "call");
+        Patcher.replaceCalls(worker, "set", "");
+        Patcher.beforeCalls(worker, "release", """
+                if ($0.equals(val$mutex)) {
+                    val$hasLock.set(false);
+                }""");
+    }
+}
