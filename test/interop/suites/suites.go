@@ -50,7 +50,7 @@ var suites = []suite{
 		project: "fluss", artifact: "fluss-server", names: `(Test|ITCase)$`,
 		uses:    `/((ZooKeeper|FlussCluster)Extension|(Replica|RemoteLog|Server)TestBase|ServerITCaseBase)`,
 		library: "org/apache/commons/cli/", shadedPrefix: "org/apache/fluss/shaded/",
-		patches: "FlussPatches", sources: []string{testdata("fluss", "EventThread.java")},
+		patches: "FlussPatches", sources: []string{testdata("fluss", "Await.java")},
 		// Restart the server asynchronously, because two tests expect it to be down after the
 		// restart call has returned.
 		options: []string{"-Dinterop.asyncRestart=true", "-Djunit.jupiter.extensions.autodetection.enabled=true"},

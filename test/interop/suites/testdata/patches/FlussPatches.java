@@ -9,6 +9,8 @@ final class FlussPatches {
     public static void main(String[] args) throws Exception {
         letWatcherSeeEmptyTable();
         waitForPartition();
+        waitForRemoteSegments();
+        waitForRegistration();
         deleteShortLivedSnapshot();
         disableIsrTimer();
         patcher.write(args[0]);
@@ -21,7 +23,7 @@ final class FlussPatches {
      */
     private static void letWatcherSeeEmptyTable() throws Exception {
         patcher.method(SERVER + "zk.ZooKeeperClient", "registerFirstSchema")
-                .insertAfter("interop.EventThread.drain(zkClient.getZookeeperClient().getZooKeeper());");
+                .insertAfter("interop.Await.watchers(zkClient.getZookeeperClient().getZooKeeper());");
     }
 
     /** The test inspects the coordinator without waiting for it to learn of a new partition. */
@@ -31,6 +33,26 @@ final class FlussPatches {
                 Object table = $1.getZooKeeperClient().getTable($2).get();
                 long tableId = ((org.apache.fluss.server.zk.data.TableRegistration) table).tableId;
                 $1.waitUntilTablePartitionReady(tableId, $_);""");
+    }
+
+    /** These tests count a leader's remote segments as soon as the coordinator has recorded the first one. */
+    private static void waitForRemoteSegments() throws Exception {
+        String[] tests = {"coordinator.rebalance.RebalanceManagerITCase", "log.remote.RemoteLogITCase"};
+        for (String test : tests) {
+            for (CtMethod produce : patcher.methods(SERVER + test, "produceRecordsAndWaitRemoteLogCopy")) {
+                produce.insertAfter(
+                        "interop.Await.remoteSegments(FLUSS_CLUSTER_EXTENSION.waitAndGetLeaderReplica($2).getLogTablet());");
+            }
+        }
+    }
+
+    /**
+     * The test polls for a server's new ephemeral znode. It only continues after an AssertionError, so it fails
+     * if it looks between the deletion of the old znode and the creation of the new one.
+     */
+    private static void waitForRegistration() throws Exception {
+        CtMethod poll = patcher.method(SERVER + "ServerTestBase", "lambda$registerServerNodeWhenZkClientReInitSession$0");
+        Patcher.beforeCalls(poll, "get", "org.junit.jupiter.api.Assertions.assertTrue($0.isPresent());");
     }
 
     /** The test leaves a snapshot with a TTL of 1 s, and a later test counts the expired snapshots. */

@@ -22,7 +22,12 @@ final class Patcher {
         return edit(className).getDeclaredMethod(name);
     }
 
-    CtClass edit(String className) throws NotFoundException {
+    /** Returns all overloads of a method. */
+    CtMethod[] methods(String className, String name) throws NotFoundException {
+        return method(className, name).getDeclaringClass().getDeclaredMethods(name);
+    }
+
+    private CtClass edit(String className) throws NotFoundException {
         CtClass target = pool.get(className);
         changed.add(target);
         return target;
