@@ -595,15 +595,44 @@ func TestMigrate_DoesNotServeAfterALeaderThatItHasNotFollowed(t *testing.T) {
 	z.wantClosed()
 }
 
-// A process that exits can close the observer's connection before its listener.
+// A process that exits can close the observer's connection before its listener. The dialer simulates that listener,
+// because a real one could outlast exitTime on a busy machine.
 func TestMigrate_ServesIfTheLeadersPortClosesLast(t *testing.T) {
 	z := newFakeSource(t)
-	_, err := z.cutOver(map[string]func(){"step 2": func() {
+	var m *migration
+	var isLingering atomic.Bool
+	exit := func() {
 		z.stopLeader()
-		z.listenUntilProbed(z.quorum)
-	}})
+		hasNoLink := func() bool { return m.currentObservation().link == nil }
+		testkit.NoError(t, pollUntil(t.Context(), pollInterval, hasNoLink))
+		isLingering.Store(true)
+	}
+
+	m = testkit.Must(loadMigration(t.Context(), z.to, z.options(map[string]func(){"step 2": exit})))(t)
+	m.names.Close()
+	m.names = dnscache.New(net.DefaultResolver.LookupHost, func(ctx context.Context, addr string) (net.Conn, error) {
+		isProbe := ctx.Value(probeKey{}) != nil
+		if isProbe && addr == z.quorum && isLingering.Swap(false) {
+			conn, _ := net.Pipe()
+			return conn, nil
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	})
+	defer m.names.Close()
+
+	err := withTasks(t.Context(), func(ctx context.Context, tasks *taskGroup) error {
+		m.commandCtx = ctx
+		m.tasks = tasks
+		return m.run(context.WithValue(ctx, probeKey{}, true))
+	})
 	testkit.NoError(t, err)
+	if isLingering.Load() {
+		t.Error("no probe has found the port")
+	}
 }
+
+// probeKey marks the context of the command's steps, which the observer does not inherit.
+type probeKey struct{}
 
 func TestMigrate_DoesNotServeAfterAShortLivedSuccessor(t *testing.T) {
 	for name, oldPortLingers := range map[string]bool{"alone": false, "beside the exiting leader": true} {
