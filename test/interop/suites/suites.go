@@ -60,6 +60,7 @@ var suites = []suite{
 	{name: "curator-recipes", load: curator("curator-recipes").load},
 	{name: "flink", load: junit{
 		project: "flink", artifact: "flink-runtime", names: `^((ZooKeeper|ZK).*(Test|ITCase)|LeaderElectionTest)$`,
+		patches: "PortPatches",
 	}.load},
 	{name: "kazoo", load: loadKazoo},
 	{name: "zookeeper", load: junit{
@@ -98,7 +99,7 @@ type junit struct {
 	uses     string // a pattern that selects test classes by the content of their class files
 	options  []string
 	sources  []string // additional Java files
-	patches  string   // the class in testdata/patches that adapts the suite's timing, if any
+	patches  string   // the class in testdata/patches that adapts the suite's timing
 	// embedded is true for ZooKeeper's own tests; see class.embedded. The other suites start their servers
 	// through Curator.
 	embedded bool
@@ -156,11 +157,7 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 		substitutes = testdata("zookeeper", "java")
 	}
 
-	sources := append([]string{testdata("java"), substitutes}, j.sources...)
-	if j.patches != "" {
-		sources = append(sources, testdata("patches", "Patcher.java"), testdata("patches", j.patches+".java"))
-	}
-
+	sources := append([]string{testdata("java"), testdata("patches"), substitutes}, j.sources...)
 	classPath, err := maven.Compile(ctx, jars, sources...)
 	if err != nil {
 		return nil, err
@@ -173,11 +170,9 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 		classPath[slices.Index(classPath, jars[i])] = relocated
 	}
 
-	if j.patches != "" {
-		classPath, err = applyPatches(ctx, classPath, j.patches)
-		if err != nil {
-			return nil, err
-		}
+	classPath, err = applyPatches(ctx, classPath, j.patches)
+	if err != nil {
+		return nil, err
 	}
 
 	var classes []class

@@ -105,5 +105,10 @@
       <artifactId>mockito-core</artifactId>
       <version>3.4.6</version>
     </dependency>
+    <dependency>
+      <groupId>org.javassist</groupId>
+      <artifactId>javassist</artifactId>
+      <version>3.33.0-GA</version>
+    </dependency>
   </dependencies>
 </project>

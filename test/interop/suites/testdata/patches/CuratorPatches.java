@@ -8,6 +8,7 @@ final class CuratorPatches {
     private static final Patcher patcher = new Patcher();
 
     public static void main(String[] args) throws Exception {
+        PortPatches.reservePorts(patcher);
         separateConnectionEvent();
         closeBeforeInjectedExpiration();
         keepExpiredHandle();

@@ -7,6 +7,7 @@ final class FlussPatches {
     private static final Patcher patcher = new Patcher();
 
     public static void main(String[] args) throws Exception {
+        PortPatches.reservePorts(patcher);
         letWatcherSeeEmptyTable();
         waitForPartition();
         waitForRemoteSegments();
