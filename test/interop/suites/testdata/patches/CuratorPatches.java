@@ -19,18 +19,18 @@ final class CuratorPatches {
     }
 
     /**
-     * Many tests start a client before they listen for its connection event. Others assume that the event
-     * has been delivered once a request has returned. So pause before and after a client's first handshake.
+     * Many tests start a client before they listen for its connection event. Others assume that they have
+     * handled the event before a response arrives. So pause before a client starts, and after each handshake.
      */
     private static void separateConnectionEvent() throws Exception {
         String sendThread = "org.apache.zookeeper.ClientCnxn$SendThread";
         patcher.method(sendThread, "run").insertBefore("Thread.sleep(200L);");
-        patcher.addField(sendThread, "private boolean hasConnected;");
-        patcher.method(sendThread, "onConnected").insertAfter("""
-                if (!hasConnected) {
-                    hasConnected = true;
-                    Thread.sleep(200L);
-                }""");
+        patcher.method(sendThread, "onConnected").insertAfter("Thread.sleep(200L);");
+
+        // This call returns before the event is delivered, and a later listener would count that as a change.
+        CtMethod test = patcher.method(
+                RECIPES + "shared.TestSharedCount", "testDisconnectReconnectEventDoesNotFireValueWatcher");
+        Patcher.afterCalls(test, "blockUntilConnected", PAUSE);
     }
 
     /**
