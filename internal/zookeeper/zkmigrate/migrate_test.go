@@ -1,14 +1,11 @@
 package zkmigrate
 
 import (
-	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,7 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
@@ -25,7 +21,6 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
-	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -64,161 +59,6 @@ func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 			t.Errorf("serve() = %v; want an error, because Stave does not serve", err)
 		}
 	})
-}
-
-// fakeSource is the leader of a three-server ensemble, as an observer and the probes see it.
-type fakeSource struct {
-	t  *testing.T
-	to *Stave
-	// client, quorum and election are the leader's addresses. Only the quorum port is open at first.
-	client, quorum, election, config string
-	stopLeader                       func()
-
-	mu      sync.Mutex
-	epoch   znode.Zxid
-	history []packet
-	// isMute is set while the leader's packets are lost.
-	isMute  bool
-	renewed int // the number of sessions in the latest response to a ping
-}
-
-func newFakeSource(t *testing.T) *fakeSource {
-	t.Parallel()
-	addrs := testkit.Addrs(t, 7)
-	z := &fakeSource{t: t, client: addrs[0], quorum: addrs[1], election: addrs[2], epoch: 1 << 32}
-	for i := 1; i < len(addrs); i += 2 {
-		_, port, _ := net.SplitHostPort(addrs[i+1])
-		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
-	}
-
-	cluster := stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" })
-	z.to = &Stave{Client: cluster.Client(), Dial: cluster.Dial}
-	z.stopLeader = z.listen(z.quorum, z.lead)
-	z.openSession()
-
-	// With this record, and while the client port is closed, the command needs no session.
-	r := newReplica(z.to, t.Logf)
-	r.record = cutover.Record{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
-	testkit.Must(0, runSteps(t.Context(), r.claim, r.recordStopping))(t)
-	return z
-}
-
-func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
-	l := testkit.Must(net.Listen("tcp", addr))(z.t)
-	ctx, cancel := context.WithCancel(z.t.Context())
-	go func() {
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			context.AfterFunc(ctx, func() { conn.Close() })
-			go func() { handle(conn); conn.Close() }()
-		}
-	}()
-	z.t.Cleanup(func() { l.Close() })
-	return func() { l.Close(); cancel() }
-}
-
-// listenUntilProbed keeps a port open until a probe has found it. Unlike the observer, a probe sends nothing.
-func (z *fakeSource) listenUntilProbed(addr string) {
-	l := testkit.Must(net.Listen("tcp", addr))(z.t)
-	z.t.Cleanup(func() { l.Close() })
-	go func() {
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			if n, _ := conn.Read(make([]byte, 1)); n == 0 {
-				l.Close()
-			}
-			conn.Close()
-		}
-	}()
-}
-
-// leadUntilJoined runs a leader that exits once the observer has accepted its epoch. If that is 0, it exits
-// without responding.
-func (z *fakeSource) leadUntilJoined(addr string, epoch znode.Zxid) {
-	listener := testkit.Must(net.Listen("tcp", addr))(z.t)
-	defer listener.Close()
-	conn := testkit.Must(listener.Accept())(z.t)
-	defer conn.Close()
-
-	l := &link{conn: conn, in: bufio.NewReader(conn)}
-	testkit.Must(l.receive())(z.t)
-	if epoch == 0 {
-		return
-	}
-
-	testkit.NoError(z.t, l.send(packet{kind: packetLeaderInfo, zxid: epoch}))
-	testkit.Must(l.receive())(z.t)
-}
-
-func (z *fakeSource) openSession() {
-	z.mu.Lock()
-	defer z.mu.Unlock()
-	zxid := z.epoch + znode.Zxid(len(z.history)) + 1
-	z.history = append(z.history, packet{
-		packetInform, zxid, jute.Encode(1<<56+int64(zxid), int32(0), zxid, int64(0), zkdata.TxnCreateSession, int32(30_000)),
-	})
-}
-
-// lead sends new transactions and a ping whenever the observer requests a sync.
-func (z *fakeSource) lead(conn net.Conn) {
-	l := &link{conn: conn, in: bufio.NewReader(conn)}
-	sent := 0
-	for p, err := l.receive(); err == nil; p, err = l.receive() {
-		var out []packet
-		z.mu.Lock()
-		switch p.kind {
-		case packetObserverInfo:
-			out = []packet{{kind: packetLeaderInfo, zxid: z.epoch}}
-		case packetAckEpoch:
-			out = []packet{{packetNewLeader, z.epoch, []byte(z.config)}, {kind: packetUpToDate}}
-			out = slices.Concat(z.history, out)
-			sent = len(z.history)
-		case packetRequest:
-			if int32(binary.BigEndian.Uint32(p.data[12:])) != zkdata.TxnCloseSession {
-				out = slices.Concat(z.history[sent:], []packet{{kind: packetPing}, {kind: packetSync}})
-				sent = len(z.history)
-			}
-		case packetPing:
-			z.renewed = len(p.data) / 12
-		}
-		if z.isMute {
-			out = nil
-		}
-		z.mu.Unlock()
-
-		for _, p := range out {
-			_ = l.send(p)
-		}
-	}
-}
-
-// options returns the options of a cut-over that calls a function at the first line that starts with its key.
-func (z *fakeSource) options(at map[string]func()) MigrateOptions {
-	var mu sync.Mutex
-	return MigrateOptions{
-		From: []string{z.client}, ConnectTimeout: time.Second, Goal: cutover.GoalCutOver,
-		Confirm: func(string) error { return nil },
-		Log: func(format string, args ...any) {
-			mu.Lock()
-			defer mu.Unlock()
-			z.t.Logf(format, args...)
-			for prefix, f := range at {
-				if strings.HasPrefix(format, prefix) {
-					delete(at, prefix)
-					f()
-				}
-			}
-		},
-	}
-}
-
-func (z *fakeSource) cutOver(at map[string]func()) (*Summary, error) {
-	return Migrate(z.t.Context(), z.to, z.options(at))
-}
-
-func (z *fakeSource) wantClosed() {
-	z.t.Helper()
-	if s := testkit.Must(z.to.readSummary(z.t.Context()))(z.t); s.Serving {
-		z.t.Error("Stave serves")
-	}
 }
 
 // The command loses sight of ZooKeeper, which acknowledges a write and is then stopped.
