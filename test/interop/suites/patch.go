@@ -4,9 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
@@ -18,22 +16,15 @@ func applyPatches(ctx context.Context, classPath maven.ClassPath, mainClass stri
 	// The names on the class path change with their contents, which include the compiled patches.
 	key := sha256.Sum256([]byte(classPath.String() + mainClass))
 
-	var dir string
-	err := checkout.Locked("patch", func(cache string) error {
-		dir = filepath.Join(cache, fmt.Sprintf("%.8x.patched", key))
-		if _, err := os.Stat(dir); err == nil {
-			return nil
-		}
-
-		partial := dir + ".tmp"
-		cmd := exec.CommandContext(ctx, "java", "-cp", classPath.String(), mainClass, partial)
+	patched, err := checkout.CachedDir(fmt.Sprintf("%.8x.patched", key), func(dir string) error {
+		cmd := exec.CommandContext(ctx, "java", "-cp", classPath.String(), mainClass, dir)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("run %s: %w\n%s", mainClass, err, out)
 		}
-		return os.Rename(partial, dir)
+		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return append(maven.ClassPath{dir}, classPath...), nil
+	return append(maven.ClassPath{patched}, classPath...), nil
 }

@@ -16,27 +16,19 @@ import (
 // unpack extracts a test jar into a cached directory, and prepends shadedPrefix to every reference
 // to the given library package. Curator and Fluss shade libraries in their main jars but not in
 // their test jars. Without this rewrite, some of the published tests could not be linked.
-func unpack(jar, library, shadedPrefix string) (dir string, err error) {
-	err = checkout.Locked("unpack", func(cache string) error {
-		dir = filepath.Join(cache, fmt.Sprintf("%.8x.tests", sha256.Sum256([]byte(jar+library+shadedPrefix))))
-		if _, err := os.Stat(dir); err == nil {
-			return nil
-		}
-
+func unpack(jar, library, shadedPrefix string) (string, error) {
+	key := sha256.Sum256([]byte(jar + library + shadedPrefix))
+	return checkout.CachedDir(fmt.Sprintf("%.8x.tests", key), func(dir string) error {
 		archive, err := zip.OpenReader(jar)
 		if err != nil {
 			return err
 		}
 		defer archive.Close() //nolint:errcheck // the file is only read
 
-		partial := dir + ".tmp"
-		if err := os.RemoveAll(partial); err != nil {
+		if err := os.CopyFS(dir, archive); err != nil {
 			return err
 		}
-		if err := os.CopyFS(partial, archive); err != nil {
-			return err
-		}
-		if err := filepath.WalkDir(partial, func(path string, _ fs.DirEntry, err error) error {
+		return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || filepath.Ext(path) != ".class" {
 				return err
 			}
@@ -45,12 +37,8 @@ func unpack(jar, library, shadedPrefix string) (dir string, err error) {
 				return err
 			}
 			return os.WriteFile(path, replaceConstants(class, library, shadedPrefix+library), 0o644)
-		}); err != nil {
-			return err
-		}
-		return os.Rename(partial, dir)
+		})
 	})
-	return dir, err
 }
 
 // replaceConstants replaces a substring in the string constants of a valid class file. The format is

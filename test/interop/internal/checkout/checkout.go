@@ -37,3 +37,25 @@ func Locked(name string, build func(cache string) error) (err error) {
 	}
 	return build(cache)
 }
+
+// CachedDir returns the path of the cached directory with the given name. If there is none, it calls the callback to
+// create the contents at a temporary path, so a failed or interrupted build is never cached.
+func CachedDir(name string, build func(dir string) error) (string, error) {
+	var dir string
+	err := Locked(name, func(cache string) error {
+		dir = filepath.Join(cache, name)
+		if _, err := os.Stat(dir); err == nil {
+			return nil
+		}
+
+		partial := dir + ".tmp"
+		if err := os.RemoveAll(partial); err != nil {
+			return err
+		}
+		if err := build(partial); err != nil {
+			return err
+		}
+		return os.Rename(partial, dir)
+	})
+	return dir, err
+}

@@ -93,18 +93,9 @@ func Compile(ctx context.Context, deps ClassPath, sources ...string) (ClassPath,
 		return nil, err
 	}
 
-	var classes string
-	err = checkout.Locked(key, func(cache string) error {
-		classes = filepath.Join(cache, key+".classes")
-		if _, err := os.Stat(classes); err == nil {
-			return nil
-		}
-		partial := classes + ".tmp"
-		args := []string{"-proc:none", "-encoding", "UTF-8", "-cp", deps.String(), "-d", partial}
-		if err := run(ctx, "javac", append(args, files...)); err != nil {
-			return err
-		}
-		return os.Rename(partial, classes)
+	classes, err := checkout.CachedDir(key+".classes", func(dir string) error {
+		args := []string{"-proc:none", "-encoding", "UTF-8", "-cp", deps.String(), "-d", dir}
+		return run(ctx, "javac", append(args, files...))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("compile %s: %w", strings.Join(sources, ", "), err)
