@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -284,6 +285,42 @@ func TestMigrate_ServersStopOneAtATime(t *testing.T) {
 		}
 	}
 	testkit.Must(l.migrate("step 2", stopSlowly, "--cut-over", "--yes"))(t)
+	a.check(l.stave)
+}
+
+// A follower's quorum port accepts connections for a while, like that of a second leader. The operator follows the
+// command's instructions.
+func TestMigrate_ContinuesAfterASuspectedLeaderIsRestarted(t *testing.T) {
+	skipIfShort(t)
+	l := startLive(t, ensemble.ZooKeeper39, true)
+	l.mustMigrate("--once")
+	a := l.startApplication()
+	leader := testkit.Must(l.source.Leader(t.Context()))(t)
+	follower := (leader + 1) % 3
+
+	var rival net.Listener
+	hasRestarted := false
+	operate := func(line string, _ *os.Process) {
+		switch {
+		case strings.HasPrefix(line, "step 1"):
+			l.relays.Block()
+		case strings.HasPrefix(line, "step 2") && rival == nil:
+			rival = testkit.Must(net.Listen("tcp", l.source.QuorumAddr(follower)))(t)
+			t.Cleanup(func() { rival.Close() })
+		case strings.HasPrefix(line, "do not stop ZooKeeper yet"):
+			testkit.NoError(t, rival.Close())
+			l.wantStaveClosed()
+			l.source.Kill(leader)
+			testkit.NoError(t, l.source.Restart(t.Context()))
+			hasRestarted = true
+		case strings.HasPrefix(line, "step 2") && hasRestarted:
+			l.stopSource()
+		}
+	}
+
+	from := strings.Join(l.relays.Addrs(), ",")
+	testkit.Must(l.command(operate, "migrate", "--from", from, "--cut-over", "--yes", "--session-wait", "0"))(t)
+	l.wantSourceStopped()
 	a.check(l.stave)
 }
 
