@@ -15,6 +15,7 @@ final class CuratorPatches {
         letListenersFinish();
         resetBeforeElection();
         letLockHolderClearFlag();
+        watchBeforeUpdate();
         patcher.write(args[0]);
     }
 
@@ -79,5 +80,16 @@ final class CuratorPatches {
                 if ($0.equals(val$mutex)) {
                     val$hasLock.set(false);
                 }""");
+    }
+
+    /**
+     * The test queues a watch and an update while the server is down, but Curator retries them in any order.
+     * Set the watch in the foreground, and stop the server afterward.
+     */
+    private static void watchBeforeUpdate() throws Exception {
+        CtMethod test = patcher.method(RECIPES + "nodes.TestPersistentEphemeralNode", "testSetDataWhenDisconnected");
+        Patcher.replaceCalls(test, "stop", "");
+        Patcher.replaceCalls(test, "inBackground", "$_ = $0;");
+        Patcher.beforeCalls(test, "setData", "server.stop();");
     }
 }
