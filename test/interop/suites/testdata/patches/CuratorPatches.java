@@ -16,6 +16,7 @@ final class CuratorPatches {
         resetBeforeElection();
         letLockHolderClearFlag();
         watchBeforeUpdate();
+        holdLockUntilContenderGivesUp();
         patcher.write(args[0]);
     }
 
@@ -91,5 +92,14 @@ final class CuratorPatches {
         Patcher.replaceCalls(test, "stop", "");
         Patcher.replaceCalls(test, "inBackground", "$_ = $0;");
         Patcher.beforeCalls(test, "setData", "server.stop();");
+    }
+
+    /**
+     * In testReentrant2Threads, one thread holds a lock for at most 10 s, and another waits 10 s for it. The test
+     * expects the second timer to expire first.
+     */
+    private static void holdLockUntilContenderGivesUp() throws Exception {
+        CtMethod holder = patcher.method(RECIPES + "locks.TestInterProcessMutexBase", "bar");
+        Patcher.replaceCalls(holder, "await", "$_ = $proceed(1L, java.util.concurrent.TimeUnit.MINUTES);");
     }
 }
