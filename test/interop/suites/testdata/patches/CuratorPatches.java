@@ -17,6 +17,10 @@ final class CuratorPatches {
         letLockHolderClearFlag();
         watchBeforeUpdate();
         holdLockUntilContenderGivesUp();
+        waitForNewHandle();
+        letWatchersRead();
+        letWritersQueue();
+        keepConsumerBehindProducer();
         patcher.write(args[0]);
     }
 
@@ -101,5 +105,62 @@ final class CuratorPatches {
     private static void holdLockUntilContenderGivesUp() throws Exception {
         CtMethod holder = patcher.method(RECIPES + "locks.TestInterProcessMutexBase", "bar");
         Patcher.replaceCalls(holder, "await", "$_ = $proceed(1L, java.util.concurrent.TimeUnit.MINUTES);");
+    }
+
+    /** These tests expire their session, and give Curator one retry after 1 ms to replace the handle. */
+    private static void waitForNewHandle() throws Exception {
+        CtMethod[] tests = {
+            patcher.method("org.apache.curator.framework.imps.TestFrameworkEdges", "testSessionKilled"),
+            patcher.method(RECIPES + "locks.TestInterProcessMutex", "testPersistentLock"),
+        };
+        for (CtMethod test : tests) {
+            Patcher.afterCalls(test, "injectSessionExpiration", PAUSE);
+        }
+    }
+
+    /** These tests expect the read that a watch event triggers to precede their own next call. */
+    private static void letWatchersRead() throws Exception {
+        CtMethod cacheTest = patcher.method(RECIPES + "cache.TestCuratorCache", "testUpdateWhenNotCachingData");
+        Patcher.beforeCalls(cacheTest, "setData", PAUSE);
+
+        CtMethod countTest = patcher.method(
+                RECIPES + "shared.TestSharedCount", "testDisconnectReconnectEventDoesNotFireValueWatcher");
+        Patcher.afterCalls(countTest, "trySetCount", PAUSE);
+    }
+
+    /** The test counts the writers that wait for a lock, but they release the test before they request the lock. */
+    private static void letWritersQueue() throws Exception {
+        CtMethod test = patcher.method(RECIPES + "locks.TestInterProcessReadWriteLock", "testGetParticipantNodes");
+        Patcher.afterCalls(test, "await", PAUSE);
+    }
+
+    /**
+     * A queue only sorts the items that it has seen, so these tests fail if the consumer overtakes the producer.
+     * The consumer now starts when it sees firstBatch items, and continues when it also sees awaitedItem.
+     */
+    private static void keepConsumerBehindProducer() throws Exception {
+        String queue = RECIPES + "queue.DistributedQueue";
+        patcher.addField(queue, "static volatile int firstBatch;");
+        patcher.method(queue, "runLoop").insertBefore("""
+                while (childrenCache.getData().children.size() < firstBatch) {
+                    Thread.sleep(10L);
+                }
+                firstBatch = 0;""");
+
+        patcher.addField(queue, "static volatile String awaitedItem;");
+        Patcher.afterCalls(patcher.method(queue, "processChildren"), "execute", """
+                while (awaitedItem != null && !String.valueOf(childrenCache.getData().children).contains(awaitedItem)) {
+                    Thread.sleep(10L);
+                }
+                awaitedItem = null;""");
+
+        String delayTests = RECIPES + "queue.TestDistributedDelayQueue";
+        patcher.method(delayTests, "testSimple").insertBefore(queue + ".firstBatch = 10;");
+
+        String priorityTests = RECIPES + "queue.TestDistributedPriorityQueue";
+        patcher.method(priorityTests, "testAdditions").insertBefore(queue + ".firstBatch = 2;");
+        CtMethod refreshTest = patcher.method(priorityTests, "testMinItemsBeforeRefresh");
+        refreshTest.insertBefore(queue + ".firstBatch = 10;");
+        refreshTest.insertBefore(queue + ".awaitedItem = \"queue-100000001\";"); // priority 1
     }
 }
