@@ -14,6 +14,7 @@ final class FlussPatches {
         waitForRegistration();
         deleteShortLivedSnapshot();
         disableIsrTimer();
+        letWatcherReadBeforeDrop();
         patcher.write(args[0]);
     }
 
@@ -72,5 +73,21 @@ final class FlussPatches {
         for (String test : tests) {
             patcher.method(SERVER + "replica.AdjustIsrTest", test).insertBefore("replicaManager.isrTimerDisabled = true;");
         }
+    }
+
+    /** These tests drop a table right after a change, but expect the coordinator's watcher to have read the change. */
+    private static void letWatcherReadBeforeDrop() throws Exception {
+        CtMethod alterTest = patcher.method(
+                SERVER + "coordinator.event.watcher.TableChangeWatcherTest", "testTableRegistrationChange");
+        Patcher.beforeCalls(alterTest, "dropTable",
+                "interop.Await.watchers(zookeeperClient.getCuratorClient().getZookeeperClient().getZooKeeper());");
+
+        CtMethod partitionTest = patcher.method(SERVER + "coordinator.TableManagerITCase", "testPartitionedTableManagement");
+        Patcher.afterCalls(partitionTest, "waitValue", """
+                java.util.Map partitions = (java.util.Map) $_;
+                long partitionId = ((Long) partitions.values().iterator().next()).longValue();
+                Object assignment = zkClient.getPartitionAssignment(partitionId).get();
+                long tableId = ((org.apache.fluss.server.zk.data.PartitionAssignment) assignment).getTableId();
+                FLUSS_CLUSTER_EXTENSION.waitUntilTablePartitionReady(tableId, partitionId);""");
     }
 }
