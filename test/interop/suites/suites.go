@@ -235,7 +235,10 @@ func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, e
 		}
 
 		command := func(report, tmp string, tests []string) *exec.Cmd {
-			args := []string{"-m", "pytest", "-v", "--timeout=120", "-p", "interop_plugin", "-p", "no:cacheprovider"}
+			args := []string{
+				"-m", "pytest", "-v", "--timeout=120",
+				"-p", "interop_plugin", "-p", "interop_patches", "-p", "no:cacheprovider",
+			}
 			for _, test := range tests {
 				args = append(args, file+"::"+test)
 			}

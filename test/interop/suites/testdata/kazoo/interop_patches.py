@@ -1,0 +1,52 @@
+"""A pytest plugin that removes races from kazoo's tests."""
+
+import time
+
+import pytest
+from kazoo.protocol.connection import ConnectionHandler
+from kazoo.protocol.serialization import SetData
+from kazoo.recipe.lock import Lock
+
+
+def delay_handover(monkeypatch):
+    """The test hangs unless its main thread runs between two holders of a lock."""
+    release = Lock.release
+
+    def release_later(lock):
+        time.sleep(0.5)
+        return release(lock)
+
+    monkeypatch.setattr(Lock, "release", release_later)
+
+
+def keep_barrier_open(monkeypatch):
+    """The first thread that leaves the barrier closes it, although others may not have passed yet."""
+    monkeypatch.setattr("kazoo.tests.test_lock.SleepBarrier.__exit__", lambda *args: None)
+
+
+def leave_response_unread(monkeypatch):
+    """The test sends a write, and expects to drop its connection before the response arrives."""
+    read_socket = ConnectionHandler._read_socket
+
+    def read_unless_writing(connection, timeout):
+        is_writing = any(isinstance(request, SetData) for request, _, _ in connection.client._pending)
+        if is_writing:
+            return None
+        return read_socket(connection, timeout)
+
+    monkeypatch.setattr(ConnectionHandler, "_read_socket", read_unless_writing)
+
+
+PATCHES = {
+    "test_lock": delay_handover,
+    "test_rw_lock": delay_handover,
+    "test_lock_many_threads": keep_barrier_open,
+    "test_connection_dropped": leave_response_unread,
+}
+
+
+@pytest.fixture(autouse=True)
+def apply_patch(request, monkeypatch):
+    patch = PATCHES.get(request.node.name)
+    if patch:
+        patch(monkeypatch)
