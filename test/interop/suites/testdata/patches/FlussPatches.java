@@ -15,6 +15,7 @@ final class FlussPatches {
         deleteShortLivedSnapshot();
         disableIsrTimer();
         letWatcherReadBeforeDrop();
+        disablePartitionTimer();
         patcher.write(args[0]);
     }
 
@@ -89,5 +90,15 @@ final class FlussPatches {
                 Object assignment = zkClient.getPartitionAssignment(partitionId).get();
                 long tableId = ((org.apache.fluss.server.zk.data.PartitionAssignment) assignment).getTableId();
                 FLUSS_CLUSTER_EXTENSION.waitUntilTablePartitionReady(tableId, partitionId);""");
+    }
+
+    /**
+     * This class checks for missing partitions every second, with a clock that lags by a random time. The check can
+     * add yesterday's partition while a test drops its database, which recreates the database's znode. The tests
+     * only need the partitions that a new table gets at once.
+     */
+    private static void disablePartitionTimer() throws Exception {
+        CtMethod configure = patcher.method(SERVER + "coordinator.TableManagerITCase", "initConf");
+        Patcher.replaceCalls(configure, "ofSeconds", "$_ = java.time.Duration.ofDays(1L);");
     }
 }
