@@ -298,22 +298,28 @@ func TestMigrate_ContinuesAfterASuspectedLeaderIsRestarted(t *testing.T) {
 	leader := testkit.Must(l.source.Leader(t.Context()))(t)
 	follower := (leader + 1) % 3
 
+	const (
+		beforeRival = iota
+		rivalListening
+		leaderRestarted
+	)
+	phase := beforeRival
 	var rival net.Listener
-	hasRestarted := false
 	operate := func(line string, _ *os.Process) {
 		switch {
 		case strings.HasPrefix(line, "step 1"):
 			l.relays.Block()
-		case strings.HasPrefix(line, "step 2") && rival == nil:
+		case strings.HasPrefix(line, "step 2") && phase == beforeRival:
 			rival = testkit.Must(net.Listen("tcp", l.source.QuorumAddr(follower)))(t)
 			t.Cleanup(func() { rival.Close() })
+			phase = rivalListening
 		case strings.HasPrefix(line, "do not stop ZooKeeper yet"):
 			testkit.NoError(t, rival.Close())
 			l.wantStaveClosed()
 			l.source.Kill(leader)
 			testkit.NoError(t, l.source.Restart(t.Context()))
-			hasRestarted = true
-		case strings.HasPrefix(line, "step 2") && hasRestarted:
+			phase = leaderRestarted
+		case strings.HasPrefix(line, "step 2") && phase == leaderRestarted:
 			l.stopSource()
 		}
 	}
