@@ -1,6 +1,7 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import org.apache.flink.configuration.Configuration;
@@ -18,9 +19,11 @@ import org.apache.flink.util.CloseableIterator;
  */
 public final class SqlClient {
     private static final Responses responses = new Responses();
-    private static volatile JobClient job;
+    /** The job of the most recent statement. It never completes if that statement has no job. */
+    private static volatile CompletableFuture<JobClient> job = new CompletableFuture<>();
 
     public static void main(String[] args) throws Exception {
+        System.setErr(new StuckWriterDetector(SqlClient::cancelJob));
         ExecutorService worker = Executors.newSingleThreadExecutor();
         // The planner keeps thread-local state, so the thread that uses it must create it.
         TableEnvironment tables = worker.submit(() -> TableEnvironment.create(startCluster())).get();
@@ -29,11 +32,16 @@ public final class SqlClient {
             String statement = line;
             if (!statement.isEmpty()) {
                 worker.execute(() -> execute(tables, statement));
-            } else if (job != null) {
-                job.cancel();
+            } else {
+                cancelJob();
             }
         }
         System.exit(0);
+    }
+
+    /** Returns at once. A job that is still being submitted is canceled after the submission. */
+    private static void cancelJob() {
+        job.thenAcceptAsync(JobClient::cancel);
     }
 
     /** Starts one cluster for all jobs, because Flink would otherwise spend seconds on one per job. */
@@ -55,9 +63,10 @@ public final class SqlClient {
     }
 
     private static void execute(TableEnvironment tables, String statement) {
+        job = new CompletableFuture<>();
         try {
             TableResult result = tables.executeSql(statement);
-            job = result.getJobClient().orElse(null);
+            result.getJobClient().ifPresent(job::complete);
             // The only row of an INSERT arrives when its job has finished.
             try (CloseableIterator<Row> rows = result.collect()) {
                 while (rows.hasNext()) {
