@@ -18,10 +18,14 @@ const (
 	ddlDatabase = "ddl"
 )
 
-// call is one DDL request.
+// call is one DDL request, INSERT job or server restart.
 type call struct {
 	start, end time.Time
 	err        error
+}
+
+func (c call) overlaps(other call) bool {
+	return c.start.Before(other.end) && other.start.Before(c.end)
 }
 
 // ddlWorkload creates and drops databases and tables, one request at a time.

@@ -62,6 +62,8 @@ type deployment struct {
 	fluss *flusscluster.Cluster
 	ddl   *ddlWorkload
 	rows  *rowWorkload
+	// restarts records when a Fluss server was restarting.
+	restarts []call
 }
 
 func (s scenario) deploy(t *testing.T) *deployment {
@@ -117,6 +119,7 @@ func (s scenario) run(t *testing.T) result {
 	})
 
 	testkit.NoError(t, group.Wait())
+	testkit.NoError(t, checkJobs(d.rows.jobs, d.restarts))
 
 	// Restart all processes, so that the verification cannot be served from any process's memory.
 	t.Log("restarting all Fluss servers and all nodes of the store")
@@ -132,8 +135,9 @@ func (s scenario) run(t *testing.T) result {
 	r.rows = d.rows.verify(t)
 
 	r.acknowledgedDDL = len(d.ddl.calls) - len(failures(d.ddl.calls))
-	r.failedJobs = len(d.rows.failedJobs)
-	for _, err := range d.rows.failedJobs {
+	r.restarts = len(d.restarts)
+	for _, err := range failures(d.rows.jobs) {
+		r.failedJobs++
 		t.Logf("failed INSERT job: %v", err)
 	}
 	return r
@@ -162,12 +166,11 @@ func (s scenario) injectFaults(ctx context.Context, t *testing.T, d *deployment,
 
 		r.kills = append(r.kills, k)
 		if n%2 == 1 && !testing.Short() {
-			server := r.restarts % flusscluster.Servers
+			server := len(d.restarts) % flusscluster.Servers
 			t.Logf("restarting %s", flusscluster.ServerName(server))
 			if err := d.restartServer(ctx, server); err != nil {
 				return err
 			}
-			r.restarts++
 			if settled := time.Now().Add(s.interval / 4); settled.After(next) {
 				next = settled
 			}
@@ -183,7 +186,11 @@ func (d *deployment) restartServer(ctx context.Context, server int) error {
 		d.ddl.pause.Lock()
 		defer d.ddl.pause.Unlock()
 	}
-	return d.fluss.RestartServer(ctx, server)
+
+	start := time.Now()
+	err := d.fluss.RestartServer(ctx, server)
+	d.restarts = append(d.restarts, call{start: start, end: time.Now(), err: err})
+	return err
 }
 
 // killLeader kills the store's leader and measures the effect on Fluss. It observes Fluss until the

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,7 +25,8 @@ type rowWorkload struct {
 	rowsPerJob int
 	// acknowledged records, for each ID that was passed to a job, whether that job succeeded.
 	acknowledged []bool
-	failedJobs   []error
+	// jobs are the jobs of the run method.
+	jobs []call
 }
 
 func (w *rowWorkload) createTable(ctx context.Context) error {
@@ -55,15 +58,14 @@ func (w *rowWorkload) write(ctx context.Context, count int) error {
 // run writes rows until the stop channel is closed.
 func (w *rowWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 	for {
+		start := time.Now()
 		jobCtx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		err := w.write(jobCtx, w.rowsPerJob)
 		cancel()
 		if errors.Is(err, flusscluster.ErrClientExited) {
 			return err
 		}
-		if err != nil {
-			w.failedJobs = append(w.failedJobs, err)
-		}
+		w.jobs = append(w.jobs, call{start: start, end: time.Now(), err: err})
 
 		select {
 		case <-stop:
@@ -71,6 +73,30 @@ func (w *rowWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 		default:
 		}
 	}
+}
+
+// checkJobs returns an error if failed jobs took most of the run, which would leave few rows to
+// verify. It also rejects a job that hung, unless one of the given restarts of Fluss servers explains it.
+func checkJobs(jobs, restarts []call) error {
+	var succeeding, failing time.Duration
+	for _, job := range jobs {
+		if job.err == nil {
+			succeeding += job.end.Sub(job.start)
+			continue
+		}
+		failing += job.end.Sub(job.start)
+
+		// Only StuckWriterDetector.java cancels an INSERT job.
+		hasHung := strings.Contains(job.err.Error(), "JobCancellationException")
+		if hasHung && !slices.ContainsFunc(restarts, job.overlaps) {
+			return fmt.Errorf("a job hung while no Fluss server was restarting: %w", job.err)
+		}
+	}
+
+	if succeeding <= failing {
+		return fmt.Errorf("successful jobs ran for %v, and failed jobs for %v: %v", succeeding, failing, failures(jobs))
+	}
+	return nil
 }
 
 // verify reads the table until it has seen every acknowledged row, and returns the number of
@@ -104,4 +130,33 @@ func (w *rowWorkload) verify(t *testing.T) int {
 		t.Fatalf("%d of %d acknowledged rows were not read back: %v", len(missing), total, err)
 	}
 	return total
+}
+
+func TestCheckJobs(t *testing.T) {
+	during := func(start, end int64, err error) call {
+		return call{start: time.Unix(start, 0), end: time.Unix(end, 0), err: err}
+	}
+	refused := errors.New("ConnectException: Connection refused")
+	canceled := errors.New("JobCancellationException")
+	success := during(0, 10, nil)
+	restarts := []call{during(20, 25, nil)}
+
+	tests := []struct {
+		name    string
+		jobs    []call
+		wantErr bool
+	}{
+		{"no jobs", nil, true},
+		{"a short failure", []call{success, during(10, 12, refused)}, false},
+		{"mostly failures", []call{success, during(10, 16, refused), during(16, 22, refused)}, true},
+		{"a hang before the restart", []call{success, during(17, 19, canceled)}, true},
+		{"a hang during the restart", []call{success, during(19, 21, canceled)}, false},
+		{"a hang after the restart", []call{success, during(26, 28, canceled)}, true},
+	}
+	for _, test := range tests {
+		err := checkJobs(test.jobs, restarts)
+		if (err != nil) != test.wantErr {
+			t.Errorf("%s: checkJobs() = %v, want an error: %t", test.name, err, test.wantErr)
+		}
+	}
 }

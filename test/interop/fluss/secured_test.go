@@ -51,10 +51,11 @@ func TestSecuredFailover(t *testing.T) {
 			})
 
 			testkit.NoError(t, group.Wait())
+			testkit.NoError(t, checkJobs(d.rows.jobs, d.restarts))
 			testkit.NoError(t, d.rows.write(t.Context(), partitions))
 			d.ddl.verify(t)
 			t.Logf("%d rows, %d failed jobs, %d DDL requests, with the errors %v",
-				d.rows.verify(t), len(d.rows.failedJobs), len(d.ddl.calls), failures(d.ddl.calls))
+				d.rows.verify(t), len(failures(d.rows.jobs)), len(d.ddl.calls), failures(d.ddl.calls))
 
 			sessions, err := d.fluss.Sessions()
 			testkit.NoError(t, err)
