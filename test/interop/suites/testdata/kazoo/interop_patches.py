@@ -6,6 +6,7 @@ import pytest
 from kazoo.protocol.connection import ConnectionHandler
 from kazoo.protocol.serialization import SetData
 from kazoo.recipe.lock import Lock
+from kazoo.testing import KazooTestHarness
 
 
 def delay_handover(monkeypatch):
@@ -37,11 +38,36 @@ def leave_response_unread(monkeypatch):
     monkeypatch.setattr(ConnectionHandler, "_read_socket", read_unless_writing)
 
 
+def authenticate_after_first_request(monkeypatch):
+    """A client counts as connected until SASL fails, and start() raises the expected error only if it saw that state."""
+    authenticate = ConnectionHandler._authenticate_with_sasl
+
+    def authenticate_later(connection, host, timeout):
+        while not connection.client._queue:
+            time.sleep(0.01)
+        return authenticate(connection, host, timeout)
+
+    monkeypatch.setattr(ConnectionHandler, "_authenticate_with_sasl", authenticate_later)
+
+
+def delay_expiration(monkeypatch):
+    """The test hangs unless it already waits for an event that the expiration sets and then clears."""
+    expire = KazooTestHarness.expire_session
+
+    def expire_later(test, event_factory):
+        time.sleep(0.5)
+        return expire(test, event_factory)
+
+    monkeypatch.setattr(KazooTestHarness, "expire_session", expire_later)
+
+
 PATCHES = {
     "test_lock": delay_handover,
     "test_rw_lock": delay_handover,
     "test_lock_many_threads": keep_barrier_open,
     "test_connection_dropped": leave_response_unread,
+    "test_invalid_sasl_auth": authenticate_after_first_request,
+    "test_handle_session_loss": delay_expiration,
 }
 
 

@@ -21,6 +21,7 @@ final class CuratorPatches {
         letWatchersRead();
         letWritersQueue();
         keepConsumerBehindProducer();
+        letSharderSeeFullQueue();
         patcher.write(args[0]);
     }
 
@@ -37,6 +38,10 @@ final class CuratorPatches {
         CtMethod test = patcher.method(
                 RECIPES + "shared.TestSharedCount", "testDisconnectReconnectEventDoesNotFireValueWatcher");
         Patcher.afterCalls(test, "blockUntilConnected", PAUSE);
+
+        // This test adds a listener while the event is still being delivered.
+        CtMethod cacheTest = patcher.method(RECIPES + "cache.TestPathChildrenCache", "testParentContainerMissing");
+        Patcher.afterCalls(cacheTest, "awaitLatch", PAUSE);
     }
 
     /**
@@ -162,5 +167,18 @@ final class CuratorPatches {
         CtMethod refreshTest = patcher.method(priorityTests, "testMinItemsBeforeRefresh");
         refreshTest.insertBefore(queue + ".firstBatch = 10;");
         refreshTest.insertBefore(queue + ".awaitedItem = \"queue-100000001\";"); // priority 1
+    }
+
+    /** These tests expect a new shard, so the consumer must not empty the queue before the sharder measures it. */
+    private static void letSharderSeeFullQueue() throws Exception {
+        String tests = RECIPES + "queue.TestQueueSharder";
+        Patcher.beforeCalls(patcher.method(tests, "testSimpleDistributedQueue"), "countDown", PAUSE);
+
+        patcher.addField(tests, "private java.util.concurrent.CountDownLatch mayConsume;");
+        CtMethod syncTest = patcher.method(tests, "testSharderWatchSync");
+        Patcher.beforeCalls(syncTest, "makeConsumer", """
+                mayConsume = new java.util.concurrent.CountDownLatch(1);
+                $1 = mayConsume;""");
+        Patcher.afterCalls(syncTest, "sleepABit", "mayConsume.countDown();");
     }
 }
