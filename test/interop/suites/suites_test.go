@@ -220,6 +220,11 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 	}
 
 	for suite, b := range baselines {
+		selected := slices.ContainsFunc(jobs, func(j *job) bool { return j.suite == suite })
+		if !selected {
+			continue
+		}
+
 		embedded := slices.ContainsFunc(jobs, func(j *job) bool { return j.suite == suite && j.embedded })
 		launched := slices.ContainsFunc(slices.Collect(maps.Values(b)), func(r result) bool { return r.Launches > 0 })
 		if !embedded && !launched {
