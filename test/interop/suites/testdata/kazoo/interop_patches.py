@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from kazoo.client import KazooClient
 from kazoo.protocol.connection import ConnectionHandler
 from kazoo.protocol.serialization import SetData
 from kazoo.recipe.lock import Lock
@@ -61,6 +62,18 @@ def delay_expiration(monkeypatch):
     monkeypatch.setattr(KazooTestHarness, "expire_session", expire_later)
 
 
+def let_watcher_finish(monkeypatch):
+    """The callback for a new child releases the test before the watcher has removed its listener."""
+    create = KazooClient.create
+
+    def create_and_pause(client, *args, **kwargs):
+        path = create(client, *args, **kwargs)
+        time.sleep(0.5)
+        return path
+
+    monkeypatch.setattr(KazooClient, "create", create_and_pause)
+
+
 PATCHES = {
     "test_lock": delay_handover,
     "test_rw_lock": delay_handover,
@@ -68,6 +81,7 @@ PATCHES = {
     "test_connection_dropped": leave_response_unread,
     "test_invalid_sasl_auth": authenticate_after_first_request,
     "test_handle_session_loss": delay_expiration,
+    "test_child_watcher_remove_session_watcher": let_watcher_finish,
 }
 
 

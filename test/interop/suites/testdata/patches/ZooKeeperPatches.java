@@ -10,6 +10,7 @@ final class ZooKeeperPatches {
         waitForIdleServer();
         recordEventsFirst();
         stayConnectedAfterSasl();
+        skipWaitAfterCallback();
         patcher.write(args[0]);
     }
 
@@ -37,6 +38,15 @@ final class ZooKeeperPatches {
         patcher.method(TESTS + "ClientBase$CountdownWatcher", "process").insertBefore("""
                 if ($1.getState() == org.apache.zookeeper.Watcher$Event$KeeperState.SaslAuthenticated) {
                     return;
+                }""");
+    }
+
+    /** The test waits without a condition, so it hangs if its callback has already changed the context from 3 to 4. */
+    private static void skipWaitAfterCallback() throws Exception {
+        CtMethod test = patcher.method("org.apache.zookeeper.ZooKeeperTest", "testDeleteRecursiveAsync");
+        Patcher.replaceCalls(test, "wait", """
+                if (((java.util.concurrent.atomic.AtomicInteger) $0).get() == 3) {
+                    $proceed();
                 }""");
     }
 }
