@@ -16,6 +16,11 @@ final class FlussPatches {
         disableIsrTimer();
         letWatcherReadBeforeDrop();
         disablePartitionTimer();
+        waitForLeader();
+        waitForCachedAcl();
+        waitForSchemaReplay();
+        keepFollowersStopped();
+        orderRebalance();
         patcher.write(args[0]);
     }
 
@@ -100,5 +105,66 @@ final class FlussPatches {
     private static void disablePartitionTimer() throws Exception {
         CtMethod configure = patcher.method(SERVER + "coordinator.TableManagerITCase", "initConf");
         Patcher.replaceCalls(configure, "ofSeconds", "$_ = java.time.Duration.ofDays(1L);");
+    }
+
+    /** These tests write to the leader that the znode names, which may not know of its role yet. */
+    private static void waitForLeader() throws Exception {
+        CtMethod[] tests = {
+            patcher.method(SERVER + "replica.AdjustIsrITCase", "testIsrShrinkAndExpand"),
+            patcher.method(SERVER + "replica.AdjustIsrITCase", "testIsrSetSizeLessThanMinInSynReplicasNumber"),
+            patcher.method(SERVER + "replica.RemoveOfflineReplicaFromIsrITCase", "testRemoveOfflineReplicaFromIsr"),
+        };
+        for (CtMethod test : tests) {
+            Patcher.beforeCalls(test, "waitAndGetLeader", "$0.waitUntilAllReplicaReady($1);");
+        }
+    }
+
+    /** The test adds an ACL with one authorizer and drops it with another, which only drops what it has cached. */
+    private static void waitForCachedAcl() throws Exception {
+        String authorizer = SERVER + "authorizer.DefaultAuthorizer";
+        patcher.addField(authorizer, "volatile org.apache.fluss.security.acl.Resource awaited;");
+        Patcher.beforeCalls(patcher.method(authorizer, "dropAcls"), "keySet", """
+                if ($0 == aclCache && awaited != null) {
+                    while (!aclCache.containsKey(awaited) && !getAclsFromZk(awaited).acls.isEmpty()) {
+                        lock.wait(20L);
+                    }
+                }""");
+
+        CtMethod test = patcher.method(authorizer + "Test", "testHighConcurrencyDeletionOfResourceAcls");
+        Patcher.afterCalls(test, "database", "authorizer2.awaited = $_;");
+        Patcher.afterCalls(test, "runInConcurrent", "authorizer2.awaited = null;");
+    }
+
+    /** A restarted coordinator replays both schemas of the test's table, and serves the old one in between. */
+    private static void waitForSchemaReplay() throws Exception {
+        String processor = SERVER + "coordinator.CoordinatorEventProcessor";
+        patcher.addField(processor, "java.util.concurrent.Semaphore schemaEvents = new java.util.concurrent.Semaphore(0);");
+        patcher.method(processor, "processSchemaChange").insertAfter("schemaEvents.release();");
+
+        CtMethod test = patcher.method(SERVER + "coordinator.TableManagerITCase", "testSchemaEvolution");
+        Patcher.afterCalls(test, "startCoordinatorServer",
+                "$0.getCoordinatorServer().getCoordinatorEventProcessor().schemaEvents.acquire(2);");
+    }
+
+    /** The test counts the segments of stopped followers, but they resume fetching when it restarts the leader. */
+    private static void keepFollowersStopped() throws Exception {
+        String manager = SERVER + "replica.ReplicaManager";
+        patcher.addField(manager, "public volatile boolean fetchersDisabled;");
+        patcher.method(manager, "addFetcherForReplicas").insertBefore("if (fetchersDisabled) return;");
+
+        CtMethod test = patcher.method(
+                SERVER + "log.remote.CommitRemoteLogManifestITCase", "testDeleteOutOfSyncReplicaLogAfterCommit");
+        Patcher.afterCalls(test, "stopReplica", "$0.getTabletServerById($1).getReplicaManager().fetchersDisabled = true;");
+    }
+
+    /**
+     * The test starts a rebalance on its own thread, which can overwrite the result of the coordinator's thread.
+     * It then inspects the new leader's remote log, which may not be loaded yet.
+     */
+    private static void orderRebalance() throws Exception {
+        CtMethod test = patcher.method(SERVER + "coordinator.rebalance.RebalanceManagerITCase", "testRebalanceWithRemoteLog");
+        Patcher.replaceCalls(test, "registerRebalance",
+                "interop.Await.registerRebalance(FLUSS_CLUSTER_EXTENSION.getCoordinatorServer(), $1, $2, $3);");
+        Patcher.beforeCalls(test, "remoteLogTablet", "interop.Await.remoteLog($0, $1);");
     }
 }
