@@ -113,7 +113,7 @@ func curator(artifact string) junit {
 	return junit{
 		project: "curator", artifact: artifact, names: `^Test|Tests$`, uses: `org/junit/|TestInterProcess|TestEvent`,
 		library: "com/google/common/", shadedPrefix: "org/apache/curator/shaded/",
-		patches: "CuratorPatches",
+		patches: "CuratorPatches", sources: []string{testdata("curator", "Await.java")},
 		options: []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=error"},
 	}
 }

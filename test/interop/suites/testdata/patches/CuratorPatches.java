@@ -22,6 +22,7 @@ final class CuratorPatches {
         letWritersQueue();
         keepConsumerBehindProducer();
         letSharderSeeFullQueue();
+        refreshBetweenBatches();
         patcher.write(args[0]);
     }
 
@@ -180,5 +181,21 @@ final class CuratorPatches {
                 mayConsume = new java.util.concurrent.CountDownLatch(1);
                 $1 = mayConsume;""");
         Patcher.afterCalls(syncTest, "sleepABit", "mayConsume.countDown();");
+    }
+
+    /**
+     * The test expects one attempt per item, but the queue takes each batch from a cache that can still list items of
+     * the previous batch. The wait ignores the cache's contents, so a stale list from the server still fails the test.
+     */
+    private static void refreshBetweenBatches() throws Exception {
+        String queue = RECIPES + "queue.DistributedQueue";
+        patcher.addField(queue, "volatile boolean awaitsRefresh;");
+        patcher.method(queue, "processChildren").insertAfter("""
+                if (awaitsRefresh) {
+                    interop.Await.refresh(client.getZookeeperClient().getZooKeeper());
+                }""");
+
+        CtMethod test = patcher.method(RECIPES + "queue.TestDistributedQueue", "testCustomExecutor");
+        Patcher.beforeCalls(test, "put", "$0.awaitsRefresh = true;");
     }
 }
