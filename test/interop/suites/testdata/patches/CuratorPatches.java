@@ -23,6 +23,7 @@ final class CuratorPatches {
         keepConsumerBehindProducer();
         letSharderSeeFullQueue();
         refreshBetweenBatches();
+        refreshBeforeBoundedPut();
         patcher.write(args[0]);
     }
 
@@ -197,5 +198,14 @@ final class CuratorPatches {
 
         CtMethod test = patcher.method(RECIPES + "queue.TestDistributedQueue", "testCustomExecutor");
         Patcher.beforeCalls(test, "put", "$0.awaitsRefresh = true;");
+    }
+
+    /** A bounded queue takes its size from a cache. The producers of testMulti exceed its limit if they outrun the cache. */
+    private static void refreshBeforeBoundedPut() throws Exception {
+        patcher.method(RECIPES + "queue.DistributedQueue", "blockIfMaxed").insertBefore("""
+                boolean isBounded = maxItems != Integer.MAX_VALUE;
+                if (isBounded && !putInBackground) {
+                    interop.Await.refresh(client.getZookeeperClient().getZooKeeper());
+                }""");
     }
 }
