@@ -186,7 +186,7 @@ final class CuratorPatches {
 
     /**
      * The test expects one attempt per item, but the queue takes each batch from a cache that can still list items of
-     * the previous batch. The wait ignores the cache's contents, so a stale list from the server still fails the test.
+     * the previous batch. The wait ignores the cache's contents, so a list that stays stale still fails the test.
      */
     private static void refreshBetweenBatches() throws Exception {
         String queue = RECIPES + "queue.DistributedQueue";
@@ -204,7 +204,7 @@ final class CuratorPatches {
     private static void refreshBeforeBoundedPut() throws Exception {
         patcher.method(RECIPES + "queue.DistributedQueue", "blockIfMaxed").insertBefore("""
                 boolean isBounded = maxItems != Integer.MAX_VALUE;
-                if (isBounded && !putInBackground) {
+                if (isBounded) {
                     interop.Await.refresh(client.getZookeeperClient().getZooKeeper());
                 }""");
     }
