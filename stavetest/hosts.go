@@ -53,7 +53,7 @@ func (p Program) adapt(ctx context.Context, process *testcluster.Process) error 
 // is ready. It must be called in a [testing/synctest] bubble.
 func NewEmbeddedCluster(t testing.TB, size int, program Program) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, core: testcluster.New(t, testcluster.Options{Size: size})}
+	c := &Cluster{t: t, core: testcluster.New(t, testcluster.Options{Size: size, SyncTime: syncTime})}
 	for _, id := range c.IDs() {
 		c.AddHost(id, program)
 	}

@@ -5,9 +5,10 @@
 //	cl.Isolate(cl.Leader())
 //	err := c.CreateDatabase(t.Context(), "shop") // succeeds on the new leader
 //
-// The nodes are real, and store their data in a temporary directory. Only the network is simulated, so no
-// port is opened. Inside a [testing/synctest] bubble, elections and lease expiry take no real time; create
-// the cluster inside the bubble.
+// The nodes are real, and store their data in a temporary directory. The network is simulated, so no port is
+// opened. Inside a [testing/synctest] bubble, elections and lease expiry take no real time; create the cluster
+// inside the bubble. A write takes about a millisecond of the bubble's time, which does not advance while a
+// goroutine waits for a sync.Mutex, so do not hold a contended mutex during a call.
 //
 // # Testing your own server
 //
@@ -22,11 +23,15 @@ import (
 	"context"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 )
+
+// syncTime is the duration of a node's fsync. Without one, a crash could never interrupt a write.
+const syncTime = time.Millisecond
 
 // Cluster is an in-memory cluster whose nodes have the IDs "n1", "n2" and so on. Its methods fail
 // the test if an error occurs. Call them from the test's goroutine, unless a method is documented
@@ -40,7 +45,8 @@ type Cluster struct {
 // functions can modify each node's configuration, for example to set a logger.
 func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Cluster {
 	t.Helper()
-	return &Cluster{t: t, core: testcluster.Start(t, testcluster.Options{Size: size}, configure...)}
+	options := testcluster.Options{Size: size, SyncTime: syncTime}
+	return &Cluster{t: t, core: testcluster.Start(t, options, configure...)}
 }
 
 // IDs returns the IDs of all nodes, running or not.
@@ -117,9 +123,9 @@ func (c *Cluster) Stop(id string) {
 }
 
 // Crash stops a node without transferring its leadership or finishing its calls. The node's
-// connections are reset, as if its process had been killed. Crash has no effect on a stopped node.
+// connections are reset, and it loses the log entries that it has not synced. Crash has no effect on a stopped node.
 //
-// A host keeps its files as they are at that instant, including the writes that were not synced.
+// A host keeps the files of its program as they are at that instant.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
 	c.core.Crash(id)

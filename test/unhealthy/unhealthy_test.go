@@ -20,7 +20,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
-	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
@@ -31,8 +30,7 @@ const guarantee = 5 * time.Second
 
 type cluster struct {
 	*testcluster.Cluster
-	t     *testing.T
-	disks map[string]*testdisk.Disk
+	t *testing.T
 }
 
 // run runs a subtest with three nodes in virtual time.
@@ -48,8 +46,8 @@ func run(t *testing.T, name string, f func(*testing.T, *cluster), configure ...f
 func start(t *testing.T, size int, configure ...func(*stave.Config)) *cluster {
 	t.Helper()
 	configure = append(configure, func(cfg *stave.Config) { cfg.ZooKeeper.Addr = cfg.ID + ":2181" })
-	c := &cluster{t: t, disks: map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}}
-	c.Cluster = testcluster.Start(t, testcluster.Options{Size: size, Disks: c.disks}, configure...)
+	c := &cluster{t: t}
+	c.Cluster = testcluster.Start(t, testcluster.Options{Size: size}, configure...)
 	time.Sleep(time.Second) // until the nodes have announced their addresses
 	return c
 }
@@ -93,9 +91,9 @@ func (c *cluster) keepWriting(id string, size int) {
 }
 
 func (c *cluster) slowDisk(id string, syncTime time.Duration) {
-	c.disks[id].SetSyncTime(syncTime)
+	c.Disk(id).SetSyncTime(syncTime)
 	c.t.Cleanup(func() {
-		c.disks[id].SetSyncTime(0)
+		c.Disk(id).SetSyncTime(0)
 		time.Sleep(2 * syncTime)
 	})
 }
@@ -117,8 +115,8 @@ func (c *cluster) ruok(id string) string {
 func (c *cluster) term(id string) uint64 { return c.Server(id).Node().Status().Term }
 
 var faults = map[string]func(c *cluster, id string){
-	"full disk":      func(c *cluster, id string) { c.t.Cleanup(c.disks[id].Fail(syscall.ENOSPC)) },
-	"hung disk":      func(c *cluster, id string) { c.t.Cleanup(c.disks[id].Hang()) },
+	"full disk":      func(c *cluster, id string) { c.t.Cleanup(c.Disk(id).Fail(syscall.ENOSPC)) },
+	"hung disk":      func(c *cluster, id string) { c.t.Cleanup(c.Disk(id).Hang()) },
 	"slow disk":      func(c *cluster, id string) { c.slowDisk(id, 1900*time.Millisecond) },
 	"very slow disk": func(c *cluster, id string) { c.slowDisk(id, 6*time.Second) },
 	"narrow link":    func(c *cluster, id string) { c.throttle(id, 50_000) },

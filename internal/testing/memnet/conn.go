@@ -82,7 +82,7 @@ func (q *queue) wait(times ...time.Time) {
 
 // isReadable reports whether the first segment has arrived and the link lets it through.
 func (q *queue) isReadable(now time.Time) bool {
-	if q.link.cut || len(q.segments) == 0 {
+	if q.link.isBlocked() || len(q.segments) == 0 {
 		return false
 	}
 	return !q.segments[0].arrival.After(now)
@@ -152,7 +152,7 @@ func (c *conn) Read(p []byte) (int, error) {
 
 		var next time.Time
 		switch {
-		case q.link.cut:
+		case q.link.isBlocked():
 			// Nothing arrives, not even EOF, until the link is healed.
 		case len(q.segments) > 0:
 			next = q.segments[0].arrival
@@ -179,7 +179,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			return total, c.fail("write", net.ErrClosed)
 		case q.broken:
 			return total, c.fail("write", syscall.ECONNRESET)
-		case q.abandoned && !q.link.cut:
+		case q.abandoned && !q.link.isBlocked():
 			return total, c.fail("write", syscall.EPIPE)
 		case hasPassed(c.writeDeadline):
 			return total, c.fail("write", os.ErrDeadlineExceeded)

@@ -28,6 +28,8 @@ type Network struct {
 	listeners map[string]*listener
 	hosts     map[string]string // maps each address to its host, even after the listener is closed
 	crashed   map[string]bool   // hosts that have crashed and are not listening again yet
+	paused    map[string]bool
+	latency   time.Duration // of every link, in addition to its delay
 	conns     map[*conn]struct{}
 	nextPort  int
 }
@@ -38,6 +40,9 @@ type direction struct{ from, to string }
 // link carries the traffic from one host to another, in one direction. Its fields are protected by
 // Network.mu.
 type link struct {
+	network *Network
+	direction
+
 	delay  time.Duration
 	cut    bool
 	budget int64 // bytes remaining until the link is cut; negative means unlimited
@@ -56,6 +61,12 @@ const (
 	minRetransmit = 200 * time.Millisecond
 )
 
+// isBlocked reports whether the link holds back its traffic.
+func (l *link) isBlocked() bool { return l.cut || l.network.paused[l.from] || l.network.paused[l.to] }
+
+// transitTime returns how long a packet travels.
+func (l *link) transitTime() time.Duration { return l.network.latency + l.delay }
+
 // transmit returns the arrival time of a packet that is written now.
 func (l *link) transmit(bytes int) time.Time {
 	at := time.Now()
@@ -67,12 +78,12 @@ func (l *link) transmit(bytes int) time.Time {
 		l.idleAt = at
 	}
 	// Each loss costs one retransmission timeout, which then doubles.
-	timeout := minRetransmit + 2*l.delay
+	timeout := minRetransmit + 2*l.transitTime()
 	for l.loss > 0 && l.rand.Float64() < l.loss {
 		at = at.Add(timeout)
 		timeout *= 2
 	}
-	return at.Add(l.delay)
+	return at.Add(l.transitTime())
 }
 
 // New returns an empty network that has no delays or faults.
@@ -82,6 +93,7 @@ func New() *Network {
 		listeners: map[string]*listener{},
 		hosts:     map[string]string{},
 		crashed:   map[string]bool{},
+		paused:    map[string]bool{},
 		conns:     map[*conn]struct{}{},
 		nextPort:  40000,
 	}
@@ -127,7 +139,17 @@ func (n *Network) HealAll() {
 	})
 }
 
-// Delay sets the one-way latency from one host to another. It applies to bytes written after the
+// SetPaused holds back all traffic of a host, or releases it. It is independent of Cut and Heal.
+func (n *Network) SetPaused(host string, isPaused bool) {
+	n.change(func() { n.paused[host] = isPaused })
+}
+
+// SetLatency sets the one-way latency of all links, including those of hosts that are added later.
+func (n *Network) SetLatency(d time.Duration) {
+	n.change(func() { n.latency = d })
+}
+
+// Delay sets the additional one-way latency from one host to another. It applies to bytes written after the
 // call. Bytes always arrive in order.
 func (n *Network) Delay(from, to string, d time.Duration) {
 	n.change(func() { n.link(from, to).delay = d })
@@ -151,7 +173,7 @@ func (n *Network) drain(l *link) {
 	l.idleAt = time.Now()
 	for c := range n.conns {
 		if c.in.link == l {
-			c.in.deliverBy(l.idleAt.Add(l.delay))
+			c.in.deliverBy(l.idleAt.Add(l.transitTime()))
 		}
 	}
 }
@@ -191,22 +213,48 @@ func (n *Network) Reset(a, b string) {
 	})
 }
 
-// Crash resets all of a host's connections and closes its listeners, as if its process had exited.
-// The host cannot dial until it listens again.
-func (n *Network) Crash(host string) {
+// CloseAll closes a host's listeners and its ends of all connections. Bytes that it has written are still delivered.
+func (n *Network) CloseAll(host string) {
 	n.change(func() {
-		n.crashed[host] = true
-		for _, l := range n.listeners {
-			if l.host == host {
-				l.closeLocked()
-			}
-		}
+		n.closeListeners(host)
 		for c := range n.conns {
-			if c.local == host || c.remote == host {
-				c.reset()
+			if c.local == host {
+				c.closeLocked()
 			}
 		}
 	})
+}
+
+// Disconnect resets all of a host's connections and closes its listeners, as if its process had been killed.
+func (n *Network) Disconnect(host string) {
+	n.change(func() { n.disconnect(host) })
+}
+
+// Crash is like Disconnect, but the host also cannot dial until it listens again.
+func (n *Network) Crash(host string) {
+	n.change(func() {
+		n.crashed[host] = true
+		n.disconnect(host)
+	})
+}
+
+// disconnect implements Disconnect. The caller must hold mu.
+func (n *Network) disconnect(host string) {
+	n.closeListeners(host)
+	for c := range n.conns {
+		if c.local == host || c.remote == host {
+			c.reset()
+		}
+	}
+}
+
+// closeListeners closes the listeners of a host. The caller must hold mu.
+func (n *Network) closeListeners(host string) {
+	for _, l := range n.listeners {
+		if l.host == host {
+			l.closeLocked()
+		}
+	}
 }
 
 // Open returns the number of open connection endpoints. It is 0 once a test has closed all
@@ -234,15 +282,15 @@ func (n *Network) link(from, to string) *link {
 	k := direction{from: from, to: to}
 	l := n.links[k]
 	if l == nil {
-		l = &link{budget: -1}
+		l = &link{network: n, direction: k, budget: -1}
 		n.links[k] = l
 	}
 	return l
 }
 
-// isCut reports whether either direction between two hosts is cut. The caller must hold mu.
-func (n *Network) isCut(a, b string) bool {
-	return n.link(a, b).cut || n.link(b, a).cut
+// isBlocked reports whether either direction between two hosts is blocked. The caller must hold mu.
+func (n *Network) isBlocked(a, b string) bool {
+	return n.link(a, b).isBlocked() || n.link(b, a).isBlocked()
 }
 
 // Host is one host's view of a Network.
@@ -302,12 +350,12 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		switch {
 		case n.crashed[h.name]:
 			return fail(syscall.ENETDOWN)
-		case known && n.isCut(h.name, host):
+		case known && n.isBlocked(h.name, host):
 			n.changed.Wait()
 		case l != nil && !traveled:
 			// The handshake takes one round trip, during which any of these conditions may change.
 			traveled = true
-			roundTrip := n.link(h.name, l.host).delay + n.link(l.host, h.name).delay
+			roundTrip := n.link(h.name, l.host).transitTime() + n.link(l.host, h.name).transitTime()
 			n.sleep(ctx, roundTrip)
 		case l == nil:
 			return fail(syscall.ECONNREFUSED)

@@ -1,5 +1,5 @@
-// Package testcluster starts clusters with stave.Start inside a test. It implements package stavetest,
-// and gives Stave's own tests control over the network, DNS and disks.
+// Package testcluster starts clusters on the machines of package world inside a test. It implements package
+// stavetest, and gives Stave's own tests control over the network, DNS and disks.
 package testcluster
 
 import (
@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -22,6 +23,7 @@ import (
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/world"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -41,12 +43,12 @@ type Options struct {
 	LookupHost func(context.Context, string) ([]string, error)
 	// Clock, if set, is the time source of all nodes.
 	Clock raftnode.Clock
-	// Faults, if set, intercepts the disk writes of all nodes.
+	// Faults, if set, replaces the disks of all nodes.
 	Faults raftnode.Faults
 	// Observer, if set, observes the state machines of all nodes.
 	Observer fsm.Observer
-	// Disks, if set, replaces Faults for some nodes by ID.
-	Disks map[string]*testdisk.Disk
+	// SyncTime is the initial sync time of all disks. If it is 0, a crash loses no write of a node.
+	SyncTime time.Duration
 }
 
 // Cluster is a cluster in this process. Its methods fail the test if an error occurs. Call them from
@@ -58,12 +60,11 @@ type Cluster struct {
 	// Configs contains the configuration for the next start of each node. Tests may change it.
 	Configs map[string]stave.Config
 
-	t         testing.TB
-	options   Options
-	dir       string
-	ids       []string
-	servers   map[string]*stave.Server // running nodes, except for those of programs
-	processes sync.WaitGroup
+	t       testing.TB
+	options Options
+	world   *world.World
+	dir     string
+	ids     []string
 
 	mu       sync.Mutex // protects the fields below
 	clients  map[*client.Client]string
@@ -93,13 +94,14 @@ func New(t testing.TB, options Options, configure ...func(*stave.Config)) *Clust
 		t.Fatalf("stavetest: cluster size is %d, want 1 or more", options.Size)
 	}
 
+	w := world.New()
 	c := &Cluster{
-		Network:  memnet.New(),
+		Network:  w.Network,
 		Configs:  map[string]stave.Config{},
 		t:        t,
 		options:  options,
 		ids:      ids,
-		servers:  map[string]*stave.Server{},
+		world:    w,
 		clients:  map[*client.Client]string{},
 		programs: map[string]*programHost{},
 		hosts:    slices.Clone(ids),
@@ -110,6 +112,7 @@ func New(t testing.TB, options Options, configure ...func(*stave.Config)) *Clust
 			f(&cfg)
 		}
 		c.Configs[ids[i]] = cfg
+		c.addMachine(ids[i])
 	}
 
 	t.Cleanup(c.close) // last, so that it runs before the temporary directories are removed
@@ -167,9 +170,27 @@ func (c *Cluster) StartNodes(ids ...string) {
 			c.ids = append(c.ids, id)
 			c.addHost(id)
 			c.mu.Unlock()
+			c.addMachine(id)
 		}
 		c.start(id)
 	}
+}
+
+func (c *Cluster) addMachine(name string) {
+	m := c.world.AddMachine(name, filepath.Join(c.dir, name))
+	m.Disk.SetSyncTime(c.options.SyncTime)
+}
+
+// Disk returns the disk of a node or a host.
+func (c *Cluster) Disk(id string) *testdisk.Disk {
+	c.t.Helper()
+	return &c.machine(id).Disk
+}
+
+func (c *Cluster) machine(id string) *world.Machine {
+	c.t.Helper()
+	c.check(id)
+	return c.world.Machine(id)
 }
 
 func (c *Cluster) start(id string) {
@@ -179,24 +200,44 @@ func (c *Cluster) start(id string) {
 		return
 	}
 
-	environment := seams.Set{
-		LookupHost: c.options.LookupHost, Clock: c.options.Clock, Faults: c.options.Faults, Observer: c.options.Observer,
-	}
-	if disk := c.options.Disks[id]; disk != nil {
-		environment.Faults = disk
-	}
-	if !c.options.Loopback {
-		environment.Network = c.Network.Host(id)
-	}
+	cfg := c.Configs[id]
+	m := c.machine(id)
+	m.SetDir(cfg.Dir)
 
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
+	started := make(chan error, 1)
+	m.Start(func(ctx context.Context, _ *world.Process) error {
+		s, err := c.startServer(ctx, cfg)
+		started <- err
+		if err != nil {
+			return nil
+		}
 
-	s, err := stave.Start(seams.With(ctx, environment), c.Configs[id])
-	if err != nil {
+		<-ctx.Done() // even if the node has stopped by itself, so that the test can ask why
+		return s.Close()
+	})
+	if err := <-started; err != nil {
 		c.t.Fatalf("stavetest: start %s: %v", id, err)
 	}
-	c.servers[id] = s
+}
+
+// startServer starts a node on the machine that ctx belongs to, with the replacements in the options.
+func (c *Cluster) startServer(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
+	environment := seams.From(ctx)
+	environment.LookupHost = c.options.LookupHost
+	environment.Observer = c.options.Observer
+	if c.options.Clock != nil {
+		environment.Clock = c.options.Clock
+	}
+	if c.options.Faults != nil {
+		environment.Faults = c.options.Faults
+	}
+	if c.options.Loopback {
+		environment.Network = nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return stave.Start(seams.With(ctx, environment), cfg)
 }
 
 // addHost adds a host that cannot reach the isolated ones. The caller must hold mu.
@@ -219,14 +260,15 @@ func (c *Cluster) close() {
 	c.mu.Unlock()
 
 	closing.Wait()
-	for id, s := range c.servers {
+	for _, id := range c.ids {
 		closing.Go(func() {
-			if err := s.Close(); err != nil {
+			if err := c.world.Machine(id).Stop(context.Background()); err != nil {
 				c.t.Errorf("stavetest: close %s: %v", id, err)
 			}
 		})
 	}
 	closing.Wait()
+	c.world.Close()
 }
 
 func (c *Cluster) check(id string) {
@@ -252,12 +294,16 @@ func (c *Cluster) names() []string {
 
 // server returns the running node on a host, or nil.
 func (c *Cluster) server(id string) *stave.Server {
-	h := c.program(id)
-	if h == nil {
-		return c.servers[id]
+	if p := c.runningProcess(id); p != nil {
+		return p.Server()
 	}
-	if p := h.process.Load(); p != nil && !p.hasExited() {
-		return p.server.Load()
+	return nil
+}
+
+// runningProcess returns the process on a host, or nil if the host is stopped or its program has returned.
+func (c *Cluster) runningProcess(id string) *world.Process {
+	if p := c.world.Machine(id).Process(); p != nil && !p.HasExited() {
+		return p
 	}
 	return nil
 }
@@ -330,7 +376,7 @@ func (c *Cluster) WaitReady() {
 				c.t.Fatalf("stavetest: the program on %s has not passed its context to stave.Start within %s", id, timeout)
 			}
 		}
-		if h := c.program(id); h != nil && h.process.Load() != nil && c.server(id) == nil {
+		if slices.Contains(c.ExitedHosts(), id) {
 			c.t.Fatalf("stavetest: the program on %s has exited: %v", id, c.AwaitExit(id))
 		}
 	}
@@ -415,31 +461,35 @@ func (c *Cluster) Heal() {
 // Stop shuts a node down and keeps its data. It has no effect on a stopped node.
 func (c *Cluster) Stop(id string) {
 	c.t.Helper()
-	if c.program(id) != nil {
-		c.stopProgram(id)
-		return
-	}
-	if s := c.Server(id); s != nil {
-		delete(c.servers, id)
-		if err := s.Close(); err != nil {
-			c.t.Fatalf("stavetest: stop %s: %v", id, err)
-		}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+
+	if err := c.machine(id).Stop(ctx); err != nil && !errors.Is(err, context.Canceled) {
+		c.t.Fatalf("stavetest: stop %s: %v", id, err)
 	}
 }
 
-// Crash stops a node without transferring its leadership or finishing its calls. The node's
-// connections are reset, as if its process had been killed. Crash has no effect on a stopped node.
+// Crash is world.Machine.Crash for a node or a host. It has no effect on a stopped one.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
-	if c.program(id) != nil {
-		c.crashProgram(id)
+	m := c.machine(id)
+	p := m.Process()
+	if p == nil {
 		return
 	}
-	if s := c.Server(id); s != nil {
-		delete(c.servers, id)
-		c.Network.Crash(id)
-		_ = s.Close() // Close reports the simulated listener failure
+	if err := m.Crash(); err != nil {
+		c.t.Fatalf("stavetest: %v", err)
 	}
+	if c.program(id) != nil || m.Dir() == p.Dir {
+		return
+	}
+
+	// The path of a node's directory is part of its configuration, so it must not change.
+	<-p.Exited()
+	if err := os.Rename(m.Dir(), p.Dir); err != nil {
+		c.t.Fatalf("stavetest: crash %s: %v", id, err)
+	}
+	m.SetDir(p.Dir)
 }
 
 // Restart stops a node if it is running, and starts it again with its existing data. Restart does

@@ -1,0 +1,133 @@
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/testdisk"
+)
+
+// Program is the main function of a machine. It must return when ctx is done.
+type Program func(ctx context.Context, p *Process) error
+
+// Machine is a host with a directory, a disk and a clock, which all outlast its processes. Its methods are
+// safe for concurrent use, but Start, Stop and Crash of one machine must not overlap.
+type Machine struct {
+	Name string
+	// Disk affects the log and the stable store of a node on this machine.
+	Disk  testdisk.Disk
+	Clock *Clock
+
+	world   *World
+	process atomic.Pointer[Process] // nil while the machine is stopped
+
+	mu  sync.Mutex
+	dir string
+}
+
+// Dir returns the directory of the next or the current process. It changes with a crash.
+func (m *Machine) Dir() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.dir
+}
+
+// SetDir gives the next process another directory.
+func (m *Machine) SetDir(dir string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.dir = dir
+}
+
+// Process returns the current process, which may have exited by itself, or nil if the machine is stopped.
+func (m *Machine) Process() *Process { return m.process.Load() }
+
+// Start runs a program in the background. The machine must be stopped.
+func (m *Machine) Start(program Program) *Process {
+	p := &Process{Dir: m.Dir(), machine: m, crashed: make(chan struct{}), exited: make(chan struct{})}
+	ctx := seams.With(context.Background(), seams.Set{
+		Network: p, Faults: m.Disk.Until(p.crashed), Clock: m.Clock, OnStart: p.setServer,
+	})
+	ctx, p.cancel = context.WithCancel(ctx)
+
+	if !m.process.CompareAndSwap(nil, p) {
+		panic("world: " + m.Name + " is already running")
+	}
+	m.world.processes.Go(func() { p.run(ctx, program) })
+	return p
+}
+
+// Stop cancels the context of the process, and returns the error of its program. It has no effect on a
+// stopped machine. If ctx is done first, Stop returns its error, and the machine is still running.
+func (m *Machine) Stop(ctx context.Context) error {
+	p := m.Process()
+	if p == nil {
+		return nil
+	}
+
+	p.cancel()
+	select {
+	case <-p.exited:
+	case <-ctx.Done():
+		return fmt.Errorf("the program on %s has not exited: %w", m.Name, ctx.Err())
+	}
+
+	m.process.Store(nil)
+	return p.err
+}
+
+// Crash ends the process as the package comment describes. It has no effect on a stopped machine.
+// In a bubble, it takes no virtual time, so several machines can crash at the same instant.
+func (m *Machine) Crash() error {
+	p := m.Process()
+	if p == nil {
+		return nil
+	}
+
+	isInBubble := m.world.awaitBlocked()
+	if p.HasExited() || !isInBubble {
+		// Outside a bubble, no copy would be consistent, so the next process has to wait for the directory.
+		m.process.Store(nil)
+		p.abandon()
+		<-p.exited
+		return nil
+	}
+
+	image, err := m.copyNextToDir()
+	if err != nil {
+		return fmt.Errorf("crash %s: %w", m.Name, err)
+	}
+	m.SetDir(image)
+	p.isDirReplaced = true
+	m.process.Store(nil)
+	p.abandon()
+	return nil
+}
+
+func (m *Machine) copyNextToDir() (image string, err error) {
+	dir := m.Dir()
+	if err := os.MkdirAll(dir, 0o700); err != nil { // the process may not have created it yet
+		return "", err
+	}
+	image, err = os.MkdirTemp(filepath.Dir(dir), m.Name+".")
+	if err != nil {
+		return "", err
+	}
+	return image, copyDir(image, dir)
+}
+
+// CopyDir copies the machine's directory as it is at one instant, like a volume snapshot. Outside a bubble,
+// the machine must be stopped.
+func (m *Machine) CopyDir(to string) error {
+	isInBubble := m.world.awaitBlocked()
+	if !isInBubble && m.Process() != nil {
+		return errors.New("the directory of a running machine can only be copied in a synctest bubble")
+	}
+	return copyDir(to, m.Dir())
+}
