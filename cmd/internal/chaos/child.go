@@ -14,9 +14,9 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/cmd/internal/cli"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -29,7 +29,7 @@ func RunIfChild() {
 	}
 
 	switch {
-	case inCluster && os.Args[1] == replica.Subcommand:
+	case inCluster && os.Args[1] == tabletserver.Subcommand:
 		err = serveReplica(child, os.Args[2])
 	case inCluster:
 		err = serveWithSeams(child, os.Args[1:])
@@ -67,7 +67,7 @@ func Self(_ string, args ...string) *exec.Cmd {
 func serveReplica(child cluster.Seams, config string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	var cfg replica.Config
+	var cfg tabletserver.Config
 	if err := json.Unmarshal([]byte(config), &cfg); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func serveReplica(child cluster.Seams, config string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin) // an error also means that the parent is gone
 		stop()
 	}()
-	return replica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	return tabletserver.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 }
 
 // serveWithSeams runs "stave server" with the given fault injection hooks.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -502,7 +502,7 @@ func (c *Cluster) Logs() map[string]string {
 // fatalPatterns lists the strings that must never appear in a node's log.
 var fatalPatterns = []string{
 	"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 [", "discarding committed records",
-	"it keeps committed rows", replica.MisuseMessage,
+	"it keeps committed rows", tabletserver.MisuseMessage,
 }
 
 // FatalLogLines returns the lines of the node logs that indicate a bug, such as panics, and a line

@@ -18,7 +18,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -176,7 +176,7 @@ func (p *proc) arguments(id string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		return []string{replica.Subcommand, string(cfg)}, nil
+		return []string{tabletserver.Subcommand, string(cfg)}, nil
 	}
 
 	args := []string{

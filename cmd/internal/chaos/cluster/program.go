@@ -18,7 +18,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // Program is a user's server, which runs on every node's machine. If its command has the placeholder {peers}, it
@@ -222,7 +222,7 @@ func (c *Cluster) RowServers() (*RowServers, error) {
 	switch {
 	case c.cfg.SharedStorage:
 		running := func() []string { return slices.DeleteFunc(c.Tablets(), c.IsDown) }
-		return &RowServers{Table: replica.SharedTable, Running: running, Addr: c.APIAddr}, nil
+		return &RowServers{Table: tabletserver.SharedTable, Running: running, Addr: c.APIAddr}, nil
 	case c.cfg.Program == nil:
 		return nil, nil
 	}

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing/synctest"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -56,7 +56,7 @@ func (s *sim) startTablet(id string) error {
 	s.background.Go(func() {
 		defer close(t.exited)
 		log := slog.New(slog.NewTextHandler(t, nil))
-		err := replica.Serve(ctx, cfg, t, log)
+		err := tabletserver.Serve(ctx, cfg, t, log)
 		if err != nil && !t.killed.Load() {
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // TabletIDs returns the host names of the tablet servers. The index of a name is the server's ID.
@@ -46,8 +46,8 @@ func (c Config) sharedDir() string {
 }
 
 // tablet returns the configuration of a tablet server.
-func (c Config) tablet(b backend, id string) replica.Config {
-	cfg := replica.Config{
+func (c Config) tablet(b backend, id string) tabletserver.Config {
+	cfg := tabletserver.Config{
 		ID: catalog.ServerID(slices.Index(c.TabletIDs(), id)), Dir: b.dir(id), Addr: b.apiAddr(id), NoSync: c.NoSync,
 		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(), SharedDir: c.sharedDir(),
 		FaultDir: filepath.Join(c.faultsDir(), id),
@@ -77,7 +77,7 @@ func (c *Cluster) Wipe(ids ...string) error {
 }
 
 // InjectTabletFault injects a fault into tablet servers, until Heal. They need not be running.
-func (c *Cluster) InjectTabletFault(f replica.Fault, ids ...string) error {
+func (c *Cluster) InjectTabletFault(f tabletserver.Fault, ids ...string) error {
 	for _, id := range ids {
 		if err := f.Inject(filepath.Join(c.cfg.faultsDir(), id)); err != nil {
 			return err
@@ -96,7 +96,7 @@ func (c *Cluster) hasTabletFaults() bool {
 func (c *Cluster) countTabletEffects() {
 	for _, id := range c.Tablets() {
 		text, _ := os.ReadFile(c.cfg.logFile(id)) // a server may have logged nothing
-		for _, f := range replica.Faults {
+		for _, f := range tabletserver.Faults {
 			for range bytes.Count(text, []byte(f.EffectMessage())) {
 				c.count(string(f))
 			}
@@ -161,7 +161,7 @@ func copyIfExists(to, from string) error {
 // dropUnsynced implements PowerLoss for tablet servers.
 func (c *Cluster) dropUnsynced(ids []string) error {
 	return c.damage("power-loss", ids, func(dir string) error {
-		lost, err := replica.DropUnsynced(dir)
+		lost, err := tabletserver.DropUnsynced(dir)
 		if lost {
 			c.count("unsynced-lost")
 		}
@@ -184,14 +184,14 @@ func (c *Cluster) damage(kind string, ids []string, do func(dir string) error) e
 
 // DelayISRChanges holds back the ISR changes of all tablet servers until DeliverISRChanges.
 func (c *Cluster) DelayISRChanges() error {
-	err := replica.DelayISRChanges(c.cfg.delayFile())
+	err := tabletserver.DelayISRChanges(c.cfg.delayFile())
 	c.record("delay-isr", "delay-isr")
 	return err
 }
 
 // DelayedISRChanges returns the requests that are being held back.
 func (c *Cluster) DelayedISRChanges() ([]*pb.AdjustISRRequest, error) {
-	return replica.DelayedISRChanges(c.cfg.delayFile())
+	return tabletserver.DelayedISRChanges(c.cfg.delayFile())
 }
 
 func (c *Cluster) delaysISRChanges() bool {

@@ -7,7 +7,7 @@ import (
 	"sort"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // checkRows checks the calls to the tablet servers. Each bucket must behave like a single log that only
@@ -61,12 +61,12 @@ type bucketChecker struct {
 }
 
 // committedRows returns the rows that a call has shown to be committed.
-func committedRows(op *Op) []replica.Row {
+func committedRows(op *Op) []tabletserver.Row {
 	switch {
 	case op.Outcome != Acked:
 		return nil
 	case op.Rows.Append != nil:
-		return []replica.Row{*op.Rows.Append}
+		return []tabletserver.Row{*op.Rows.Append}
 	}
 	return op.Rows.Scan.Rows
 }
@@ -105,7 +105,7 @@ func (b bucketChecker) checkLostRows() {
 
 // merge returns all observed rows, ordered by offset. It checks that each offset has one value,
 // that each value has one offset, and that no write of a value was rejected.
-func (b bucketChecker) merge() (log []replica.Row) {
+func (b bucketChecker) merge() (log []tabletserver.Row) {
 	values := map[catalog.LogOffset]string{}
 	offsets := map[string]catalog.LogOffset{}
 	for _, op := range b.calls {
@@ -135,12 +135,12 @@ func (b bucketChecker) merge() (log []replica.Row) {
 		}
 	}
 
-	slices.SortFunc(log, func(a, b replica.Row) int { return cmp.Compare(a.Offset, b.Offset) })
+	slices.SortFunc(log, func(a, b tabletserver.Row) int { return cmp.Compare(a.Offset, b.Offset) })
 	return log
 }
 
 // checkOrder checks that no row precedes a row that was acknowledged before its write started.
-func (b bucketChecker) checkOrder(log []replica.Row) {
+func (b bucketChecker) checkOrder(log []tabletserver.Row) {
 	var latest *Op // the write that started last, among the preceding rows
 	for _, row := range log {
 		write := b.writes[row.Value]
@@ -157,9 +157,9 @@ func (b bucketChecker) checkOrder(log []replica.Row) {
 // checkScans checks that each read returned exactly the rows in its range of offsets, and that the range
 // includes the rows that had been acknowledged or read when the read started. A leader may not know
 // yet that it was replaced, so it need not include what was observed on a later leader.
-func (b bucketChecker) checkScans(log []replica.Row) {
+func (b bucketChecker) checkScans(log []tabletserver.Row) {
 	index := func(offset catalog.LogOffset) int {
-		i, _ := slices.BinarySearchFunc(log, offset, func(r replica.Row, o catalog.LogOffset) int {
+		i, _ := slices.BinarySearchFunc(log, offset, func(r tabletserver.Row, o catalog.LogOffset) int {
 			return cmp.Compare(r.Offset, o)
 		})
 		return i

@@ -6,20 +6,20 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 func TestCheck_Rows(t *testing.T) {
 	write := func(value string, offset catalog.LogOffset, outcome Outcome) Op {
-		return Op{Outcome: outcome, Rows: &RowCall{Append: &replica.Row{Offset: offset, Value: value}}}
+		return Op{Outcome: outcome, Rows: &RowCall{Append: &tabletserver.Row{Offset: offset, Value: value}}}
 	}
 
 	// The log has one letter for each offset, or "-" for a gap.
 	read := func(log string) Op {
-		scan := &replica.Scan{Next: catalog.LogOffset(len(log))}
+		scan := &tabletserver.Scan{Next: catalog.LogOffset(len(log))}
 		for i, value := range log {
 			if value != '-' {
-				scan.Rows = append(scan.Rows, replica.Row{Offset: catalog.LogOffset(i), Value: string(value)})
+				scan.Rows = append(scan.Rows, tabletserver.Row{Offset: catalog.LogOffset(i), Value: string(value)})
 			}
 		}
 		return Op{Rows: &RowCall{Scan: scan}}

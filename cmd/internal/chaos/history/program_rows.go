@@ -12,8 +12,8 @@ import (
 
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/internal/testing/rowcheck"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // DefaultMaxStall is the default for History.MaxStall.
@@ -158,7 +158,7 @@ func countRestarts(events []cluster.Event) (restarts int) {
 
 // checkSharedFiles checks what the tablet servers have written to shared storage.
 func (c *checker) checkSharedFiles(dir string) {
-	found, err := replica.CheckShared(dir)
+	found, err := tabletserver.CheckShared(dir)
 	if err != nil {
 		c.failf("%v", err)
 	}

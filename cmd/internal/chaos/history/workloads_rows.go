@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -34,8 +34,8 @@ type RowCall struct {
 	Epoch catalog.LeaderEpoch
 	// Append is the row of a write. Its value is unique, and its offset is valid if the outcome is
 	// Acked. Scan is the result of a successful read.
-	Append *replica.Row  `json:",omitzero"`
-	Scan   *replica.Scan `json:",omitzero"`
+	Append *tabletserver.Row  `json:",omitzero"`
+	Scan   *tabletserver.Scan `json:",omitzero"`
 }
 
 // CreateRowTable waits for the tablet servers of a new cluster, and creates RowTable on them. It
@@ -112,7 +112,7 @@ func pollTablets(
 	}
 	defer func() { _ = cl.Close() }()
 
-	servers := replica.NewClient(c.Dial)
+	servers := tabletserver.NewClient(c.Dial)
 	defer servers.Close()
 
 	started := make([]bool, len(c.Tablets()))
@@ -140,7 +140,7 @@ type rowClient struct {
 	history *History
 	caller  int
 	router  *client.Router
-	servers replica.Client
+	servers tabletserver.Client
 	keys    map[int32][]routing.Value // a key for each bucket
 }
 
@@ -151,7 +151,7 @@ func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *His
 	}
 
 	r := &rowClient{
-		history: h, caller: id, router: router, servers: replica.NewClient(c.Dial), keys: map[int32][]routing.Value{},
+		history: h, caller: id, router: router, servers: tabletserver.NewClient(c.Dial), keys: map[int32][]routing.Value{},
 	}
 	for k := int32(0); len(r.keys) < RowBuckets; k++ {
 		key := []routing.Value{routing.Int(k)}
@@ -208,10 +208,10 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 }
 
 func (r *rowClient) appendAndReadAll(bucket int32, value string) error {
-	if err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &replica.Row{Value: value}}); err != nil {
+	if err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &tabletserver.Row{Value: value}}); err != nil {
 		return err
 	}
-	return r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &replica.Scan{}})
+	return r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &tabletserver.Scan{}})
 }
 
 // runAppends writes unique rows to one bucket, and sometimes reads the latest rows.
@@ -234,13 +234,13 @@ func (c *caller) runAppends(ctx context.Context) {
 	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
 		c.wait.start()
 		if c.rand.IntN(4) > 0 {
-			row := &replica.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
+			row := &tabletserver.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
 			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Append: row}); err == nil {
 				c.wait.stop()
 				end = row.Offset
 			}
 		} else {
-			scan := &replica.Scan{From: max(0, end-10)}
+			scan := &tabletserver.Scan{From: max(0, end-10)}
 			if err := r.do(c.load.Timeout, RowCall{Bucket: bucket, Scan: scan}); err == nil {
 				c.wait.stop()
 				end = scan.Next

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // CheckWritable appends rows to every bucket for at least the given duration. It returns an error if a bucket
@@ -17,7 +17,7 @@ import (
 // The limit includes the client's retries. In real time it is five TTLs, because the machine may be busy.
 func CheckWritable(ctx context.Context, c *cluster.Cluster, h *History, duration time.Duration) error {
 	start := time.Now()
-	limit := replica.TTL
+	limit := tabletserver.TTL
 	if c.Kind() != cluster.Sim {
 		limit *= 5
 	}
@@ -50,8 +50,8 @@ func CheckWritable(ctx context.Context, c *cluster.Cluster, h *History, duration
 func (r *rowClient) probe(ctx context.Context, bucket int32, start time.Time, duration, limit time.Duration) error {
 	ackTime := start
 	for ackTime.Sub(start) < duration && ctx.Err() == nil {
-		next := time.Now().Add(replica.TTL / 8)
-		row := &replica.Row{Value: fmt.Sprint("probe.", r.history.now().Microseconds())}
+		next := time.Now().Add(tabletserver.TTL / 8)
+		row := &tabletserver.Row{Value: fmt.Sprint("probe.", r.history.now().Microseconds())}
 		err := r.do(limit/8, RowCall{Bucket: bucket, Append: row})
 		if gap := time.Since(ackTime); gap > limit {
 			late := fmt.Errorf("bucket %d acknowledged no row for %s after %s, longer than the limit of %s",

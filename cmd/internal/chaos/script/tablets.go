@@ -9,7 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // tabletCommands returns the commands for tablet servers and their rows.
@@ -42,9 +42,9 @@ func (x *run) tabletFault(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
-	f := replica.Fault(args[0])
-	if !slices.Contains(replica.Faults, f) {
-		return nil, fmt.Errorf("unknown fault %q, want one of %v", f, replica.Faults)
+	f := tabletserver.Fault(args[0])
+	if !slices.Contains(tabletserver.Faults, f) {
+		return nil, fmt.Errorf("unknown fault %q, want one of %v", f, tabletserver.Faults)
 	}
 	return x.withTablets(args[1:], func(ids ...string) error { return x.cluster.InjectTabletFault(f, ids...) })
 }

@@ -7,14 +7,14 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // tabletTrials lists the faults that check for progress while they last. A trial is the first fault of its round,
 // because it needs a healthy cluster. It stays in effect during the others.
 var tabletTrials = []fault{
-	{name: "hung disk stays", weight: 4, do: staysWritable(onLossy(replica.HungDisk))},
-	{name: "failing disk stays", weight: 3, do: staysWritable(onLossy(replica.FailingDisk))},
+	{name: "hung disk stays", weight: 4, do: staysWritable(onLossy(tabletserver.HungDisk))},
+	{name: "failing disk stays", weight: 3, do: staysWritable(onLossy(tabletserver.FailingDisk))},
 	{name: "unreadable record stays", weight: 3, do: rebuildUnreadable},
 	{name: "firewall stays", weight: 5, needs: cluster.LinkFaults, do: staysWritable(raiseFirewall)},
 	{name: "restart behind firewall", weight: 2, needs: cluster.LinkFaults, do: restartBehindFirewall},
@@ -23,7 +23,7 @@ var tabletTrials = []fault{
 
 // awaitSettled waits until the leases that earlier rounds have interrupted are renewed or replaced.
 func (t *torturer) awaitSettled(ctx context.Context) error {
-	cluster.Sleep(ctx, replica.TTL)
+	cluster.Sleep(ctx, tabletserver.TTL)
 	if err := history.AwaitApplied(ctx, t.cluster); err != nil {
 		return err
 	}
@@ -36,14 +36,14 @@ func staysWritable(inject func(context.Context, *torturer) error) func(context.C
 		if err := inject(ctx, t); err != nil {
 			return err
 		}
-		return history.CheckWritable(ctx, t.cluster, t.history, replica.TTL+t.gap())
+		return history.CheckWritable(ctx, t.cluster, t.history, tabletserver.TTL+t.gap())
 	}
 }
 
 // raiseFirewall blocks the connections from other tablet servers, and in half of the cases also those to them.
 func raiseFirewall(_ context.Context, t *torturer) error {
 	if t.rand.IntN(2) == 0 {
-		return t.cluster.InjectTabletFault(replica.InboundFirewall, t.lossy)
+		return t.cluster.InjectTabletFault(tabletserver.InboundFirewall, t.lossy)
 	}
 	return t.cluster.Partition([]string{t.lossy}, t.otherTablets())
 }
@@ -65,10 +65,10 @@ func restartBehindFirewall(ctx context.Context, t *torturer) error {
 
 // rebuildWhileTrimming checks that an empty server catches up, although its leaders trim several times per copy.
 func rebuildWhileTrimming(ctx context.Context, t *torturer) error {
-	if err := t.cluster.InjectTabletFault(replica.Trimming, t.cluster.Tablets()...); err != nil {
+	if err := t.cluster.InjectTabletFault(tabletserver.Trimming, t.cluster.Tablets()...); err != nil {
 		return err
 	}
-	if err := t.cluster.InjectTabletFault(replica.SlowCopy, t.lossy); err != nil {
+	if err := t.cluster.InjectTabletFault(tabletserver.SlowCopy, t.lossy); err != nil {
 		return err
 	}
 	if err := t.cluster.Wipe(t.lossy); err != nil {
@@ -82,7 +82,7 @@ func rebuildWhileTrimming(ctx context.Context, t *torturer) error {
 
 // rebuildUnreadable checks that a replica with an unreadable record is replaced without an outage.
 func rebuildUnreadable(ctx context.Context, t *torturer) error {
-	inject := staysWritable(onLossy(replica.UnreadableRecord))
+	inject := staysWritable(onLossy(tabletserver.UnreadableRecord))
 	if err := inject(ctx, t); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func rebuildUnreadable(ctx context.Context, t *torturer) error {
 }
 
 func (t *torturer) awaitRebuild(ctx context.Context) error {
-	if err := history.AwaitISR(ctx, t.cluster, history.RowReplicas, 10*replica.TTL); err != nil {
+	if err := history.AwaitISR(ctx, t.cluster, history.RowReplicas, 10*tabletserver.TTL); err != nil {
 		return fmt.Errorf("%s did not catch up: %w", t.lossy, err)
 	}
 	return nil

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
-	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // tabletFaults lists the faults of a cluster with tablet servers.
@@ -68,10 +68,10 @@ var tabletFaults = []fault{
 	{name: "deliver ISR changes", weight: 2, do: attempt(deliverISRChanges)},
 	{name: "move bucket", weight: 4, do: attempt(moveBucket)},
 	{name: "undo move during deletion", weight: 3, do: undoMove},
-	{name: "tablet disk hangs", weight: 2, do: onAny(replica.HungDisk)},
-	{name: "tablet disk fails", weight: 2, do: onLossy(replica.FailingDisk)},
-	{name: "unreadable record", weight: 2, do: onLossy(replica.UnreadableRecord)},
-	{name: "inbound firewall", weight: 2, do: onAny(replica.InboundFirewall)},
+	{name: "tablet disk hangs", weight: 2, do: onAny(tabletserver.HungDisk)},
+	{name: "tablet disk fails", weight: 2, do: onLossy(tabletserver.FailingDisk)},
+	{name: "unreadable record", weight: 2, do: onLossy(tabletserver.UnreadableRecord)},
+	{name: "inbound firewall", weight: 2, do: onAny(tabletserver.InboundFirewall)},
 	{name: "copy directories", weight: 1, do: copyDirectories},
 	{name: "roll back directory", weight: 2, do: func(_ context.Context, t *torturer) error {
 		if err := t.cluster.RestoreDir(t.lossy); err != nil {
@@ -108,25 +108,25 @@ func (t *torturer) addTabletFaults(round []fault) []fault {
 	return round
 }
 
-func onAny(f replica.Fault) func(context.Context, *torturer) error {
+func onAny(f tabletserver.Fault) func(context.Context, *torturer) error {
 	return func(_ context.Context, t *torturer) error { return t.cluster.InjectTabletFault(f, t.anyTablet()) }
 }
 
-func onLossy(f replica.Fault) func(context.Context, *torturer) error {
+func onLossy(f tabletserver.Fault) func(context.Context, *torturer) error {
 	return func(_ context.Context, t *torturer) error { return t.cluster.InjectTabletFault(f, t.lossy) }
 }
 
 func startTrimming(_ context.Context, t *torturer) error {
-	if err := t.cluster.InjectTabletFault(replica.Trimming, t.someTablets()...); err != nil {
+	if err := t.cluster.InjectTabletFault(tabletserver.Trimming, t.someTablets()...); err != nil {
 		return err
 	}
-	return t.cluster.InjectTabletFault(replica.SlowCopy, t.someTablets()...)
+	return t.cluster.InjectTabletFault(tabletserver.SlowCopy, t.someTablets()...)
 }
 
 // gap returns a random time between two tablet faults. A third of the gaps are so short that the
 // faults overlap, and another third can be long enough for a lease to expire.
 func (t *torturer) gap() time.Duration {
-	limits := []time.Duration{20 * time.Millisecond, replica.TTL / 4, 2 * replica.TTL}
+	limits := []time.Duration{20 * time.Millisecond, tabletserver.TTL / 4, 2 * tabletserver.TTL}
 	limit := limits[t.rand.IntN(len(limits))]
 	return time.Duration(t.rand.Int64N(int64(limit)))
 }
@@ -197,7 +197,7 @@ func stopInTurn(ctx context.Context, t *torturer) error {
 // outdatedISRChange lets a follower catch up, and delivers the resulting ISR changes only after
 // that follower has returned with an empty disk and cannot catch up again.
 func outdatedISRChange(ctx context.Context, t *torturer) error {
-	const settleTime = replica.TTL / 2
+	const settleTime = tabletserver.TTL / 2
 
 	// The follower leaves the ISRs.
 	if err := t.stop(ctx, t.lossy); err != nil {
@@ -226,7 +226,7 @@ func outdatedISRChange(ctx context.Context, t *torturer) error {
 	if err := t.cluster.Start(t.lossy); err != nil {
 		return err
 	}
-	cluster.Sleep(ctx, settleTime+replica.TTL)
+	cluster.Sleep(ctx, settleTime+tabletserver.TTL)
 
 	deliver := attempt(deliverISRChanges)
 	return deliver(ctx, t)
@@ -274,7 +274,7 @@ func undoMove(ctx context.Context, t *torturer) error {
 	}
 
 	bucket := catalog.BucketID(t.rand.IntN(history.RowBuckets))
-	call, cancel := context.WithTimeout(ctx, 2*replica.TTL)
+	call, cancel := context.WithTimeout(ctx, 2*tabletserver.TTL)
 	defer cancel()
 
 	from, err := t.cluster.Replicas(call, history.RowTable, bucket)
@@ -295,11 +295,11 @@ func undoMove(ctx context.Context, t *torturer) error {
 			others = append(others, catalog.ServerID(i))
 		}
 	}
-	if err := t.cluster.InjectTabletFault(replica.StalledDeletion, victim); err != nil {
+	if err := t.cluster.InjectTabletFault(tabletserver.StalledDeletion, victim); err != nil {
 		return err
 	}
 	move(others)
-	cluster.Sleep(ctx, replica.TTL/2)
+	cluster.Sleep(ctx, tabletserver.TTL/2)
 
 	if t.rand.IntN(2) == 0 {
 		if err := t.terminate(t.cluster.Kill, victim); err != nil {
@@ -329,7 +329,7 @@ func oldCopyReturnsFirst(ctx context.Context, t *torturer) error {
 	if err := t.stop(ctx, behind); err != nil {
 		return err
 	}
-	cluster.Sleep(ctx, replica.TTL/4+t.gap()/2)
+	cluster.Sleep(ctx, tabletserver.TTL/4+t.gap()/2)
 
 	for _, id := range t.shuffledTablets() {
 		if err := t.stopOrKill(ctx, id); err != nil {
@@ -342,7 +342,7 @@ func oldCopyReturnsFirst(ctx context.Context, t *torturer) error {
 	if err := t.cluster.Start(t.lossy, behind); err != nil {
 		return err
 	}
-	cluster.Sleep(ctx, replica.TTL)
+	cluster.Sleep(ctx, tabletserver.TTL)
 	return nil
 }
 

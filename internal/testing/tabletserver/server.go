@@ -1,7 +1,7 @@
-// Package replica implements the tablet server of the fault tests, and its client. A server either
+// Package tabletserver implements the tablet server of the fault tests, and its client. A server either
 // replicates its own logs, as a process or in virtual time, or is a process that uses shared storage.
 // Package cluster starts the servers and injects their faults.
-package replica
+package tabletserver
 
 import (
 	"context"
