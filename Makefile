@@ -14,6 +14,8 @@ export SEED ?= 1
 export SEEDS ?= $(if $(findstring command,$(origin SEED)),1,100)
 # The backend of jepsen and soak: sim (virtual time), proxy (processes) or netns (network namespaces).
 export NET ?= proxy
+# With RACE=1, a build flag and the suffix of the binary that soak runs.
+SOAK_RACE = $(if $(filter 1,$(RACE)),-race)
 # The directory for the reports of fault tests.
 export REPORTS ?= $(CURDIR)/bin/reports
 
@@ -58,11 +60,11 @@ clean: ## remove build output and the test cache
 test: ## run the tests of the main module
 	go test $(PKGS)
 
-check: test ## run the tests and the suites of the first tier, as CI does
-	@tools/suites.sh tier check
+check: test ## run the tests and the suite "check", as CI does
+	@tools/suites.sh suite check
 
-nightly: ## run the suites of the second tier (hours)
-	@tools/suites.sh tier nightly
+nightly: ## run all other suites (hours)
+	@tools/suites.sh nightly
 
 suite: ## run the suites in NAME, or list all suites
 	@tools/suites.sh suite $(NAME)
@@ -70,11 +72,14 @@ suite: ## run the suites in NAME, or list all suites
 fuzz: ## run each fuzz target for DURATION (default 10s)
 	STAVE_FULL_TESTS=1 tools/fuzz.sh $(DURATION)
 
-jepsen: ## run the partition scripts on the backend NET, and print the path of the report
-	@tools/suites.sh suite jepsen
+jepsen: build ## run the partition scripts on the backend NET, and print the path of the report
+	bin/stave-chaos run testdata/scripts/partition --net $(NET) --seed $(SEED) --report "$(REPORTS)/jepsen" $(FLAGS)
 
+# The nodes need a real disk, because the faults include power loss.
 soak: ## inject random faults under heavy load for DURATION (default 4h); RACE=1 adds the race detector
-	@tools/suites.sh suite soak
+	go build $(SOAK_RACE) -o bin/stave-chaos$(SOAK_RACE) ./cmd/stave-chaos
+	TMPDIR=/var/tmp bin/stave-chaos$(SOAK_RACE) random --heavy --net $(NET) --seed $(SEED) \
+		--duration $(or $(DURATION),4h) --report "$(REPORTS)/soak" $(FLAGS)
 
 ##@ Measure and release
 

@@ -3,7 +3,7 @@
 # certificate rotation, address changes, a rolling upgrade with a partial rollback, and loss of
 # quorum. Writers run throughout. In the end, every acknowledged write must exist, except those
 # that the last surviving node never received. Each step follows a guide that docs/README.md
-# lists. Each node has its own loopback address. Run this with `make suite NAME=day`; the full disk
+# lists. Each node has its own loopback address. `make suite NAME=faults` runs this; the full disk
 # step requires root.
 set -euo pipefail
 

@@ -2,78 +2,76 @@
 # Lists and runs the test suites, benchmarks and demos. Call it through make, which documents and sets
 # its variables:
 #
-#   make check; make nightly    run all suites of a tier, and print the outcome and time of each
+#   make check                  run the suite "check", which is the first tier
+#   make nightly                run all other suites
 #   make suite NAME='a b'       run suites; likewise make bench and make demo
 #   make suite                  list them
+#
+# A suite groups the tests that have the same needs. FLAGS goes to stave-chaos in the suites
+# simulate and chaos, and to go test in the other nightly suites, where -run and -short select tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The command of a row is the function KIND_NAME below. "check" needs only Go and, for the race
-# detector, a C compiler. "manual" suites are parts or variants of others. The needs are programs in
-# PATH, or "root". The times are rough, for two cores and a warm build cache.
+# The command of a row is the function KIND_NAME below. The needs are programs in PATH, or "root".
+# The times are rough, for two cores and a warm build cache.
 table() {
 	cat <<'END'
-KIND   NAME            TIER     TIME  NEEDS                    DESCRIPTION
-suite  full            check    3m    -                        the exhaustive tests, which go test skips or shortens
-suite  lint            check    3m    -                        make lint
-suite  race-short      check    5m    cc                       the most concurrent packages with the race detector
-suite  scripts         check    2m    -                        all fault scripts in virtual time
-suite  simulate-short  check    2m    -                        30 simulations of each kind
-suite  modules         nightly  10m   -                        vet the nested modules, and check that they are tidy
-suite  cross           nightly  3m    -                        compile for macOS, and the libraries for Windows
-suite  examples        nightly  3m    curl,python3,node        the commands in README.md and docs
-suite  python          nightly  1m    python3,protoc           the Python gRPC example
-suite  console         nightly  2m    chromium                 the web console; saves screenshots in bin/console
-suite  chart           nightly  1m    helm                     the rendered Helm chart
-suite  alerts          nightly  1m    -                        the alerting rules and the Grafana dashboard
-suite  openapi         nightly  5m    npm,python3              a generated TypeScript client, and Schemathesis
-suite  host            nightly  1m    -                        an application that embeds a node: its global state, and memberlist
-suite  backup          nightly  1m    cc                       backups to an S3-compatible server
-suite  kvstore         nightly  1m    -                        the replicated example, under faults in virtual time
-suite  own-server      nightly  15m   ip,nft                   the partition scripts on that example, and on five bugs in it
-suite  tiering         nightly  1m    -                        the Parquet tiering example, killed after each step
-suite  vitess          nightly  2m    -                        Vitess's conformance suite
-suite  bench-smoke     nightly  2m    -                        the benchmark tools still work
-suite  day             nightly  1m    -                        the operational procedures; one step needs root
-suite  netns           nightly  1m    ip,nft                   three partition scripts in network namespaces
-suite  shared-storage  nightly  2m    -                        the scripts with tablet servers on shared storage
-suite  upgrades        nightly  2m    -                        upgrades and rollbacks during partitions (Linux)
-suite  simulate        nightly  5m    -                        SEEDS simulations of each kind, or only that of SEED
-suite  year            nightly  10m   -                        SEEDS years in the life of several tables, or only that of SEED
-suite  model           nightly  4m    -                        the model checker with large bounds
-suite  race            nightly  30m   cc                       all tests with the race detector
-suite  mutants         nightly  1h    -                        the tests detect every bug in testdata/mutants
-suite  fuzz            nightly  20m   -                        make fuzz
-suite  workflows       nightly  1m    -                        the workflow files, with actionlint
-suite  torture         nightly  6m    cc                       random faults for DURATION, with the race detector
-suite  overload        nightly  10m   -                        attacks on three 1 GiB nodes for DURATION (Linux)
-suite  slow-commands   nightly  10m   -                        search for slow commands for DURATION
-suite  faults          nightly  20m   root                     crashes, power loss, disk faults and mixed versions
-suite  interop         nightly  90m   javac,mvn,python3        Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others
-suite  package         nightly  20m   root                     the release artifacts; uses Helm, dockerd and Compose
-suite  kubernetes      nightly  20m   helm,kubectl             the Kubernetes guide; see test/e2e/kubernetes/run.sh
-suite  simulate-nodes  manual   4m    -                        the simulations of node faults, membership and restores
-suite  simulate-rows   manual   1m    -                        the simulations of replicating tablet servers
-suite  interop-short   manual   5m    javac,mvn,python3        the quick part of interop
-suite  buckets         manual   5m    javac,mvn                the part of interop that compares buckets with the lakes'
-suite  jepsen          manual   10m   -                        make jepsen
-suite  soak            manual   4h    -                        make soak
-bench  go              -        30m   -                        the Go benchmarks
-bench  peers           -        35m   java,mvn,nft             etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
-bench  report          -        1m    -                        regenerate the published results from bench/results.json
-bench  scaling         -        10m   -                        growing clusters; updates docs/guides/scaling.md
-bench  leases          -        1m    -                        10,000 tablet server leases
-bench  failover        -        10m   -                        a tablet server failover among a million partitions
-bench  buckets         -        3m    -                        10,000 replicated buckets on three tablet servers
-bench  watchers        -        5m    -                        the cost and latency of watches
-bench  overload        -        5m    -                        latencies during attacks at three rates, for DURATION each (Linux)
-bench  zookeeper       -        4m    javac,mvn                the ZooKeeper listener, compared with ZooKeeper
-bench  migrate         -        10m   javac,mvn                the pause of a live migration from ZooKeeper
-demo   rescale         -        1m    -                        a rescale on a local cluster, and tiering to a lake
-demo   fluss           -        3m    javac,mvn                Fluss and Flink SQL, while Stave's leader is killed
-demo   flink           -        3m    javac,mvn                a rescale of a Paimon table under a running Flink job
-demo   migrate         -        3m    javac,mvn                replace ZooKeeper under Fluss and Curator clients
+KIND   NAME       TIME  NEEDS                                  DESCRIPTION
+suite  check      15m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
+suite  race       30m   cc                                     all tests, or those of PKGS, with the race detector
+suite  simulate   5m    -                                      SEEDS simulations of each kind, or only that of SEED
+suite  model      15m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
+suite  mutants    1h    -                                      the tests detect every bug in testdata/mutants
+suite  fuzz       20m   -                                      make fuzz
+suite  overload   20m   -                                      attacks on three 1 GiB nodes (Linux), and a search for slow commands, for DURATION each
+suite  modules    20m   cc                                     the nested modules, other platforms and the workflow files
+suite  chaos      25m   cc,ip,nft                              fault scripts on processes, and random faults with the race detector for DURATION
+suite  faults     20m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
+suite  examples   10m   chromium,curl,node,npm,protoc,python3  the commands in the documentation, generated clients and the web console
+suite  deploy     40m   root,helm,kubectl                      the Helm chart, the release artifacts (uses dockerd and Compose) and Kubernetes
+suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others, or only PKGS of test/interop
+bench  go         30m   -                                      the Go benchmarks
+bench  peers      35m   java,mvn,nft                           etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
+bench  report     1m    -                                      regenerate the published results from bench/results.json
+bench  scaling    10m   -                                      growing clusters; updates docs/guides/scaling.md
+bench  leases     1m    -                                      10,000 tablet server leases
+bench  failover   10m   -                                      a tablet server failover among a million partitions
+bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
+bench  watchers   5m    -                                      the cost and latency of watches
+bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
+bench  zookeeper  4m    javac,mvn                              the ZooKeeper listener, compared with ZooKeeper
+bench  migrate    10m   javac,mvn                              the pause of a live migration from ZooKeeper
+demo   rescale    1m    -                                      a rescale on a local cluster, and tiering to a lake
+demo   fluss      3m    javac,mvn                              Fluss and Flink SQL, while Stave's leader is killed
+demo   flink      3m    javac,mvn                              a rescale of a Paimon table under a running Flink job
+demo   migrate    3m    javac,mvn                              replace ZooKeeper under Fluss and Curator clients
 END
+}
+
+# run_isolated COMMAND... runs a command in a subshell, and sets outcome to "ok" or "FAIL". It must not
+# be called in a condition, where bash ignores "set -e" even in subshells.
+run_isolated() {
+	set +e
+	(
+		set -e
+		"$@"
+	)
+	local status=$?
+	set -e
+
+	outcome=ok
+	if [ $status != 0 ]; then
+		outcome=FAIL
+	fi
+}
+
+# step COMMAND... runs one step of a suite, and records its outcome. If it fails, the suite fails, but
+# the later steps still run.
+step() {
+	echo "--- $*"
+	local start=$SECONDS
+	run_isolated "$@"
+	printf '%-4s  %5d s    %s\n' "$outcome" $((SECONDS - start)) "$*" >>"$steps"
 }
 
 # go_test_in MODULE ARGUMENT... runs go test. FLAGS is split into words on purpose, here and below.
@@ -100,68 +98,144 @@ nested_modules=(bench examples/kvstore examples/tiering examples/vitess test/e2e
 # runs at a time. Races are still found, because the detector checks ordering and not timing.
 race=(-race -cpu 1 -parallel 2)
 
-suite_full() { tools/fulltests.sh $FLAGS; }
-suite_lint() { make --no-print-directory lint; }
-suite_fuzz() { make --no-print-directory fuzz; }
-suite_workflows() { go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12; }
-suite_day() { bash test/day.sh; }
-suite_kubernetes() { test/e2e/kubernetes/run.sh; }
-suite_examples() { go_test_in . ./test/repo -run 'TestExamples$' -examples; }
-suite_model() { go_test_in . -timeout 30m -v ./test/model -full; }
-suite_alerts() { go_test_in test/e2e ./alerts; }
-suite_host() { go_test_in test/e2e ./host; }
-suite_backup() { go_test_in test/e2e -race ./s3; }
-suite_kvstore() { go_test_in examples/kvstore ./...; }
-suite_tiering() { go_test_in examples/tiering ./...; }
-suite_vitess() { go_test_in examples/vitess ./...; }
-suite_buckets() { go_test_in test/interop -timeout 30m -v ./buckets; }
+# chaos ARGUMENT... builds and runs stave-chaos.
+chaos() {
+	build
+	bin/stave-chaos "$@" $FLAGS
+}
 
-# The tests of these packages exercise nearly all others.
-suite_race_short() {
-	go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet \
+# The race detector runs on the packages whose tests exercise nearly all others.
+suite_check() {
+	step tools/fulltests.sh $FLAGS
+	step make --no-print-directory lint
+	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server ./internal/server/rpc
+	step chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts"
+	SEEDS=30 suite_simulate
 }
 
 suite_race() {
 	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -timeout 30m ${PKGS:-./...}
 }
 
+suite_simulate() {
+	step chaos random --net sim --seed "$SEED" --seeds "$SEEDS" --quiet --report "$REPORTS/nodes"
+	step chaos random --net sim --tablets 4 --seed "$SEED" --seeds "$SEEDS" --quiet --report "$REPORTS/rows"
+}
+
+suite_model() {
+	step go_test_in . -timeout 30m -v ./test/model -full
+	step go_test_in . -timeout 0 ./test/lifecycle -seed "$SEED" -seeds "$SEEDS"
+}
+
+suite_mutants() {
+	STAVE_FULL_TESTS=1 go_test_in . -timeout 0 -v ./cmd/stave-chaos -run TestMutants -mutants
+}
+
+suite_fuzz() {
+	make --no-print-directory fuzz
+}
+
+# The logs and profiles of the attacked nodes are saved in bin/_artifacts.
+suite_overload() {
+	local duration=${DURATION:-5m}
+	GOMAXPROCS=1 step go_test_in . -timeout 0 -v ./test/costfuzz -run TestSearch -duration "$duration" -seed "$SEED"
+
+	use_disk
+	step go_test_in . -timeout 0 -v -artifacts -outputdir "$PWD/bin" ./test/overload -duration "$duration"
+}
+
 suite_modules() {
 	for module in "${nested_modules[@]}"; do
-		go -C "$module" mod tidy -diff
-		go -C "$module" vet ./...
+		step go -C "$module" mod tidy -diff
+		step go -C "$module" vet ./...
 	done
+
+	step cross_compile darwin arm64 ./...
+	step cross_compile windows amd64 . ./api/... ./catalog/... ./certs ./client ./routing/... ./s3backup ./stavetest ./tablet
+	step go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+
+	for module in bench examples/kvstore examples/tiering examples/vitess; do
+		step go_test_in "$module" ./...
+	done
+	step go_test_in test/e2e ./alerts ./host
+	step go_test_in test/e2e -race ./s3
+	step smoke_test_benchmarks
 }
 
-# Optimizations are off to save time.
-suite_cross() {
-	export CGO_ENABLED=0
-	GOOS=darwin GOARCH=arm64 go build -gcflags=all='-N -l' ./...
-	GOOS=windows GOARCH=amd64 go build -gcflags=all='-N -l' \
-		. ./api/... ./catalog/... ./certs ./client ./routing/... ./s3backup ./stavetest ./tablet
+# cross_compile OS ARCHITECTURE PACKAGE... compiles without optimizations, to save time.
+cross_compile() {
+	CGO_ENABLED=0 GOOS=$1 GOARCH=$2 go build -gcflags=all='-N -l' "${@:3}"
 }
 
-suite_python() {
-	go build -o bin/ ./cmd/stave ./examples/bucketkv
-	STAVE_PYTHON=required examples/clients/python/run.sh
+smoke_test_benchmarks() {
+	build_benchmarks
+	bin/bench peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
+	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
+	bin/bench scaling -smoke -stave bin/stave
+	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
+	bin/bench failover -partitions 5000 -ttl 2s
+	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
+	bin/bench leases -servers 100 -connections 1 -ttl 1s -duration 1s
 }
 
-suite_console() {
+suite_chaos() {
+	step chaos run testdata/scripts/partition/{isolated_leader,one_way,slow_links}.txt \
+		--net netns --parallel 3 --quiet --seed "$SEED" --report "$REPORTS/netns"
+
+	# The scripts with shared storage need processes, so the suite "check" skips them.
+	step chaos run $(grep -rlE '^cluster .* shared' testdata/scripts) \
+		--net proxy --parallel 2 --seed "$SEED" --report "$REPORTS/shared-storage"
+
+	step run_upgrade_scripts
+	step run_scripts_on_kvstore
+	step find_bugs_in_kvstore
+	step make --no-print-directory soak RACE=1 DURATION="${DURATION:-5m}"
+}
+
+run_upgrade_scripts() {
 	build
-	go_test_in test/e2e ./browser
+	go build -tags stave_next -o bin/next/ ./cmd/stave ./cmd/stave-chaos
+	bin/next/stave-chaos run testdata/scripts/upgrade --binary bin/stave --upgrade-binary bin/next/stave \
+		--parallel 2 --seed "$SEED" --report "$REPORTS/upgrades" $FLAGS
 }
 
-suite_chart() {
-	helm lint --strict --quiet deploy/helm/stave
-	go_test_in test/e2e ./chart
+run_scripts_on_kvstore() {
+	go -C examples/kvstore build -o ../../bin/ .
+	chaos run testdata/scripts/partition --table kv.rows --program "bin/kvstore $(cat examples/kvstore/chaos.args)" \
+		--quiet --seed "$SEED" --report "$REPORTS/own-server"
 }
 
-suite_openapi() {
+# FLAGS is meant for stave-chaos in this suite.
+find_bugs_in_kvstore() {
 	build
-	test/openapi/run.sh
+	FLAGS='' go_test_in examples/kvstore -timeout 15m -v -run TestChaosFindsBugs -chaos "$PWD/bin/stave-chaos"
 }
 
-suite_package() {
+suite_faults() {
+	step bash test/day.sh
+
+	use_disk
+	STAVE_FULL_TESTS=1 STAVE_FAULTS=1 step go_test_in . -timeout 60m -v ./cmd/stave-chaos -run TestFaults_
+}
+
+suite_examples() {
+	step go_test_in . ./test/repo -run 'TestExamples$' -examples
+
+	go build -o bin/ ./cmd/stave ./cmd/stave-chaos ./examples/bucketkv
+	STAVE_PYTHON=required step examples/clients/python/run.sh
+	step test/openapi/run.sh
+	step go_test_in test/e2e ./browser
+}
+
+suite_deploy() {
+	step helm lint --strict --quiet deploy/helm/stave
+	step go_test_in test/e2e ./chart
+	step test_release_artifacts
+	step test/e2e/kubernetes/run.sh
+}
+
+test_release_artifacts() {
 	tools/dist.sh ${PLATFORMS:-}
 	go_test_in test/e2e -timeout 30m -v ./packages
 }
@@ -171,118 +245,12 @@ suite_interop() {
 	export STAVE_INTEROP_SUMMARY=$PWD/bin/interop.md
 	printf '| Check | Stave | ZooKeeper |\n| --- | --- | --- |\n' >"$STAVE_INTEROP_SUMMARY"
 	trap 'cat "$STAVE_INTEROP_SUMMARY"' EXIT
-	go_test_in test/interop -p 1 -timeout 0 -v ./...
-}
-
-suite_interop_short() {
-	go_test_in test/interop -p 1 -timeout 15m -v -short ./...
-}
-
-suite_scripts() {
-	build
-	bin/stave-chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts" $FLAGS
-}
-
-suite_jepsen() {
-	build
-	bin/stave-chaos run testdata/scripts/partition --net "$NET" --seed "$SEED" --report "$REPORTS/jepsen" $FLAGS
-}
-
-suite_netns() {
-	build
-	bin/stave-chaos run testdata/scripts/partition/{isolated_leader,one_way,slow_links}.txt \
-		--net netns --parallel 3 --quiet --seed "$SEED" --report "$REPORTS/netns" $FLAGS
-}
-
-suite_own_server() {
-	build
-	go -C examples/kvstore build -o ../../bin/ .
-	bin/stave-chaos run testdata/scripts/partition --table kv.rows --program "bin/kvstore $(cat examples/kvstore/chaos.args)" \
-		--quiet --seed "$SEED" --report "$REPORTS/own-server"
-	go_test_in examples/kvstore -timeout 15m -v -run TestChaosFindsBugs -chaos "$PWD/bin/stave-chaos"
-}
-
-# These scripts need processes, so the suite "scripts" skips them.
-suite_shared_storage() {
-	build
-	bin/stave-chaos run $(grep -rlE '^cluster .* shared' testdata/scripts) \
-		--net proxy --parallel 2 --seed "$SEED" --report "$REPORTS/shared-storage" $FLAGS
-}
-
-suite_upgrades() {
-	build
-	go build -tags stave_next -o bin/next/ ./cmd/stave ./cmd/stave-chaos
-	bin/next/stave-chaos run testdata/scripts/upgrade --binary bin/stave --upgrade-binary bin/next/stave \
-		--parallel 2 --seed "$SEED" --report "$REPORTS/upgrades" $FLAGS
-}
-
-simulate() {
-	go_test_in . -timeout 0 -v ./cmd/internal/chaos/simulation -run "$1" -seed "$SEED" -seeds "$SEEDS" -keep "$REPORTS"
-}
-
-suite_simulate_nodes() { simulate 'TestSimulate$'; }
-suite_simulate_rows() { simulate 'TestSimulateRows$'; }
-suite_simulate_short() { SEEDS=30 suite_simulate; }
-
-suite_simulate() {
-	suite_simulate_nodes
-	suite_simulate_rows
-}
-
-suite_year() {
-	go_test_in . -timeout 0 ./test/lifecycle -seed "$SEED" -seeds "$SEEDS"
-}
-
-suite_soak() {
-	build
-	local chaos=bin/stave-chaos
-	if [ "${RACE:-}" = 1 ]; then
-		chaos=bin/stave-chaos-race
-		go build -race -o $chaos ./cmd/stave-chaos
-	fi
-
-	use_disk
-	$chaos random --heavy --net "$NET" --seed "$SEED" --duration "${DURATION:-4h}" --report "$REPORTS/soak" $FLAGS
-}
-
-suite_torture() {
-	RACE=1 DURATION=${DURATION:-5m} suite_soak
-}
-
-suite_faults() {
-	use_disk
-	STAVE_FULL_TESTS=1 STAVE_FAULTS=1 go_test_in . -timeout 60m -v ./cmd/stave-chaos -run TestFaults_
-}
-
-suite_mutants() {
-	STAVE_FULL_TESTS=1 go_test_in . -timeout 0 -v ./cmd/stave-chaos -run TestMutants -mutants
-}
-
-# Logs and profiles are saved in bin/_artifacts.
-suite_overload() {
-	use_disk
-	go_test_in . -timeout 0 -v -artifacts -outputdir "$PWD/bin" ./test/overload -duration "${DURATION:-5m}"
-}
-
-suite_slow_commands() {
-	GOMAXPROCS=1 go_test_in . -timeout 0 -v ./test/costfuzz -run TestSearch -duration "${DURATION:-5m}" -seed "$SEED"
+	go_test_in test/interop -p 1 -timeout 0 -v ${PKGS:-./...}
 }
 
 build_benchmarks() {
 	go build -o bin/ ./cmd/stave
 	go -C bench build -o ../bin/ ./bareraft ./etcd ./cmd/bench
-}
-
-suite_bench_smoke() {
-	build_benchmarks
-	go_test_in bench ./...
-	bin/bench peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
-	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
-	bin/bench scaling -smoke -stave bin/stave
-	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
-	bin/bench failover -partitions 5000 -ttl 2s
-	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
-	bin/bench leases -servers 100 -connections 1 -ttl 1s -duration 1s
 }
 
 bench_go() {
@@ -356,7 +324,7 @@ list() {
 
 # needs_of KIND NAME prints the needs of a row, or nothing if there is no such row.
 needs_of() {
-	table | awk -v kind="$1" -v name="$2" '$1 == kind && $2 == name { gsub(",", " ", $5); print $5 }'
+	table | awk -v kind="$1" -v name="$2" '$1 == kind && $2 == name { gsub(",", " ", $4); print $4 }'
 }
 
 is_available() {
@@ -378,7 +346,7 @@ run_one() {
 	done
 
 	mkdir -p bin
-	"${kind}_${name//-/_}"
+	"${kind}_$name"
 }
 
 # run_all KIND NAME... runs rows, continues after failures, and prints a summary.
@@ -393,16 +361,20 @@ run_all() {
 		fi
 	done
 
+	steps=$(mktemp)
+	trap 'rm -f "$steps"' EXIT
+
 	local summary=() status=0
 	for name in "$@"; do
 		echo "=== $kind $name"
-		local start=$SECONDS outcome=ok
-		# A new process, because bash ignores "set -e" in a function that is called in a condition.
-		if ! tools/suites.sh one "$kind" "$name"; then
+		local start=$SECONDS
+		: >"$steps"
+		run_isolated run_one "$kind" "$name"
+		if [ "$outcome" = FAIL ] || grep -q '^FAIL' "$steps"; then
 			outcome=FAIL
 			status=1
 		fi
-		summary+=("$(printf '%-4s  %-15s %5d s' "$outcome" "$name" $((SECONDS - start)))")
+		summary+=("$(printf '%-4s  %5d s  %s\n' "$outcome" $((SECONDS - start)) "$name" | cat - "$steps")")
 	done
 
 	printf '%s\n' "" "${summary[@]}"
@@ -410,22 +382,14 @@ run_all() {
 }
 
 if [ $# = 0 ] || [ -z "${REPORTS:-}" ]; then
-	echo "run this script through make, for example: make suite NAME=scripts" >&2
+	echo "run this script through make, for example: make suite NAME=simulate" >&2
 	exit 2
 fi
 
-case $1 in
-one)
-	run_one "$2" "$3"
-	;;
-tier)
-	run_all suite $(table | awk -v tier="$2" '$3 == tier { print $2 }')
-	;;
-*)
-	if [ $# = 1 ]; then
-		list "$1"
-	else
-		run_all "$@"
-	fi
-	;;
-esac
+if [ "$1" = nightly ]; then
+	run_all suite $(table | awk '$1 == "suite" && $2 != "check" { print $2 }')
+elif [ $# = 1 ]; then
+	list "$1"
+else
+	run_all "$@"
+fi

@@ -71,7 +71,7 @@ func readFile(t *testing.T, path ...string) string {
 	return string(text)
 }
 
-// All scripts are valid, including the one in the README. "make suite NAME=scripts" runs them.
+// All scripts are valid, including the one in the README. "make check" runs them.
 func TestScripts_Valid(t *testing.T) {
 	files, err := filepath.Glob(scriptsDir + "/*/*.txt")
 	if err != nil || len(files) == 0 {

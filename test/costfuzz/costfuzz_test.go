@@ -77,7 +77,7 @@ func TestCorpus_Scaled(t *testing.T) {
 
 func TestSearch(t *testing.T) {
 	if *duration == 0 {
-		t.Skip("run with -duration, or make suite NAME=slow-commands")
+		t.Skip("run with -duration, or make suite NAME=overload")
 	}
 
 	s := newSearch(*seed)

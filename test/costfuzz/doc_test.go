@@ -10,5 +10,5 @@
 //
 // The search mutates cases and keeps the most expensive ones of each command kind, as in MAP-Elites
 // (Mouret and Clune, "Illuminating search spaces by mapping elites", 2015). Its findings are kept
-// in testdata/corpus.txt. Run it with "make suite NAME=slow-commands".
+// in testdata/corpus.txt. Run it with "make suite NAME=overload".
 package costfuzz

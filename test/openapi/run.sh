@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks a node's OpenAPI document with third-party tools. It compiles and runs a generated TypeScript client,
-# and then lets Schemathesis send random requests. `make suite NAME=openapi` builds the binary and runs this script.
+# and then lets Schemathesis send random requests. `make suite NAME=examples` builds the binary and runs this script.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Generates the gRPC stubs for client.py and runs it against `stave dev` and one bucket server.
-# `make suite NAME=python` builds the binaries and runs this script. If gRPC for Python is not installed, the
+# `make suite NAME=examples` builds the binaries and runs this script. If gRPC for Python is not installed, the
 # script prints a message and succeeds, unless STAVE_PYTHON=required.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."

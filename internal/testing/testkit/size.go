@@ -15,7 +15,7 @@ const fullEnv = "STAVE_FULL_TESTS"
 func FullOnly(t testing.TB) {
 	t.Helper()
 	if QuickOrFull(true, false) {
-		t.Skip("run it with 'make suite NAME=full' or " + fullEnv + "=1")
+		t.Skip("run it with 'make check' or " + fullEnv + "=1")
 	}
 }
 

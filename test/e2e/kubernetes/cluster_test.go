@@ -44,7 +44,7 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster {
 	if *repository == "" {
-		t.Skip("needs a cluster and images; run it with 'make suite NAME=kubernetes'")
+		t.Skip("needs a cluster and images; run it with test/e2e/kubernetes/run.sh")
 	}
 
 	c := &cluster{

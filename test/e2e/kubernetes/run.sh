@@ -4,7 +4,7 @@
 # By default, node.sh creates the cluster. To use a new namespace in an existing one, name its kubeconfig and a
 # command that loads an image archive into its nodes. KUBECONFIG alone is ignored, because it may be production.
 #
-#   STAVE_KUBECONFIG=$HOME/.kube/config STAVE_LOAD_IMAGE='kind load image-archive' make suite NAME=kubernetes
+#   STAVE_KUBECONFIG=$HOME/.kube/config STAVE_LOAD_IMAGE='kind load image-archive' test/e2e/kubernetes/run.sh
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 for tool in helm kubectl; do
