@@ -31,7 +31,7 @@ func Must[T any](value T, err error) func(testing.TB) T {
 
 // Poller waits for conditions that offer no notification. In a synctest bubble, it uses virtual time.
 type Poller struct {
-	// Timeout is how long to wait. The default is one minute.
+	// Timeout is how long to wait. The default is Patience.
 	Timeout time.Duration
 	// Interval is the pause between two checks. The default is 20 ms.
 	Interval time.Duration
@@ -41,7 +41,7 @@ type Poller struct {
 // error. The description completes the sentence "timed out waiting for".
 func (p Poller) AwaitNoError(t testing.TB, description string, check func() error) {
 	t.Helper()
-	timeout := cmp.Or(p.Timeout, time.Minute)
+	timeout := cmp.Or(p.Timeout, Patience)
 	interval := cmp.Or(p.Interval, 20*time.Millisecond)
 
 	deadline := time.Now().Add(timeout)
