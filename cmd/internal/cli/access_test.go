@@ -39,7 +39,7 @@ func TestAccess(t *testing.T) {
 	bob := r.withCerts(filepath.Join(ca, "bob"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		// An earlier attempt may have been applied even though it timed out.
-		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s")
+		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists")
 		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 

@@ -1,12 +1,10 @@
 package cli
 
 import (
-	"context"
 	"encoding/json"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -50,9 +48,7 @@ func TestServer_BackupFlags(t *testing.T) {
 }
 
 func TestServer_RejectsUnwritableBackupDirectory(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	o := runner{}.run(ctx, append(oneNode(t, "n1", t.TempDir()), "--backup-to", "/dev/null/backups")...)
+	o := runner{}.run(testkit.Context(t), append(oneNode(t, "n1", t.TempDir()), "--backup-to", "/dev/null/backups")...)
 	if o.code != command.ExitFailure || !strings.Contains(o.errs, "--backup-to cannot be written") {
 		t.Errorf("exit code %d: %s", o.code, o.errs)
 	}

@@ -53,7 +53,7 @@ func TestServer_Certificates(t *testing.T) {
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice := r.withCerts(filepath.Join(ours, "alice"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
-		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
+		o := alice.run(t.Context(), "database", "list")
 		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 

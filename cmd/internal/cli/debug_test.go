@@ -72,7 +72,7 @@ func TestDebug_Collect(t *testing.T) {
 
 	d.Nodes[2] = nil
 	file := filepath.Join(t.TempDir(), "debug.tar.gz")
-	one := runner{endpoints: d.Endpoints[:1]}
+	one := runner{endpoints: d.Endpoints[:1], defaultTimeouts: true} // the connection to n3 must time out
 	one.must(t, "debug", "collect", file)
 	f, err := os.Open(file)
 	if err != nil {
@@ -117,6 +117,7 @@ func TestDebug_Collect(t *testing.T) {
 	}
 
 	// Each node appears once in the archive, even if it is also listed as an endpoint.
+	r.defaultTimeouts = true
 	r.endpoints = append(r.endpoints, strings.Replace(d.Endpoints[1], "127.0.0.1", "localhost", 1))
 	again := readArchive(t, strings.NewReader(r.must(t, "debug", "collect", "-")))
 	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
@@ -124,8 +125,8 @@ func TestDebug_Collect(t *testing.T) {
 			"but collecting from one endpoint returned %d files", n, len(again), len(files))
 	}
 
-	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, command.ExitUnavailable, []string{"connection refused"},
-		"debug", "collect", file)
+	offline := runner{endpoints: []string{"127.0.0.1:1"}, defaultTimeouts: true}
+	offline.failsInTime(t, command.ExitUnavailable, []string{"connection refused"}, "debug", "collect", file)
 }
 
 // Only operators can collect diagnostics, and the archive contains no user data or secrets.
@@ -143,7 +144,7 @@ func TestDebug_Secrets(t *testing.T) {
 	alice := r.withCerts(filepath.Join(dir, "alice"))
 	bob := r.withCerts(filepath.Join(dir, "bob"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
-		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
+		o := alice.run(t.Context(), "database", "list")
 		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 

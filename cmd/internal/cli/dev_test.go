@@ -69,7 +69,7 @@ func (b *backgroundCommand) wait(t *testing.T) int {
 	select {
 	case <-b.done:
 		return b.code
-	case <-time.After(30 * time.Second):
+	case <-time.After(testkit.Patience):
 		t.Fatalf("the command did not exit; stdout %q, stderr %q", b.out.String(), b.errs.String())
 		return 0
 	}

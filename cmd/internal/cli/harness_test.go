@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -14,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -42,6 +45,8 @@ type runner struct {
 	endpoints []string
 	in        string
 	env       map[string]string
+	// defaultTimeouts keeps the CLI's timeouts instead of testkit.Patience. Set it if a command must time out.
+	defaultTimeouts bool
 }
 
 // output is the result of one command line.
@@ -57,6 +62,10 @@ func (r runner) run(ctx context.Context, args ...string) output {
 }
 
 func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) int {
+	return run(ctx, r.invocation(out, errs), args)
+}
+
+func (r runner) invocation(out, errs io.Writer) *command.Invocation {
 	inv := &command.Invocation{
 		Stdin:  strings.NewReader(r.in),
 		Stdout: out,
@@ -75,7 +84,17 @@ func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) 
 	for name, value := range r.env {
 		inv.Environ = append(inv.Environ, name+"="+value)
 	}
-	return run(ctx, inv, args)
+	if !r.defaultTimeouts {
+		inv.MinTimeout = testkit.Patience
+	}
+	return inv
+}
+
+// process returns a command that runs a command line in a separate process.
+func (r runner) process(args ...string) *exec.Cmd {
+	cmd := nodeProcess("", append([]string{"--timeout=" + testkit.Patience.String()}, args...)...)
+	cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
+	return cmd
 }
 
 // must runs a command that is expected to succeed, and returns its output.
@@ -150,6 +169,14 @@ func newDev(t testing.TB, nodes int) (runner, *node.DevCluster) {
 		t.Fatal(err)
 	}
 	return runner{endpoints: d.Endpoints}, d
+}
+
+// newClient returns a client for the runner's cluster, which is closed when the test finishes.
+func (r runner) newClient(t testing.TB) *client.Client {
+	t.Helper()
+	c := testkit.Must(client.New(r.endpoints, client.WithTimeout(testkit.Patience)))(t)
+	t.Cleanup(func() { _ = c.Close() }) // the cluster may have stopped
+	return c
 }
 
 // message parses one JSON document as a protobuf message. Unknown fields fail the test.

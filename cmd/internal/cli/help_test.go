@@ -88,7 +88,7 @@ func TestCompletion(t *testing.T) {
 		return out
 	}
 
-	offline := runner{endpoints: []string{"127.0.0.1:1"}}
+	offline := runner{endpoints: []string{"127.0.0.1:1"}, defaultTimeouts: true}
 	for _, c := range []struct {
 		r    runner
 		line string

@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -66,8 +65,7 @@ func sendFirstBatch(t *testing.T, r runner, path string) {
 		wire.AddToImport(req, row)
 	}
 
-	c := testkit.Must(client.New(r.endpoints))(t)
-	defer c.Close()
+	c := r.newClient(t)
 	testkit.Must(pb.NewCatalogClient(c).Import(t.Context(), req))(t)
 }
 

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strconv"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -27,8 +26,7 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 	}
 	t.Cleanup(func() { _ = out.Close() })
 
-	cmd := nodeProcess("", "lock", lock, "--ttl", "1m", "--kill-after", killAfter, "--", "sh", "-c", script)
-	cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
+	cmd := r.process("lock", lock, "--ttl", "1m", "--kill-after", killAfter, "--", "sh", "-c", script)
 	cmd.Stdout = in
 	cmd.Dir = t.TempDir()
 	if err := cmd.Start(); err != nil {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -40,9 +39,8 @@ func (l *lockedCommand) args() []string {
 func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
 	t.Helper()
 	l := &lockedCommand{t: t, dir: t.TempDir(), ttl: ttl}
-	l.cmd = nodeProcess("", l.args()...)
+	l.cmd = r.process(l.args()...)
 	l.cmd.Stderr = &l.errs
-	l.cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
 	if err := l.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -95,12 +93,8 @@ func (l *lockedCommand) awaitExit(code int) {
 func TestLock_PausedHolder(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
-	r, d := newDev(t, 3)
-	c, err := client.New(d.Endpoints)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	r, _ := newDev(t, 3)
+	c := r.newClient(t)
 
 	write := func(token uint64, ifHeld catalog.Compare) error {
 		_, err := c.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{ifHeld}, Ops: []catalog.Op{
@@ -150,26 +144,13 @@ func TestLock_PausedHolder(t *testing.T) {
 func TestLock_PartitionedHolder(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
-	_, d := newDev(t, 1)
-	c, err := client.New(d.Endpoints)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	r, _ := newDev(t, 1)
+	c := r.newClient(t)
 
 	first := &lockedCommand{t: t, dir: t.TempDir(), ttl: "3s"}
 	var link cutLink
-	inv := &command.Invocation{
-		Stdout: io.Discard,
-		Stderr: &first.errs,
-		Dial:   link.dial,
-		LookupEnv: func(k string) (string, bool) {
-			if k != "STAVE_ENDPOINTS" {
-				return "", false
-			}
-			return strings.Join(d.Endpoints, ","), true
-		},
-	}
+	inv := r.invocation(io.Discard, &first.errs)
+	inv.Dial = link.dial
 
 	ended := make(chan int, 1)
 	go func() { ended <- run(t.Context(), inv, first.args()) }()
@@ -237,12 +218,8 @@ func TestLock_Interrupted(t *testing.T) {
 // If another client holds the lock, stave waits for at most --wait.
 func TestLock_Busy(t *testing.T) {
 	t.Parallel()
-	r, d := newDev(t, 1)
-	c, err := client.New(d.Endpoints)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	r, _ := newDev(t, 1)
+	c := r.newClient(t)
 
 	s, err := c.OpenSession(t.Context(), time.Minute)
 	if err != nil {

@@ -40,7 +40,7 @@ func serve(t *testing.T, args []string) (r runner, stop func()) {
 	b := runner{}.background(t, args...)
 	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	testkit.AwaitState(t, "the server", func() (bool, string) {
-		o := r.run(t.Context(), "database", "list", "--timeout", "1s")
+		o := r.run(t.Context(), "database", "list")
 		return o.code == command.ExitOK, o.errs + b.errs.String()
 	})
 	return r, func() {

@@ -19,13 +19,13 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
 	c := d.Nodes[0].Client()
-	holder, err := c.OpenSession(t.Context(), time.Minute)
+	holder, err := c.OpenSession(testkit.Context(t), time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for _, name := range []string{"jobs", "jobs/a"} {
-		if _, err := holder.Lock(t.Context(), name); err != nil {
+		if _, err := holder.Lock(testkit.Context(t), name); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -44,29 +44,25 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 func TestLock_NamesHolderOnTerminal(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
-	holder, err := d.Nodes[0].Client().OpenSession(t.Context(), time.Minute)
+	holder, err := d.Nodes[0].Client().OpenSession(testkit.Context(t), time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for _, flags := range [][]string{nil, {"--wait", "10m"}} {
-		l, err := holder.Lock(t.Context(), "job")
+		l, err := holder.Lock(testkit.Context(t), "job")
 		if err != nil {
 			t.Fatal(err)
 		}
 
 		var errs syncBuffer
-		inv := &command.Invocation{
-			AtTerminal: true,
-			Stdout:     io.Discard,
-			Stderr:     &errs,
-			LookupEnv:  func(string) (string, bool) { return "", false },
-		}
+		inv := r.invocation(io.Discard, &errs)
+		inv.AtTerminal = true
 		args := append([]string{"lock", "job", "--endpoints", strings.Join(r.endpoints, ",")}, flags...)
 		code := make(chan int, 1)
 		go func() { code <- run(t.Context(), inv, append(args, "--", "true")) }()
 		testkit.AwaitState(t, "a notice", func() (bool, string) { return errs.String() != "", "" })
-		if err := l.Unlock(t.Context()); err != nil {
+		if err := l.Unlock(testkit.Context(t)); err != nil {
 			t.Fatal(err)
 		}
 
@@ -103,7 +99,7 @@ func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 		for i := range 128 {
 			txn.Ops = append(txn.Ops, catalog.Op{Key: "p/" + strconv.Itoa(first+i)})
 		}
-		if _, err := d.Nodes[0].Client().Do(t.Context(), txn); err != nil {
+		if _, err := d.Nodes[0].Client().Do(testkit.Context(t), txn); err != nil {
 			t.Fatal(err)
 		}
 	}

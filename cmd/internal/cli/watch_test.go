@@ -186,15 +186,9 @@ func TestSnapshot(t *testing.T) {
 	r.fails(t, command.ExitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
 	for _, answer := range []string{"", "no\n", "y\n"} {
 		var errs syncBuffer
-		inv := &command.Invocation{
-			Stdin: strings.NewReader(answer), AtTerminal: true, Stdout: io.Discard, Stderr: &errs,
-			LookupEnv: func(k string) (string, bool) {
-				if k != "STAVE_ENDPOINTS" {
-					return "", false
-				}
-				return strings.Join(r.endpoints, ","), true
-			},
-		}
+		inv := r.invocation(io.Discard, &errs)
+		inv.Stdin = strings.NewReader(answer)
+		inv.AtTerminal = true
 		if code := run(t.Context(), inv, []string{"snapshot", "restore", "backup.stave"}); code != command.ExitFailure ||
 			!strings.Contains(errs.String(), "Type yes") {
 			t.Errorf("with input %q, restore exited with code %d, want a prompt and a failure: %s", answer, code, errs.String())

@@ -77,7 +77,7 @@ func (inv *Invocation) completeArgs(
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 
-	ctx, cancel := context.WithTimeout(c.Context(), completeTimeout)
+	ctx, cancel := context.WithTimeout(c.Context(), inv.BuiltinTimeout(completeTimeout))
 	defer cancel()
 
 	var out []string

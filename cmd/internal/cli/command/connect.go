@@ -45,7 +45,7 @@ func (inv *Invocation) Connect(opts ...client.Option) (*Connection, error) {
 		opts = append(opts, client.WithTimeout(clamped))
 	}
 	if !inv.timeoutGiven {
-		opts = append(opts, client.WithConnectTimeout(ConnectTimeout))
+		opts = append(opts, client.WithConnectTimeout(inv.BuiltinTimeout(ConnectTimeout)))
 	}
 	if inv.Dial != nil {
 		opts = append(opts, client.WithDialer(inv.Dial))

@@ -20,7 +20,7 @@ func (inv *Invocation) defineGlobalFlags(f *pflag.FlagSet) {
 	f.StringVar(&inv.tokenFile, "token-file", "",
 		"authenticate with the token in this file instead of a certificate; "+
 			"requires ca.crt (env STAVE_TOKEN holds the token itself)")
-	f.DurationVar(&inv.Timeout, "timeout", defaultTimeout,
+	f.DurationVar(&inv.Timeout, "timeout", inv.BuiltinTimeout(defaultTimeout),
 		"timeout for a request, including retries (0 disables it); "+
 			"unless this flag is set, fail after 3s if no node is reachable")
 	f.Var(&inv.consistency, "consistency", "read consistency: linearizable, stale or at-least:REV[@INCARNATION]")

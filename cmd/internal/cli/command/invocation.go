@@ -39,6 +39,9 @@ type Invocation struct {
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Start, if not nil, is called instead of stave.Start.
 	Start func(context.Context, stave.Config) (*stave.Server, error)
+	// MinTimeout raises the timeouts that the command line does not set. Tests in real time set it, because a
+	// busy machine can exceed the defaults.
+	MinTimeout time.Duration
 	// ErrorLog, if set, receives the final error of a server that logs in JSON format.
 	ErrorLog *slog.Logger
 
@@ -155,6 +158,9 @@ func (inv *Invocation) InitRoot(root *cobra.Command) {
 		return nil
 	}
 }
+
+// BuiltinTimeout returns the value to use for a timeout d that the command line does not set.
+func (inv *Invocation) BuiltinTimeout(d time.Duration) time.Duration { return max(d, inv.MinTimeout) }
 
 // WantsJSON reports whether the output format is JSON.
 func (inv *Invocation) WantsJSON() bool { return inv.output == outputJSON }

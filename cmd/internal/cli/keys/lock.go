@@ -129,7 +129,7 @@ func openAndLock(
 	defer cancel()
 
 	if wait != nil {
-		opening, cancel = context.WithTimeout(opening, *wait+sessionOpenSlack)
+		opening, cancel = context.WithTimeout(opening, *wait+inv.BuiltinTimeout(sessionOpenSlack))
 		defer cancel()
 	}
 

@@ -147,7 +147,7 @@ func runDev(ctx context.Context, inv *command.Invocation, f DevConfig) (err erro
 		return command.IgnoreInterrupt(ctx, err)
 	}
 	if f.demo {
-		demo, startErr := startDemo(ctx, d, log)
+		demo, startErr := startDemo(ctx, inv, d, log)
 		if startErr != nil {
 			return command.IgnoreInterrupt(ctx, startErr)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/tablet"
 )
@@ -45,10 +46,13 @@ type demo struct {
 }
 
 // startDemo starts the tablet servers and clients, and creates the sample data unless it exists.
-func startDemo(ctx context.Context, cluster *DevCluster, log *slog.Logger) (_ *demo, err error) {
+func startDemo(
+	ctx context.Context, inv *command.Invocation, cluster *DevCluster, log *slog.Logger,
+) (_ *demo, err error) {
 	d := &demo{}
 	log = slog.New(mutingHandler{Handler: log.Handler(), muted: &d.muted})
-	c, err := client.New(cluster.Endpoints, client.WithName("demo"), client.WithLogger(log))
+	timeout := client.WithTimeout(inv.BuiltinTimeout(client.DefaultTimeout))
+	c, err := client.New(cluster.Endpoints, client.WithName("demo"), client.WithLogger(log), timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +68,7 @@ func startDemo(ctx context.Context, cluster *DevCluster, log *slog.Logger) (_ *d
 	for id := range catalog.ServerID(demoServers) {
 		s, err := tablet.Start(ctx, c, tablet.Config{
 			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: string(rune('a' + id)),
-			Store: tablet.SharedStore{}, DrainTimeout: time.Second, Logger: log,
+			Store: tablet.SharedStore{}, DrainTimeout: inv.BuiltinTimeout(time.Second), Logger: log,
 		})
 		if err != nil {
 			return nil, fmt.Errorf("start tablet server %d: %w", id, err)
