@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -54,7 +55,9 @@ func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to
 		})
 
 		s := c.Server("n1")
-		return &node{t: t, stave: &Stave{Client: s.Client()}, addr: s.ZooKeeperAddr(), tlsAddr: s.ZooKeeperTLSAddr()}
+		cl := testkit.Must(client.New([]string{s.APIAddr()}, client.WithTimeout(testkit.Patience)))(t)
+		t.Cleanup(func() { _ = cl.Close() })
+		return &node{t: t, stave: &Stave{Client: cl}, addr: s.ZooKeeperAddr(), tlsAddr: s.ZooKeeperTLSAddr()}
 	}
 
 	from = start(0)

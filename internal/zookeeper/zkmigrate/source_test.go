@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
@@ -47,7 +48,7 @@ func newFakeSource(t *testing.T) *fakeSource {
 	}
 
 	cluster := stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" })
-	z.to = &Stave{Client: cluster.Client(), Dial: cluster.Dial}
+	z.to = &Stave{Client: cluster.Client(client.WithTimeout(testkit.Patience)), Dial: cluster.Dial}
 	z.stopLeader = z.listen(z.quorum, z.lead)
 	z.openSession()
 
