@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
@@ -47,7 +48,9 @@ func adminName(r *http.Request) string {
 // This example starts a single node that does not listen on the network. It accesses the node through
 // the in-process client and HTTP handler.
 func Example() {
-	ctx := context.Background()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+
 	mux := http.NewServeMux()
 	dir, remove := tempDir()
 	defer remove()
@@ -82,7 +85,9 @@ func Example() {
 // This example starts three nodes. Usually each runs in its own process, and has a fixed address in
 // Peers.
 func ExampleStart_cluster() {
-	ctx := context.Background()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+
 	dir, remove := tempDir()
 	defer remove()
 
@@ -126,7 +131,9 @@ func ExampleStart_cluster() {
 // This example runs a tablet server and a router. A rescale changes the bucket count of new
 // partitions only.
 func Example_shardedServer() {
-	ctx := context.Background()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+
 	dir, remove := tempDir()
 	defer remove()
 
@@ -211,7 +218,9 @@ func Example_shardedServer() {
 
 // This example sends a request with the bucket count from before a rescale, which the tablet server rejects.
 func Example_staleRoute() {
-	ctx := context.Background()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+
 	dir, remove := tempDir()
 	defer remove()
 

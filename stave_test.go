@@ -143,8 +143,8 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 
 	ready(t, servers...)
 	for i, s := range servers { // followers forward writes to the leader, although no node has an API port
-		testkit.Must(s.Client().Put(t.Context(), s.ID(), nil))(t)
-		if _, _, err := servers[(i+1)%3].Client().KeyValue(t.Context(), s.ID()); err != nil {
+		testkit.Must(s.Client().Put(testkit.Context(t), s.ID(), nil))(t)
+		if _, _, err := servers[(i+1)%3].Client().KeyValue(testkit.Context(t), s.ID()); err != nil {
 			t.Error(err)
 		}
 	}
@@ -297,7 +297,7 @@ func serve(h http.Handler, r *http.Request) (int, string) {
 
 func TestServer_HandlerBelowPrefix(t *testing.T) {
 	s := start(t, stave.Config{})
-	testkit.Must(s.Client().Put(t.Context(), "a//b", []byte("v")))(t)
+	testkit.Must(s.Client().Put(testkit.Context(t), "a//b", []byte("v")))(t)
 	for _, prefix := range []string{"/x/stave", "/x/stave/"} {
 		h := http.StripPrefix(prefix, s.Handler(stave.WithoutAuthentication()))
 		for path, want := range map[string]string{

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // wipedFirstNode simulates a member that lost its data and bootstrapped a new cluster. It returns
@@ -234,11 +235,8 @@ func TestDefaultDialer_KeepsLastKnownAddress(t *testing.T) {
 	}
 	defer c.Close()
 
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-
 	for range 2 {
-		conn, err := c.pool.cfg.dial(ctx, addr)
+		conn, err := c.pool.cfg.dial(testkit.Context(t), addr)
 		if err != nil {
 			t.Fatal(err)
 		}

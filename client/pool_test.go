@@ -554,10 +554,15 @@ func TestPool_HTTPAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	_, _, err = c.KeyValue(t.Context(), "k")
-	if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not its HTTP or Raft address") {
-		t.Errorf("error = %v, want UNAVAILABLE that mentions the HTTP address", err)
-	}
+	// On a busy machine, a call can time out before the client has learned the cause.
+	testkit.AwaitState(t, "UNAVAILABLE that mentions the HTTP address", func() (bool, string) {
+		_, _, err := c.KeyValue(t.Context(), "k")
+		if !errors.Is(err, catalog.ErrUnavailable) {
+			t.Fatalf("error = %v, want UNAVAILABLE", err)
+		}
+		return strings.Contains(err.Error(), "not its HTTP or Raft address"), err.Error()
+	})
+
 	if err := errors.Join(c.Close(), srv.Close()); err != nil {
 		t.Error(err)
 	}

@@ -111,61 +111,65 @@ func TestReads_RejectionIsIsolated(t *testing.T) {
 
 // A reused reply message retains nothing from the previous response, as in any gRPC call.
 func TestReads_ReplyUsedAgain(t *testing.T) {
-	f := newFake(t, 1).keyed(4)
-	f.must(createDTs("a"))
-	c := f.client()
-	reply := &pb.GetLayoutResponse{}
-	for _, want := range []int{1, 0} {
-		names := []string{"a", "b"}[1-want:][:1]
-		if err := c.Invoke(t.Context(), pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{
-			Table: orders, Names: names,
-		}, reply); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		f.must(createDTs("a"))
+		c := f.client()
+		reply := &pb.GetLayoutResponse{}
+		for _, want := range []int{1, 0} {
+			names := []string{"a", "b"}[1-want:][:1]
+			if err := c.Invoke(t.Context(), pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{
+				Table: orders, Names: names,
+			}, reply); err != nil {
+				t.Fatal(err)
+			}
+			if got := len(reply.GetPartitions()); got != want {
+				t.Errorf("got %d partitions for the names %s, want %d", got, names, want)
+			}
 		}
-		if got := len(reply.GetPartitions()); got != want {
-			t.Errorf("got %d partitions for the names %s, want %d", got, names, want)
-		}
-	}
+	})
 }
 
 // Every read type that the batch message defines can be batched, and the batched response contains
 // all fields.
 func TestReads_Kinds(t *testing.T) {
-	c := newFake(t, 1).client()
-	reads := (&pb.Read{}).ProtoReflect()
-	for i := range reads.Descriptor().Oneofs().Get(0).Fields().Len() {
-		fd := reads.Descriptor().Oneofs().Get(0).Fields().Get(i)
-		req := reads.NewField(fd).Message()
-		m := &pb.Read{}
-		if err := proto.Unmarshal(c.encodeBatchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
-			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
-			t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
-		}
+	synctest.Test(t, func(t *testing.T) {
+		c := newFake(t, 1).client()
+		reads := (&pb.Read{}).ProtoReflect()
+		for i := range reads.Descriptor().Oneofs().Get(0).Fields().Len() {
+			fd := reads.Descriptor().Oneofs().Get(0).Fields().Get(i)
+			req := reads.NewField(fd).Message()
+			m := &pb.Read{}
+			if err := proto.Unmarshal(c.encodeBatchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
+				m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
+				t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
+			}
 
-		o := (&pb.ReadOutcome{}).ProtoReflect()
-		from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
-		for k := range from.Descriptor().Fields().Len() {
-			switch f := from.Descriptor().Fields().Get(k); {
-			// Skip the header, which is set per batch, and the fields that only writes use.
-			case f.Name() == "header", f.Name() == "result", f.Name() == "first_partition":
-			case f.IsList():
-				from.Mutable(f).List().AppendMutable()
-			case f.Kind() == protoreflect.Uint32Kind:
-				from.Set(f, protoreflect.ValueOfUint32(1))
-			default:
-				from.Mutable(f)
+			o := (&pb.ReadOutcome{}).ProtoReflect()
+			from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
+			for k := range from.Descriptor().Fields().Len() {
+				switch f := from.Descriptor().Fields().Get(k); {
+				// Skip the header, which is set per batch, and the fields that only writes use.
+				case f.Name() == "header", f.Name() == "result", f.Name() == "first_partition":
+				case f.IsList():
+					from.Mutable(f).List().AppendMutable()
+				case f.Kind() == protoreflect.Uint32Kind:
+					from.Set(f, protoreflect.ValueOfUint32(1))
+				default:
+					from.Mutable(f)
+				}
+			}
+
+			reply := from.New().Interface()
+			outcome := o.Interface().(*pb.ReadOutcome)
+			if err := fillReply(reply, nil, outcome); err != nil || !proto.Equal(reply, from.Interface()) {
+				t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
+			}
+			if err := fillReply(&pb.StatusResponse{}, nil, outcome); !errors.Is(err, errWrongResponse) {
+				t.Errorf("fill() with the wrong response type = %v, want errWrongResponse", err)
 			}
 		}
-
-		reply := from.New().Interface()
-		outcome := o.Interface().(*pb.ReadOutcome)
-		if err := fillReply(reply, nil, outcome); err != nil || !proto.Equal(reply, from.Interface()) {
-			t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
-		}
-		if err := fillReply(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {
-			t.Errorf("fill() with the wrong response type = %v, want errWrongResponse", err)
-		}
-	}
+	})
 }
 
 // Reads succeed despite broken streams, busy nodes and leader changes.

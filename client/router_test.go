@@ -13,25 +13,28 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
 // A million routes to one partition cause one metadata call.
 func TestRouter_OneCall(t *testing.T) {
-	f := newFake(t, 1).keyed(4)
-	f.must(createDTs("p1"))
-	r := openRouter(t, f.client(), RouterOptions{})
-	n := f.traffic()
-	row := rowOf(3, "p1")
-	for range 1_000_000 {
-		if out := mustRoute(t, r, row); out.Bucket != 3 || out.Count != 4 {
-			t.Fatalf("%+v", out)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		f.must(createDTs("p1"))
+		r := openRouter(t, f.client(), RouterOptions{})
+		n := f.traffic()
+		row := rowOf(3, "p1")
+		for range 1_000_000 {
+			if out := mustRoute(t, r, row); out.Bucket != 3 || out.Count != 4 {
+				t.Fatalf("%+v", out)
+			}
 		}
-	}
 
-	if got := n.layouts.Load(); got != 1 {
-		t.Errorf("got %d metadata calls, want 1", got)
-	}
+		if got := n.layouts.Load(); got != 1 {
+			t.Errorf("got %d metadata calls, want 1", got)
+		}
+	})
 }
 
 // Without CreatePartition, a row of a missing partition is rejected, and nothing is
@@ -332,13 +335,17 @@ func TestOpenRouter_NoNode(t *testing.T) {
 		}
 	}()
 
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
+	// On a busy machine, a call can time out before the client has learned the cause.
+	testkit.AwaitState(t, "a connection refused error", func() (bool, string) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
 
-	_, err = c.OpenRouter(ctx, "shop.orders")
-	if err == nil || !strings.Contains(err.Error(), "connection refused") {
-		t.Errorf("OpenRouter: %v, want a connection refused error", err)
-	}
+		_, err := c.OpenRouter(ctx, "shop.orders")
+		if err == nil {
+			t.Fatal("OpenRouter succeeded without a node")
+		}
+		return strings.Contains(err.Error(), "connection refused"), err.Error()
+	})
 }
 
 // Writers learn of a new column at different times. A row gets the same route whether or not it

@@ -35,7 +35,7 @@ func newCluster(t *testing.T) string {
 
 func newClient(t *testing.T, addr string) *client.Client {
 	t.Helper()
-	c, err := client.New([]string{addr}, client.WithTimeout(40*time.Second))
+	c, err := client.New([]string{addr}, client.WithTimeout(testkit.Patience))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func awaitServers(t *testing.T, c *client.Client, n int) {
 	}
 	defer w.Close()
 
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 
 	seen := map[catalog.ServerID]bool{}
@@ -265,7 +265,7 @@ func TestBucketKV_IDInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 
 	err = kv.New(kv.Config{ID: 1, Dir: t.TempDir(), TTL: time.Second, Client: c}).Run(ctx, l)

@@ -4,7 +4,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Pages on other websites can neither write nor read through the API. Other clients are not
@@ -31,7 +32,7 @@ func TestHTTP_RejectsCrossSite(t *testing.T) {
 			body = `{"name":"shop","if_not_exists":true}`
 		}
 
-		req, err := http.NewRequestWithContext(timeout(t, 20*time.Second), tt.method, w.base+path, strings.NewReader(body))
+		req, err := http.NewRequestWithContext(testkit.Context(t), tt.method, w.base+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -38,7 +38,7 @@ func (w web) do(method, path, body string) (int, string, http.Header) {
 
 func (w web) send(method, path string, body io.Reader) (int, string, http.Header) {
 	w.t.Helper()
-	req, err := http.NewRequestWithContext(timeout(w.t, 20*time.Second), method, w.base+path, body)
+	req, err := http.NewRequestWithContext(testkit.Context(w.t), method, w.base+path, body)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 		c.HTTP.HTTPHosts = hosts
 	})
 
-	s.Await(10*time.Second, "ready", func() error { return s.Srv.Ready(t.Context()) })
+	s.Await(testkit.Patience, "ready", func() error { return s.Srv.Ready(t.Context()) })
 	return w, s
 }
 

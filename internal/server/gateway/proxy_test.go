@@ -74,7 +74,7 @@ func TestHTTP_OriginBehindProxy(t *testing.T) {
 		{"opaque origin", "POST", "null", "console", "", 403},
 		{"marked by the browser", "POST", "http://ops.example.com", "console", "cross-site", 403},
 	} {
-		req := testkit.Must(http.NewRequestWithContext(timeout(t, 20*time.Second), tt.method, w.base+"/v1/databases",
+		req := testkit.Must(http.NewRequestWithContext(testkit.Context(t), tt.method, w.base+"/v1/databases",
 			strings.NewReader(`{"name":"shop","if_not_exists":true}`)))(t)
 		req.Header = http.Header{"Origin": {tt.origin}, "X-Requested-With": {tt.requestedWith}, "Sec-Fetch-Site": {tt.site}}
 		res, err := http.DefaultClient.Do(req)
