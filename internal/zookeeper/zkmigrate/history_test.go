@@ -58,45 +58,48 @@ func (z *fakeSource) create(path string) int64 {
 	return int64(zxid)
 }
 
-// newSourceWithData returns a source with a znode that is older than the cut-over.
-func newSourceWithData(t *testing.T) *fakeSource {
-	z := newFakeSource(t)
+// addOldData adds a znode that is older than the cut-over.
+func (z *fakeSource) addOldData() {
+	t := z.t
 	zxid := z.create("/kept")
 	r := newReplica(z.to, t.Logf)
 	testkit.Must(r.load(t.Context()))(t)
 	r.record.History = cutover.History{LastChange: zxid, LastPath: "/kept", LastCreateTime: zxid}
 	testkit.Must(0, runSteps(t.Context(), r.claim, r.recordStopping))(t)
-	return z
 }
 
 func TestAbort_LeavesAWayToServeTheOnlyCopy(t *testing.T) {
-	z := newSourceWithData(t)
-	before := testkit.Must(z.cutOver(map[string]func(){"step 2": z.stopLeader}))(t)
+	inBubble(t, func(t *testing.T) {
+		z := newFakeSource(t)
+		z.addOldData()
+		before := testkit.Must(z.cutOver(map[string]func(){"step 2": z.stopLeader}))(t)
 
-	// ZooKeeper restarts without its data, has a second election, and gets a write.
-	z.mu.Lock()
-	z.history = nil
-	z.epoch = 2 << 32
-	z.mu.Unlock()
-	z.create("/registered-again")
-	stop := z.listen(z.quorum, z.lead)
+		// ZooKeeper restarts without its data, has a second election, and gets a write.
+		z.mu.Lock()
+		z.history = nil
+		z.epoch = 2 << 32
+		z.mu.Unlock()
+		z.create("/registered-again")
+		stop := z.listen(z.quorum, z.lead)
 
-	o := z.options(nil)
-	for _, o.Goal = range []cutover.Goal{cutover.GoalAbort, cutover.GoalCutOver} {
-		_, err := Migrate(t.Context(), z.to, o)
-		wantError(t, err, catalog.ErrZnodeConflict, "--cut-over --assume-stopped")
-	}
+		o := z.options(nil)
+		for _, o.Goal = range []cutover.Goal{cutover.GoalAbort, cutover.GoalCutOver} {
+			_, err := Migrate(t.Context(), z.to, o)
+			wantError(t, err, catalog.ErrZnodeConflict, "--cut-over --assume-stopped")
+		}
 
-	stop()
-	o.AssumeStopped = true
-	after := testkit.Must(Migrate(t.Context(), z.to, o))(t)
-	if !after.Serving || after.Digest != before.Digest {
-		t.Errorf("Stave has %+v, want %+v", after, before)
-	}
+		stop()
+		o.AssumeStopped = true
+		after := testkit.Must(Migrate(t.Context(), z.to, o))(t)
+		if !after.Serving || after.Digest != before.Digest {
+			t.Errorf("Stave has %+v, want %+v", after, before)
+		}
+	})
 }
 
 func TestImport_RejectsTheFilesOfAnEmptiedSource(t *testing.T) {
-	z := newSourceWithData(t)
+	z := newTCPSource(t)
+	z.addOldData()
 	ctx, kill := context.WithCancel(t.Context())
 	if _, err := Migrate(ctx, z.to, z.options(map[string]func(){"step 2": kill})); err == nil {
 		t.Fatal("the command was not interrupted")

@@ -42,6 +42,8 @@ type MigrateOptions struct {
 
 	// patience is how long a failure counts as transient. The default is silenceLimit.
 	patience time.Duration
+	// dial, if set, replaces TCP for the probes and the observer, so that tests can run in virtual time.
+	dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // migration is the state of one command. Each step of package cutover is a method.
@@ -147,7 +149,12 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 	if err != nil {
 		return nil, err
 	}
-	m.names = newNames(net.DefaultResolver.LookupHost)
+
+	if o.dial != nil {
+		m.names = dnscache.New(net.DefaultResolver.LookupHost, o.dial)
+	} else {
+		m.names = newNames(net.DefaultResolver.LookupHost)
+	}
 	return m, nil
 }
 

@@ -6,15 +6,18 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
@@ -29,6 +32,8 @@ type fakeSource struct {
 	// client, quorum and election are the leader's addresses. Only the quorum port is open at first.
 	client, quorum, election, config string
 	stopLeader                       func()
+	// network is nil if the source uses TCP.
+	network *memnet.Host
 
 	mu      sync.Mutex
 	epoch   znode.Zxid
@@ -38,10 +43,32 @@ type fakeSource struct {
 	renewed int // the number of sessions in the latest response to a ping
 }
 
-func newFakeSource(t *testing.T) *fakeSource {
+// inBubble runs a test in virtual time, in which no load on the machine can make a probe time out.
+func inBubble(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
-	addrs := testkit.Addrs(t, 7)
-	z := &fakeSource{t: t, client: addrs[0], quorum: addrs[1], election: addrs[2], epoch: 1 << 32}
+	synctest.Test(t, test)
+}
+
+// newFakeSource returns a source on an in-memory network. Call it in a bubble.
+func newFakeSource(t *testing.T) *fakeSource {
+	var addrs []string
+	for i := range sourcePorts {
+		addrs = append(addrs, fmt.Sprint("127.0.0.1:", 2181+i))
+	}
+	return startSource(t, memnet.New().Host("zookeeper"), addrs)
+}
+
+// newTCPSource returns a source for Import and for ZooKeeper sessions, which always use TCP.
+func newTCPSource(t *testing.T) *fakeSource {
+	t.Parallel()
+	return startSource(t, nil, testkit.Addrs(t, sourcePorts))
+}
+
+// sourcePorts counts the leader's client port, and the quorum and election ports of three voters.
+const sourcePorts = 7
+
+func startSource(t *testing.T, network *memnet.Host, addrs []string) *fakeSource {
+	z := &fakeSource{t: t, network: network, client: addrs[0], quorum: addrs[1], election: addrs[2], epoch: 1 << 32}
 	for i := 1; i < len(addrs); i += 2 {
 		_, port, _ := net.SplitHostPort(addrs[i+1])
 		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
@@ -59,8 +86,24 @@ func newFakeSource(t *testing.T) *fakeSource {
 	return z
 }
 
+func (z *fakeSource) openPort(addr string) net.Listener {
+	if z.network == nil {
+		return testkit.Must(net.Listen("tcp", addr))(z.t)
+	}
+	return testkit.Must(z.network.Listen(addr))(z.t)
+}
+
+// dial connects to the in-memory network, which knows only one spelling of an address.
+func (z *fakeSource) dial(ctx context.Context, addr string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	return z.network.Dial(ctx, netip.AddrPortFrom(to.Addr().Unmap(), to.Port()).String())
+}
+
 func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
-	l := testkit.Must(net.Listen("tcp", addr))(z.t)
+	l := z.openPort(addr)
 	ctx, cancel := context.WithCancel(z.t.Context())
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
@@ -74,7 +117,7 @@ func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
 
 // listenUntilProbed keeps a port open until a probe has found it. Unlike the observer, a probe sends nothing.
 func (z *fakeSource) listenUntilProbed(addr string) {
-	l := testkit.Must(net.Listen("tcp", addr))(z.t)
+	l := z.openPort(addr)
 	z.t.Cleanup(func() { l.Close() })
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
@@ -89,7 +132,7 @@ func (z *fakeSource) listenUntilProbed(addr string) {
 // leadUntilJoined runs a leader that exits once the observer has accepted its epoch. If that is 0, it exits
 // without responding.
 func (z *fakeSource) leadUntilJoined(addr string, epoch znode.Zxid) {
-	listener := testkit.Must(net.Listen("tcp", addr))(z.t)
+	listener := z.openPort(addr)
 	defer listener.Close()
 	conn := testkit.Must(listener.Accept())(z.t)
 	defer conn.Close()
@@ -148,13 +191,14 @@ func (z *fakeSource) lead(conn net.Conn) {
 
 // options returns the options of a cut-over that calls a function at the first line that starts with its key.
 func (z *fakeSource) options(at map[string]func()) MigrateOptions {
-	var mu sync.Mutex
-	return MigrateOptions{
+	busy := make(chan struct{}, 1) // not a mutex, because virtual time must pass while a function waits
+	o := MigrateOptions{
 		From: []string{z.client}, ConnectTimeout: time.Second, Goal: cutover.GoalCutOver,
 		Confirm: func(string) error { return nil },
 		Log: func(format string, args ...any) {
-			mu.Lock()
-			defer mu.Unlock()
+			busy <- struct{}{}
+			defer func() { <-busy }()
+
 			z.t.Logf(format, args...)
 			for prefix, f := range at {
 				if strings.HasPrefix(format, prefix) {
@@ -164,6 +208,10 @@ func (z *fakeSource) options(at map[string]func()) MigrateOptions {
 			}
 		},
 	}
+	if z.network != nil {
+		o.dial = z.dial
+	}
+	return o
 }
 
 func (z *fakeSource) cutOver(at map[string]func()) (*Summary, error) {
