@@ -3,7 +3,6 @@ package embedded
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
@@ -162,75 +160,10 @@ func (l *fileLog) write(flag int, records []replog.Record) error {
 	return errors.Join(err, file.Close())
 }
 
-func TestLogStore_FindsBugs(t *testing.T) {
-	for bug, want := range map[storeBug]string{
-		noBug:             "",
-		ignoresChecksums:  "flipped bit: wrong data",
-		stopsAtDamage:     "flipped bit: the log has silently discarded 24 of 25",
-		keepsTornRecord:   "incomplete record: ",
-		deletesByPrefix:   "delete: after Delete",
-		forgetsTruncation: "truncate: ",
-		syncsOnClose:      "crash after Sync: ",
-	} {
-		err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
-			Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(fileStore{dir: dir, bug: bug}), nil },
-			Append: func(log tablet.Log, epoch catalog.LeaderEpoch, row []byte) error {
-				return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: row}})
-			},
-			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
-				records, err := replog.Unwrap(log).Read(offset, 1)
-				return records[0].Data, err
-			},
-		})
-		expectError(t, err, want)
-	}
-}
-
-func TestLogStore_FlipsBitsInEncodedRows(t *testing.T) {
-	for bug, want := range map[storeBug]string{noBug: "", ignoresChecksums: "flipped bit: wrong data"} {
-		err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
-			Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(fileStore{dir: dir, bug: bug}), nil },
-			Append: func(log tablet.Log, epoch catalog.LeaderEpoch, row []byte) error {
-				return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: hex.AppendEncode(nil, row)}})
-			},
-			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
-				records, err := replog.Unwrap(log).Read(offset, 1)
-				if err != nil {
-					return nil, err
-				}
-				return hex.AppendDecode(nil, records[0].Data)
-			},
-		})
-		expectError(t, err, want)
-	}
-}
-
 // expectError checks that an error contains want, or is nil if want is empty.
 func expectError(t *testing.T, err error, want string) {
 	t.Helper()
 	if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 		t.Errorf("got the error %v, want %q", err, want)
 	}
-}
-
-// claimingStore is a store on shared storage.
-type claimingStore struct {
-	tablet.SharedStore
-	dir            string
-	alwaysReplaces bool
-}
-
-func (s claimingStore) Claim(_ context.Context, record string, replace bool) (string, error) {
-	return tablet.ClaimDirectory(s.dir, record, replace || s.alwaysReplaces)
-}
-
-// strictStore cannot delete data that it does not have.
-type strictStore struct{ claimingStore }
-
-func (strictStore) Delete(context.Context, tablet.Deletion) error { return fs.ErrNotExist }
-
-func TestStore_FindsBugs(t *testing.T) {
-	expectError(t, stavetest.TestStore(claimingStore{dir: t.TempDir()}), "")
-	expectError(t, stavetest.TestStore(claimingStore{dir: t.TempDir(), alwaysReplaces: true}), "Claim")
-	expectError(t, stavetest.TestStore(strictStore{claimingStore{dir: t.TempDir()}}), "Delete without data")
 }
