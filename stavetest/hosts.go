@@ -12,10 +12,12 @@ import (
 
 // Program is the main function of your server. It runs until ctx is done, then shuts down and returns. It is
 // called again for each restart, and must use only the network and the directory of h. If it passes ctx, or a context
-// that is derived from it, to stave.Start, that node uses the simulated network.
+// that is derived from it, to stave.Start, that node uses the simulated network. If it passes one to tablet.Start,
+// each sync of a log takes a millisecond, and [Cluster.Crash] loses the unsynced records. The host keeps track of them
+// in the subdirectory "tablet.db.synced" of tablet.Config.Dir.
 //
-// After a crash, the old call still shuts down, without a network and in a directory that is no longer used. It may
-// overlap with the next one. An error fails the test, unless the host has crashed or [Cluster.AwaitExit] returns it.
+// After a crash or a kill, the old call still shuts down, without a network and in a directory that is no longer
+// used. It may overlap with the next one. Any other call's error fails the test, unless [Cluster.AwaitExit] returns it.
 type Program func(ctx context.Context, h *Host) error
 
 // Host is a simulated machine, as one run of its Program sees it. Its methods are safe for concurrent use.
@@ -27,7 +29,7 @@ func (h *Host) Name() string { return h.process.Name }
 // Index returns the number of hosts with a program that were added before this one. It is a suitable tablet server ID.
 func (h *Host) Index() int { return h.process.Index }
 
-// Dir returns the directory for all of the host's files. Its path changes after a crash.
+// Dir returns the directory for all of the host's files. Its path changes after a crash or a kill.
 func (h *Host) Dir() string { return h.process.Dir }
 
 // Listen listens on "NAME:PORT", where NAME is the host's name or empty.

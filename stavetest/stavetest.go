@@ -13,8 +13,8 @@
 // # Testing your own server
 //
 // [NewEmbeddedCluster] and [Cluster.AddHost] run your program on simulated hosts, which can be partitioned,
-// crashed and wiped. [Cluster.StartRows] checks its rows meanwhile. [TestLogStore], [TestStore] and [TestBackupStore]
-// check implementations of the storage interfaces. See docs/guides/testing-your-server.md.
+// killed, crashed and wiped. [Cluster.StartRows] checks its rows meanwhile. [TestLogStore], [TestStore] and
+// [TestBackupStore] check implementations of the storage interfaces. See docs/guides/testing-your-server.md.
 //
 // This package is stable.
 package stavetest
@@ -30,7 +30,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
-// syncTime is the duration of a node's fsync. Without one, a crash could never interrupt a write.
+// syncTime is the duration of an fsync, on a node or a tablet server. Without one, a crash could never interrupt a write.
 const syncTime = time.Millisecond
 
 // Cluster is an in-memory cluster whose nodes have the IDs "n1", "n2" and so on. Its methods fail
@@ -122,13 +122,22 @@ func (c *Cluster) Stop(id string) {
 	c.core.Stop(id)
 }
 
-// Crash stops a node without transferring its leadership or finishing its calls. The node's
-// connections are reset, and it loses the log entries that it has not synced. Crash has no effect on a stopped node.
+// Crash simulates a power failure. It stops a node or a host without transferring its leadership or finishing its
+// calls, and resets its connections. A node loses the log entries that it has not synced.
 //
-// A host keeps the files of its program as they are at that instant.
+// A tablet server on a host loses the records that were appended to each tablet.Log since its last completed Sync,
+// even if an earlier Kill has already stopped the host. The log's Truncate method removes them when the log is next
+// opened. All other files stay as they are at that instant.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
 	c.core.Crash(id)
+}
+
+// Kill is like Crash, but only the process fails, so a tablet server keeps its unsynced records. A later Crash can
+// still lose them. Kill has no effect on a stopped node or host.
+func (c *Cluster) Kill(id string) {
+	c.t.Helper()
+	c.core.Kill(id)
 }
 
 // Restart stops a node if it is running, and starts it again with its existing data. Restart does

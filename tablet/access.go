@@ -126,7 +126,7 @@ func (l *replicaLog) reload() (err error) {
 
 // read calls a ReadFunc. The caller must have read access.
 func (l *replicaLog) read(ctx context.Context, f ReadFunc, from, end catalog.LogOffset) error {
-	err := f(l.log, from, end)
+	err := f(l.original, from, end)
 	if err == nil || errors.Is(err, ctx.Err()) {
 		return err
 	}
@@ -174,7 +174,7 @@ func (l *replicaLog) write(f func(Log) error, want catalog.LeaderEpoch) error {
 		return l.fail("append to", fmt.Errorf(
 			"Log.End is %d, want %d; a callback has panicked, or the log was written outside of one", end, l.end))
 	}
-	if err := f(l.log); err != nil {
+	if err := f(l.original); err != nil {
 		return l.fail("append to", err)
 	}
 

@@ -256,7 +256,7 @@ func (l *replicaLog) reloadSynced(end catalog.LogOffset) error {
 func (l *replicaLog) startReset(in *Instruction) error {
 	log, ok := l.log.(TrimmableLog)
 	if !ok {
-		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a TrimmableLog", in.Start, l.log)
+		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a TrimmableLog", in.Start, l.original)
 	}
 
 	l.mu.Lock()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/logseam"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -42,6 +43,8 @@ type replicaLog struct {
 	// These semaphores protect the log; see access.
 	writing, reading chan struct{}
 	log              Log // nil unless it is open
+	// original is what LogStore.Open returned, for the application's callbacks. Only tests make log differ from it.
+	original Log
 
 	// mu protects the following fields. It is acquired after Server.mu, and is not held during I/O.
 	mu sync.Mutex
@@ -304,13 +307,11 @@ func (l *replicaLog) open() error {
 // load opens the log, which must not end before the given offset, and reads its bounds. The caller must have exclusive
 // access.
 func (l *replicaLog) load(minEnd catalog.LogOffset) error {
-	log, err := l.server.cfg.Logs.Open(l.id)
-	if err != nil {
+	if err := l.openLog(); err != nil {
 		return l.fail("open", err)
 	}
 
-	l.log = log
-	if end := log.End(); end < minEnd {
+	if end := l.log.End(); end < minEnd {
 		return l.fail("open", fmt.Errorf("it has lost records %d to %d; restart the server if it is not rebuilt",
 			end, minEnd-1))
 	}
@@ -379,6 +380,25 @@ func (l *replicaLog) syncForReport() error {
 	return nil
 }
 
+// openLog opens the log in the store. The caller must have exclusive access.
+func (l *replicaLog) openLog() error {
+	s := l.server
+	original, err := s.cfg.Logs.Open(l.id)
+	if err != nil {
+		return err
+	}
+
+	wrap := logseam.From[routing.TableBucket, Log](s.ctx)
+	log, err := wrap(s.cfg.Dir, l.id, original)
+	if err != nil {
+		return errors.Join(err, original.Close())
+	}
+
+	l.log = log
+	l.original = original
+	return nil
+}
+
 // closeLog closes the log if it is open. The caller must have exclusive access.
 func (l *replicaLog) closeLog() error {
 	log := l.log
@@ -386,6 +406,7 @@ func (l *replicaLog) closeLog() error {
 		return nil
 	}
 	l.log = nil
+	l.original = nil
 	return log.Close()
 }
 

@@ -271,7 +271,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 	return l.withLog(ctx, exclusiveAccess, inAnyRole, func() error {
 		log, ok := l.log.(TrimmableLog)
 		if !ok {
-			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.log)
+			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.original)
 		}
 
 		before = min(before, l.firstNeeded())

@@ -469,15 +469,24 @@ func (c *Cluster) Stop(id string) {
 	}
 }
 
-// Crash is world.Machine.Crash for a node or a host. It has no effect on a stopped one.
+// Crash is world.Machine.Crash for a node or a host.
 func (c *Cluster) Crash(id string) {
+	c.t.Helper()
+	c.Kill(id)
+	if err := c.machine(id).Crash(); err != nil {
+		c.t.Fatalf("stavetest: %v", err)
+	}
+}
+
+// Kill is world.Machine.Kill for a node or a host. It has no effect on a stopped one.
+func (c *Cluster) Kill(id string) {
 	c.t.Helper()
 	m := c.machine(id)
 	p := m.Process()
 	if p == nil {
 		return
 	}
-	if err := m.Crash(); err != nil {
+	if err := m.Kill(); err != nil {
 		c.t.Fatalf("stavetest: %v", err)
 	}
 	if c.program(id) != nil || m.Dir() == p.Dir {
@@ -487,7 +496,7 @@ func (c *Cluster) Crash(id string) {
 	// The path of a node's directory is part of its configuration, so it must not change.
 	<-p.Exited()
 	if err := os.Rename(m.Dir(), p.Dir); err != nil {
-		c.t.Fatalf("stavetest: crash %s: %v", id, err)
+		c.t.Fatalf("stavetest: kill %s: %v", id, err)
 	}
 	m.SetDir(p.Dir)
 }

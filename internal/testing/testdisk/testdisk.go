@@ -132,6 +132,11 @@ func (d *Disk) Before(op raftlog.Op) error { return d.Until(nil).Before(op) }
 // After implements raftlog.Faults.
 func (d *Disk) After(op raftlog.Op) error { return d.Until(nil).After(op) }
 
+// AwaitHalfSync waits for half of the sync time. It returns EIO as soon as the channel is closed.
+func (d *Disk) AwaitHalfSync(crashed <-chan struct{}) error {
+	return d.Until(crashed).After(raftlog.OpAppend)
+}
+
 // Until returns the disk as one process sees it. Once the channel is closed, no more bytes reach the files,
 // so the writes in the first half of their sync are lost. Those writes and all later ones fail with EIO.
 func (d *Disk) Until(crashed <-chan struct{}) raftlog.Faults {

@@ -2,6 +2,7 @@ package world
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stavedb/stave/internal/base/logseam"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 )
@@ -17,10 +19,11 @@ import (
 type Program func(ctx context.Context, p *Process) error
 
 // Machine is a host with a directory, a disk and a clock, which all outlast its processes. Its methods are
-// safe for concurrent use, but Start, Stop and Crash of one machine must not overlap.
+// safe for concurrent use, but Start, Stop, Kill and Crash of one machine must not overlap.
 type Machine struct {
 	Name string
-	// Disk affects the log and the stable store of a node on this machine.
+	// Disk affects the log and the stable store of a node on this machine. Its sync time also applies to the logs
+	// of a tablet server.
 	Disk  testdisk.Disk
 	Clock *Clock
 
@@ -29,9 +32,11 @@ type Machine struct {
 
 	mu  sync.Mutex
 	dir string
+	// boot identifies the contents of the page cache. It is unique, because a directory can move to another machine.
+	boot string
 }
 
-// Dir returns the directory of the next or the current process. It changes with a crash.
+// Dir returns the directory of the next or the current process. It changes with Kill and Crash.
 func (m *Machine) Dir() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -50,10 +55,14 @@ func (m *Machine) Process() *Process { return m.process.Load() }
 
 // Start runs a program in the background. The machine must be stopped.
 func (m *Machine) Start(program Program) *Process {
-	p := &Process{Dir: m.Dir(), machine: m, crashed: make(chan struct{}), exited: make(chan struct{})}
+	m.mu.Lock()
+	p := &Process{Dir: m.dir, machine: m, boot: m.boot, crashed: make(chan struct{}), exited: make(chan struct{})}
+	m.mu.Unlock()
+
 	ctx := seams.With(context.Background(), seams.Set{
 		Network: p, Faults: m.Disk.Until(p.crashed), Clock: m.Clock, OnStart: p.setServer,
 	})
+	ctx = logseam.With(ctx, p.wrapLog)
 	ctx, p.cancel = context.WithCancel(ctx)
 
 	if !m.process.CompareAndSwap(nil, p) {
@@ -82,9 +91,22 @@ func (m *Machine) Stop(ctx context.Context) error {
 	return p.err
 }
 
-// Crash ends the process as the package comment describes. It has no effect on a stopped machine.
-// In a bubble, it takes no virtual time, so several machines can crash at the same instant.
+// Crash is a power failure. It kills the process, if there is one, and loses the records that tablet servers on this
+// machine have not synced. The records are removed when their log is next opened.
 func (m *Machine) Crash() error {
+	if err := m.Kill(); err != nil {
+		return err
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.boot = rand.Text()
+	return nil
+}
+
+// Kill ends the process as the package comment describes, and keeps the page cache. It has no effect on a stopped
+// machine. In a bubble, it takes no virtual time, so several machines can fail at the same instant.
+func (m *Machine) Kill() error {
 	p := m.Process()
 	if p == nil {
 		return nil
@@ -101,7 +123,7 @@ func (m *Machine) Crash() error {
 
 	image, err := m.copyNextToDir()
 	if err != nil {
-		return fmt.Errorf("crash %s: %w", m.Name, err)
+		return fmt.Errorf("kill the process on %s: %w", m.Name, err)
 	}
 	m.SetDir(image)
 	p.isDirReplaced = true
@@ -123,7 +145,8 @@ func (m *Machine) copyNextToDir() (image string, err error) {
 }
 
 // CopyDir copies the machine's directory as it is at one instant, like a volume snapshot. Outside a bubble,
-// the machine must be stopped.
+// the machine must be stopped. A tablet server finds its unsynced records in the copy only on this machine, and only
+// until the next Crash.
 func (m *Machine) CopyDir(to string) error {
 	isInBubble := m.world.awaitBlocked()
 	if !isInBubble && m.Process() != nil {

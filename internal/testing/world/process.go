@@ -19,6 +19,7 @@ type Process struct {
 	Dir string
 
 	machine *Machine
+	boot    string
 	cancel  context.CancelFunc
 	server  atomic.Pointer[stave.Server]
 	crashed chan struct{}
@@ -76,7 +77,7 @@ func (p *Process) Machine() *Machine { return p.machine }
 // Server returns the node that the program has last started with its context, or nil. The node may be closed.
 func (p *Process) Server() *stave.Server { return p.server.Load() }
 
-// HasCrashed reports whether the process has crashed. Its program may still be shutting down.
+// HasCrashed reports whether Kill or Crash has ended the process. Its program may still be shutting down.
 func (p *Process) HasCrashed() bool { return isClosed(p.crashed) }
 
 // Exited returns a channel that is closed when the program has returned.

@@ -3,11 +3,11 @@
 //
 // A [Machine] has a name on an in-memory network, a directory, a disk and a clock. It runs one [Program]
 // at a time, and each run is a [Process]. A node that the program starts with its context uses the machine's
-// network, disk and clock.
+// network, disk and clock, and a tablet server that it starts with its context uses the machine's page cache.
 //
 // # Crashes
 //
-// Goroutines cannot be killed, so [Machine.Crash] takes away everything through which they could have an effect:
+// Goroutines cannot be killed, so [Machine.Kill] takes away everything through which they could have an effect:
 //
 //   - The process loses its connections, and cannot open new ones.
 //   - A node's writes to its log and its stable store are lost if they are in the first half of their sync.
@@ -15,10 +15,17 @@
 //   - In a testing/synctest bubble, the machine continues with a copy of its directory, which is taken while all
 //     goroutines are blocked. The process then shuts down in a directory that nobody reads.
 //
-// Other files are complete at a crash, because writing them takes no virtual time.
+// [Machine.Crash] also loses the page cache, which holds the records that a tablet server has appended to a log since
+// the last completed Log.Sync. That works with any tablet.LogStore: the machine records the end of each sync in a
+// subdirectory of tablet.Config.Dir, and truncates the log to it when the log is next opened. Records that survive a
+// Kill are still unsynced.
+//
+// Other files are complete at a crash, because writing them takes no virtual time. So are the truncations and trims
+// of a log.
 package world
 
 import (
+	"crypto/rand"
 	"fmt"
 	"strings"
 	"sync"
@@ -48,7 +55,7 @@ func New() *World {
 // AddMachine adds a stopped machine with a healthy disk. The name must be new. A crash creates
 // directories next to dir, which need not exist.
 func (w *World) AddMachine(name, dir string) *Machine {
-	m := &Machine{Name: name, Clock: NewClock(), world: w, dir: dir}
+	m := &Machine{Name: name, Clock: NewClock(), world: w, dir: dir, boot: rand.Text()}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
