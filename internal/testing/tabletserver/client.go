@@ -92,6 +92,12 @@ func (c Client) get(ctx context.Context, r routing.Route, key string) (string, e
 	return string(value), err
 }
 
+// Call is a Transport. It posts the request, and returns the body of the response. Unless the status is 200, it
+// passes that body to routing.ParseError.
+func (c Client) Call(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+	return c.post(ctx, addr+path, "", request)
+}
+
 func (c Client) post(ctx context.Context, target, bucket string, body []byte) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+target, bytes.NewReader(body))
 	if err != nil {

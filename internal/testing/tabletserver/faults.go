@@ -3,11 +3,15 @@ package tabletserver
 import (
 	"context"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
 )
 
 // Fault is a condition of one server that lasts until it is cleared, even if the server restarts.
@@ -22,7 +26,8 @@ const (
 	// that record repairs it.
 	UnreadableRecord Fault = "unreadable-record"
 	// InboundFirewall holds back the requests of other tablet servers, but not their responses. A cut link cannot
-	// imitate that, because it stalls the connections of both hosts.
+	// imitate that, because it stalls the connections of both hosts. With Fetch, the server can then follow but
+	// not lead. With Push, it can lead but not follow.
 	InboundFirewall Fault = "inbound-firewall"
 	// Trimming trims all logs as far as possible, every trimInterval.
 	Trimming Fault = "trimming"
@@ -49,6 +54,10 @@ func (f Fault) Inject(dir string) error {
 // EffectMessage returns what each run of a server logs when the fault first affects it.
 func (f Fault) EffectMessage() string { return "fault took effect: " + string(f) }
 
+// maxLatency limits the random duration of a sync, and the random delay of a request between servers and of
+// its response. Without them, replication takes no virtual time, and no fault can interrupt it.
+const maxLatency = 20 * time.Millisecond
+
 // faultPoll is how often a blocked operation checks whether its fault was cleared.
 const faultPoll = 100 * time.Millisecond
 
@@ -70,9 +79,20 @@ func (in *injector) reportEffect(f Fault) {
 	}
 }
 
-// chooseRecord returns true once for each injection of UnreadableRecord.
-func (in *injector) chooseRecord() bool {
-	return syscall.Rename(in.path(UnreadableRecord), in.path(recordChosen)) == nil
+// chooseRecord reports whether to corrupt a record that is read. It returns true once for each injection of
+// UnreadableRecord.
+func (in *injector) chooseRecord(isLast bool) bool {
+	// Most reads are of the last record, so the others need a better chance.
+	isCandidate := !isLast || rand.N(16) == 0
+	if !isCandidate {
+		return false
+	}
+	if err := syscall.Rename(in.path(UnreadableRecord), in.path(recordChosen)); err != nil {
+		return false
+	}
+
+	in.reportEffect(UnreadableRecord)
+	return true
 }
 
 // block waits while a fault is active.
@@ -88,6 +108,43 @@ func (in *injector) block(ctx context.Context, f Fault) error {
 		}
 	}
 	return nil
+}
+
+// before implements Store.Before.
+func (in *injector) before(ctx context.Context, op Op, _ routing.TableBucket) error {
+	switch op {
+	case OpSync:
+		time.Sleep(rand.N(maxLatency))
+	case OpTrim:
+		in.reportEffect(Trimming)
+	case OpReset:
+		if err := platform.Sleep(ctx, in.copyTime()); err != nil {
+			return err
+		}
+	case OpFinishDelete:
+		time.Sleep(rand.N(maxLatency))
+		return in.block(ctx, StalledDeletion)
+	default:
+	}
+	return in.accessDisk()
+}
+
+func (in *injector) copyTime() time.Duration {
+	if !in.isActive(SlowCopy) {
+		return maxLatency
+	}
+	in.reportEffect(SlowCopy)
+	return slowCopyTime
+}
+
+// withLatency delays each request and each response.
+func withLatency(call Transport) Transport {
+	return func(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+		time.Sleep(rand.N(maxLatency))
+		response, err := call(ctx, addr, path, request)
+		time.Sleep(rand.N(maxLatency))
+		return response, err
+	}
 }
 
 // accessDisk applies the disk faults to one operation.

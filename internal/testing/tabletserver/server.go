@@ -1,6 +1,10 @@
-// Package tabletserver implements the tablet server of the fault tests, and its client. A server either
-// replicates its own logs, as a process or in virtual time, or is a process that uses shared storage.
-// Package cluster starts the servers and injects their faults.
+// Package tabletserver is the tablet server of Stave's own tests.
+//
+// A [Store] has logs that can hang, fail, be corrupt and lose their unsynced records. A [Server] replicates them by
+// [Fetch] or by [Push], over any [Transport].
+//
+// [Serve] is the program of the fault tests, which runs as a process or in virtual time. It serves a [Client] over
+// HTTP, and takes each [Fault] from a file. Instead of replicating, a process can also use shared storage.
 package tabletserver
 
 import (
@@ -21,7 +25,6 @@ import (
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 // Subcommand is the first command-line argument of a server process. The second argument is its
@@ -38,6 +41,8 @@ type Config struct {
 	// Dir holds all files that a disk failure destroys.
 	Dir    string
 	NoSync bool
+	// Replication must be the same on all servers.
+	Replication Replication
 	// SharedDir, if not empty, holds the rows of all servers. The server then replicates nothing, and
 	// serves the protocol of package rowcheck instead of Client.Append and Client.Read.
 	SharedDir string
@@ -95,8 +100,11 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	} else {
 		settings.Dir = filepath.Join(cfg.Dir, "tablet")
 		faults := &injector{dir: cfg.FaultDir, log: log, stopping: ctx.Done()}
-		h.store = &store{dir: cfg.Dir, peers: peers, faults: faults, journals: map[routing.TableBucket]*journal{}}
-		settings.Logs = replog.Adapt(h.store)
+		h.store = &Store{
+			Dir: cfg.Dir, Replication: cfg.Replication, Transport: withLatency(peers.Call), Before: faults.before,
+			Logger: log, faults: faults,
+		}
+		settings.Logs = h.store.Logs()
 		settings.NoSync = cfg.NoSync
 	}
 
@@ -110,7 +118,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 
 	closeServer := s.Close
 	if settings.Logs != nil {
-		h.logs = replog.Attach(s)
+		h.logs = h.store.Attach(s)
 		closeServer = h.logs.Close
 		serving.Go(func() { h.store.keepTrimming(ctx, s) })
 	} else {
@@ -137,8 +145,8 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 type handler struct {
 	server atomic.Pointer[tablet.Server] // nil until the server has started
 	shared *sharedStore                  // set before server, if the storage is shared
-	logs   *replog.Server                // set before server otherwise
-	store  *store                        // set if logs is
+	logs   *Server                       // set before server otherwise
+	store  *Store                        // set if logs is
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -164,7 +172,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	switch r.URL.Path {
 	case "/started":
 		return nil, nil
-	case "/fetch", "/state":
+	case FetchPath, PushPath, PositionPath, StatePath:
 		return h.servePeer(r, body)
 	}
 
@@ -200,10 +208,7 @@ func (h *handler) servePeer(r *http.Request, body []byte) ([]byte, error) {
 	if err := h.store.faults.block(r.Context(), InboundFirewall); err != nil {
 		return nil, err
 	}
-	if r.URL.Path == "/state" {
-		return h.store.serveState(body)
-	}
-	return h.logs.ServeFetch(r.Context(), body)
+	return h.logs.ServePeer(r.Context(), r.URL.Path, body)
 }
 
 func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byte) error {

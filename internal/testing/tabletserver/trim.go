@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
@@ -26,7 +25,7 @@ const (
 )
 
 // keepTrimming implements the Trimming fault, until the server stops.
-func (s *store) keepTrimming(ctx context.Context, server *tablet.Server) {
+func (s *Store) keepTrimming(ctx context.Context, server *tablet.Server) {
 	for {
 		select {
 		case <-time.After(trimInterval):
@@ -38,7 +37,7 @@ func (s *store) keepTrimming(ctx context.Context, server *tablet.Server) {
 		}
 
 		s.mu.Lock()
-		buckets := slices.Collect(maps.Keys(s.journals))
+		buckets := slices.Collect(maps.Keys(s.logs))
 		s.mu.Unlock()
 		for _, b := range buckets {
 			_ = server.Trim(ctx, b, math.MaxInt64) // the replica may be offline
@@ -47,83 +46,76 @@ func (s *store) keepTrimming(ctx context.Context, server *tablet.Server) {
 }
 
 // state returns the trimmed records of a bucket, starting at offset 0. The caller must not modify them.
-func (s *store) state(b routing.TableBucket) []replog.Record {
-	s.mu.Lock()
-	j := s.journals[b]
-	s.mu.Unlock()
-	if j == nil {
+func (s *Store) state(b routing.TableBucket) []replog.Record {
+	l := s.findOpen(b)
+	if l == nil {
 		return nil
 	}
 
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.records[:j.start]
+	c := l.current()
+	return c.Records[:c.Start]
 }
 
-// serveState serves the request of journal.copyState.
-func (s *store) serveState(request []byte) ([]byte, error) {
+// serveState serves the request of Log.copyState.
+func (s *Store) serveState(ctx context.Context, request []byte) ([]byte, error) {
 	var b routing.TableBucket
 	if err := json.Unmarshal(request, &b); err != nil {
 		return nil, err
 	}
-	if err := s.faults.accessDisk(); err != nil {
+	if err := s.before(ctx, OpServeState, b); err != nil {
 		return nil, err
 	}
 	return json.Marshal(s.state(b))
 }
 
-func (j *journal) Start() catalog.LogOffset { return catalog.LogOffset(j.start) }
+// Start implements tablet.Trimmer.
+func (l *Log) Start() catalog.LogOffset { return l.current().Start }
 
-func (j *journal) Trim(start catalog.LogOffset) error {
-	j.store.faults.reportEffect(Trimming)
-	return j.write(fmt.Sprintf("trim %d\n", start))
+// Trim implements tablet.Trimmer.
+func (l *Log) Trim(start catalog.LogOffset) error {
+	return l.perform(OpTrim, fmt.Sprintf("trim %d\n", start))
 }
 
-func (j *journal) Reset(ctx context.Context, addr string, start catalog.LogOffset) error {
-	state, err := j.copyState(ctx, addr)
+// Reset implements tablet.Trimmer.
+func (l *Log) Reset(ctx context.Context, addr string, start catalog.LogOffset) error {
+	state, err := l.copyState(ctx, addr)
 	if err != nil {
 		return err
 	}
 	if len(state) < int(start) {
 		return fmt.Errorf("the state of %s ends at offset %d, want at least %d", addr, len(state), start)
 	}
-	if err := j.store.faults.accessDisk(); err != nil {
+	if err := l.store.before(ctx, OpReset, l.bucket); err != nil {
 		return err
 	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 
-	path := j.file.Name()
-	lines := formatAppends(state[:start]) + fmt.Sprintf("trim %d\n", start) + syncLine
+	path := l.file.Name()
+	lines := formatAppends(state[:start]) + fmt.Sprintf("trim %d\nresets %d\n", start, l.current().Resets+1) + syncLine
 	if err := os.WriteFile(path+".new", []byte(lines), 0o644); err != nil {
 		return err
 	}
 	if err := os.Rename(path+".new", path); err != nil {
 		return err
 	}
-	if err := j.file.Close(); err != nil {
+	if err := l.file.Close(); err != nil {
 		return err
 	}
-	return j.open(path)
+	return l.open()
 }
 
-func (j *journal) copyState(ctx context.Context, addr string) (state []replog.Record, err error) {
-	request, err := json.Marshal(j.bucket)
+func (l *Log) copyState(ctx context.Context, addr string) (state []replog.Record, err error) {
+	request, err := json.Marshal(l.bucket)
 	if err != nil {
 		return nil, err
 	}
 
-	call, cancel := context.WithTimeout(ctx, TTL)
+	ctx, cancel := context.WithTimeout(ctx, TTL)
 	defer cancel()
-	response, err := j.store.peers.post(call, addr+"/state", "", request)
+	response, err := l.store.Transport(ctx, addr, StatePath, request)
 	if err != nil {
-		return nil, err
-	}
-
-	duration := maxLatency
-	if j.store.faults.isActive(SlowCopy) {
-		j.store.faults.reportEffect(SlowCopy)
-		duration = slowCopyTime
-	}
-	if err := platform.Sleep(ctx, duration); err != nil {
 		return nil, err
 	}
 
