@@ -49,6 +49,7 @@ func TestCost_IdleBucketsCauseNoWork(t *testing.T) {
 }
 
 func TestCost_CatchingUpStaysWithinBudget(t *testing.T) {
+	requireFetch(t)
 	runBuckets(t, 60, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		for range 3 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
@@ -25,18 +26,17 @@ func (m *machine) fail(err error, ops ...string) (heal func()) {
 	return func() { m.hook.Store(nil) }
 }
 
-// logOf returns a server's log of the first bucket. A rebuilt replica has another one.
-func (g *group) logOf(id catalog.ServerID) (log *memLog) {
-	g.edit(id, func(l *memLog) { log = l })
-	return log
-}
+func corruptFirst(l *tabletserver.Log) error { return l.Corrupt(l.Start()) }
+
+// isCorrupt reports whether a server's log of the first bucket has an unreadable record.
+func (g *group) isCorrupt(id catalog.ServerID) bool { return len(g.logOf(id).Corrupt) > 0 }
 
 // corrupt makes a record unreadable, and lets the server find out.
 func (g *group) corrupt(id catalog.ServerID) {
 	g.t.Helper()
-	g.edit(id, func(l *memLog) { l.unreadable = true })
+	g.edit(id, corruptFirst)
 	_, err := g.server(id).ReadReplica(g.t.Context(), g.requests[0].Bucket, 0, nil)
-	if !errors.Is(err, catalog.ErrStorage) || !errors.Is(err, errDisk) {
+	if !errors.Is(err, catalog.ErrStorage) || !errors.Is(err, tabletserver.ErrCorrupt) {
 		g.t.Fatalf("ReadReplica() = %v, want the storage error", err)
 	}
 }
@@ -46,13 +46,12 @@ func TestDamage_ReplicaIsRebuiltAlone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
 				id := catalog.ServerID(id)
-				damaged := g.logOf(id)
 				g.corrupt(id)
 				g.awaitWarning(id, "failed to read")
 				g.awaitHealthy()
 				g.wantRecovered(0, 1, 2)
 
-				if g.logOf(id) == damaged {
+				if g.isCorrupt(id) {
 					t.Error("the replica was not rebuilt")
 				}
 				for i, b := range g.table().Placement.Buckets() {
@@ -68,12 +67,11 @@ func TestDamage_ReplicaIsRebuiltAlone(t *testing.T) {
 func TestDamage_NeededReplicaIsKept(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
-		damaged := g.logOf(0)
 		g.corrupt(0)
 		time.Sleep(ttl / 2)
 		g.wantRecovered(0, 1)
 		g.awaitWarning(0, "will be rebuilt")
-		if g.logOf(0) != damaged {
+		if !g.isCorrupt(0) {
 			t.Error("one of the last two copies was deleted")
 		}
 
@@ -112,11 +110,9 @@ func TestDamage_FailureOfAllReplicasLosesNothing(t *testing.T) {
 					g.machine(id).hook.Store(nil)
 				}
 				g.awaitHealthy()
-				g.edit(0, func(l *memLog) {
-					if len(l.records) < 3 || string(l.records[2].Data) != g.acked[2] {
-						t.Errorf("the log is %v, want it to start with %v", l.records, g.acked)
-					}
-				})
+				if records := g.logOf(0).Records; len(records) < 3 || string(records[2].Data) != g.acked[2] {
+					t.Errorf("the log is %v, want it to start with %v", records, g.acked)
+				}
 			})
 		})
 	}
@@ -125,9 +121,9 @@ func TestDamage_FailureOfAllReplicasLosesNothing(t *testing.T) {
 func TestDamage_LogThatDoesNotOpenIsRebuilt(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2, 1, 0)
-		damaged := g.logOf(0)
+		g.edit(0, corruptFirst)
 		g.machine(0).intercept(func(op string, _ routing.TableBucket) error {
-			if op == "open" && g.logOf(0) == damaged {
+			if op == "open" && g.isCorrupt(0) {
 				return errDisk
 			}
 			return nil
@@ -140,10 +136,10 @@ func TestDamage_LogThatDoesNotOpenIsRebuilt(t *testing.T) {
 }
 
 // stores reports whether a server's log of the first bucket has a row.
-func (g *group) stores(id catalog.ServerID, row string) (found bool) {
+func (g *group) stores(id catalog.ServerID, row string) bool {
 	isRow := func(r replog.Record) bool { return string(r.Data) == row }
-	g.edit(id, func(l *memLog) { found = l != nil && slices.ContainsFunc(l.records, isRow) })
-	return found
+	l := g.logOf(id)
+	return slices.ContainsFunc(l.Records[l.Start:], isRow)
 }
 
 // The other replicas are still in the ISR, because their leases have yet to expire.
@@ -215,11 +211,9 @@ func TestDamage_CleanRestartDoesNotVouchForFailedSync(t *testing.T) {
 		g.boot(2)
 		g.awaitISR(0, 1, 2)
 
-		g.edit(2, func(l *memLog) {
-			if l.synced != l.end() {
-				t.Errorf("an in-sync replica has synced %d of %d records", l.synced, l.end())
-			}
-		})
+		if l := g.logOf(2); l.Synced != l.End() {
+			t.Errorf("an in-sync replica has synced %d of %d records", l.Synced, l.End())
+		}
 	})
 }
 
@@ -255,10 +249,8 @@ func TestDamage_InterruptedCallbackShiftsNoOffset(t *testing.T) {
 			offset, err = ts.Append(t.Context(), g.requests[0], []byte("row"))
 			return err == nil
 		})
-		g.edit(1, func(l *memLog) {
-			if got := string(l.records[offset].Data); got != "row" {
-				t.Errorf("the acknowledged offset %d has %q, want the row", offset, got)
-			}
-		})
+		if got := string(g.logOf(1).Records[offset].Data); got != "row" {
+			t.Errorf("the acknowledged offset %d has %q, want the row", offset, got)
+		}
 	})
 }

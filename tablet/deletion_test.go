@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
@@ -24,10 +25,8 @@ func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
 				g.move(0, 1, 3)
 				g.awaitISR(0, 1, 3)
 				time.Sleep(time.Second)
-				g.edit(2, func(l *memLog) {
-					l.records = l.records[2:]
-					l.start = 2
-				})
+				g.edit(2, func(l *tabletserver.Log) error { return l.Trim(2) })
+				g.edit(2, (*tabletserver.Log).Sync)
 
 				g.move(2, 0, 1)
 				time.Sleep(2 * ttl)
@@ -84,7 +83,7 @@ func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
 				if joined := slices.Contains(g.state().ISR, 2); joined != tt.wantJoined {
 					t.Errorf("the follower has joined: %t, want %t", joined, tt.wantJoined)
 				}
-				if kept := g.logOf(0).End() - g.logOf(0).Start(); kept != 1 {
+				if kept := g.logOf(0).End() - g.logOf(0).Start; kept != 1 {
 					t.Errorf("the leader keeps %d records, want 1", kept)
 				}
 			})

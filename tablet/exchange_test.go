@@ -11,19 +11,10 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
-
-// bootWith starts a stopped server with a store that wraps its machine.
-func (g *group) bootWith(id catalog.ServerID, store replog.Store) {
-	m := g.machine(id)
-	cfg := tablet.Config{ID: id, Addr: fmt.Sprint("s:", id+1), Dir: m.dir}
-	ts := testkit.Must(replog.Start(g.t.Context(), g.Client(), cfg, store))(g.t)
-	g.t.Cleanup(func() { _ = ts.Close() })
-	m.ts.Store(ts)
-}
 
 func TestExchange_LostCommitIsRepeated(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
@@ -49,23 +40,24 @@ type retrying struct {
 	losesResponse atomic.Bool
 }
 
-func (r *retrying) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	response, err := r.machine.Fetch(ctx, addr, request)
+func (r *retrying) call(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+	response, err := r.machine.call(ctx, addr, path, request)
 	if r.losesResponse.Swap(false) {
-		return r.machine.Fetch(ctx, addr, request)
+		return r.machine.call(ctx, addr, path, request)
 	}
 	return response, err
 }
 
 func TestExchange_RepeatedPollDoesNotBlockBucket(t *testing.T) {
+	requireFetch(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2)
-		store := &retrying{machine: g.machine(2)}
-		g.bootWith(2, store)
+		transport := &retrying{machine: g.machine(2)}
+		g.bootWith(2, transport.call)
 		g.awaitISR(0, 1, 2)
 		time.Sleep(200 * time.Millisecond)
 
-		store.losesResponse.Store(true)
+		transport.losesResponse.Store(true)
 		g.write(1)
 		g.wantRecovered(0, 1, 2)
 	})
@@ -93,15 +85,20 @@ func (r *replaying) remember(history *[][]byte, message []byte) (old []byte) {
 	return (*history)[len(*history)-1-age]
 }
 
-func (r *replaying) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
+func (r *replaying) call(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+	isExchange := path == tabletserver.FetchPath || path == tabletserver.PushPath
+	if !isExchange {
+		return r.machine.call(ctx, addr, path, request)
+	}
+
 	if old := r.remember(&r.requests, request); old != nil {
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 		defer cancel()
-		_, _ = r.machine.Fetch(ctx, addr, old) // only its effect on the leader matters
+		_, _ = r.machine.call(ctx, addr, path, old) // only its effect on the receiver matters
 		return nil, errors.New("the request was lost")
 	}
 
-	response, err := r.machine.Fetch(ctx, addr, request)
+	response, err := r.machine.call(ctx, addr, path, request)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +114,8 @@ func TestExchange_ReplayedMessagesChangeNoOutcome(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 				for id := range catalog.ServerID(3) {
 					g.stop(id)
-					g.bootWith(id, &replaying{machine: g.machine(id), random: rand.New(rand.NewPCG(seed, uint64(id)))})
+					transport := &replaying{machine: g.machine(id), random: rand.New(rand.NewPCG(seed, uint64(id)))}
+					g.bootWith(id, transport.call)
 				}
 
 				var outcomes sync.Map // the error of each row
@@ -140,7 +138,7 @@ func TestExchange_ReplayedMessagesChangeNoOutcome(t *testing.T) {
 
 				for id := range catalog.ServerID(3) {
 					g.stop(id)
-					g.boot(id)
+					g.bootWith(id, g.machine(id).call)
 				}
 				g.awaitISR(0, 1, 2)
 				g.wantOutcomes(&outcomes)
@@ -186,4 +184,26 @@ func (g *group) wantOutcomes(outcomes *sync.Map) {
 			g.t.Errorf("row %q is stored %d times, but Append() = %v", row, stored[row], err)
 		}
 	}
+}
+
+// A codec that omits Position.Follower must not speak for server 0.
+func TestExchange_PositionWithoutFollowerCommitsNothing(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2)
+		g.elect(1, false)
+		g.await(ttl, "server 1 leads", func() bool { return g.leading() == g.server(1) })
+		g.write(1)
+
+		g.machine(0).cut.Store(true)
+		forged := testkit.Must(g.server(0).Position(g.requests[0].Bucket))(t)
+		forged.Follower = catalog.Lease{}
+		forged.End++
+		time.AfterFunc(time.Second, func() { _ = g.server(1).Acknowledge(t.Context(), forged) })
+
+		ctx, cancel := context.WithTimeout(t.Context(), ttl)
+		defer cancel()
+		if _, err := g.server(1).Append(ctx, g.requests[0], []byte("row")); err == nil {
+			t.Error("a row was acknowledged that no follower has")
+		}
+	})
 }

@@ -17,14 +17,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 func TestRestart_CopyDoesNotReplaceRunningServer(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		synctest.Wait()
 		m := g.machine(1).image()
-		_, err := replog.Start(t.Context(), g.Client(), tablet.Config{ID: 1, Addr: "s:2", Dir: m.dir}, m)
+		_, err := m.store.Start(t.Context(), g.Client(), tablet.Config{ID: 1, Addr: "s:2", Dir: m.dir})
 		if !errors.Is(err, catalog.ErrServerIDInUse) {
 			t.Errorf("Start() = %v, want SERVER_ID_IN_USE", err)
 		}
@@ -68,7 +66,7 @@ func TestHandover_CompletesAppendsInFlight(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 				for id := range catalog.ServerID(3) {
-					g.machine(id).slowDown("fetch", 40*time.Millisecond)
+					g.machine(id).slowDown("exchange", 40*time.Millisecond)
 				}
 
 				ctx, stop := context.WithCancel(t.Context())

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
@@ -95,10 +95,10 @@ func (m *machine) slowDown(operation string, delay time.Duration) {
 // The server leads a third of the buckets, follows the others, and keeps renewing its lease.
 func TestHealth_BucketsStayWritable(t *testing.T) {
 	for name, inject := range map[string]func(*machine) (heal func()){
-		"hung syncs":   func(m *machine) func() { return m.hang("sync") },
-		"hung appends": func(m *machine) func() { return m.hang("append") },
-		"hung reads":   func(m *machine) func() { return m.hang("read") },
-		"hung fetches": func(m *machine) func() { return m.hang("fetch") },
+		"hung syncs":     func(m *machine) func() { return m.hang("sync") },
+		"hung appends":   func(m *machine) func() { return m.hang("append") },
+		"hung reads":     func(m *machine) func() { return m.hang("read") },
+		"hung exchanges": func(m *machine) func() { return m.hang("exchange") },
 		"firewall": func(m *machine) func() {
 			m.firewalled.Store(true)
 			return func() { m.firewalled.Store(false) }
@@ -296,18 +296,17 @@ func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
 func TestHealth_LeaderElectedByLogStepsDown(t *testing.T) {
 	for name, inject := range map[string]func(*group){
 		"firewall":          func(g *group) { g.machine(0).firewalled.Store(true) },
-		"unreadable record": func(g *group) { g.edit(0, func(l *memLog) { l.unreadable = true }) },
+		"unreadable record": func(g *group) { g.edit(0, corruptFirst) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 				g.powerOff(0, 1, 2)
 				time.Sleep(2 * ttl)
 				// The log starts with the last committed record, which the leader must compare with its followers'.
-				g.edit(0, func(l *memLog) {
-					l.records = slices.Repeat(l.records[2:], 2)
-					l.start = 2
-					l.synced = l.end()
-				})
+				last := g.logOf(0).Records[2:]
+				g.edit(0, func(l *tabletserver.Log) error { return l.Append(last) })
+				g.edit(0, func(l *tabletserver.Log) error { return l.Trim(2) })
+				g.edit(0, (*tabletserver.Log).Sync)
 				inject(g)
 
 				g.boot(0, 1)
@@ -326,7 +325,7 @@ func TestHealth_ReturningFollowerGetsTimeToConnect(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2, 1)
 		time.Sleep(ttl)
-		g.machine(1).slowDown("fetch", time.Second)
+		g.machine(1).slowDown("exchange", time.Second)
 		g.boot(1)
 		g.awaitISR(0, 1)
 		if stalls := g.server(0).Metrics().Stalls; stalls > 0 {
@@ -378,5 +377,29 @@ func TestHealth_LeaderThatCannotStoreMoveStepsDown(t *testing.T) {
 		g.stop(1)
 		g.boot(1)
 		g.wantWritable(ttl)
+	})
+}
+
+// Only one follower acknowledges the append in flight.
+func TestHealth_LeaderIsolatedDuringAppendStepsDown(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.machine(2).cut.Store(true)
+		var appends sync.WaitGroup
+		defer appends.Wait()
+		appends.Go(func() { g.appendTo(g.requests[0], ttl, []byte("row")) })
+
+		time.Sleep(120 * time.Millisecond)
+		g.machine(0).cut.Store(true)
+		g.machine(2).cut.Store(false)
+		g.await(ttl, "another server leads", func() bool { return g.state().Leader > 0 })
+		appends.Wait()
+
+		g.machine(0).cut.Store(false)
+		g.awaitISR(0, 1, 2)
+		for id := range catalog.ServerID(3) {
+			if !g.stores(id, "row") {
+				t.Errorf("server %d lacks the acknowledged row", id)
+			}
+		}
 	})
 }

@@ -4,18 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
-	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/world"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
@@ -27,7 +30,8 @@ type group struct {
 	cfg      tablet.Config // the settings of all servers
 	machines [6]atomic.Pointer[machine]
 	acked    []string
-	output   lockedText // the log messages of all servers
+	output   lockedText     // the log messages of all servers
+	calls    sync.WaitGroup // the requests that outlast their senders
 }
 
 type lockedText struct {
@@ -47,24 +51,49 @@ func (l *lockedText) String() string {
 	return l.text.String()
 }
 
-// machine is one run of a replicating server, and its disk. It implements replog.Store.
+// machine is the host of a replicating server, until it loses power.
 type machine struct {
-	g    *group
-	id   catalog.ServerID
-	dir  string
-	conn *conn
-	ts   atomic.Pointer[replog.Server]
-	// If the cut field is set, the machine exchanges no fetches.
+	g     *group
+	id    catalog.ServerID
+	host  *world.Machine
+	dir   string // the server's Config.Dir, which has none of its logs
+	store *tabletserver.Store
+	conn  *conn
+	ts    atomic.Pointer[tabletserver.Server]
+	// If the cut field is set, the machine exchanges no messages with other servers.
 	cut atomic.Bool
-	// If the firewalled field is set, other servers' calls to the machine hang.
+	// If the firewalled field is set, the exchanges hang in which the machine is the leader.
 	firewalled atomic.Bool
-	// hook, if set, runs before each operation of the machine's store and logs, and can delay or fail it.
+	// hook, if set, can delay or fail each tabletserver.Op of the machine's store, and the operation "exchange", in
+	// which the machine is the follower.
 	hook     atomic.Pointer[hook]
 	received atomic.Int64 // the bytes of all responses
-
-	mu   sync.Mutex
-	logs map[routing.TableBucket]*memLog
 }
+
+// newHost returns a host with an empty disk.
+func (g *group) newHost(id catalog.ServerID) *world.Machine {
+	dir := g.t.TempDir()
+	w := world.New()
+	g.t.Cleanup(w.Close)
+
+	host := w.AddMachine(fmt.Sprint("s", id), dir)
+	host.Disk.SetSyncTime(time.Millisecond)
+	return host
+}
+
+// newMachine returns a machine without faults.
+func (g *group) newMachine(id catalog.ServerID, host *world.Machine) *machine {
+	m := &machine{g: g, id: id, host: host, dir: filepath.Join(host.Dir(), "tablet")}
+	m.store = &tabletserver.Store{
+		Dir: host.Dir(), Replication: replication(), Transport: m.call, Logger: g.serverLogger(),
+		Before: func(_ context.Context, op tabletserver.Op, b routing.TableBucket) error {
+			return m.before(string(op), b)
+		},
+	}
+	return m
+}
+
+func (g *group) serverLogger() *slog.Logger { return slog.New(slog.NewTextHandler(&g.output, nil)) }
 
 type hook func(op string, bucket routing.TableBucket) error
 
@@ -99,15 +128,76 @@ func (m *machine) hangLog(operation string, id routing.TableBucket) {
 	})
 }
 
-// memLog is a trimmable replog.Log that knows which records are synced. machine.mu protects it.
-type memLog struct {
-	machine       *machine
-	id            routing.TableBucket
-	start, synced catalog.LogOffset
-	records       []replog.Record
-	applied       catalog.LogOffset // the end of the rows in the derived state
-	syncs, resets int
-	unreadable    bool // whether the first record is corrupt
+var errUnreachable = errors.New("unreachable")
+
+// call implements tabletserver.Transport.
+func (m *machine) call(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+	var port catalog.ServerID
+	if _, err := fmt.Sscanf(addr, "s:%d", &port); err != nil {
+		return nil, err
+	}
+
+	peer := m.g.machine(port - 1)
+	time.Sleep(time.Millisecond)
+	if peer == nil || peer.ts.Load() == nil || peer.cut.Load() || m.cut.Load() {
+		return nil, errUnreachable
+	}
+
+	response, err := m.deliver(ctx, peer, path, request)
+	m.received.Add(int64(len(response)))
+	if peer.cut.Load() || m.cut.Load() {
+		return nil, errUnreachable
+	}
+	return response, err
+}
+
+func (m *machine) deliver(ctx context.Context, peer *machine, path string, request []byte) ([]byte, error) {
+	serve := func() ([]byte, error) { return peer.ts.Load().ServePeer(ctx, path, request) }
+
+	switch path {
+	case tabletserver.FetchPath:
+		response, err := exchange(ctx, peer, m, serve)
+		if len(response) > replog.MaxMessageBytes {
+			m.g.t.Errorf("a response has %d bytes, limit %d", len(response), replog.MaxMessageBytes)
+		}
+		return response, err
+	case tabletserver.PushPath:
+		return m.g.callRemotely(ctx, func() ([]byte, error) { return exchange(ctx, m, peer, serve) })
+	case tabletserver.PositionPath:
+		return exchange(ctx, peer, m, serve)
+	default:
+		return serve()
+	}
+}
+
+// exchange applies the faults of both roles, so that they have the same effect with push and fetch replication.
+func exchange(ctx context.Context, leader, follower *machine, serve func() ([]byte, error)) ([]byte, error) {
+	if err := follower.before("exchange", routing.TableBucket{}); err != nil {
+		return nil, err
+	}
+	if leader.firewalled.Load() {
+		<-ctx.Done()
+		return nil, errUnreachable
+	}
+	return serve()
+}
+
+// callRemotely returns when ctx is done, even if the peer's disk blocks the call.
+func (g *group) callRemotely(ctx context.Context, serve func() ([]byte, error)) ([]byte, error) {
+	var response []byte
+	result := make(chan error, 1)
+	g.calls.Go(func() {
+		var err error
+		response, err = serve()
+		result <- err
+	})
+
+	select {
+	case err := <-result:
+		return response, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func runGroup(t *testing.T, cfg tablet.Config, test func(*testing.T, *group), properties ...catalog.Property) {
@@ -121,6 +211,10 @@ func runBuckets(
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f, cfg: cfg}
 		t.Cleanup(func() {
+			g.calls.Wait()
+			if strings.Contains(g.output.String(), tabletserver.MisuseMessage) {
+				t.Error("a server has broken its contract with the store")
+			}
 			if t.Failed() {
 				t.Log(g.output.String())
 				if last, ok := g.Server("n1").Node().State().Table(table); ok {
@@ -138,13 +232,13 @@ func runBuckets(
 
 func (g *group) machine(id catalog.ServerID) *machine { return g.machines[id].Load() }
 
-func (g *group) server(id catalog.ServerID) *replog.Server { return g.machine(id).ts.Load() }
+func (g *group) server(id catalog.ServerID) *tabletserver.Server { return g.machine(id).ts.Load() }
 
 // tryBoot starts a server on its previous disk, if any.
 func (g *group) tryBoot(id catalog.ServerID) error {
 	m := g.machine(id)
 	if m == nil {
-		m = &machine{g: g, id: id, dir: g.t.TempDir(), logs: map[routing.TableBucket]*memLog{}}
+		m = g.newMachine(id, g.newHost(id))
 	}
 
 	m.conn = &conn{Client: g.Client()}
@@ -152,16 +246,46 @@ func (g *group) tryBoot(id catalog.ServerID) error {
 	cfg.ID = id
 	cfg.Addr = fmt.Sprintf("PEER://s:%d", id+1)
 	cfg.Dir = m.dir
-	cfg.Logs = replog.Adapt(m)
-	cfg.Logger = slog.New(slog.NewTextHandler(&g.output, nil))
-	started, err := tablet.StartWith(g.t.Context(), m.conn, cfg)
-	if err == nil {
-		ts := replog.Attach(started)
-		g.t.Cleanup(func() { _ = ts.Close() })
-		m.ts.Store(ts)
-		g.machines[id].Store(m)
+	cfg.Logs = m.store.Logs()
+	cfg.Logger = g.serverLogger()
+	if err := m.start(cfg); err != nil {
+		return err
 	}
-	return err
+
+	ts := m.ts.Load()
+	g.t.Cleanup(func() { _ = ts.Close() })
+	g.machines[id].Store(m)
+	return nil
+}
+
+// start runs a process that lasts until its server has stopped. The host's last process must have done so.
+func (m *machine) start(cfg tablet.Config) error {
+	_ = m.host.Stop(m.g.t.Context()) // its error is that of the last start
+
+	started := make(chan error, 1)
+	m.host.Start(func(ctx context.Context, _ *world.Process) error {
+		ts, err := tablet.StartWith(ctx, m.conn, cfg)
+		if err != nil {
+			started <- err
+			return err
+		}
+
+		server := m.store.Attach(ts)
+		m.ts.Store(server)
+		started <- nil
+
+		<-server.Done()
+		_ = server.Close() // the caller that stopped the server has the result
+		return nil
+	})
+	return <-started
+}
+
+// bootWith starts a stopped server with another transport, which it keeps until it loses power.
+func (g *group) bootWith(id catalog.ServerID, transport tabletserver.Transport) {
+	g.t.Helper()
+	g.machine(id).store.Transport = transport
+	g.boot(id)
 }
 
 func (g *group) boot(ids ...catalog.ServerID) {
@@ -184,48 +308,78 @@ func (g *group) stop(ids ...catalog.ServerID) {
 
 // image returns a stopped machine with the synced contents of this machine's disk.
 func (m *machine) image() *machine {
-	c := &machine{g: m.g, id: m.id, dir: m.g.t.TempDir(), logs: map[routing.TableBucket]*memLog{}}
-	if err := os.CopyFS(c.dir, os.DirFS(m.dir)); err != nil {
-		m.g.t.Fatal(err)
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for id, l := range m.logs {
-		records := slices.Clone(l.records[:l.synced-l.start])
-		c.logs[id] = &memLog{machine: c, id: id, start: l.start, synced: l.synced, applied: l.applied, records: records}
-	}
-	return c
+	host := m.g.newHost(m.id)
+	testkit.NoError(m.g.t, m.host.CopyDir(host.Dir()))
+	testkit.Must(tabletserver.DropUnsynced(host.Dir()))(m.g.t)
+	return m.g.newMachine(m.id, host)
 }
 
-// powerOff stops servers at the same instant, and drops their unsynced records.
+// powerOff stops servers at the same instant, and undoes all that they have not synced. Unlike world.Machine.Crash, it
+// does so at once, so that a test can inspect the logs, and inject faults that only the next run should notice.
 func (g *group) powerOff(ids ...catalog.ServerID) {
-	synctest.Wait()
+	g.halt(ids...)
+	g.dropUnsynced(ids...)
+}
+
+func (g *group) dropUnsynced(ids ...catalog.ServerID) {
+	for _, id := range ids {
+		testkit.Must(tabletserver.DropUnsynced(g.machine(id).store.Dir))(g.t)
+	}
+}
+
+// halt is like powerOff, but the disks happen to have written everything.
+func (g *group) halt(ids ...catalog.ServerID) {
 	var old []*machine
 	for _, id := range ids {
 		m := g.machine(id)
 		m.cut.Store(true)
-		g.machines[id].Store(m.image())
 		old = append(old, m)
 	}
+
 	for _, m := range old {
-		_ = m.conn.Close()
+		testkit.NoError(g.t, m.host.Kill())
+		g.machines[m.id].Store(g.newMachine(m.id, m.host))
+	}
+	for _, m := range old {
+		_ = m.conn.Close() // this stops the server
 	}
 }
 
 func (g *group) wipe(id catalog.ServerID) { g.machines[id].Store(nil) }
 
-// edit calls f with a server's log of the bucket.
-func (g *group) edit(id catalog.ServerID, f func(*memLog)) {
-	m := g.machine(id)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	f(m.logs[g.requests[0].Bucket])
+// deleteLogs removes the logs of a stopped server, and keeps its Config.Dir.
+func (g *group) deleteLogs(id catalog.ServerID) {
+	for _, file := range testkit.Must(filepath.Glob(filepath.Join(g.machine(id).store.Dir, "*.journal")))(g.t) {
+		testkit.NoError(g.t, os.Remove(file))
+	}
+}
+
+// edit changes a server's log of the first bucket; see tabletserver.Store.Edit.
+func (g *group) edit(id catalog.ServerID, f func(*tabletserver.Log) error) {
+	g.t.Helper()
+	testkit.NoError(g.t, g.machine(id).store.Edit(g.requests[0].Bucket, f))
+}
+
+// logOf returns the contents of a server's log of the first bucket. They are empty if there is no such log.
+func (g *group) logOf(id catalog.ServerID) tabletserver.Contents {
+	g.t.Helper()
+	contents, err := g.machine(id).store.Inspect(g.requests[0].Bucket)
+	if !errors.Is(err, fs.ErrNotExist) {
+		testkit.NoError(g.t, err)
+	}
+	return contents
+}
+
+// hasLogs reports whether a server has the log of any bucket.
+func (g *group) hasLogs(id catalog.ServerID) bool {
+	g.t.Helper()
+	return len(testkit.Must(g.machine(id).store.Buckets())(g.t)) > 0
 }
 
 // leading returns the server that passes Check for the bucket, or nil.
-func (g *group) leading() *replog.Server { return g.leaderOf(g.requests[0]) }
+func (g *group) leading() *tabletserver.Server { return g.leaderOf(g.requests[0]) }
 
-func (g *group) leaderOf(req routing.Request) *replog.Server {
+func (g *group) leaderOf(req routing.Request) *tabletserver.Server {
 	for i := range g.machines {
 		m := g.machines[i].Load()
 		if m == nil || m.ts.Load() == nil {
@@ -291,148 +445,9 @@ func (g *group) wantRecovered(ids ...catalog.ServerID) {
 	g.wantRows()
 	logs := map[string]bool{}
 	for _, id := range ids {
-		g.edit(id, func(l *memLog) { logs[fmt.Sprint(l.records)] = true })
+		logs[fmt.Sprint(g.logOf(id).Records)] = true
 	}
 	if len(logs) > 1 {
 		g.t.Fatalf("the logs differ: %v", logs)
 	}
 }
-
-func (m *machine) Open(b routing.TableBucket) (replog.Log, error) {
-	if err := m.before("open", b); err != nil {
-		return nil, err
-	}
-
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.logs[b] == nil {
-		m.logs[b] = &memLog{machine: m, id: b}
-	}
-	return m.logs[b], nil
-}
-
-func (m *machine) Delete(_ context.Context, d tablet.Deletion) error {
-	if err := m.before("delete", routing.TableBucket{}); err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	maps.DeleteFunc(m.logs, func(b routing.TableBucket, _ *memLog) bool { return d.Covers(b) })
-	return nil
-}
-
-func (m *machine) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	var port catalog.ServerID
-	if _, err := fmt.Sscanf(addr, "s:%d", &port); err != nil {
-		return nil, err
-	}
-
-	peer := m.g.machine(port - 1)
-	unreachable := errors.New("unreachable")
-	time.Sleep(time.Millisecond)
-	if peer == nil || peer.ts.Load() == nil || peer.cut.Load() || m.cut.Load() {
-		return nil, unreachable
-	}
-
-	if err := m.before("fetch", routing.TableBucket{}); err != nil {
-		return nil, err
-	}
-	if peer.firewalled.Load() {
-		<-ctx.Done()
-		return nil, unreachable
-	}
-
-	response, err := peer.ts.Load().ServeFetch(ctx, request)
-	if len(response) > replog.MaxMessageBytes {
-		m.g.t.Errorf("a response has %d bytes, limit %d", len(response), replog.MaxMessageBytes)
-	}
-	m.received.Add(int64(len(response)))
-	if peer.cut.Load() || m.cut.Load() {
-		return nil, unreachable
-	}
-	return response, err
-}
-
-func (l *memLog) locked(op string, f func()) error {
-	if err := l.machine.before(op, l.id); err != nil {
-		return err
-	}
-	l.machine.mu.Lock()
-	defer l.machine.mu.Unlock()
-	f()
-	return nil
-}
-
-func (l *memLog) end() catalog.LogOffset { return l.start + catalog.LogOffset(len(l.records)) }
-
-func (l *memLog) Start() catalog.LogOffset {
-	l.machine.mu.Lock()
-	defer l.machine.mu.Unlock()
-	return l.start
-}
-
-func (l *memLog) End() catalog.LogOffset {
-	l.machine.mu.Lock()
-	defer l.machine.mu.Unlock()
-	return l.end()
-}
-
-// Read returns at most two records, however many would fit.
-func (l *memLog) Read(from catalog.LogOffset, _ int) (out []replog.Record, err error) {
-	var isCorrupt bool
-	err = l.locked("read", func() {
-		isCorrupt = l.unreadable && from == l.start
-		out = slices.Clone(l.records[from-l.start : min(from+2, l.end())-l.start])
-	})
-	if isCorrupt {
-		return nil, errDisk
-	}
-	return out, err
-}
-
-func (l *memLog) Append(records []replog.Record) error {
-	return l.locked("append", func() { l.records = append(l.records, records...) })
-}
-
-func (l *memLog) Truncate(end catalog.LogOffset) error {
-	if end < l.applied {
-		return tablet.ErrStateAhead
-	}
-	return l.locked("truncate", func() {
-		l.records = l.records[:end-l.start]
-		l.synced = min(l.synced, end)
-	})
-}
-
-func (l *memLog) Sync() error {
-	time.Sleep(time.Millisecond)
-	return l.locked("sync", func() {
-		l.synced = l.end()
-		l.syncs++
-	})
-}
-
-func (l *memLog) Trim(start catalog.LogOffset) error {
-	return l.locked("trim", func() {
-		l.records = l.records[start-l.start:]
-		l.start = start
-	})
-}
-
-func (l *memLog) Reset(ctx context.Context, _ string, start catalog.LogOffset) error {
-	if err := l.machine.before("reset", l.id); err != nil {
-		return err
-	}
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return l.locked("install", func() {
-		l.records = nil
-		l.start = start
-		l.synced = start
-		l.applied = 0
-		l.resets++
-	})
-}
-
-func (*memLog) Close() error { return nil }

@@ -50,11 +50,9 @@ func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
 		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
 		g.awaitOrphans(2)
 		for id := range catalog.ServerID(3) {
-			g.edit(id, func(l *memLog) {
-				if deleted := l == nil; deleted != (id == 0) {
-					t.Errorf("server %d: log deleted = %t", id, deleted)
-				}
-			})
+			if deleted := !g.hasLogs(id); deleted != (id == 0) {
+				t.Errorf("server %d: log deleted = %t", id, deleted)
+			}
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"
@@ -46,13 +47,10 @@ func TestReplication_LastServerLosesItsData(t *testing.T) {
 	testkit.FullOnly(t)
 	for name, lose := range map[string]func(g *group, earlier *machine){
 		"empty directory":       func(g *group, _ *machine) { g.wipe(2) },
-		"only the logs deleted": func(g *group, _ *machine) { clear(g.machine(2).logs) },
+		"only the logs deleted": func(g *group, _ *machine) { g.deleteLogs(2) },
 		"only the ID deleted":   func(g *group, _ *machine) { _ = os.RemoveAll(g.machine(2).dir) },
 		"log truncated": func(g *group, _ *machine) {
-			g.edit(2, func(l *memLog) {
-				l.records = l.records[:4]
-				l.synced = 4
-			})
+			g.edit(2, func(l *tabletserver.Log) error { return l.Truncate(4) })
 		},
 		"old copy of the disk": func(g *group, earlier *machine) { g.machines[2].Store(earlier) },
 	} {
@@ -145,8 +143,9 @@ func TestReplication_PowerFailure(t *testing.T) {
 
 func TestReplication_PowerFailureWithoutSync(t *testing.T) {
 	runGroup(t, tablet.Config{NoSync: true}, func(_ *testing.T, g *group) {
-		g.edit(0, func(l *memLog) { l.synced = l.end() }) // only this disk happened to write the rows
-		g.powerOff(0, 1, 2)
+		g.halt(0, 1, 2)
+		g.edit(0, (*tabletserver.Log).Sync) // only this disk happened to write the rows
+		g.dropUnsynced(0, 1, 2)
 		g.boot(1, 2)
 		g.wantNoLeader()
 		g.boot(0)
@@ -161,8 +160,8 @@ func TestReplication_OperatorAcceptsLoss(t *testing.T) {
 		g.stop(0)
 		g.awaitISR(1, 2)
 		g.write(2)
-		g.edit(2, func(l *memLog) { l.applied = l.end() })
 		g.powerOff(2)
+		g.edit(2, (*tabletserver.Log).MarkApplied)
 		g.stop(1)
 		g.boot(0)
 		g.wantNoLeader()
@@ -183,11 +182,9 @@ func TestReplication_OperatorAcceptsLoss(t *testing.T) {
 		}
 
 		for _, id := range []catalog.ServerID{1, 2} {
-			g.edit(id, func(l *memLog) {
-				if l.resets != 1 {
-					t.Errorf("server %d copied the leader's state %d times, want once", id, l.resets)
-				}
-			})
+			if resets := g.logOf(id).Resets; resets != 1 {
+				t.Errorf("server %d copied the leader's state %d times, want once", id, resets)
+			}
 		}
 	})
 }

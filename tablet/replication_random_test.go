@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// After random faults under load, the ISR must recover, and every acknowledged row that was not
-// trimmed must be at its offset.
+// After random faults under load, the ISR must recover, and every acknowledged row must be at its offset. The row
+// simulation does not vary the minimum ISR or the number of replicas, cancel moves, request elections or delay feeds.
 func TestReplication_RandomFaults(t *testing.T) {
 	testkit.FullOnly(t)
 	for seed := range uint64(3) {
@@ -104,16 +104,13 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 	g.awaitISR(slices.Sorted(slices.Values(b.Replicas))...)
 	g.write(1)
 	for _, id := range b.Replicas {
-		g.edit(id, func(l *memLog) {
-			for k, row := range acked.Range {
-				at := k.(catalog.LogOffset)
-				missing := at >= l.end()
-				differs := !missing && at >= l.start && string(l.records[at-l.start].Data) != row
-				if missing || differs {
-					t.Errorf("server %d lacks row %s at offset %d", id, row, at)
-					return
-				}
+		l := g.logOf(id)
+		for k, row := range acked.Range {
+			at := k.(catalog.LogOffset)
+			if at >= l.End() || string(l.Records[at].Data) != row {
+				t.Errorf("server %d lacks row %s at offset %d", id, row, at)
+				break
 			}
-		})
+		}
 	}
 }

@@ -13,10 +13,10 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 // bothModes runs a test with and without Config.NoSync.
@@ -41,7 +41,7 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 		<-held
 		g.powerOff(2)
 		testkit.NoError(t, os.RemoveAll(g.machine(2).dir))
-		clear(g.machine(2).logs)
+		g.deleteLogs(2)
 		g.machine(2).cut.Store(true) // the empty server cannot catch up
 		g.boot(2)
 		close(release)
@@ -227,11 +227,9 @@ func TestReplication_ConcurrentAppendsShareSyncs(t *testing.T) {
 		}
 
 		writers.Wait()
-		g.edit(0, func(l *memLog) {
-			if l.syncs > 10 {
-				t.Errorf("100 concurrent appends took %d syncs", l.syncs)
-			}
-		})
+		if syncs := g.logOf(0).Syncs; syncs > 10 {
+			t.Errorf("100 concurrent appends took %d syncs", syncs)
+		}
 	})
 }
 
@@ -241,11 +239,9 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 		g.move(0, 1, 3)
 		g.wantRecovered(0, 1, 3)
 		time.Sleep(time.Second)
-		g.edit(2, func(l *memLog) {
-			if l != nil {
-				t.Error("the moved replica was not deleted")
-			}
-		})
+		if g.hasLogs(2) {
+			t.Error("the moved replica was not deleted")
+		}
 
 		g.move(2, 1, 0)
 		g.wantRecovered(0, 1, 2)
@@ -253,7 +249,7 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 		time.Sleep(2 * ttl)
 		g.stop(0)
 		g.boot(0)
-		if len(g.machine(0).logs) > 0 || strings.Contains(g.output.String(), "lost records") {
+		if g.hasLogs(0) || strings.Contains(g.output.String(), "lost records") {
 			t.Error("a restart found the checkpoint of a deleted log")
 		}
 	})
@@ -291,6 +287,7 @@ func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 }
 
 func TestReplication_RejectsInvalidInput(t *testing.T) {
+	requireFetch(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		ts := g.leading()
 		ctx := t.Context()
@@ -310,7 +307,7 @@ func TestReplication_RejectsInvalidInput(t *testing.T) {
 		if _, err := g.server(1).Append(ctx, req, []byte("a")); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("Append() on a follower = %v, want NOT_LEADER_OR_FOLLOWER", err)
 		}
-		if _, err := ts.ServeFetch(ctx, []byte("GET /")); !errors.Is(err, catalog.ErrCorruptMessage) {
+		if _, err := ts.ServePeer(ctx, tabletserver.FetchPath, []byte("GET /")); !errors.Is(err, catalog.ErrCorruptMessage) {
 			t.Errorf("ServeFetch() = %v, want CORRUPT_MESSAGE", err)
 		}
 		g.wantRows()
@@ -321,7 +318,7 @@ func TestStart_ChecksDirectory(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		start := func(id catalog.ServerID) error {
 			_, err := tablet.Start(t.Context(), g.Client(), tablet.Config{
-				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: replog.Adapt(g.machine(0)), Logger: g.logger(),
+				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: g.machine(0).store.Logs(), Logger: g.logger(),
 			})
 			return err
 		}
@@ -374,7 +371,7 @@ func TestReplication_InterruptedStartLosesNothing(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if _, err := tablet.StartWith(ctx, interrupted{&conn{Client: g.Client()}, cancel}, tablet.Config{
-			ID: 1, Addr: "s:2", Dir: g.machine(1).dir, Logs: replog.Adapt(g.machine(1)), Logger: g.logger(),
+			ID: 1, Addr: "s:2", Dir: g.machine(1).dir, Logs: g.machine(1).store.Logs(), Logger: g.logger(),
 		}); err == nil {
 			t.Fatal("Start succeeded")
 		}
@@ -383,34 +380,11 @@ func TestReplication_InterruptedStartLosesNothing(t *testing.T) {
 	})
 }
 
-// distant is a machine whose fetches take longer.
-type distant struct {
-	*machine
-	delay time.Duration
-}
-
-func (d distant) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	time.Sleep(d.delay)
-	return d.machine.Fetch(ctx, addr, request)
-}
-
 // A follower in another zone is always one round trip behind the high watermark.
 func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2, 1, 0)
-		boot := func(id catalog.ServerID, delay time.Duration) {
-			m := g.machine(id)
-			cfg := tablet.Config{ID: id, Addr: fmt.Sprint("s:", id+1), Dir: m.dir, Logger: g.logger()}
-			ts, err := replog.Start(t.Context(), g.Client(), cfg, distant{m, delay})
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = ts.Close() })
-			m.ts.Store(ts)
-		}
-
-		boot(0, 0)
-		boot(1, 0)
+		g.boot(0, 1)
 		g.awaitISR(0, 1)
 		ctx, cancel := context.WithCancel(t.Context())
 		var writer sync.WaitGroup
@@ -426,11 +400,12 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 		})
 
 		time.Sleep(100 * time.Millisecond)
-		boot(2, 10*time.Millisecond)
+		g.machine(2).slowDown("exchange", 10*time.Millisecond)
+		g.boot(2)
 		time.Sleep(ttl / 2)
 		var ends [3]catalog.LogOffset
 		for id := range catalog.ServerID(3) {
-			g.edit(id, func(l *memLog) { ends[id] = l.end() })
+			ends[id] = g.logOf(id).End()
 		}
 
 		if isr := g.state().ISR; !slices.Contains(isr, 2) {

@@ -3,7 +3,6 @@ package tablet_test
 import (
 	"math"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -18,12 +17,10 @@ func TestRollback_CopyOfRunningServerDoesNotWin(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-				synctest.Wait()
 				old := g.machine(2).image()
 				g.stop(0)
 				g.awaitISR(1, 2)
 				if tt.copyLate {
-					synctest.Wait()
 					old = g.machine(2).image()
 				}
 				g.write(100)
@@ -49,7 +46,6 @@ func TestRollback_CopyOfRunningServerDoesNotWin(t *testing.T) {
 // Two directories are rolled back at once, after less time than a checkpoint takes.
 func TestRollback_CommittedRowsAreKeptUntilLossIsAccepted(t *testing.T) {
 	setUp := func(g *group) {
-		synctest.Wait()
 		old := []*machine{g.machine(0).image(), g.machine(1).image()}
 		g.write(5)
 		time.Sleep(time.Second)
@@ -92,7 +88,7 @@ func TestRollback_CommittedRowsAreKeptUntilLossIsAccepted(t *testing.T) {
 func TestRollback_ShortLogIsReported(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(0)
-		clear(g.machine(0).logs)
+		g.deleteLogs(0)
 		g.boot(0)
 		g.awaitWarning(0, "lost records")
 		g.wantRecovered(0, 1, 2)
@@ -102,7 +98,6 @@ func TestRollback_ShortLogIsReported(t *testing.T) {
 // Server 1 has all rows. An empty log cannot confirm that the log of server 2 is current.
 func TestRollback_EmptyDiskIsNotAWitness(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		synctest.Wait()
 		old := g.machine(2).image()
 		g.write(10)
 		g.powerOff(0, 1, 2)
@@ -127,7 +122,6 @@ func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runGroup(t, tablet.Config{MaxTrimDelay: time.Second}, func(t *testing.T, g *group) {
-				synctest.Wait()
 				old := []*machine{g.machine(0).image(), g.machine(1).image()}
 				g.write(5)
 				onlyOnServer2 := g.acked[len(g.acked)-1]
@@ -161,12 +155,11 @@ func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
 // No checkpoint has the rows yet, but server 2 has trimmed some, which shows that they were committed.
 func TestRollback_TrimmedRowsCountAsCommittedAfterCrash(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		synctest.Wait()
 		old := []*machine{g.machine(0).image(), g.machine(1).image()}
 		g.write(5)
 		time.Sleep(time.Second)
 		testkit.NoError(t, g.server(2).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
-		g.powerOff(0, 1, 2)
+		g.halt(0, 1, 2)
 		for id, m := range old {
 			g.machines[id].Store(m)
 		}

@@ -13,10 +13,10 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 func TestConfig_ReportsAllProblems(t *testing.T) {
@@ -30,7 +30,7 @@ func TestConfig_ReportsAllProblems(t *testing.T) {
 
 func TestConfig_RequiresDirUnlessStorageIsShared(t *testing.T) {
 	for name, cfg := range map[string]tablet.Config{
-		"logs":         {Logs: replog.Adapt(new(machine))},
+		"logs":         {Logs: new(tabletserver.Store).Logs()},
 		"local store":  {Store: localStore{}},
 		"shared store": {Store: tablet.SharedStore{}, Dir: "data"},
 	} {

@@ -1,0 +1,56 @@
+package tablet_test
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+var usePush = flag.Bool("push", false, "replicate by push instead of fetch")
+
+func replication() tabletserver.Replication {
+	if *usePush {
+		return tabletserver.Push
+	}
+	return tabletserver.Fetch
+}
+
+// requireFetch skips a test of package replog.
+func requireFetch(t *testing.T) {
+	t.Helper()
+	if *usePush {
+		t.Skip("it only applies to fetch replication")
+	}
+}
+
+// quickPushTests has a test of each kind of fault.
+var quickPushTests = []string{
+	"TestLoad_OutageIsLimited",
+	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
+	"TestHealth_LeaderWithoutISRYieldsToEligibleReplica",
+	"TestRollback_CopyOfRunningServerDoesNotWin",
+	"TestDeletion_FinishesAfterMoveIsUndone",
+	"TestTrim_WaitsForFollowerThatCopiesState",
+	"TestReplication_RollingRestartUnderLoad",
+	"TestDamage_TwoReplicasAreRebuiltInTurn",
+	"TestExchange_LostCommitIsRepeated",
+	"TestExchange_PositionWithoutFollowerCommitsNothing",
+}
+
+// TestPush runs the tests of this package again with the flag -push.
+func TestPush(t *testing.T) {
+	if *usePush {
+		t.Skip("this is the second run")
+	}
+
+	pattern := testkit.QuickOrFull(strings.Join(quickPushTests, "|"), "Test")
+	output, err := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern).CombinedOutput()
+	if err != nil {
+		t.Errorf("%v; repeat a test with 'go test ./tablet -run NAME -push':\n%s", err, output)
+	}
+}
