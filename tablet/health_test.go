@@ -273,7 +273,8 @@ func TestHealth_HungOpensDoNotBlockNewLeader(t *testing.T) {
 	})
 }
 
-// Each sync of server 2 takes longer than Config.MaxLag, but does return.
+// Each sync of server 2 takes longer than Config.MaxLag, but does return. With push replication, it reports several
+// times that it is offline, which must not make the leader forget how long it has waited.
 func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
 	runBuckets(t, 12, tablet.Config{}, func(t *testing.T, g *group) {
 		g.wantWritable(time.Second)

@@ -265,7 +265,9 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 		p.offset = unknownOffset
 		p.joining = false
 	}
-	if p.state == followerOffline {
+	// A repeated position must not erase the lag, which shows that the follower has held up commits.
+	isBackOnline := p.state == followerOffline && state != followerOffline
+	if isBackOnline {
 		p.behindSince = time.Time{}
 	}
 

@@ -33,6 +33,7 @@ var quickPushTests = []string{
 	"TestLoad_OutageIsLimited",
 	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
 	"TestHealth_LeaderWithoutISRYieldsToEligibleReplica",
+	"TestHealth_SlowFollowerDoesNotKeepRejoining",
 	"TestRollback_CopyOfRunningServerDoesNotWin",
 	"TestDeletion_FinishesAfterMoveIsUndone",
 	"TestTrim_WaitsForFollowerThatCopiesState",
