@@ -76,7 +76,8 @@ type Change struct {
 	// Awaited lists those among Due that commits wait for. Serve them before followers that are catching up.
 	Awaited []catalog.ServerID
 	// NewPosition is set if this server follows, and its [Server.Position] has changed without an instruction.
-	// Sending it is optional, and saves the wait for the leader's next probe.
+	// Sending it is optional, and saves the wait for the leader's next probe. A leader does not probe an idle bucket,
+	// so it would otherwise only find a follower with a hung disk by waiting for it in the bucket's next append.
 	NewPosition bool
 }
 
