@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strconv"
@@ -18,10 +17,10 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
 const (
@@ -67,6 +66,14 @@ func (c *cluster) check(err error) {
 	}
 }
 
+// expectError checks that an error contains want, or is nil if want is empty.
+func expectError(t *testing.T, err error, want string) {
+	t.Helper()
+	if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got the error %v, want %q", err, want)
+	}
+}
+
 func (c *cluster) eventually(what string, holds func() bool) {
 	c.t.Helper()
 	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(200 * time.Millisecond) {
@@ -95,16 +102,15 @@ func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
 	}
 	defer node.Close()
 
-	transport := &http.Transport{
-		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return h.Dial(ctx, addr) },
-	}
-	defer transport.CloseIdleConnections()
+	peers := tabletserver.NewClient(h.Dial)
+	defer peers.Close()
 
 	dir := filepath.Join(h.Dir(), "tablet")
-	s := &server{cluster: c, client: node.Client(), store: fileStore{dir: dir, transport: transport}}
+	store := &tabletserver.Store{Dir: dir, Transport: peers.Call}
+	s := &server{cluster: c, client: node.Client(), peers: peers}
 	addr := fmt.Sprintf("%s:%d", h.Name(), port)
 	settings := tablet.Config{ID: catalog.ServerID(h.Index() + 1), Addr: addr, Dir: dir, TTL: ttl}
-	s.tablet, err = replog.Start(ctx, s.client, settings, s.store)
+	s.tablet, err = store.Start(ctx, s.client, settings)
 	if err != nil {
 		return err
 	}
@@ -129,8 +135,8 @@ type server struct {
 	cluster *cluster
 	client  *client.Client
 	router  atomic.Pointer[client.Router] // it is closed with the client
-	store   fileStore
-	tablet  *replog.Server
+	peers   tabletserver.Client
+	tablet  *tabletserver.Server
 }
 
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -144,7 +150,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "rows":
 		response, err = s.forward(w, r, rest, body)
 	case "fetch":
-		response, err = s.tablet.ServeFetch(r.Context(), body)
+		response, err = s.tablet.ServePeer(r.Context(), r.URL.Path, body)
 	default:
 		response, err = s.execute(r.Context(), kind, rest, body)
 	}
@@ -173,7 +179,8 @@ func (s *server) forward(w http.ResponseWriter, r *http.Request, path string, va
 	row := []routing.Value{routing.String(partition), routing.String(key)}
 	err = s.router.Load().Do(r.Context(), row, func(ctx context.Context, route routing.Route) (err error) {
 		w.Header().Set("Stave-Bucket", strconv.Itoa(int(route.Bucket)))
-		out, err = s.store.call(ctx, route.Addr(), r.Method+"/"+route.Request().String(), append([]byte(key+"="), value...))
+		path := "/" + r.Method + "/" + route.Request().String()
+		out, err = s.peers.Call(ctx, route.Addr(), path, append([]byte(key+"="), value...))
 		return err
 	}, option)
 	return out, err
