@@ -28,19 +28,12 @@ func requireFetch(t *testing.T) {
 	}
 }
 
-// quickPushTests has a test of each kind of fault.
+// quickPushTests has the tests that depend most on the way in which messages are sent.
 var quickPushTests = []string{
 	"TestLoad_OutageIsLimited",
 	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
-	"TestHealth_LeaderWithoutISRYieldsToEligibleReplica",
 	"TestHealth_SlowFollowerDoesNotKeepRejoining",
-	"TestRollback_CopyOfRunningServerDoesNotWin",
-	"TestDeletion_FinishesAfterMoveIsUndone",
-	"TestTrim_WaitsForFollowerThatCopiesState",
-	"TestReplication_RollingRestartUnderLoad",
-	"TestDamage_TwoReplicasAreRebuiltInTurn",
 	"TestExchange_LostCommitIsRepeated",
-	"TestExchange_PositionWithoutFollowerCommitsNothing",
 }
 
 // TestPush runs the tests of this package again with the flag -push.
@@ -48,6 +41,7 @@ func TestPush(t *testing.T) {
 	if *usePush {
 		t.Skip("this is the second run")
 	}
+	t.Parallel()
 
 	pattern := testkit.QuickOrFull(strings.Join(quickPushTests, "|"), "Test")
 	output, err := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern).CombinedOutput()
