@@ -1,0 +1,297 @@
+package tablet
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+// read returns the end of the range that Read passes to its callback, or from if there is no call.
+func (s *isolated) read(from catalog.LogOffset) (end catalog.LogOffset, err error) {
+	end = from
+	err = s.Read(s.t.Context(), testRequest, from, func(_ Log, _, until catalog.LogOffset) error {
+		end = until
+		return nil
+	})
+	return end, err
+}
+
+// copyRecords applies an instruction with records of the current epoch.
+func (s *isolated) copyRecords(records int, committed catalog.LogOffset) (Position, error) {
+	in := s.instruction(ActionAppend)
+	in.RecordEpoch = in.Epoch
+	in.Until = in.From + catalog.LogOffset(records)
+	in.Committed = committed
+	return s.Apply(s.t.Context(), in, func(Log) error {
+		return s.stored.add("append", slices.Repeat(epochs{in.Epoch}, records)...)
+	})
+}
+
+func TestCommit_WaitsForLeadersSync(t *testing.T) {
+	cases := map[string]serverIDs{"sole replica": {1}, "followers are faster": {1, 2, 3}}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, replicas serverIDs) {
+		s.activation.Replicas = replicas
+		s.activation.State.ISR = replicas
+		s.activation.State.MinISR = 1
+		s.leadInSync()
+
+		resume := s.stored.hang("sync")
+		appending := s.startAppend(1)
+		for _, id := range replicas[1:] {
+			s.acknowledgeUpTo(id, 1)
+		}
+		appending.wantBlocked()
+		s.wantCommitted(0)
+
+		resume()
+		appending.wantResult(nil)
+		s.wantCommitted(1)
+	})
+}
+
+func TestCommit_NeverFollowsFailedSync(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.activation.Replicas = serverIDs{1}
+		s.activation.State.ISR = serverIDs{1}
+		s.activation.State.MinISR = 1
+		s.leadInSync()
+
+		s.stored.fail("sync", errInjected)
+		s.startAppend(1).wantResult(catalog.ErrOutcomeUnknown)
+		s.wantPhase(failed)
+	})
+}
+
+func TestCommit_NeedsNoSyncWithNoSync(t *testing.T) {
+	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		appending := s.startAppend(1)
+		s.acknowledgeUpTo(2, 1)
+		s.acknowledgeUpTo(3, 1)
+		appending.wantResult(nil)
+
+		s.follow(1)
+		pos := testkit.Must(s.copyRecords(1, 1))(t)
+		wantEqual(t, "end", pos.End, 2)
+		s.stored.wantCalls("open", "append", "append")
+	})
+}
+
+func TestCommit_WaitsForSlowestInSyncFollower(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		appending := s.startAppend(3)
+		s.acknowledgeUpTo(2, 3)
+		s.wantCommitted(0)
+
+		s.acknowledgeUpTo(3, 2)
+		appending.wantBlocked()
+		s.wantCommitted(2)
+
+		s.acknowledgeUpTo(3, 3)
+		appending.wantResult(nil)
+	})
+}
+
+func TestCommit_WaitsForMinISR(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		appending := s.startAppend(1)
+		s.activation.State.Degraded = true
+		s.activation.State.ISR = serverIDs{1}
+		s.deliver()
+		appending.wantBlocked()
+		s.wantCommitted(0)
+		s.startAppend(1).wantResult(catalog.ErrNotEnoughReplicas)
+
+		s.acknowledgeUpTo(2, 1)
+		s.activation.State.ISR = serverIDs{1, 2}
+		s.deliver()
+		appending.wantResult(nil)
+	})
+}
+
+func TestCommit_WaitsUntilBucketIsDeclaredDegraded(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.activation.State.ISR = serverIDs{1, 2}
+		s.leadInSync()
+		wantEqual(t, "commands of an idle bucket", s.runISRRounds(), nil)
+
+		appending := s.startAppend(1)
+		s.acknowledgeUpTo(2, 1)
+		appending.wantBlocked()
+		s.runRound(s.pending, false, s.maintainISRs)
+		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+
+		s.activation.State.Degraded = true
+		s.deliver()
+		appending.wantResult(nil)
+	})
+}
+
+// adjustISR returns the command that requests a change in the bucket's current epochs.
+func (s *isolated) adjustISR(change catalog.ISRChange) []catalog.Command {
+	change.Bucket = testRef
+	change.LeaderEpoch = s.activation.State.LeaderEpoch
+	change.BucketEpoch = s.activation.State.BucketEpoch
+	return []catalog.Command{catalog.AdjustISR{Server: 1, Incarnation: 1, Changes: []catalog.ISRChange{change}}}
+}
+
+func TestCommit_InheritedRecordsWaitForMarker(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1, 1}
+		s.elect(1, 5)
+		s.stored.wantCalls("open", "sync", "marker", "sync")
+		s.acknowledgeUpTo(2, 2)
+		s.acknowledgeUpTo(3, 2)
+		s.wantCommitted(0)
+
+		// An earlier leader may have committed the records, so a read must not omit them either.
+		var end catalog.LogOffset
+		reading := inBackground(t, func() (err error) {
+			end, err = s.read(0)
+			return err
+		})
+		reading.wantBlocked()
+
+		s.acknowledgeUpTo(2, 3)
+		s.acknowledgeUpTo(3, 3)
+		reading.wantResult(nil)
+		wantEqual(t, "end of the read", end, 3)
+	})
+}
+
+func TestCommit_CountsOnlyRecordsThatFollowerStillHas(t *testing.T) {
+	cases := map[string]struct {
+		change func(*Position)
+		want   catalog.LogOffset
+	}{
+		"reordered position": {func(*Position) {}, 2},
+		"restarted":          {func(p *Position) { p.Follower.Incarnation++ }, 1},
+		"assigned again":     {func(p *Position) { p.Assignment++ }, 1},
+		"offline":            {func(p *Position) { p.Offline = true }, 0},
+		"diverging":          {func(p *Position) { p.LastEpoch-- }, 0},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			isolate(t, Config{}, func(_ *testing.T, s *isolated) {
+				s.leadInSync()
+				s.startAppend(2)
+				s.acknowledgeUpTo(2, 2)
+
+				pos := s.positionAt(2, 1)
+				c.change(&pos)
+				s.acknowledge(pos)
+				s.acknowledgeUpTo(3, 2)
+				s.wantCommitted(c.want)
+			})
+		})
+	}
+}
+
+func TestCommit_IgnoresPositionOfEarlierIncarnation(t *testing.T) {
+	isolate(t, Config{}, func(_ *testing.T, s *isolated) {
+		s.leadInSync()
+		s.startAppend(1)
+		restarted := s.positionAt(2, 0)
+		restarted.Follower.Incarnation++
+		s.acknowledge(restarted)
+
+		s.acknowledgeUpTo(2, 1)
+		s.acknowledgeUpTo(3, 1)
+		s.wantCommitted(0)
+	})
+}
+
+func TestPosition_CoversOnlySyncedRecords(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		resume := s.stored.hang("sync")
+		applying := inBackground(t, func() error {
+			_, err := s.copyRecords(2, 2)
+			return err
+		})
+		applying.wantBlocked()
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		applying.wantResult(nil)
+		want := s.positionAt(1, 2)
+		want.Committed = 2
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), want)
+	})
+}
+
+func TestPosition_IsOfflineAfterFailedSync(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		s.stored.fail("sync", errInjected)
+		_, err := s.copyRecords(1, 0)
+		wantError(t, err, catalog.ErrStorage)
+
+		want := Position{Bucket: testBucket, Epoch: 5, Follower: s.reg.lease, Offline: true}
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), want)
+	})
+}
+
+// After a crash of the process, the records may only be in the page cache.
+func TestPosition_WaitsForSyncOfOpenedLog(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		resume := s.stored.hang("sync")
+		s.elect(2, 5)
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), s.positionAt(1, 1))
+	})
+}
+
+func TestPosition_WaitsForWriteOfDeposedLeader(t *testing.T) {
+	cases := map[string]string{"writing": "append", "syncing": "sync"}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, operation string) {
+		s.leadInSync()
+		resume := s.stored.hang(operation)
+		s.startAppend(1)
+		s.elect(2, 6)
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), s.positionAt(1, 1))
+	})
+}
+
+func TestRead_StopsAtHighWatermark(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.startAppend(4)
+		s.acknowledgeUpTo(2, 2)
+		s.acknowledgeUpTo(3, 4)
+		wantEqual(t, "end of the read", testkit.Must(s.read(0))(t), 2)
+
+		failIfCalled := func(Log, catalog.LogOffset, catalog.LogOffset) error { return errInjected }
+		testkit.NoError(t, s.Read(t.Context(), testRequest, 2, failIfCalled))
+		testkit.NoError(t, s.ReadReplica(t.Context(), testBucket, 3, failIfCalled))
+		_, err := s.read(3)
+		wantError(t, err, catalog.ErrLogOffsetOutOfRange)
+	})
+}
+
+func TestReadReplica_StopsAtHighWatermark(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		testkit.Must(s.copyRecords(3, 1))(t)
+		s.wantCommitted(1)
+
+		// The leader's high watermark can be beyond a follower's log, and an old one can arrive late.
+		testkit.Must(s.copyRecords(1, 9))(t)
+		s.wantCommitted(4)
+		testkit.Must(s.copyRecords(1, 2))(t)
+		s.wantCommitted(4)
+	})
+}
