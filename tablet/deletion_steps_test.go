@@ -1,0 +1,194 @@
+package tablet
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	bolterrors "go.etcd.io/bbolt/errors"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+var movedAway = feed.Step{
+	Removed: []catalog.BucketRef{testRef}, Deletions: []feed.Deletion{feed.Deletion(bucketDeletion(testBucket))},
+}
+
+func (s *isolated) pendingAcks() int {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return len(s.reg.pendingAcks)
+}
+
+func TestDeletion_IsAcknowledgedOnlyIfStillWanted(t *testing.T) {
+	type sequel struct {
+		run  func(*isolated)
+		acks int
+	}
+	cases := map[string]sequel{
+		"nothing":          {func(*isolated) {}, 1},
+		"moved back":       {(*isolated).deliver, 0},
+		"not in snapshot":  {func(s *isolated) { s.send(feed.Step{Snapshot: true}) }, 0},
+		"in next snapshot": {func(s *isolated) { s.send(feed.Step{Snapshot: true, Deletions: movedAway.Deletions}) }, 1},
+		"moved back and away": {func(s *isolated) {
+			s.deliver()
+			s.send(movedAway)
+		}, 1},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c sequel) {
+		s.stored.records = epochs{1}
+		s.follow(1)
+		s.stored.takeCalls()
+		resume := s.stored.hang("delete")
+		s.send(movedAway)
+		pass(time.Second)
+		c.run(s)
+		s.stored.wantCalls("close")
+
+		resume()
+		pass(time.Second)
+		wantEqual(t, "end", s.stored.End(), 0)
+		wantEqual(t, "acknowledgments", s.pendingAcks(), c.acks)
+	})
+}
+
+func TestDeletion_NeedsTombstone(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		s.stored.takeCalls()
+		testkit.NoError(t, s.dir.db.Close())
+		s.send(movedAway)
+		pass(time.Second)
+		s.stored.wantCalls()
+		s.wantWarnings(1)
+	})
+}
+
+func TestDeletion_KeepsNewLogClosedUntilItHasFinished(t *testing.T) {
+	isolate(t, Config{}, func(_ *testing.T, s *isolated) {
+		resume := s.stored.hang("delete")
+		s.send(movedAway)
+		s.elect(2, 5)
+		pass(time.Second)
+		s.stored.wantCalls()
+
+		resume()
+		pass(time.Second)
+		s.stored.wantCalls("delete", "open")
+	})
+}
+
+func TestDeletion_AcknowledgmentsAreSplitAndRetried(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		queue := func(n int) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			for range n {
+				s.reg.queueAck(Deletion{Table: 1})
+			}
+		}
+		sizesAfter := func(d time.Duration) (sizes []int) {
+			pass(d)
+			for _, cmd := range s.script.takeCommands() {
+				sizes = append(sizes, len(cmd.(catalog.AckDeletion).Objects))
+			}
+			return sizes
+		}
+		s.wg.Go(func() { s.acknowledgeDeletions(s.ctx, s.reg) })
+
+		tooLarge := &catalog.Error{Code: catalog.ErrTooLarge}
+		s.script.reject(errInjected, errInjected, tooLarge)
+		queue(4)
+		wantEqual(t, "first attempt", sizesAfter(backoff(0)-1), []int{4})
+		wantEqual(t, "second attempt", sizesAfter(backoff(1)), []int{4})
+		wantEqual(t, "further attempts", sizesAfter(1), []int{4, 2, 2})
+
+		// A success restarts the backoff. A single acknowledgment cannot be split.
+		s.script.reject(tooLarge)
+		queue(1)
+		wantEqual(t, "attempts after a success", sizesAfter(backoff(0)), []int{1, 1})
+	})
+}
+
+// registeredAs makes the cluster return a record for this server.
+func (s *isolated) registeredAs(record *catalog.Server) {
+	s.script.respond = func(request any) (proto.Message, error) {
+		if _, ok := request.(*pb.GetServerRequest); !ok {
+			return nil, nil
+		}
+		if record == nil {
+			return nil, errInjected
+		}
+		return &pb.ServerResponse{Server: wire.ServerToProto(record)}, nil
+	}
+}
+
+func TestDeleteOrphans_NeedsConfirmationForCurrentLease(t *testing.T) {
+	type obstacle struct {
+		raise func(*isolated, *catalog.Server)
+		want  error
+	}
+	cases := map[string]obstacle{
+		"lease lapsed":     {func(s *isolated, _ *catalog.Server) { s.setLeaseValidity(0) }, ErrLeaseExpired},
+		"lease expired":    {func(_ *isolated, r *catalog.Server) { r.Live = false }, ErrLeaseExpired},
+		"registered again": {func(_ *isolated, r *catalog.Server) { r.Incarnation++ }, ErrLeaseExpired},
+		"report fails":     {func(s *isolated, _ *catalog.Server) { s.script.reject(errInjected) }, errInjected},
+		"query fails":      {func(s *isolated, _ *catalog.Server) { s.registeredAs(nil) }, errInjected},
+		"deletion hangs":   {func(s *isolated, _ *catalog.Server) { s.stored.hang("delete") }, context.DeadlineExceeded},
+		"lease lapses during the query": {func(s *isolated, _ *catalog.Server) {
+			respond := s.script.respond
+			s.script.respond = func(request any) (proto.Message, error) {
+				s.setLeaseValidity(0)
+				return respond(request)
+			}
+		}, ErrLeaseExpired},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c obstacle) {
+		record := catalog.Server{ID: 1, Incarnation: 1, Live: true, Orphans: []catalog.BucketRef{testRef}}
+		s.registeredAs(&record)
+		c.raise(s, &record)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		wantError(t, s.DeleteOrphans(ctx), c.want)
+		s.stored.wantCalls()
+	})
+}
+
+func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		s.follow(0)
+		wantEqual(t, "unassigned replicas", testkit.Must(s.listUnassigned())(t), nil)
+
+		s.send(feed.Step{Snapshot: true})
+		s.setLeaseValidity(0)
+		s.wg.Go(func() { s.reportOrphans(s.ctx, s.reg) })
+		pass(defaultTTL)
+		wantEqual(t, "commands without a lease", s.script.takeCommands(), nil)
+
+		s.script.reject(errInjected)
+		s.setLeaseValidity(time.Hour)
+		pass(defaultTTL)
+		want := []catalog.Command{
+			catalog.ReportLogs{Server: 1, Incarnation: 1, Inventory: true, Unassigned: []catalog.BucketRef{testRef}},
+		}
+		wantEqual(t, "commands", s.script.takeCommands(), want)
+		pass(3 * defaultTTL)
+		wantEqual(t, "commands after a failure", s.script.takeCommands(), want)
+	})
+}
+
+// An empty inventory would withdraw the orphans that were reported earlier.
+func TestOrphans_UnreadableDirectoryIsNotReportedAsEmpty(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		testkit.NoError(t, s.dir.db.Close())
+		wantError(t, s.DeleteOrphans(t.Context()), bolterrors.ErrDatabaseNotOpen)
+		wantEqual(t, "commands", s.script.takeCommands(), nil)
+	})
+}

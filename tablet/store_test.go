@@ -1,0 +1,205 @@
+package tablet
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+// recordingStore is a local Store and a Sealer. Its log records and intercepts the calls, and has the sealed end.
+type recordingStore struct{ log *epochLog }
+
+func (r *recordingStore) Lead(context.Context, Replica) error { return r.log.do("lead", func() {}) }
+
+func (r *recordingStore) Follow(_ context.Context, replica Replica) error {
+	if replica.Leader == catalog.NoServer {
+		return r.log.do("stop", func() {})
+	}
+	return r.log.do("follow", func() {})
+}
+
+func (r *recordingStore) Delete(ctx context.Context, d Deletion) error { return r.log.Delete(ctx, d) }
+
+func (r *recordingStore) Seal(context.Context, Replica) (catalog.LogOffset, error) {
+	return r.log.End(), r.log.do("seal", func() {})
+}
+
+// isolateStore is like isolate, for the only replica of a bucket in a local Store.
+func isolateStore(t *testing.T, test func(*testing.T, *isolated)) {
+	store := &recordingStore{}
+	isolate(t, Config{Store: store}, func(t *testing.T, s *isolated) {
+		store.log = s.stored
+		testkit.NoError(t, s.dir.remember(testBucket)) // or the first Lead call would take time
+		s.activation.Replicas = serverIDs{1}
+		s.activation.State.ISR = serverIDs{1}
+		s.activation.State.MinISR = 1
+		test(t, s)
+	})
+}
+
+func TestStore_IsStoppedBetweenTwoTerms(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.elect(1, 5)
+		resume := s.stored.hang("stop")
+		s.elect(1, 6)
+		wantError(t, s.Check(testRequest), errNotReady)
+
+		resume()
+		s.stored.wantCalls("lead", "stop", "lead")
+		wantEqual(t, "epoch", testkit.Must(s.CheckEpoch(testRequest))(t), 6)
+	})
+}
+
+func TestStore_NewRoleEndsBackoff(t *testing.T) {
+	isolateStore(t, func(_ *testing.T, s *isolated) {
+		s.stored.fail("lead", errInjected)
+		s.elect(1, 5)
+		s.deliver()
+		pass(backoff(0) + backoff(1) - 1)
+		s.stored.wantCalls("lead", "lead")
+
+		s.elect(2, 6)
+		s.stored.wantCalls("follow")
+	})
+}
+
+func TestStore_ResignsOnlyAfterItHasStopped(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.elect(1, 5)
+		resume := s.stored.hang("stop")
+		s.activation.State.Yield = true
+		s.deliver()
+		wantEqual(t, "commands while it stops", s.runISRRounds(), nil)
+
+		resume()
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1}, Resign: true}))
+	})
+}
+
+func TestStore_IsNotUsedDuringDeletion(t *testing.T) {
+	isolateStore(t, func(_ *testing.T, s *isolated) {
+		s.elect(1, 5)
+		resumeStop := s.stored.hang("stop")
+		resumeDelete := s.stored.hang("delete")
+		s.send(movedAway)
+		pass(time.Second)
+		resumeStop()
+		pass(time.Second)
+		s.elect(1, 6)
+		pass(time.Second)
+		s.stored.wantCalls("lead", "stop")
+
+		resumeDelete()
+		pass(time.Second)
+		s.stored.wantCalls("delete", "lead")
+	})
+}
+
+func TestStore_DeletionIsWithdrawnUntilItStarts(t *testing.T) {
+	isolateStore(t, func(_ *testing.T, s *isolated) {
+		s.elect(1, 5)
+		resume := s.stored.hang("stop")
+		s.send(movedAway)
+		s.elect(1, 6)
+		resume()
+		pass(time.Second)
+		s.stored.wantCalls("lead", "stop", "lead")
+	})
+}
+
+func TestStore_ReportsOnlyValidEndOfServedBucket(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		commands := func() []catalog.Command {
+			s.runRound(s.pendingSeals, true, s.reportEnds)
+			return s.script.takeCommands()
+		}
+
+		resume := s.stored.hang("lead")
+		s.activation.Seal = 9
+		s.elect(1, 5)
+		wantEqual(t, "commands before Lead returns", commands(), nil)
+		s.wantWarnings(0)
+		resume()
+
+		s.stored.start = -1
+		wantEqual(t, "commands for a negative end", commands(), nil)
+		s.stored.start = 0
+		s.stored.fail("seal", errInjected)
+		wantEqual(t, "commands after an error", commands(), nil)
+		s.wantWarnings(1)
+
+		s.stored.fail("seal", nil)
+		wantEqual(t, "commands", commands(), reportOf(catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, Seal: 9}))
+		s.wantWarnings(0)
+	})
+}
+
+func TestStore_UnassignedBucketIsForgotten(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.elect(1, 5)
+		resume := s.stored.hang("stop")
+		s.send(feed.Step{Removed: []catalog.BucketRef{testRef}})
+		_, isAssigned := s.Replica(testBucket)
+		wantEqual(t, "assigned", isAssigned, false)
+
+		resume()
+		wantEqual(t, "buckets", len(s.mu.buckets), 0)
+	})
+}
+
+func TestConfig_Limits(t *testing.T) {
+	cases := []struct {
+		cfg     Config
+		invalid string // the field that the error names
+	}{
+		{Config{TTL: minTTL, MaxLag: minMaxLag}, ""},
+		{Config{TTL: maxTTL, MaxLag: maxTTL}, ""},
+		{Config{TTL: minTTL - 1}, "TTL"},
+		{Config{TTL: maxTTL + 1}, "TTL"},
+		{Config{MaxLag: minMaxLag - 1}, "MaxLag"},
+		{Config{MaxLag: maxTTL + 1}, "MaxLag"},
+		{Config{MaxTrimDelay: -1}, "MaxTrimDelay"},
+		{Config{DrainTimeout: -1}, "DrainTimeout"},
+	}
+	for _, c := range cases {
+		c.cfg.Addr = "s:1"
+		c.cfg.Store = SharedStore{}
+		if c.invalid == "" {
+			testkit.NoError(t, c.cfg.Validate())
+			continue
+		}
+
+		_, err := Start(t.Context(), nil, c.cfg)
+		if err == nil || !strings.Contains(err.Error(), "Config."+c.invalid) {
+			t.Errorf("Start(%+v) = %v, want an error about %s", c.cfg, err, c.invalid)
+		}
+	}
+}
+
+func TestStore_DoesNotLeadBucketThatNeedsOtherReplicas(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.activation.State.MinISR = 2
+		s.elect(1, 5)
+		wantError(t, s.Check(testRequest), errNotReady)
+		s.stored.wantCalls()
+	})
+}
+
+func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.elect(catalog.NoServer, 5)
+		s.runRound(s.pendingWrites, true, s.maintainStored)
+		wantEqual(t, "commands", s.script.takeCommands(), nil)
+
+		s.activation.State.Suspect = serverIDs{1}
+		s.deliver()
+		s.runRound(s.pendingWrites, true, s.maintainStored)
+		want := catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
+		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
+	})
+}
