@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -22,6 +23,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testfill"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -367,4 +369,96 @@ func FuzzDecode(f *testing.F) {
 			t.Fatalf("input %x was re-encoded as %x", data, out)
 		}
 	})
+}
+
+func TestEntry_CommandCountLimits(t *testing.T) {
+	for count, want := range map[int]error{0: ErrCorruptEntry, MaxCommands: nil, MaxCommands + 1: ErrCorruptEntry} {
+		e := Entry{commands: slices.Repeat([][]byte{validCommand}, count)}
+		length := e.Len()
+		data := e.Seal()
+		if _, err := new(Decoder).Decode(data); !errors.Is(err, want) {
+			t.Errorf("Decode of %d commands = %v, want %v", count, err, want)
+		}
+		if length != count || CountCommands(data[:headBytes]) != uint64(count) || CountCommands(data[:headBytes-1]) != 0 {
+			t.Errorf("Len() = %d and CountCommands() = %d, want %d", length, CountCommands(data), count)
+		}
+	}
+}
+
+func TestEntry_SizeLimitIsExact(t *testing.T) {
+	sized := func(n int) catalog.Command { return catalog.PutKV{Key: "k", Value: make([]byte, n)} }
+	overhead := len(mustEntry(t, state.Envelope{}, sized(1<<16))) - 1<<16
+	testkit.NoError(t, VerifyEntry(mustEntry(t, state.Envelope{}, sized(MaxEntryBytes-overhead))))
+	if _, err := AppendEntry(
+		nil,
+		state.Envelope{},
+		sized(MaxEntryBytes-overhead+1),
+	); !errors.Is(
+		err,
+		catalog.ErrTooLarge,
+	) {
+		t.Errorf("AppendEntry of one more byte = %v, want ErrTooLarge", err)
+	}
+
+	for size, want := range map[int]error{
+		frameBytes + minCommand - 1: ErrCorruptEntry, frameBytes + minCommand: nil, MaxEntryBytes + 1: ErrCorruptEntry,
+	} {
+		if err := VerifyEntry(seal(make([]byte, size-crcBytes))); !errors.Is(err, want) {
+			t.Errorf("VerifyEntry of %d bytes = %v, want %v", size, err, want)
+		}
+	}
+
+	var e Entry
+	e.Add(make([]byte, MaxEntryBytes-frameBytes-1))
+	if got := []bool{e.Add([]byte{1}), e.Add([]byte{1})}; !got[0] || got[1] {
+		t.Errorf("adding the last byte and one more = %v, want only the first to fit", got)
+	}
+}
+
+func TestEnvelope_RejectsInvalidEncoding(t *testing.T) {
+	for _, env := range []state.Envelope{{Actor: "\xff"}, {Account: "\xff"}} {
+		if _, err := AppendCommand(nil, env, state.Checksum{}); !errors.Is(err, catalog.ErrInvalidArgument) {
+			t.Errorf("AppendCommand with %+v = %v, want ErrInvalidArgument", env, err)
+		}
+		if _, err := decodeEnvelope(appendEnvelope(nil, &env), new(state.Envelope)); !errors.Is(err, errActorEncoding) {
+			t.Errorf("decoding %+v = %v, want %v", env, err, errActorEncoding)
+		}
+	}
+
+	// Each varint may be cut off, or be too long.
+	revision := catalog.Some[catalog.Revision](1)
+	data := appendEnvelope(nil, &state.Envelope{Access: revision, Previewed: revision})
+	for length := range data {
+		for _, tail := range [][]byte{nil, bytes.Repeat([]byte{0xff}, 11)} {
+			_, err := decodeEnvelope(slices.Concat(data[:length], tail), new(state.Envelope))
+			if err == nil || !strings.Contains(err.Error(), "truncated or too long") {
+				t.Errorf("decoding %d bytes and %x = %v, want an error about a varint", length, tail, err)
+			}
+		}
+	}
+
+	data = appendEnvelope(nil, &state.Envelope{Access: revision})
+	if _, err := decodeEnvelope(data[:len(data)-1], new(state.Envelope)); !strings.Contains(fmt.Sprint(err), "access") {
+		t.Errorf("decoding without the access version = %v, want an error that names it", err)
+	}
+
+	data = appendEnvelope(nil, &state.Envelope{Actor: "a", Account: "b"})
+	for _, missing := range []int{1, 2} {
+		if _, err := decodeEnvelope(data[:len(data)-missing], new(state.Envelope)); !errors.Is(err, io.ErrUnexpectedEOF) {
+			t.Errorf("decoding without the last %d bytes = %v, want %v", missing, err, io.ErrUnexpectedEOF)
+		}
+	}
+	for _, env := range []state.Envelope{{Actor: "a"}, {Actor: "a", Account: "b"}} {
+		testkit.Must(decodeEnvelope(appendEnvelope(nil, &env), new(state.Envelope)))(t)
+	}
+}
+
+func TestDecode_RejectsWrongVersionOfCommand(t *testing.T) {
+	command := bytes.Clone(validCommand)
+	command[1] = 0
+	var e Entry
+	e.Add(command)
+	if _, err := new(Decoder).Decode(e.Seal()); !errors.Is(err, ErrCorruptEntry) {
+		t.Errorf("Decode = %v, want ErrCorruptEntry", err)
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -202,6 +203,9 @@ func TestFSM_HashAt(t *testing.T) {
 
 	if _, ok := fd.f.HashAt(marker); ok {
 		t.Errorf("the hash of the first of %d markers was not discarded", keptMarkers+1)
+	}
+	if _, ok := fd.f.HashAt(got[1]); !ok {
+		t.Errorf("the hash of the oldest of the last %d markers was discarded", keptMarkers)
 	}
 	if _, ok := fd.f.HashAt(0); ok {
 		t.Error("HashAt(0) returned a hash, want none")
@@ -455,7 +459,13 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 		batch = append(batch, fd.log(state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
 	}
 
-	fd.f.ApplyBatch(batch)
+	want := fd.f.Work()
+	for _, response := range fd.f.ApplyBatch(batch) {
+		want += uint64(response.(*Response).Work[0]) + 1
+	}
+	if fd.f.Work() != want {
+		t.Errorf("Work() = %d, want %d: each command must count once", fd.f.Work(), want)
+	}
 	if len(rec.revs) != 2 || len(rec.events) != len(batch) || fd.f.Index() != fd.index {
 		t.Errorf("got %d events in %d parts and index %d, want all events in 2 parts and index %d", len(rec.events),
 			len(rec.revs), fd.f.Index(), fd.index)
@@ -468,4 +478,118 @@ func results(response any) []catalog.Result {
 		return r.Results
 	}
 	return nil
+}
+
+func TestFSM_StopsAtUnsupportedLevel(t *testing.T) {
+	const level = state.CurrentLevel + 1
+	for name, raise := range map[string]catalog.Command{
+		"upgrade":     state.SetFeatureLevel{Level: level},
+		"incarnation": state.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 2}, Level: level},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				fd := newShop(t, Config{}, 0)
+				defer fd.f.Close()
+				put := func(key string) *raft.Log { return fd.log(state.Envelope{}, catalog.PutKV{Key: key}) }
+
+				// A rejected command raises nothing.
+				fd.f.Apply(fd.log(state.Envelope{}, state.ActivateIncarnation{Level: level}))
+				batch := []*raft.Log{put("before"), fd.log(state.Envelope{}, raise), put("after")}
+				go fd.f.ApplyBatch(batch)
+				synctest.Wait()
+
+				stop, _ := errors.AsType[*StopError](fd.f.Err())
+				want := &StopError{Index: batch[1].Index, Cause: &LevelError{Have: state.CurrentLevel, Need: level}}
+				if diff := cmp.Diff(want, stop); diff != "" {
+					t.Fatalf("Err() (-want +got):\n%s", diff)
+				}
+
+				// A stopped FSM accepts neither entries nor snapshots.
+				var returned atomic.Bool
+				go func() { returned.Store(fd.f.Apply(put("later")) != nil) }()
+				go func() { returned.Store(fd.f.Restore(readCloser(nil)) != nil) }()
+				synctest.Wait()
+				s := fd.f.State()
+				if returned.Load() || s.Counts().Keys != 1 || s.Cluster().Level != 1 || fd.f.Index() != batch[0].Index {
+					t.Errorf("got %d keys, level %d and index %d, want only the first entry to be applied (returned: %t)",
+						s.Counts().Keys, s.Cluster().Level, fd.f.Index(), returned.Load())
+				}
+			})
+		})
+	}
+}
+
+// callLog is an Observer that lists its calls. Each command takes a second.
+type callLog []string
+
+func (l *callLog) BeforeCommand(cmd catalog.Command) {
+	*l = append(*l, cmd.Kind().String())
+	time.Sleep(time.Second)
+}
+
+func (l *callLog) AfterEntry(s *state.State) { *l = append(*l, fmt.Sprint("revision ", s.Revision())) }
+
+func TestFSM_MeasuresEachEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calls callLog
+		f := New(Config{Observer: &calls})
+		put := catalog.PutKV{Key: "k", Value: make([]byte, 1000)}
+		first := f.Apply(&raft.Log{Index: 1, Data: packCommands(t, put, put)}).(*Response)
+		second := f.Apply(&raft.Log{Index: 2, Data: packCommands(t, state.Checksum{})}).(*Response)
+
+		kind := put.Kind().String()
+		want := callLog{kind, kind, "revision 2", state.Checksum{}.Kind().String(), "revision 3"}
+		if !slices.Equal(calls, want) || first.Duration != 2*time.Second {
+			t.Errorf("observed %q in %s, want %q in 2s", calls, first.Duration, want)
+		}
+		if first.Work[1] < (ByteWork+1)*1000 || second.Work[0] >= 1000 {
+			t.Errorf(
+				"work = %v and %v, want it to include decoding and storing the command's own bytes",
+				first.Work,
+				second.Work,
+			)
+		}
+		if total := first.Work[0] + first.Work[1] + second.Work[0] + 3; f.Work() != uint64(total) {
+			t.Errorf("Work() = %d, want %d", f.Work(), total)
+		}
+		if f.Replaced() < 1000 || f.Replaced() >= 2000 {
+			t.Errorf("Replaced() = %d, want the size of one row", f.Replaced())
+		}
+	})
+}
+
+func TestFSM_SkipsRestOfCostlyEntry(t *testing.T) {
+	fd := newShop(t, Config{}, 3)
+	fd.do(catalog.RescaleTable{Table: "shop.orders", Buckets: 4096})
+	var cmds []catalog.Command
+	for i := range 200 {
+		cmds = append(cmds, catalog.CreatePartitions{Table: "shop.orders", Specs: spec(fmt.Sprint(i))})
+	}
+
+	before := fd.f.State().Revision()
+	res := fd.f.Apply(&raft.Log{Index: fd.index + 1, Data: packCommands(t, cmds...)}).(*Response)
+	executed := int(fd.f.State().Revision() - before)
+	if executed == len(cmds) || len(res.Results) != executed || len(res.Work) != executed {
+		t.Fatalf("executed %d of %d commands, with %d results", executed, len(cmds), len(res.Results))
+	}
+
+	var work int64
+	for _, w := range res.Work[:executed-1] {
+		work += w
+	}
+	if limit := MaxEntryWork.Get(); work >= limit || work+res.Work[executed-1] < limit {
+		t.Errorf("work = %v, want only the last command to reach the limit of %d", res.Work, limit)
+	}
+}
+
+func TestFSM_RejectedOrRepeatedChecksumIsNoMarker(t *testing.T) {
+	markers := 0
+	fd := newShop(t, Config{OnChecksum: func(catalog.Revision, uint64) { markers++ }}, 0)
+	retried := state.Envelope{Client: fd.do(catalog.RegisterClient{}).Client, Sequence: 1}
+	for _, env := range []state.Envelope{retried, retried, {Fence: catalog.Some(state.Fence{})}} {
+		fd.f.Apply(fd.log(env, state.Checksum{}))
+	}
+	if markers != 1 {
+		t.Errorf("got %d markers, want 1", markers)
+	}
 }

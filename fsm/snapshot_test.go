@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/testing/testfill"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -218,5 +219,35 @@ func TestSnapshot_OmitsHugeEvent(t *testing.T) {
 	fd.do(catalog.RegisterServer{ID: 0, DirectoryID: "0", Listeners: []string{"h0:1"}, TTL: 10_000})
 	if after := len(persisted(t, fd.f)); after > before*3/2 {
 		t.Errorf("a failover grew the snapshot from %d to %d bytes", before, after)
+	}
+}
+
+// A watcher can resume on a node that has started from a snapshot.
+func TestSnapshot_CarriesWatchHistory(t *testing.T) {
+	large := func(changes int) *catalog.Event { return &catalog.Event{Changes: make([]catalog.Change, changes)} }
+	limit := historyChanges.Get()
+	for _, tt := range []struct {
+		tail []*catalog.Event
+		want int
+	}{
+		{[]*catalog.Event{large(limit)}, 1},
+		{[]*catalog.Event{large(limit + 1)}, 0},
+		{[]*catalog.Event{large(limit + 1), large(1)}, 2},
+	} {
+		snap := testkit.Must(New(Config{Publisher: &recorder{events: tt.tail}}).Snapshot())(t)
+		if got := len(snap.(*capture).History); got != tt.want {
+			t.Errorf("the snapshot has %d of %d events, want %d", got, len(tt.tail), tt.want)
+		}
+	}
+
+	var original, restored recorder
+	file := persisted(t, newShop(t, Config{Publisher: &original}, 1).f)
+	f := New(Config{Publisher: &restored})
+	testkit.NoError(t, f.Restore(readCloser(file)))
+	if len(restored.events) != len(original.events) {
+		t.Errorf("restored %d events, want %d", len(restored.events), len(original.events))
+	}
+	if err := f.Restore(readCloser(file)); !errors.Is(err, ErrRepeated) {
+		t.Errorf("restoring the same snapshot again = %v, want ErrRepeated", err)
 	}
 }
