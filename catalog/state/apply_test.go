@@ -146,6 +146,9 @@ func reload(t interface {
 		if data, err := codec.Marshal(o); err != nil || codec.Unmarshal(data, row) != nil {
 			t.Fatalf("%s %+v cannot be decoded", o.Object(), o)
 		}
+		if p, ok := o.(*catalog.Partition); ok {
+			row.(*catalog.Partition).Expiry = p.Expiry // a snapshot stores it separately
+		}
 		l.Add(row)
 		if client, ok := o.(*Client); ok {
 			for seq, res := range client.Results() {

@@ -11,7 +11,7 @@ import (
 
 // history applies commands one at a time. After each command it verifies that the invariants hold
 // and that a rejection changed nothing. At the end of the test it verifies that no published state
-// was mutated.
+// was mutated, and that a snapshot of a small state can be loaded.
 type history struct {
 	t    testing.TB
 	tx   *Txn
@@ -26,6 +26,8 @@ type keptState struct {
 	hash uint64
 }
 
+const maxReloadedBytes = 64 << 10
+
 func newHistory(t testing.TB) *history {
 	h := &history{t: t, last: New()}
 	h.tx = h.last.Begin()
@@ -37,6 +39,9 @@ func newHistory(t testing.TB) *history {
 					k.s.Hash(), k.hash, err)
 			}
 		}
+		if n := len(h.kept); n > 0 && h.kept[n-1].s.usage.Data < maxReloadedBytes {
+			reload(t, h.kept[n-1].s)
+		}
 	})
 	return h
 }
@@ -47,7 +52,7 @@ func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 	h.rev++
 	res, ev := h.tx.Apply(h.rev, h.env, cmd)
 	now := h.tx.Publish()
-	if err := errors.Join(now.Check(), checkStep(h.last, now), checkMemo(now)); err != nil {
+	if err := errors.Join(now.Check(), checkStep(h.last, now), checkMemo(now), checkEvent(ev)); err != nil {
 		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
 	if res.Rejection.Code != catalog.Done && (ev != nil || res.Changed) {

@@ -139,7 +139,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 
 	r.followRepairs(now)
 
-	err := now.Check()
+	err := errors.Join(now.Check(), checkEvent(ev))
 	if r.last != nil { // the state before this command was published
 		err = errors.Join(err, checkStep(r.last, now))
 	}
