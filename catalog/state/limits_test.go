@@ -1,0 +1,440 @@
+package state
+
+import (
+	"math"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+func wantEqual[T any](t testing.TB, what string, got, want T) {
+	t.Helper()
+	unexported := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hashed" }, cmp.Ignore())
+	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty(), unexported); diff != "" {
+		t.Fatalf("%s (-want +got):\n%s", what, diff)
+	}
+}
+
+// outcomeOf returns the result that a command would have, and leaves the history unchanged.
+func (h *history) outcomeOf(cmd catalog.Command) catalog.Result {
+	h.t.Helper()
+	tx := h.last.Begin()
+	res, event := tx.Apply(h.rev+1, h.env, cmd)
+	hasEffect := event != nil || tx.View().hash != h.last.hash
+	if res.Err() != nil && hasEffect && h.env.Client == 0 {
+		h.t.Errorf("%s was rejected with %v but changed the state", cmd.Kind(), res.Err())
+	}
+	return res
+}
+
+// wantOutcome checks the code that a command would have, and leaves the history unchanged.
+func (h *history) wantOutcome(what string, want catalog.Code, cmd catalog.Command) {
+	h.t.Helper()
+	if res := h.outcomeOf(cmd); res.Rejection.Code != want {
+		h.t.Errorf("%s: %s = %v, want %v", what, cmd.Kind(), res.Err(), want)
+	}
+}
+
+// numbered returns n values that are made from distinct names.
+func numbered[T any](n int, build func(name string) T) (list []T) {
+	for i := range n {
+		list = append(list, build("n"+itoa(int64(100_000+i))))
+	}
+	return list
+}
+
+func propertyNamed(name string) catalog.Property { return catalog.Property{Key: name} }
+
+func columnNamed(name string) catalog.NewColumn { return catalog.NewColumn{Name: name, Type: "INT"} }
+
+func tableWith(edit func(*catalog.CreateTable)) catalog.Command {
+	c := plainTable("d.new", 1)
+	edit(&c)
+	return c
+}
+
+func serverWith(edit func(*catalog.RegisterServer)) catalog.Command {
+	c := catalog.RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
+	edit(&c)
+	return c
+}
+
+func importedTableWith(edit func(*catalog.Table)) catalog.Command {
+	return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(50, "d.new", 1, edit)}}
+}
+
+// limitsHistory returns a history with three servers, the table d.t with partition p, and an operator.
+func limitsHistory(t *testing.T) (*history, catalog.BucketRef) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.Grant{Principal: "root", Permission: operatorPermission})
+	return h, ref
+}
+
+func TestLimits_Strings(t *testing.T) {
+	h, ref := limitsHistory(t)
+	type command = catalog.Command
+	next := catalog.Incarnation{Number: 2000}
+	hash := make([]byte, catalog.TokenHashBytes)
+	cases := map[string]struct {
+		limit int
+		cmd   func(s string) command
+	}{
+		"leader": {maxNameBytes, func(s string) command { return NewTerm{Term: 9, Leader: s} }},
+		"initial operator": {maxNameBytes, func(s string) command {
+			return ActivateIncarnation{Incarnation: next, Operators: []string{s}}
+		}},
+		"node ID":      {maxNameBytes, func(s string) command { return AnnounceMember{NodeID: s, Level: 1} }},
+		"member build": {maxNameBytes, func(s string) command { return AnnounceMember{NodeID: "n", Level: 1, Build: s} }},
+		"client name":  {maxNameBytes, func(s string) command { return catalog.RegisterClient{Name: s} }},
+		"counter":      {maxNameBytes, func(s string) command { return catalog.AllocateIDs{Counter: s, Count: 1} }},
+		"principal": {maxNameBytes, func(s string) command {
+			return catalog.Grant{Principal: s, Permission: operatorPermission}
+		}},
+		"revoked principal": {maxNameBytes, func(s string) command { return catalog.Revoke{Principal: s} }},
+
+		"database comment": {maxComment, func(s string) command { return catalog.CreateDatabase{Name: "n", Comment: s} }},
+		"altered database comment": {maxComment, func(s string) command {
+			return catalog.AlterDatabase{Name: "d", Comment: catalog.Some(s)}
+		}},
+		"property key": {maxNameBytes, func(s string) command {
+			return catalog.CreateDatabase{Name: "n", Properties: []catalog.Property{{Key: s}}}
+		}},
+		"property value": {maxPropertyBytes, func(s string) command {
+			return catalog.AlterDatabase{Name: "d", Set: []catalog.Property{{Key: "k", Value: s}}}
+		}},
+		"table comment": {maxComment, func(s string) command {
+			return tableWith(func(c *catalog.CreateTable) { c.Comment = s })
+		}},
+		"altered table comment": {maxComment, func(s string) command {
+			return catalog.AlterTable{Table: "d.t", Comment: catalog.Some(s)}
+		}},
+		"custom property": {maxNameBytes, func(s string) command {
+			return tableWith(func(c *catalog.CreateTable) { c.CustomProperties = []catalog.Property{{Key: s}} })
+		}},
+		"column name": {maxNameBytes, func(s string) command {
+			return catalog.AlterTable{Table: "d.t", AddColumns: []catalog.NewColumn{columnNamed(s)}}
+		}},
+		"column comment": {maxComment, func(s string) command {
+			return tableWith(func(c *catalog.CreateTable) { c.Columns[0].Comment = s })
+		}},
+
+		"key":         {catalog.MaxKeyBytes, func(s string) command { return catalog.PutKV{Key: s} }},
+		"deleted key": {catalog.MaxKeyBytes, func(s string) command { return catalog.DeleteKV{Key: s, IfExists: true} }},
+		"key in a transaction": {catalog.MaxKeyBytes, func(s string) command {
+			return catalog.Txn{Ops: []catalog.Op{{Key: s}}}
+		}},
+		"compared key": {catalog.MaxKeyBytes, func(s string) command {
+			return catalog.Txn{Compares: []catalog.Compare{{Key: s, Exists: catalog.Some(false)}}}
+		}},
+
+		"rack": {maxNameBytes, func(s string) command { return serverWith(func(c *catalog.RegisterServer) { c.Rack = s }) }},
+		"directory ID": {maxNameBytes, func(s string) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.DirectoryID = s })
+		}},
+		"listener": {maxNameBytes - len(":1"), func(s string) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = s + ":1" })
+		}},
+		"warning": {catalog.MaxWarningBytes, func(s string) command {
+			return catalog.ReportLogs{Incarnation: h.incarnation(0), Status: true, Warnings: []string{s}}
+		}},
+		"snapshot location": {maxLocationBytes, func(s string) command {
+			return h.commit(h.partition("d.t", "p"), 0, catalog.BucketSnapshot{ID: 1, Location: s})
+		}},
+		"rebalance ID": {maxNameBytes, func(s string) command {
+			return catalog.StartRebalance{ID: s, Moves: []catalog.Move{{Bucket: ref, From: ids(0, 1, 2), To: ids(2, 1, 0)}}}
+		}},
+
+		"imported database comment": {maxComment, func(s string) command {
+			return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "n", Comment: s}}}
+		}},
+		"imported database property": {maxNameBytes, func(s string) command {
+			database := catalog.Database{Name: "n", Properties: []catalog.Property{{Key: s}}}
+			return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{database}}
+		}},
+		"imported table comment": {maxComment, func(s string) command {
+			return importedTableWith(func(t *catalog.Table) { t.Comment = s })
+		}},
+		"imported column comment": {maxComment, func(s string) command {
+			return importedTableWith(func(t *catalog.Table) { t.Schemas[0].Columns[0].Comment = s })
+		}},
+		"imported custom property": {maxNameBytes, func(s string) command {
+			return importedTableWith(func(t *catalog.Table) { t.CustomProperties = []catalog.Property{{Key: s}} })
+		}},
+		"imported key": {catalog.MaxKeyBytes, func(s string) command {
+			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{{Key: s, Version: 1}}}
+		}},
+		"imported counter": {maxNameBytes, func(s string) command {
+			return catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{Name: s}}}
+		}},
+
+		"session name": {maxNameBytes, func(s string) command {
+			return AttachSession{PasswordHash: passwordHash, TTL: 10_000, Name: s}
+		}},
+		"session account": {maxAccountBytes, func(s string) command {
+			return AttachSession{PasswordHash: passwordHash, TTL: 10_000, Account: s}
+		}},
+		"ZooKeeper source": {maxSourceBytes, func(s string) command {
+			return catalog.MirrorZnodes{Step: znode.StepClaim, Source: s}
+		}},
+	}
+	for name, c := range cases {
+		h.wantOutcome(name+" at the limit", catalog.Done, c.cmd(strings.Repeat("x", c.limit)))
+		h.wantOutcome(name+" above the limit", catalog.ErrTooLarge, c.cmd(strings.Repeat("x", c.limit+1)))
+		h.wantOutcome(name+" that is not UTF-8", catalog.ErrInvalidArgument, c.cmd("\xff"))
+	}
+
+	long := strings.Repeat("x", maxNameBytes+1)
+	h.wantOutcome("token's principal", catalog.ErrTooLarge, catalog.AddToken{Principal: long, Hash: hash, TTL: 1})
+	newHistory(t).wantOutcome("cluster ID", catalog.ErrTooLarge, ActivateIncarnation{ClusterID: long, Incarnation: next})
+}
+
+func TestLimits_Ranges(t *testing.T) {
+	h, ref := limitsHistory(t)
+	h.must(catalog.AlterDatabase{Name: "d", Set: []catalog.Property{{Key: "existing"}}})
+	type command = catalog.Command
+	const (
+		invalid  = catalog.ErrInvalidArgument
+		tooLarge = catalog.ErrTooLarge
+		// unchecked marks a range whose low end is not a limit.
+		unchecked = catalog.Done
+	)
+	lease := h.incarnation(0)
+	table := h.table("d.t")
+	highest := catalog.MaxLimits()
+	same := func(name string) string { return name }
+	property := func(key string, n int64) command {
+		return tableWith(func(c *catalog.CreateTable) { c.Properties = []catalog.Property{{Key: key, Value: itoa(n)}} })
+	}
+	report := func(l catalog.LogReport) command {
+		l.Bucket = ref
+		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{l}}
+	}
+
+	cases := map[string]struct {
+		low, high    int64
+		below, above catalog.Code
+		cmd          func(n int64) command
+	}{
+		"initial operators": {0, maxInitialOperators, unchecked, tooLarge, func(n int64) command {
+			return ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 2000}, Operators: numbered(int(n), same)}
+		}},
+		"voters": {1, maxVoters, unchecked, tooLarge, func(n int64) command {
+			return catalog.SetMemberSettings{Voters: catalog.Some(uint32(n))}
+		}},
+		"removal delay": {int64(catalog.MinRemoveAfter), int64(maxRemoveAfter), invalid, invalid, func(n int64) command {
+			return catalog.SetMemberSettings{RemoveAfter: catalog.Some(catalog.Millis(n))}
+		}},
+		"quota": {1, int64(highest.Bytes), unchecked, tooLarge, func(n int64) command {
+			return catalog.SetLimits{Limits: catalog.Limits{Bytes: uint64(n)}}
+		}},
+		"znode quota": {1, 999, unchecked, invalid, func(n int64) command {
+			return catalog.SetLimits{Limits: catalog.Limits{Bytes: 1000, ZnodeBytes: uint64(n)}}
+		}},
+		"partition limit": {1, int64(highest.Partitions), unchecked, tooLarge, func(n int64) command {
+			return catalog.SetLimits{Limits: catalog.Limits{Partitions: uint32(n)}}
+		}},
+		"token TTL": {1, int64(catalog.MaxTokenTTL), invalid, invalid, func(n int64) command {
+			return catalog.AddToken{Principal: "root", Hash: make([]byte, catalog.TokenHashBytes), TTL: catalog.Millis(n)}
+		}},
+		"role": {int64(catalog.Reader), int64(catalog.Operator), invalid, invalid, func(n int64) command {
+			permission := catalog.Permission{Role: catalog.Role(n), Database: catalog.AllDatabases}
+			return catalog.Grant{Principal: "new", Permission: permission}
+		}},
+		"client TTL": {int64(catalog.MinClientTTL), int64(catalog.ClientTTL), invalid, invalid, func(n int64) command {
+			return catalog.RegisterClient{TTL: catalog.Millis(n)}
+		}},
+		"allocated IDs": {1, maxAllocate, invalid, invalid, func(n int64) command {
+			return catalog.AllocateIDs{Counter: "c", Count: uint64(n)}
+		}},
+		"value": {0, catalog.MaxValueBytes, unchecked, tooLarge, func(n int64) command {
+			return catalog.Txn{Ops: []catalog.Op{{Key: "k", Value: make([]byte, n)}}}
+		}},
+
+		"properties": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
+			return catalog.CreateDatabase{Name: "n", Properties: numbered(int(n), propertyNamed)}
+		}},
+		"added properties": {0, maxProperties - 1, unchecked, tooLarge, func(n int64) command {
+			return catalog.AlterDatabase{Name: "d", Set: numbered(int(n), propertyNamed)}
+		}},
+		"reset properties": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
+			return catalog.AlterTable{Table: "d.t", Reset: numbered(int(n), same)}
+		}},
+		"reset properties of both kinds": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
+			own := slices.Repeat([]string{propLogTTL}, int(n))
+			return catalog.AlterTable{Table: "d.t", Reset: append(own, numbered(maxProperties, same)...)}
+		}},
+		"columns": {1, maxColumns, catalog.ErrInvalidTable, tooLarge, func(n int64) command {
+			return catalog.CreateTable{Table: "d.new", Columns: numbered(int(n), columnNamed)}
+		}},
+		"added columns": {0, maxColumns - 2, unchecked, tooLarge, func(n int64) command {
+			return catalog.AlterTable{Table: "d.t", AddColumns: numbered(int(n), columnNamed)}
+		}},
+		"retained snapshots": {1, maxSnapshots, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig, func(n int64) command {
+			return property(propSnapshots, n)
+		}},
+		"milliseconds of a duration": {
+			0, math.MaxInt64 / 1_000_000, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig,
+			func(n int64) command { return property(propLogTTL, n) },
+		},
+		"local log TTL": {0, defaultLogTTL.Milliseconds(), unchecked, catalog.ErrInvalidConfig, func(n int64) command {
+			return property(propLogLocalTTL, n)
+		}},
+		"dropped partitions": {1, maxSpecs, invalid, invalid, func(n int64) command {
+			return catalog.DropPartitions{Table: "d.t", IDs: slices.Repeat([]catalog.PartitionID{99}, int(n)), IfExists: true}
+		}},
+		"created partitions": {1, maxSpecs, invalid, invalid, func(n int64) command {
+			return catalog.CreatePartitions{Table: "d.t", Specs: slices.Repeat(dt("p"), int(n)), IfNotExists: true}
+		}},
+		"expired partitions": {0, maxSpecs, unchecked, invalid, func(n int64) command {
+			missing := slices.Repeat([]catalog.PartitionID{99}, int(n))
+			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: missing}
+		}},
+
+		"server TTL": {int64(minServerTTL), int64(catalog.MaxServerTTL), invalid, invalid, func(n int64) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.TTL = catalog.Millis(n) })
+		}},
+		"storage": {0, int64(catalog.StorageUnreplicated), unchecked, invalid, func(n int64) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.Storage = catalog.Storage(n) })
+		}},
+		"listeners": {1, maxListeners, invalid, invalid, func(n int64) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.Listeners = slices.Repeat(c.Listeners, int(n)) })
+		}},
+		"port": {1, math.MaxUint16, invalid, invalid, func(n int64) command {
+			return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = "h:" + itoa(n) })
+		}},
+		"tagged servers": {1, maxTagged, invalid, invalid, func(n int64) command {
+			return catalog.TagServer{IDs: make([]catalog.ServerID, n), Tag: catalog.TemporaryOffline}
+		}},
+		"warnings": {0, catalog.MaxWarnings, unchecked, invalid, func(n int64) command {
+			return catalog.ReportLogs{Incarnation: lease, Status: true, Warnings: make([]string, n)}
+		}},
+		"unassigned replicas": {0, catalog.MaxBucketChanges, unchecked, invalid, func(n int64) command {
+			return catalog.ReportLogs{Incarnation: lease, Inventory: true, Unassigned: make([]catalog.BucketRef, n)}
+		}},
+		"log reports": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.ReportLogs{Incarnation: lease, Logs: make([]catalog.LogReport, n)}
+		}},
+		"reported replicas": {1, 2 * maxReplication, invalid, invalid, func(n int64) command {
+			l := catalog.LogReport{AssignmentEpoch: 1}
+			for id := range catalog.ServerID(n) {
+				l.Replicas = append(l.Replicas, id)
+			}
+			return report(l)
+		}},
+		"reported epoch": {-1, -1, invalid, unchecked, func(n int64) command {
+			return report(catalog.LogReport{LastEpoch: catalog.LeaderEpoch(n)})
+		}},
+		"reported end": {0, 0, invalid, unchecked, func(n int64) command {
+			return report(catalog.LogReport{End: catalog.LogOffset(n)})
+		}},
+		"ISR changes": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.AdjustISR{Incarnation: lease, Changes: make([]catalog.ISRChange, n)}
+		}},
+		"elections": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.ElectLeaders{Buckets: make([]catalog.BucketRef, n)}
+		}},
+		"election reason": {0, int64(catalog.ElectBalance), unchecked, invalid, func(n int64) command {
+			return catalog.ElectLeaders{Reason: catalog.ElectionReason(n), Buckets: []catalog.BucketRef{ref}}
+		}},
+		"moves in flight": {0, catalog.MaxInFlight, unchecked, invalid, func(n int64) command {
+			move := catalog.Move{Bucket: ref, From: ids(0, 1, 2), To: ids(2, 1, 0)}
+			return catalog.StartRebalance{ID: "r", Moves: []catalog.Move{move}, InFlight: uint32(n)}
+		}},
+		"zxid of imported znodes": {0, maxImportedID, invalid, invalid, func(n int64) command {
+			return catalog.ImportZnodes{Zxid: znode.Zxid(n)}
+		}},
+		"snapshots": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.CommitSnapshots{Incarnation: lease, Snapshots: make([]catalog.SnapshotCommit, n)}
+		}},
+		"acknowledged deletions": {1, 16 * catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.AckDeletion{Incarnation: lease, Objects: make([]catalog.DeletionAck, n)}
+		}},
+
+		"imported rows": {0, catalog.MaxImportRows, unchecked, tooLarge, func(n int64) command {
+			counters := slices.Repeat([]catalog.ImportCounter{{Name: "c"}}, int(n))
+			return catalog.ImportBatch{Import: importID, IDCounters: counters}
+		}},
+		"skipped rows": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
+			return catalog.ImportBatch{Import: importID, Skip: uint64(n)}
+		}},
+		"imported version": {1, maxImportedID, invalid, invalid, func(n int64) command {
+			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{{Key: "k", Version: uint64(n)}}}
+		}},
+		"imported value": {0, catalog.MaxValueBytes, unchecked, tooLarge, func(n int64) command {
+			row := catalog.ImportKeyValue{Key: "k", Value: make([]byte, n), Version: 1}
+			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{row}}
+		}},
+		"imported table counter": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
+			counters := catalog.ImportCounters{NextTable: catalog.TableID(n)}
+			return catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+		}},
+		"imported partition counter": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
+			counters := catalog.ImportCounters{NextPartition: catalog.PartitionID(n)}
+			return catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+		}},
+		"imported table ID": {1, maxImportedID, catalog.ErrTableAlreadyExist, tooLarge, func(n int64) command {
+			return importedTableWith(func(t *catalog.Table) { t.ID = catalog.TableID(n) })
+		}},
+		"imported column counter": {
+			2,
+			maxImportedColumn,
+			catalog.ErrInvalidTable,
+			catalog.ErrInvalidTable,
+			func(n int64) command {
+				return importedTableWith(func(t *catalog.Table) { t.NextColumn = catalog.ColumnID(n) })
+			},
+		},
+		"imported rescale token": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
+			return importedTableWith(func(t *catalog.Table) { t.LastRescaleToken = catalog.Revision(n) })
+		}},
+
+		"imported zxid": {0, maxImportedID, invalid, invalid, func(n int64) command {
+			return catalog.MirrorZnodes{Step: znode.StepClaim, Zxid: znode.Zxid(n)}
+		}},
+		"znode repairs": {0, catalog.MaxImportZnodes, unchecked, tooLarge, func(n int64) command {
+			check := znode.RepairOp{Type: znode.Check, Path: "/"}
+			return catalog.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{check}, int(n))}
+		}},
+		"chosen session ID": {int64(MinChosenSession), math.MaxInt64, invalid, invalid, func(n int64) command {
+			return AttachSession{PasswordHash: passwordHash, TTL: 10_000, ChosenID: catalog.ClientID(n)}
+		}},
+	}
+	for name, c := range cases {
+		h.wantOutcome(name+" at the minimum", catalog.Done, c.cmd(c.low))
+		h.wantOutcome(name+" at the maximum", catalog.Done, c.cmd(c.high))
+		h.wantOutcome(name+" above the maximum", c.above, c.cmd(c.high+1))
+		if c.below != unchecked {
+			h.wantOutcome(name+" below the minimum", c.below, c.cmd(c.low-1))
+		}
+	}
+}
+
+func TestLimits_TabletServerCommandsNeedCurrentLease(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.expire(2)
+	callers := map[catalog.Lease]catalog.Code{
+		{ID: 0, Incarnation: h.incarnation(0)}:     catalog.Done,
+		{ID: 0, Incarnation: h.incarnation(0) - 1}: catalog.ErrFenced,
+		{ID: 2, Incarnation: h.incarnation(2)}:     catalog.ErrSessionExpired,
+		{ID: 2, Incarnation: h.incarnation(2) - 1}: catalog.ErrFenced,
+		{ID: 9, Incarnation: 1}:                    catalog.ErrSessionExpired,
+	}
+	for l, want := range callers {
+		for _, cmd := range []catalog.Command{
+			catalog.AdjustISR{Server: l.ID, Incarnation: l.Incarnation, Changes: []catalog.ISRChange{{Bucket: ref}}},
+			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Logs: []catalog.LogReport{{Bucket: ref}}},
+			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Status: true},
+			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Inventory: true},
+			catalog.AckDeletion{Server: l.ID, Incarnation: l.Incarnation, Objects: make([]catalog.DeletionAck, 1)},
+			catalog.CommitSnapshots{Server: l.ID, Incarnation: l.Incarnation, Snapshots: make([]catalog.SnapshotCommit, 1)},
+		} {
+			h.wantOutcome("server "+itoa(int64(l.ID)), want, cmd)
+		}
+	}
+}

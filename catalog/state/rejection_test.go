@@ -1,0 +1,262 @@
+package state
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Most commands have several reasons for one code. The message shows which check has rejected a command.
+func TestRejections_NameTheirReason(t *testing.T) {
+	h, ref := limitsHistory(t)
+	h.must(plainTable("d.plain", 1))
+	h.must(historicalTable("d.lake", 1, "false"))
+	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(40, "d.importing", 1)}})
+	lease := h.incarnation(0)
+
+	properties := func(pairs ...string) (list []catalog.Property) {
+		for i := 0; i < len(pairs); i += 2 {
+			list = append(list, catalog.Property{Key: pairs[i], Value: pairs[i+1]})
+		}
+		return list
+	}
+	withProperties := func(pairs ...string) catalog.Command { return plainTable("d.new", 1, properties(pairs...)...) }
+	threeKeys := func(partitionKeys []string, pairs ...string) catalog.Command {
+		return catalog.CreateTable{
+			Table: "d.new", Columns: []catalog.NewColumn{columnNamed("a"), columnNamed("b"), columnNamed("c")},
+			PrimaryKey: []string{"a", "b", "c"}, PartitionKeys: partitionKeys, Properties: properties(pairs...),
+		}
+	}
+	imported := func(edit func(*catalog.Table), partitions ...catalog.ImportPartition) catalog.Command {
+		c := importedTableWith(edit).(catalog.ImportBatch)
+		c.Partitions = partitions
+		return c
+	}
+	existingDatabase := func(edit func(*catalog.Database)) catalog.Command {
+		d, _ := h.last.Database("d")
+		row := *d
+		edit(&row)
+		return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{row}}
+	}
+	lakeOffsets := func(table string, o catalog.LakeOffsets) catalog.Command {
+		return catalog.CommitLakeSnapshot{Table: table, ID: 1, Offsets: []catalog.LakeOffsets{o}}
+	}
+	listener := func(l string) catalog.Command {
+		return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = l })
+	}
+	reportedReplicas := func(replicas ...catalog.ServerID) catalog.Command {
+		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
+	}
+	oneLog := make([]catalog.LogReport, 1)
+	bc := []string{"b", "c"}
+	server0 := catalog.Some[catalog.ServerID](0)
+
+	type rejection struct {
+		text string
+		cmd  catalog.Command
+	}
+	cases := map[catalog.Code][]rejection{
+		catalog.ErrInvalidArgument: {
+			{"differs from the current", ActivateIncarnation{ClusterID: "x", Incarnation: catalog.Incarnation{Number: 2000}}},
+			{"node ID is empty", AnnounceMember{Level: 1}},
+			{"counter name is empty", catalog.AllocateIDs{Count: 1}},
+			{"key is empty", catalog.DeleteKV{Prefix: true}},
+			{"with a prefix", catalog.DeleteKV{Key: "k", Prefix: true, ExpectedVersion: catalog.Some[uint64](1)}},
+			{"unknown limit", catalog.SetLimits{Reset: []string{"x"}}},
+			{"unknown limit", catalog.SetLimits{Database: "d", Reset: []string{"x"}}},
+			{"lowercase hexadecimal", catalog.Revoke{Principal: "root", TokenID: "0123456789AB"}},
+			{"lowercase hexadecimal", catalog.Revoke{Principal: "root", TokenID: "0123456789a"}},
+			{"is reserved", catalog.Revoke{Principal: ZooKeeperActor}},
+			{"unknown server tag", catalog.TagServer{IDs: ids(0)}},
+			{"belongs to cluster", serverWith(func(c *catalog.RegisterServer) { c.ClusterID = "other" })},
+			{"belongs to another cluster", serverWith(func(c *catalog.RegisterServer) { c.Previous = 1 })},
+			{"last used by a replacement", serverWith(func(c *catalog.RegisterServer) {
+				c.ClusterID = h.last.Cluster().ID
+				c.Previous = lease + 1000
+			})},
+			{"is not host:port", listener(":1")},
+			{"is not host:port", listener("a b:1")},
+			{"is not host:port", listener("[::1:1")},
+			{"is not host:port", listener("::1]:1")},
+			{"a status cannot have", catalog.ReportLogs{Incarnation: lease, Status: true, Inventory: true}},
+			{"a status cannot have", catalog.ReportLogs{Incarnation: lease, Status: true, Logs: oneLog}},
+			{"an inventory has 1 log", catalog.ReportLogs{Incarnation: lease, Inventory: true, Logs: oneLog}},
+			{"distinct server IDs", reportedReplicas(1, 1)},
+			{"distinct server IDs", reportedReplicas(-1)},
+			{"a server can only be", catalog.ElectLeaders{Buckets: []catalog.BucketRef{ref}, Server: server0}},
+			{"exactly 1 bucket", catalog.ElectLeaders{Reason: catalog.ElectReplica, Server: server0}},
+			{"exactly 1 bucket", catalog.ElectLeaders{Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}}},
+			{"specifies no partition", lakeOffsets("d.t", catalog.LakeOffsets{})},
+			{"is not partitioned", lakeOffsets("d.plain", catalog.LakeOffsets{Partition: ref.Partition})},
+			{"imported counter", catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{}}}},
+			{"imported counter", catalog.ImportBatch{
+				Import: importID, IDCounters: []catalog.ImportCounter{{Name: "c", Next: 1 << 63}},
+			}},
+		},
+		catalog.ErrInvalidTable: {
+			{"column name is empty", tableWith(func(c *catalog.CreateTable) { c.Columns[0].Name = "" })},
+			{"partition key 'b' is not in the primary key", tableWith(func(c *catalog.CreateTable) {
+				c.Columns = append(c.Columns, columnNamed("b"))
+				c.PartitionKeys = []string{"b"}
+			})},
+			{"must be set for a table with 2", threeKeys(bc, catalog.PropAutoEnabled, "true")},
+			{"must be 0 for a table with 2", threeKeys(
+				bc, catalog.PropAutoEnabled, "true", catalog.PropAutoKey, "b", catalog.PropAutoPrecreate, "1")},
+			{"schema 1 has ID 2", imported(func(t *catalog.Table) { t.Schemas[0].ID = 2 })},
+			{"want increasing IDs", imported(func(t *catalog.Table) { t.Schemas[0].Columns[1].ID = 0 })},
+			{"does not exist in the schema", imported(func(t *catalog.Table) { t.BucketKeys = []string{"x"} })},
+			{"history entry 1", imported(func(t *catalog.Table) { t.History = append(t.History, t.History[0]) })},
+			{"history entry 0", imported(func(t *catalog.Table) { t.History[0].Buckets = 0 })},
+			{"history ends at", imported(func(t *catalog.Table) { t.History[0].Buckets = 2 })},
+			{"history ends at", imported(func(t *catalog.Table) { t.History[0].Epoch = 1 })},
+			{"is too high", imported(func(t *catalog.Table) { t.Epoch = maxImportedID + 1 })},
+			{"cannot have a pending rescale", imported(func(t *catalog.Table) { t.PendingRescale.Buckets = 2 })},
+		},
+		catalog.ErrInvalidConfig: {
+			{"a key is empty", catalog.CreateDatabase{Name: "n", Properties: properties("", "v")}},
+			{"duplicate key", imported(func(t *catalog.Table) { t.Properties = append(t.Properties, t.Properties...) })},
+			{"want a duration", withProperties(propLogTTL, "1 week")},
+			{"want true or false", withProperties(catalog.PropStandby, "yes")},
+			{"must not start with", tableWith(func(c *catalog.CreateTable) { c.CustomProperties = properties("table.x", "") })},
+			{"version column 'x' does not exist", withProperties(propMergeEngine, "versioned", propVersionColumn, "x")},
+			{"bucket key with one column", threeKeys(nil, catalog.PropLakeFormat, "iceberg")},
+			{"bucket key with one column", catalog.CreateTable{
+				Table: "d.new", Columns: []catalog.NewColumn{columnNamed("a"), columnNamed("b")},
+				PrimaryKey: []string{"a", "b"}, BucketKeys: []string{"a"},
+				Properties: properties(catalog.PropLakeFormat, "iceberg", catalog.PropKVFormatVersion, "1"),
+			}},
+			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(propLogTTL, "1d", propLogTTL, "2d")}},
+		},
+		catalog.ErrInvalidAlterTable: {
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(propBucketNum, "2")}},
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Reset: []string{propBucketNum}}},
+			{"number of past partitions", catalog.AlterTable{Table: "d.t", Set: properties(catalog.PropAutoEnabled, "true")}},
+			{"must be at least 1", catalog.RescaleTable{Table: "d.lake", Step: catalog.RescaleFail}},
+			{"has no lake table", catalog.RescaleTable{Table: "d.t", Buckets: 2, Step: catalog.RescaleConfirm}},
+		},
+		catalog.ErrDatabaseAlreadyExist: {
+			{"differs", existingDatabase(func(d *catalog.Database) { d.Comment = "x" })},
+			{"differs", existingDatabase(func(d *catalog.Database) { d.Properties = properties("k", "v") })},
+			{"differs", existingDatabase(func(d *catalog.Database) { d.Limits.Buckets = 1 })},
+			{"differs", existingDatabase(func(d *catalog.Database) { d.CreateTime++ })},
+		},
+		catalog.ErrTableNotExist: {
+			{"ID 99", ExpirePartitions{Table: 99}},
+		},
+		catalog.ErrTableNotPartitioned: {
+			{"not partitioned", imported(func(t *catalog.Table) { t.PartitionKeys = nil }, legacyRow(50, 50, "p"))},
+		},
+		catalog.ErrUnknownTableOrBucket: {
+			{"does not exist", catalog.ElectLeaders{
+				Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: 99}}, Server: server0,
+			}},
+		},
+		catalog.ErrServerNotExist: {
+			{"not registered", catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown}},
+		},
+	}
+	for code, list := range cases {
+		for _, c := range list {
+			got := h.outcomeOf(c.cmd).Rejection
+			if got.Code != code || !strings.Contains(got.Message, c.text) {
+				t.Errorf("%s = %v: %s; want %v with %q", c.cmd.Kind(), got.Code, got.Message, code, c.text)
+			}
+		}
+	}
+
+	h.wantOutcome("IPv6 listener", catalog.Done, listener("NAME://[::1]:1"))
+	h.wantOutcome(
+		"two partition keys",
+		catalog.Done,
+		threeKeys(bc, catalog.PropAutoEnabled, "true", catalog.PropAutoKey, "b"),
+	)
+	readOnly := h.outcomeOf(catalog.AlterTable{Table: "d.importing"}).Rejection.Code
+	h.wantOutcome("importing table", readOnly, catalog.CommitLakeSnapshot{Table: "d.importing", ID: 1})
+	h.wantOutcome(
+		"importing table",
+		readOnly,
+		catalog.RescaleTable{Table: "d.importing", Buckets: 2, Step: catalog.RescaleFail},
+	)
+}
+
+func TestRejections_TruncateMessageBetweenCharacters(t *testing.T) {
+	r := catalog.Result{Rejection: catalog.Error{Message: strings.Repeat("é", maxMessage/2)}}
+	trimResult(&r)
+	wantEqual(t, "message at the limit", r.Rejection.Message, strings.Repeat("é", maxMessage/2))
+
+	r.Rejection.Message += "x"
+	trimResult(&r)
+	wantEqual(t, "message above the limit", r.Rejection.Message, strings.Repeat("é", maxMessage/2-2)+"...")
+}
+
+func TestEnvelope_OutdatedAccessIsRetried(t *testing.T) {
+	h, _ := limitsHistory(t)
+	put := catalog.PutKV{Key: "k"}
+	h.env.Actor = "ann"
+	h.env.Access = catalog.Some(h.last.AccessVersion("ann"))
+	h.must(catalog.Grant{Principal: "ann", Permission: operatorPermission})
+	h.mustReject(catalog.ErrBusy, put)
+
+	h.env.Access = catalog.Some(h.last.AccessVersion("ann"))
+	h.must(put)
+	h.must(catalog.Revoke{Principal: "ann"})
+	h.mustReject(catalog.ErrBusy, put)
+}
+
+func TestEnvelope_OutdatedPreviewIsRetriedIfPartitionsCanExpire(t *testing.T) {
+	h := tieredHistory(t)
+	h.must(ordersTable("d.manual", 1))
+	retention := []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}
+
+	h.env.Previewed = catalog.Some(h.table("d.t").Revision)
+	h.wantOutcome("current preview", catalog.Done, catalog.AlterTable{Table: "d.t", Set: retention})
+	h.env.Previewed.V--
+	h.wantOutcome("outdated preview", catalog.ErrBusy, catalog.AlterTable{Table: "d.t", Set: retention})
+	h.wantOutcome("comment", catalog.Done, catalog.AlterTable{Table: "d.t", Comment: catalog.Some("c")})
+	h.wantOutcome("no automatic partitions", catalog.Done, catalog.AlterTable{Table: "d.manual", Set: retention})
+}
+
+func TestPreviewAlter_AgreesWithCommand(t *testing.T) {
+	h := newHistory(t)
+	h.orders(1)
+	for _, set := range [][]catalog.Property{
+		{{Key: propLogTTL, Value: "1d"}},
+		{{Key: propLogTTL, Value: "soon"}},
+		{{Key: propLogFormat, Value: "compacted"}},
+		{{Key: catalog.PropAutoEnabled, Value: "true"}},
+		{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoRetention, Value: "1"}},
+	} {
+		cmd := catalog.AlterTable{Table: "shop.orders", Set: set}
+		preview, isValid := h.last.PreviewAlter(h.table("shop.orders"), cmd)
+		res, _ := h.try(cmd)
+		wantEqual(t, "valid", isValid, res.Err() == nil)
+		if isValid {
+			wantEqual(t, "properties", preview.Properties, h.table("shop.orders").Properties)
+		}
+	}
+}
+
+func TestCommands_AreClassified(t *testing.T) {
+	cases := []struct {
+		cmd                 catalog.Command
+		isPublic, isControl bool
+	}{
+		{catalog.PutKV{}, true, false},
+		{catalog.SetLimits{}, true, true},
+		{catalog.AdjustISR{}, true, true},
+		{catalog.Revoke{}, true, true},
+		{ExpireClients{}, false, false},
+		{NewTerm{}, false, true},
+		{&catalog.Revoke{}, false, false},
+	}
+	for _, c := range cases {
+		wantEqual(t, c.cmd.Kind().String(), []bool{IsPublic(c.cmd), IsControl(c.cmd)}, []bool{c.isPublic, c.isControl})
+	}
+
+	wantEqual(t, "number of kinds", len(Kinds()), len(commandsByType))
+	if _, err := NewCommand(0, nil); !errors.Is(err, catalog.ErrUnknownCommand) {
+		t.Errorf("NewCommand(0) = %v, want UNKNOWN_COMMAND", err)
+	}
+}
