@@ -320,3 +320,36 @@ func FuzzAccess(f *testing.F) {
 		}
 	})
 }
+
+func TestAccess_ExpiredTokensAreRemovedWithNextChange(t *testing.T) {
+	h, _ := limitsHistory(t)
+	token := func(n byte, ttl catalog.Millis) catalog.AddToken {
+		return catalog.AddToken{Principal: "root", Hash: tokenHash(n), TTL: ttl}
+	}
+	h.must(token(1, 10))
+	h.must(token(2, 11))
+
+	h.sleep(10)
+	for want, cmd := range map[int]catalog.Command{
+		1: catalog.Revoke{Principal: "root", TokenID: "0123456789ab"},
+		2: token(3, 1),
+	} {
+		tx := h.last.Begin()
+		tx.Apply(h.rev+1, h.env, cmd)
+		p, _ := tx.View().Principal("root")
+		wantEqual(t, "tokens", len(p.Tokens), want)
+		wantEqual(t, "access version", tx.View().AccessVersion("root"), h.rev+1)
+	}
+}
+
+func TestAccess_LimitsPermissionsOfPrincipal(t *testing.T) {
+	h, _ := limitsHistory(t)
+	reader := func(database string) catalog.Permission {
+		return catalog.Permission{Role: catalog.Reader, Database: database}
+	}
+	h.tx.putPrincipal(&catalog.Principal{Name: "ann", Permissions: numbered(maxPermissions-1, reader), Revision: 1})
+
+	h.must(catalog.Grant{Principal: "ann", Permission: reader("last")})
+	h.mustNotChange(catalog.Grant{Principal: "ann", Permission: reader("last")})
+	h.mustReject(catalog.ErrTooLarge, catalog.Grant{Principal: "ann", Permission: reader("more")})
+}

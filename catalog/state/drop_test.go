@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -163,4 +164,62 @@ func millionPartitions(tb testing.TB, legacy bool) *State {
 		tb.Fatal(err)
 	}
 	return s
+}
+
+func TestAckDeletion_RemovesOnlyOwnEntryOfNamedObject(t *testing.T) {
+	h, ref := replicated(t, 5, catalog.StorageSynced)
+	for _, to := range [][]catalog.ServerID{{1, 2, 3}, {1, 3, 4}} {
+		h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: to}}})
+		_, replicas := h.bucket(ref)
+		h.inSync(ref, replicas...)
+	}
+	wantEqual(t, "pending deletions", h.toDelete(ref), ids(0, 2))
+
+	ack := func(id catalog.ServerID, object catalog.DeletionAck) catalog.Command {
+		return catalog.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []catalog.DeletionAck{object}}
+	}
+	moved := catalog.DeletionAck{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket)}
+	h.mustNotChange(ack(1, moved))
+	h.mustNotChange(ack(0, catalog.DeletionAck{Table: 99}))
+	h.must(ack(0, moved))
+	wantEqual(t, "pending deletions", h.toDelete(ref), ids(2))
+
+	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+	h.mustNotChange(ack(1, catalog.DeletionAck{Table: 99, Partition: ref.Partition}))
+}
+
+// Without the records, an import could give a dropped object's ID to another one.
+func TestPurgeDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
+	h := newHistory(t)
+	h.orders(1)
+	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(50, "shop.importing", 1)}})
+	h.create("shop.orders", "p")
+	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("p")})
+	h.must(plainTable("shop.plain", 1))
+	h.must(catalog.DropTable{Table: "shop.plain"})
+
+	h.sleep(10)
+	purge := PurgeDropped{Max: 1, Before: h.env.Wall}
+	h.mustNotChange(purge)
+	h.must(catalog.ImportBatch{Import: importID, Last: true})
+	wantEqual(t, "first record is purged", h.must(purge).Changed, true)
+	wantEqual(t, "second record is purged", h.must(purge).Changed, true)
+	h.mustNotChange(purge)
+}
+
+func TestDropPartitions_KeepsDeletionsOfOtherPartitions(t *testing.T) {
+	h, _ := replicated(t, 4, catalog.StorageSynced)
+	h.must(catalog.RescaleTable{Table: "d.t", Buckets: 2})
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]catalog.ServerID{{0, 1, 2}, {0, 1, 2}}})
+	h.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
+	ref := partitionRef(h, "q", 1)
+	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 1, 3)}}})
+	h.inSync(ref, 0, 1, 2, 3)
+	want := &catalog.DroppedObject{
+		Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket), Path: "d.t", Name: "q",
+		Buckets: 2, Epoch: 1, DropTime: h.env.Wall, Revision: h.rev, Pending: []catalog.PendingDeletion{{Server: 2}},
+	}
+
+	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+	wantEqual(t, "moved replicas", slices.Collect(h.last.DroppedBuckets()), []*catalog.DroppedObject{want})
 }

@@ -468,3 +468,86 @@ func TestImport_UsedIDs(t *testing.T) {
 		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 1, "l")},
 	}, "belongs to partition 'b'")
 }
+
+func TestImport_RepeatedRowMustBeIdentical(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "shop"})
+	h.must(catalog.PutKV{Key: "lock", Session: h.client()})
+	row := catalog.ImportPartition{Table: 5, ID: 20, Name: "p", Buckets: 2}
+	h.must(catalog.ImportBatch{
+		Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.t", 2)},
+		Partitions: []catalog.ImportPartition{row},
+	})
+
+	for _, change := range []func(*catalog.ImportPartition){
+		func(p *catalog.ImportPartition) { p.ID++ },
+		func(p *catalog.ImportPartition) { p.Buckets++ },
+		func(p *catalog.ImportPartition) { p.Legacy = true },
+		func(p *catalog.ImportPartition) { p.Epoch++ },
+		func(p *catalog.ImportPartition) { p.CreateTime++ },
+	} {
+		other := row
+		change(&other)
+		cmd := catalog.ImportBatch{Import: importID, Partitions: []catalog.ImportPartition{other}}
+		h.mustReject(catalog.ErrPartitionAlreadyExists, cmd, "differs")
+	}
+
+	again := func(change func(*catalog.Table)) catalog.ImportBatch {
+		return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.t", 2, change)}}
+	}
+	h.mustReject(catalog.ErrTableAlreadyExist, again(func(t *catalog.Table) { t.NextColumn++ }), "columns")
+	h.mustReject(catalog.ErrInvalidTable, again(func(t *catalog.Table) { t.Schemas = nil }))
+	lock := []catalog.ImportKeyValue{{Key: "lock", Version: 1}}
+	h.mustReject(catalog.ErrVersionConflict, catalog.ImportBatch{Import: importID, KeyValues: lock})
+
+	// Only the import that has created a table can finish it.
+	finish := again(func(*catalog.Table) {})
+	finish.Tables[0].Finished = true
+	finish.Import.Revision++
+	h.mustNotChange(finish)
+	finish.Import = importID
+	h.must(finish)
+	wantEqual(t, "importing", h.table("shop.t").Importing(), false)
+}
+
+func TestImport_SchemaVersionsKeepColumns(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "d"})
+	key := catalog.Column{Name: "a", Type: "INT"}
+	value := catalog.Column{ID: 1, Name: "v", Type: "INT"}
+	withSecond := func(columns ...catalog.Column) catalog.Command {
+		return importedTableWith(func(t *catalog.Table) {
+			t.Schemas = []catalog.Schema{{ID: 1, Columns: []catalog.Column{key, value}}, {ID: 2, Columns: columns}}
+			t.NextColumn = 3
+			t.PrimaryKey = []string{"a"}
+			t.PartitionKeys = nil
+		})
+	}
+
+	h.wantOutcome("same columns", catalog.Done, withSecond(key, value))
+	h.wantOutcome("missing column", catalog.ErrInvalidTable, withSecond(key))
+	h.wantOutcome("other ID", catalog.ErrInvalidTable, withSecond(key, catalog.Column{ID: 2, Name: "v", Type: "INT"}))
+	h.wantOutcome("other name", catalog.ErrInvalidTable, withSecond(key, catalog.Column{ID: 1, Name: "w", Type: "INT"}))
+	h.wantOutcome("other type", catalog.ErrInvalidTable, withSecond(key, catalog.Column{ID: 1, Name: "v", Type: "DATE"}))
+}
+
+func TestImport_PartitionsStayWithinLimits(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.must(catalog.SetLimits{Limits: catalog.Limits{Buckets: 4, Partitions: 2}})
+	batch := func(legacy int32, rows ...catalog.ImportPartition) catalog.Command {
+		table := exportedTable(5, "d.t", 2, rescaled(3, catalog.Some(legacy)))
+		return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{table}, Partitions: rows}
+	}
+	row := func(id catalog.PartitionID, buckets int32) catalog.ImportPartition {
+		return catalog.ImportPartition{Table: 5, ID: id, Name: utoa(uint64(id)), Buckets: buckets}
+	}
+
+	h.wantOutcome("at the limits", catalog.Done, batch(4, row(1, 1), row(maxImportedID, 4)))
+	h.wantOutcome("smallest legacy count", catalog.Done, batch(1))
+	h.wantOutcome("legacy count of 0", catalog.ErrInvalidTable, batch(0))
+	h.wantOutcome("negative legacy count", catalog.ErrInvalidTable, batch(-1))
+	h.wantOutcome("large legacy count", catalog.ErrBucketMaxNum, batch(5))
+	h.wantOutcome("too many buckets", catalog.ErrBucketMaxNum, batch(4, row(1, 5)))
+	h.wantOutcome("too many partitions", catalog.ErrPartitionMaxNum, batch(4, row(1, 1), row(2, 1), row(3, 1)))
+}

@@ -120,3 +120,30 @@ func TestAllocateIDs(t *testing.T) {
 	)
 	h.mustReject(catalog.ErrTooLarge, catalog.AllocateIDs{Counter: "n", Count: 1}, "cannot allocate 1 more")
 }
+
+func TestKV_DeletesPrefixInSteps(t *testing.T) {
+	h := newHistory(t)
+	for _, key := range append(numbered(MaxPrefixDeletes+1, func(key string) string { return key }), "m", "o") {
+		h.tx.writeKV(nil, key, nil, 0)
+	}
+
+	cmd := catalog.DeleteKV{Key: "n", Prefix: true}
+	for _, want := range []catalog.Result{{Changed: true, Deleted: MaxPrefixDeletes, More: true}, {Changed: true, Deleted: 1}, {}} {
+		got := h.must(cmd)
+		want.Revision = h.rev
+		wantEqual(t, "result", got, want)
+	}
+	wantEqual(t, "remaining keys", h.keyNames(), []string{"m", "o"})
+}
+
+func TestKV_FullSessionMayReplaceKey(t *testing.T) {
+	h := newHistory(t)
+	session := h.client()
+	ops := numbered(maxSessionKeys, func(key string) catalog.Op { return catalog.Op{Key: key, Session: session} })
+	h.must(catalog.Txn{Ops: ops})
+
+	added := catalog.Op{Key: "a", Session: session}
+	h.mustReject(catalog.ErrTooLarge, catalog.Txn{Ops: []catalog.Op{added, ops[0]}})
+	h.must(catalog.Txn{Ops: []catalog.Op{added, {Key: ops[0].Key, Delete: true}}})
+	wantEqual(t, "first key", h.last.SessionKeys(session)[0], "a")
+}

@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -229,4 +230,43 @@ func TestSetLimits_Reset(t *testing.T) {
 			t.Errorf("resetting %q succeeded", invalid)
 		}
 	}
+}
+
+func TestQuota_IsSmallestOfVoters(t *testing.T) {
+	h := newHistory(t)
+	for i, quota := range []uint64{3 << 30, 1 << 30, 0, 2 << 30} {
+		h.must(AnnounceMember{NodeID: itoa(int64(i)), Quota: quota})
+	}
+	wantEqual(t, "quota", h.last.Quota(), 1<<30)
+}
+
+func TestQuota_CanBeUsedToTheLastByte(t *testing.T) {
+	h := newHistory(t)
+	h.orders(1)
+	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20, ZnodeBytes: 1 << 10}})
+	h.must(catalog.SetLimits{Database: "shop", Limits: catalog.Limits{Bytes: 1 << 16}})
+
+	s := h.last
+	for _, extra := range []int64{0, 1} {
+		got := []bool{
+			s.checkQuota("", s.room()+extra) == nil,
+			s.checkQuota("shop", 1<<16-s.LargestDatabases(nil)[0].Used+extra) == nil,
+			s.checkZnodeQuota(1<<10+extra) == nil,
+		}
+		wantEqual(t, "fits", got, slices.Repeat([]bool{extra == 0}, 3))
+	}
+}
+
+func TestLargestDatabases_AreSortedAndFiltered(t *testing.T) {
+	h := newHistory(t)
+	for _, name := range []string{"a", "b", "hidden", "shop"} {
+		h.must(catalog.CreateDatabase{Name: name})
+	}
+	h.orders(1)
+
+	var names []string
+	for _, usage := range h.last.LargestDatabases(func(name string) bool { return name != "hidden" }) {
+		names = append(names, usage.Name)
+	}
+	wantEqual(t, "databases", names, []string{"shop", "a", "b"})
 }

@@ -564,3 +564,72 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 		t.Errorf("renewal revision = %d, want %d: the server may have written data since then", v.RenewRevision, renewed)
 	}
 }
+
+func TestAdjustISR_RejectsInvalidLists(t *testing.T) {
+	h, ref := replicated(t, 4, catalog.StorageSynced)
+	for _, c := range []struct {
+		change catalog.ISRChange
+		want   catalog.Code
+	}{
+		{catalog.ISRChange{ISR: ids(0, 1, 1)}, catalog.ErrIneligibleReplica},
+		{catalog.ISRChange{ISR: ids(0), Added: h.leases(0, 1)}, catalog.ErrIneligibleReplica},
+		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(1, 1)}, catalog.ErrFencedLeaderEpoch},
+		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(0)}, catalog.ErrFencedLeaderEpoch},
+		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(3)}, catalog.ErrFencedLeaderEpoch},
+	} {
+		c.change.Bucket = ref
+		res := h.mustNotChange(catalog.AdjustISR{Incarnation: h.incarnation(0), Changes: []catalog.ISRChange{c.change}})
+		wantEqual(t, "response", res.Buckets[0], c.want)
+	}
+}
+
+func TestReportLogs_AcceptsOnlyCurrentEpochOfLiveServer(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.expire(0, 1, 2)
+	h.must(h.crashed(1))
+	response := func(change func(*catalog.LogReport)) catalog.Code {
+		cmd := h.logOf(ref, 1, 5)
+		change(&cmd.Logs[0])
+		return h.outcomeOf(cmd).Buckets[0]
+	}
+
+	wantEqual(t, "later epoch", response(func(l *catalog.LogReport) { l.LeaderEpoch++ }), catalog.ErrInvalidCoordinator)
+	wantEqual(t, "current epoch", response(func(l *catalog.LogReport) { l.LastEpoch = l.LeaderEpoch }), catalog.Done)
+	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)})
+	wantEqual(t, "draining server", response(func(*catalog.LogReport) {}), catalog.ErrIneligibleReplica)
+}
+
+// Server 2 has fallen behind, so it cannot show that the directory of server 1 is an old copy.
+func TestRecovery_DegradedBucketNeedsOtherHoldersAsWitnesses(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.inSync(ref, 0, 1)
+	h.expire(2, 0, 1)
+	for id := range catalog.ServerID(3) {
+		h.must(h.crashed(id))
+	}
+
+	h.report(ref, 1, 5)
+	h.report(ref, 2, 1)
+	h.wantLeader(ref, catalog.NoServer)
+	h.report(ref, 0, 9)
+	h.wantLeader(ref, 0)
+}
+
+func TestSameMembers_ComparesEveryList(t *testing.T) {
+	for i, other := range []catalog.BucketState{
+		{ISR: ids(1)},
+		{Standby: ids(1)},
+		{Eligible: ids(1)},
+		{Suspect: ids(1)},
+		{Logs: make([]catalog.LogEnd, 1)},
+		{Recovery: catalog.RecoverAll},
+		{Yield: true},
+		{MinISR: 1},
+		{LossEpoch: 1},
+		{Degraded: true},
+	} {
+		if sameMembers(&catalog.BucketState{}, &other) {
+			t.Errorf("case %d: %+v has the same members as an empty state", i, other)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -272,4 +273,78 @@ func TestNextRack_AgreesWithScan(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A row is written once, however many of its buckets a command changes.
+func TestAdjustISR_ChargesRowOnce(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	b, replicas := h.bucket(ref)
+	edits := h.tx.editBuckets()
+	for range 2 {
+		edits.set(ref, catalog.Bucket{BucketState: b, Replicas: replicas})
+		wantEqual(t, "expected writes", edits.writing, 2*sizeOf(h.partition("d.t", "p")))
+	}
+}
+
+// The leader schedules commands by their work, so a command must not be able to read many rows for free.
+func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.PutKV{Key: "k"})
+	session := h.client()
+	table := h.table("d.t")
+	lease := h.incarnation(0)
+	cases := map[string]func(n int) catalog.Command{
+		"comparisons": func(n int) catalog.Command {
+			return catalog.Txn{Compares: slices.Repeat([]catalog.Compare{{Key: "k", Exists: catalog.Some(true)}}, n)}
+		},
+		"missing keys": func(n int) catalog.Command {
+			return catalog.Txn{Ops: numbered(n, func(key string) catalog.Op { return catalog.Op{Key: key, Delete: true} })}
+		},
+		"renewals": func(n int) catalog.Command {
+			return RenewLeases{Clients: slices.Repeat([]catalog.ClientID{session}, n)}
+		},
+		"existing partitions": func(n int) catalog.Command {
+			return catalog.CreatePartitions{Table: "d.t", Specs: slices.Repeat(dt("p"), n), IfNotExists: true}
+		},
+		"retained partitions": func(n int) catalog.Command {
+			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Retained: make([]catalog.PartitionID, n)}
+		},
+		"inventory": func(n int) catalog.Command {
+			return catalog.ReportLogs{
+				Incarnation: lease,
+				Inventory:   true,
+				Unassigned:  slices.Repeat([]catalog.BucketRef{ref}, n),
+			}
+		},
+		"elections": func(n int) catalog.Command {
+			return catalog.ElectLeaders{Buckets: slices.Repeat([]catalog.BucketRef{ref}, n)}
+		},
+		"lake offsets": func(n int) catalog.Command {
+			return catalog.CommitLakeSnapshot{Table: "d.t", ID: 1, Offsets: make([]catalog.LakeOffsets, n)}
+		},
+		"znode checks": func(n int) catalog.Command {
+			return catalog.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{{Type: znode.Check, Path: "/"}}, n)}
+		},
+	}
+
+	workOf := func(cmd catalog.Command) int64 {
+		tx := h.last.Begin()
+		tx.Apply(h.rev+1, h.env, cmd)
+		return tx.Work()
+	}
+	for name, build := range cases {
+		if few, many := workOf(build(1)), workOf(build(101)); many < few+100 {
+			t.Errorf("%s: the work of 1 item is %d, and that of 101 items is %d", name, few, many)
+		}
+	}
+}
+
+func TestTopology_CountsWorkOfSearches(t *testing.T) {
+	h, _ := replicated(t, 5, catalog.StorageSynced)
+	topology := h.last.topology(isEligible)
+	topology.examined = 0
+	topology.updateLeast()
+	wantEqual(t, "servers examined for the lower bounds", topology.examined, 5)
+	topology.chooseTarget(topology.eligible[:2], nil)
+	wantEqual(t, "servers examined for a target", topology.examined, 5+2*5)
 }

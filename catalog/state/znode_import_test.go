@@ -391,3 +391,28 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 		h.must(attach(3, 0))
 	}
 }
+
+func TestImportZnodes_RepeatedZnodeMustBeIdentical(t *testing.T) {
+	h := newHistory(t)
+	h.must(importOf(importedZnode("/a")))
+	for _, change := range []func(*catalog.ImportedZnode){
+		func(z *catalog.ImportedZnode) { z.Czxid-- },
+		func(z *catalog.ImportedZnode) { z.Mzxid++ },
+		func(z *catalog.ImportedZnode) { z.Pzxid++ },
+		func(z *catalog.ImportedZnode) { z.CreateTime++ },
+		func(z *catalog.ImportedZnode) { z.UpdateTime++ },
+		func(z *catalog.ImportedZnode) { z.Version++ },
+		func(z *catalog.ImportedZnode) { z.ACLVersion++ },
+		func(z *catalog.ImportedZnode) { z.Sequence++ },
+	} {
+		h.mustReject(catalog.ErrZnodeConflict, importOf(importedZnode("/a", change)), "differs")
+	}
+
+	for _, change := range []func(*catalog.ImportedZnode){
+		func(z *catalog.ImportedZnode) { z.Container = true },
+		func(z *catalog.ImportedZnode) { z.TTL = 10 },
+		func(z *catalog.ImportedZnode) { z.Owner = 9 },
+	} {
+		h.mustReject(catalog.ErrInvalidArgument, importOf(importedZnode("/b", change)), "not persistent")
+	}
+}

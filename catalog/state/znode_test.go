@@ -407,3 +407,51 @@ func BenchmarkWriteZnodes_LargeParent(b *testing.B) {
 		})
 	}
 }
+
+func TestWriteZnodes_Boundaries(t *testing.T) {
+	withTTL := func(ttl int64) znode.Op {
+		op := createOp("/ttl", znode.ModeSequentialTTL)
+		op.TTL = ttl
+		return op
+	}
+	readers := func(n int) []znode.ACL {
+		return numbered(n, func(name string) znode.ACL {
+			return znode.ACL{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: name + ":h"}}
+		})
+	}
+	sequential := func(acl ...znode.ACL) znode.Op { return createOp("/s", znode.ModeSequential, acl...) }
+	own := znode.ACL{Permissions: znode.PermAll, Identity: znode.Identity{Scheme: znode.SchemeAuth}}
+	digest := func(id string) znode.Identity { return znode.Identity{Scheme: znode.SchemeDigest, ID: id} }
+
+	session := newHistory(t).attach(0, digest("a:h"), digest("b:h"))
+	for i, c := range []struct {
+		op   znode.Op
+		want znode.Code
+	}{
+		{withTTL(znode.MaxTTL), 0},
+		{withTTL(znode.MaxTTL + 1), znode.BadArguments},
+		{createOp("/a", znode.ModePersistent-1), znode.BadArguments},
+		{createOp("/a\x00/b", znode.ModePersistent), znode.BadArguments},
+		{deleteOp("a"), znode.BadArguments},
+		{setOp("/", znode.MaxDataBytes), 0},
+		{setOp("/", znode.MaxDataBytes+1), znode.BadArguments},
+		{sequential(openACL[0], openACL[0]), 0},
+		{sequential(readers(znode.MaxACL)...), 0},
+		{sequential(append(readers(znode.MaxACL), readers(1)...)...), znode.InvalidACL},
+		{sequential(append(readers(znode.MaxACL-1), own)...), znode.InvalidACL},
+	} {
+		if got := session.write(c.op); got != c.want {
+			t.Errorf("case %d: code = %d, want %d", i, got, c.want)
+		}
+	}
+}
+
+func TestClient_NewIDSkipsImportedSessions(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.MirrorZnodes{Step: znode.StepClaim})
+	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
+		Sessions: []znode.ImportedSession{{ID: 1, TTL: 5000, PasswordHash: passwordHash}},
+		Znodes:   []catalog.ImportedZnode{importedZnode("/orphan", func(z *catalog.ImportedZnode) { z.Owner = 2 })},
+	}))
+	wantEqual(t, "client ID", h.client(), 3)
+}

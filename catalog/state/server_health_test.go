@@ -1,0 +1,311 @@
+package state
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+const testServerTTL catalog.Millis = 10_000
+
+func (h *history) server(id catalog.ServerID) *catalog.Server {
+	h.t.Helper()
+	v, ok := h.last.Server(id)
+	if !ok {
+		h.t.Fatalf("server %d is not registered", id)
+	}
+	return v
+}
+
+// renewAfter lets time pass, and renews the leases of the given servers.
+func (h *history) renewAfter(d catalog.Millis, servers ...catalog.ServerID) {
+	h.env.Lease += d
+	h.must(RenewLeases{Leases: h.leases(servers...)})
+}
+
+// stall lets the leader of a bucket request a successor, and returns the response for the bucket.
+func (h *history) stall(ref catalog.BucketRef, stall catalog.Stall) catalog.Code {
+	h.t.Helper()
+	b, _ := h.bucket(ref)
+	change := catalog.ISRChange{
+		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: ids(b.Leader), Stall: stall,
+	}
+	cmd := catalog.AdjustISR{Server: b.Leader, Incarnation: h.incarnation(b.Leader), Changes: []catalog.ISRChange{change}}
+	return h.must(cmd).Buckets[0]
+}
+
+func (h *history) reportDamage(
+	ref catalog.BucketRef,
+	id catalog.ServerID,
+	assignment catalog.BucketEpoch,
+) catalog.Code {
+	h.t.Helper()
+	report := catalog.LogReport{Bucket: ref, AssignmentEpoch: assignment, Damaged: true}
+	return h.must(catalog.ReportLogs{Server: id, Incarnation: h.incarnation(id), Logs: []catalog.LogReport{report}}).Buckets[0]
+}
+
+func TestStall_EveryReplicaGetsItsTurn(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	wantEqual(t, "unknown stall", h.stall(ref, catalog.StallStorage+1), catalog.ErrInvalidArgument)
+
+	for i, successor := range ids(1, 2, 0) {
+		h.renewAfter(1, 0, 1, 2)
+		before, _ := h.bucket(ref)
+		h.stall(ref, catalog.StallFollowers)
+
+		b, _ := h.bucket(ref)
+		wantEqual(t, "leader", b.Leader, successor)
+		wantEqual(t, "leader epoch", b.LeaderEpoch, catalog.LeaderEpoch(i+1))
+		wantEqual(t, "stalled leader is in the ISR", slices.Contains(b.ISR, before.Leader), false)
+		h.inSync(ref, 0, 1, 2)
+	}
+}
+
+func TestStall_LeaderStaysWithoutFitSuccessor(t *testing.T) {
+	cases := map[string]struct {
+		prepare func(*history, catalog.BucketRef)
+		want    catalog.ServerID
+	}{
+		"renewal is due":     {func(h *history, _ catalog.BucketRef) { h.renewAfter(testServerTTL/2-1, 0) }, 1},
+		"renewal is missed":  {func(h *history, _ catalog.BucketRef) { h.renewAfter(testServerTTL/2, 0) }, 0},
+		"one has renewed":    {func(h *history, _ catalog.BucketRef) { h.renewAfter(testServerTTL/2, 0, 2) }, 2},
+		"one is not in sync": {func(h *history, ref catalog.BucketRef) { h.inSync(ref, 0, 2) }, 2},
+		"one is eligible": {func(h *history, ref catalog.BucketRef) {
+			h.inSync(ref, 0, 2)
+			h.inSync(ref, 0)
+		}, 2},
+		"only an incomplete one has renewed": {func(h *history, ref catalog.BucketRef) {
+			h.inSync(ref, 0, 2)
+			h.renewAfter(testServerTTL/2, 0, 1)
+		}, 0},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			h, ref := replicated(t, 3, catalog.StorageSynced)
+			c.prepare(h, ref)
+			h.stall(ref, catalog.StallStorage)
+			h.wantLeader(ref, c.want)
+			wantEqual(t, "stall is recorded", h.server(0).Stalls == 1, c.want != 0)
+		})
+	}
+}
+
+func TestStall_TwoReplicasDoNotKeepSwapping(t *testing.T) {
+	const retry = retryStalled * testServerTTL
+	cases := map[string]struct {
+		stall catalog.Stall
+		after catalog.Millis
+		want  catalog.ServerID
+	}{
+		"too soon":    {catalog.StallFollowers, retry - 1, 1},
+		"later":       {catalog.StallFollowers, retry, 0},
+		"own storage": {catalog.StallStorage, 1, 0},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			h, ref := replicated(t, 3, catalog.StorageSynced)
+			h.expire(2)
+			h.renewAfter(0, 0, 1)
+			h.stall(ref, catalog.StallFollowers)
+			h.wantLeader(ref, 1)
+
+			h.renewAfter(c.after, 0, 1)
+			h.stall(ref, c.stall)
+			h.wantLeader(ref, c.want)
+		})
+	}
+}
+
+func TestStall_LeaderElectedByLogStepsDownIfLogsCanDecide(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.expire(0, 1, 2)
+	for id := range catalog.ServerID(3) {
+		h.must(h.crashed(id))
+	}
+	h.report(ref, 1, 9)
+	h.report(ref, 2, 5)
+	h.wantLeader(ref, 1)
+
+	h.renewAfter(testServerTTL/2, 1)
+	h.stall(ref, catalog.StallStorage)
+	h.wantLeader(ref, 1)
+
+	h.renewAfter(0, 0, 2)
+	h.stall(ref, catalog.StallStorage)
+	h.wantWaiting(ref, nil, ids(1, 2))
+}
+
+func TestStall_BackoffDoublesAndIsForgotten(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	stallAfter := func(d catalog.Millis) uint32 {
+		h.renewAfter(d, 0, 1, 2)
+		h.inSync(ref, 0, 1, 2)
+		h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}})
+		h.stall(ref, catalog.StallStorage)
+		return h.server(0).Stalls
+	}
+
+	backoff := firstBackoff * testServerTTL
+	wantEqual(t, "stalls", stallAfter(1), 1)
+	wantEqual(t, "dependable", h.last.isDependable(0), false)
+	wantEqual(t, "stalls during the backoff", stallAfter(backoff-1), 1)
+	for want := uint32(2); want <= maxStalls+1; want++ {
+		wantEqual(t, "stalls after the backoff", stallAfter(backoff), min(want, maxStalls))
+		backoff *= 2
+	}
+	wantEqual(t, "stalls much later", stallAfter(forgetStalls*testServerTTL), 1)
+}
+
+func TestDamage_ReplicaIsDiscardedOnlyIfOthersSuffice(t *testing.T) {
+	for storage, want := range map[catalog.Storage]catalog.Recovery{
+		catalog.StorageSynced: catalog.RecoverQuorum, catalog.StorageLocal: catalog.RecoverAll,
+	} {
+		h, ref := replicated(t, 3, storage)
+		wantEqual(t, "response", h.reportDamage(ref, 2, 0), catalog.Done)
+		b, _ := h.bucket(ref)
+		wantEqual(t, "ISR", b.ISR, ids(0, 1))
+		wantEqual(t, "leader epoch", b.LeaderEpoch, 0)
+		wantEqual(t, "degraded", b.Degraded, true)
+		wantEqual(t, "assignment epoch", b.AssignmentEpoch, b.BucketEpoch)
+		wantEqual(t, "stalls of a follower", h.server(2).Stalls, 0)
+		wantEqual(t, "repeated report", h.reportDamage(ref, 2, 0), catalog.ErrInvalidUpdateVersion)
+
+		h.reportDamage(ref, 0, b.AssignmentEpoch)
+		b, _ = h.bucket(ref)
+		wantEqual(t, "leader", b.Leader, 1)
+		wantEqual(t, "leader epoch", b.LeaderEpoch, 1)
+		wantEqual(t, "suspects", b.Suspect, ids(0))
+		wantEqual(t, "recovery", b.Recovery, want)
+		wantEqual(t, "stalls of the leader", h.server(0).Stalls, 1)
+
+		h.reportDamage(ref, 1, b.AssignmentEpoch)
+		h.wantWaiting(ref, nil, ids(0, 1))
+		b, _ = h.bucket(ref)
+		wantEqual(t, "leader epoch without a leader", b.LeaderEpoch, 2)
+	}
+}
+
+func TestDamage_IsNotTrackedWithoutLocalReplica(t *testing.T) {
+	shared, ref := replicated(t, 3, catalog.StorageShared)
+	wantEqual(t, "shared storage", shared.reportDamage(ref, 0, 0), catalog.ErrIneligibleReplica)
+
+	original, ref := replicated(t, 3, catalog.StorageSynced)
+	restored := elsewhere(t, original.last)
+	restored.must(restored.restarted(0))
+	wantEqual(t, "restored bucket", restored.reportDamage(ref, 0, 0), catalog.ErrIneligibleReplica)
+}
+
+func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	report := func(checkpoint uint64, warnings ...string) (hasEvent bool) {
+		_, event := h.try(catalog.ReportLogs{
+			Incarnation: h.incarnation(0), Status: true, Checkpoint: checkpoint, Warnings: warnings,
+		})
+		wantEqual(t, "warnings", h.server(0).Warnings, warnings)
+		wantEqual(t, "servers with warnings", h.last.ServersWithWarnings(), len(warnings))
+		wantEqual(t, "checkpoint", h.server(0).Checkpoint, 5)
+		return event != nil
+	}
+
+	wantEqual(t, "event for a checkpoint", report(5), false)
+	wantEqual(t, "event for a warning", report(4, "disk"), true)
+	wantEqual(t, "event for the same warning", report(5, "disk"), false)
+	wantEqual(t, "event for the recovery", report(5), true)
+}
+
+func TestInventory_OrphansAreReplicasOfUnknownObjects(t *testing.T) {
+	h, known := replicated(t, 3, catalog.StorageSynced)
+	inventory := func(refs ...catalog.BucketRef) catalog.Command {
+		return catalog.ReportLogs{Incarnation: h.incarnation(0), Inventory: true, Unassigned: refs}
+	}
+	orphans := []catalog.BucketRef{{Table: 99}, {Table: known.Table, Partition: catalog.Some[catalog.PartitionID](99)}}
+
+	h.mustNotChange(inventory(known, catalog.BucketRef{Table: known.Table}))
+	h.must(inventory(orphans[0], known, orphans[1]))
+	wantEqual(t, "orphans", h.server(0).Orphans, orphans)
+	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 1)
+	h.mustNotChange(inventory(orphans...))
+
+	h.must(inventory(slices.Repeat(orphans, catalog.MaxOrphans)...))
+	wantEqual(t, "number of orphans", len(h.server(0).Orphans), catalog.MaxOrphans)
+	h.must(inventory())
+	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 0)
+}
+
+func TestLease_RenewalAndExpiryOutcomes(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.renewAfter(1, 0, 0)
+	renewed := h.rev
+	wantRenewal := func(l catalog.Lease, at catalog.Revision, want error) {
+		t.Helper()
+		if err := h.last.RenewalError(l, at); !errors.Is(err, want) {
+			t.Errorf("RenewalError(%v, %d) = %v, want %v", l, at, err, want)
+		}
+	}
+	current := h.leases(0)[0]
+	wantRenewal(current, renewed, nil)
+	wantRenewal(current, renewed+1, catalog.ErrSessionExpired)
+	wantRenewal(catalog.Lease{Incarnation: 1}, renewed, catalog.ErrFenced)
+	wantRenewal(catalog.Lease{ID: 9}, renewed, catalog.ErrSessionExpired)
+
+	end := h.env.Lease + testServerTTL
+	wantEqual(t, "expired servers", len(h.last.ExpiredServers(end-1, 9)), 2)
+	wantEqual(t, "expired servers within a limit", len(h.last.ExpiredServers(end, 2)), 2)
+	expire := ExpireServers{Servers: h.last.ExpiredServers(end, 1)}
+	h.env.Lease = end - 1
+	h.mustNotChange(expire)
+	h.env.Lease = end
+	h.must(expire)
+	wantRenewal(current, renewed, catalog.ErrSessionExpired)
+	h.mustNotChange(expire)
+	h.mustNotChange(RenewLeases{Leases: h.leases(0)})
+}
+
+func TestElectLeaders_ReportsEachBucket(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	beyond := ref
+	beyond.Bucket = 1
+	negative := ref
+	negative.Bucket = -1
+	elect := func(reason catalog.ElectionReason, refs ...catalog.BucketRef) []catalog.Code {
+		return h.mustNotChange(catalog.ElectLeaders{Reason: reason, Buckets: refs}).Buckets
+	}
+
+	const unknown = catalog.ErrUnknownTableOrBucket
+	want := []catalog.Code{catalog.Done, unknown, unknown, unknown}
+	wantEqual(t, "default", elect(catalog.ElectDefault, ref, beyond, negative, catalog.BucketRef{Table: 99}), want)
+	wantEqual(t, "preferred", elect(catalog.ElectPreferred, ref, beyond, negative, catalog.BucketRef{Table: 99}), want)
+
+	h.expire(0)
+	wantEqual(t, "preferred is down", elect(catalog.ElectPreferred, ref), []catalog.Code{catalog.ErrIneligibleReplica})
+	h.expire(1, 2)
+	wantEqual(t, "all are down", elect(catalog.ElectDefault, ref), []catalog.Code{catalog.ErrLeaderNotAvailable})
+}
+
+func TestDamage_FailedLeaderStallsWhateverElseItReports(t *testing.T) {
+	h, led := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]catalog.ServerID{{1, 0, 2}}})
+	reports := []catalog.LogReport{{Bucket: led, Damaged: true}, {Bucket: partitionRef(h, "q", 0), Damaged: true}}
+	h.must(catalog.ReportLogs{Incarnation: h.incarnation(0), Logs: reports})
+	wantEqual(t, "stalls", h.server(0).Stalls, 1)
+}
+
+func TestStall_LeadershipReturnsOnlyAfterBackoff(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.stall(ref, catalog.StallStorage)
+	h.inSync(ref, 0, 1, 2)
+	due := func(now catalog.Millis) int { return len(new(LeaderBalancer).Next(h.last, now)) }
+	wantEqual(t, "elections during the backoff", due(h.env.Wall+balanceDelay), 0)
+
+	h.renewAfter(firstBackoff*testServerTTL, 0, 1, 2)
+	wantEqual(t, "elections at the registration", due(h.env.Wall), 0)
+	wantEqual(t, "elections", due(h.env.Wall+balanceDelay), 1)
+	wantEqual(t, "elections after the clock was set back", due(h.env.Wall-1), 1)
+
+	h.expire(1)
+	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](2)})
+	got := []bool{h.last.isDependable(0), h.last.isDependable(1), h.last.isDependable(2), h.last.isDependable(9)}
+	wantEqual(t, "dependable servers", got, []bool{true, false, false, false})
+}
