@@ -134,7 +134,9 @@ func (c *Cluster) Crash(id string) {
 }
 
 // Kill is like Crash, but only the process fails, so a tablet server keeps its unsynced records. A later Crash can
-// still lose them. Kill has no effect on a stopped node or host.
+// still lose them. A node may lose the write that it has in flight either way.
+//
+// Kill has no effect on a stopped node or host.
 func (c *Cluster) Kill(id string) {
 	c.t.Helper()
 	c.core.Kill(id)

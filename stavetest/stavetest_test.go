@@ -3,10 +3,13 @@ package stavetest_test
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/stavetest"
@@ -74,6 +77,35 @@ func TestCluster_RestartKeepsData(t *testing.T) {
 			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
 				t.Errorf("read from a cluster of %d nodes failed: %v", size, err)
 			}
+		})
+	}
+}
+
+func TestCluster_CrashKeepsCustomDir(t *testing.T) {
+	for name, newDir := range map[string]func(*testing.T) string{
+		"trailing slash": func(t *testing.T) string { return t.TempDir() + "/n1/" },
+		"symbolic link": func(t *testing.T) string {
+			link := filepath.Join(t.TempDir(), "n1")
+			if err := os.Symlink(t.TempDir(), link); err != nil {
+				t.Fatal(err)
+			}
+			return link
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := newDir(t)
+				cl := stavetest.NewCluster(t, 1, func(cfg *stave.Config) { cfg.Dir = dir })
+				if err := put(t, cl.Client(), "k"); err != nil {
+					t.Fatal(err)
+				}
+
+				cl.Crash("n1")
+				cl.Restart("n1")
+				if _, _, err := cl.Client().KeyValue(t.Context(), "k"); err != nil || cl.Dir("n1") != dir {
+					t.Errorf("read in %s: %v; want the key in %s", cl.Dir("n1"), err, dir)
+				}
+			})
 		})
 	}
 }

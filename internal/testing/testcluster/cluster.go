@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -209,7 +208,7 @@ func (c *Cluster) start(id string) {
 		s, err := c.startServer(ctx, cfg)
 		started <- err
 		if err != nil {
-			return nil
+			return nil //nolint:nilerr // the test fails with it below
 		}
 
 		<-ctx.Done() // even if the node has stopped by itself, so that the test can ask why
@@ -482,23 +481,13 @@ func (c *Cluster) Crash(id string) {
 func (c *Cluster) Kill(id string) {
 	c.t.Helper()
 	m := c.machine(id)
-	p := m.Process()
-	if p == nil {
-		return
+	kill := m.Kill
+	if c.program(id) == nil { // the path of a node's directory is part of its configuration
+		kill = m.KillInPlace
 	}
-	if err := m.Kill(); err != nil {
+	if err := kill(); err != nil {
 		c.t.Fatalf("stavetest: %v", err)
 	}
-	if c.program(id) != nil || m.Dir() == p.Dir {
-		return
-	}
-
-	// The path of a node's directory is part of its configuration, so it must not change.
-	<-p.Exited()
-	if err := os.Rename(m.Dir(), p.Dir); err != nil {
-		c.t.Fatalf("stavetest: kill %s: %v", id, err)
-	}
-	m.SetDir(p.Dir)
 }
 
 // Restart stops a node if it is running, and starts it again with its existing data. Restart does

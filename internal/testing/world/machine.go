@@ -121,27 +121,54 @@ func (m *Machine) Kill() error {
 		return nil
 	}
 
-	image, err := m.copyNextToDir()
+	original, image, err := m.copyNextToDir()
 	if err != nil {
 		return fmt.Errorf("kill the process on %s: %w", m.Name, err)
 	}
 	m.SetDir(image)
-	p.isDirReplaced = true
+	p.replacedDir = original
 	m.process.Store(nil)
 	p.abandon()
 	return nil
 }
 
-func (m *Machine) copyNextToDir() (image string, err error) {
-	dir := m.Dir()
-	if err := os.MkdirAll(dir, 0o700); err != nil { // the process may not have created it yet
-		return "", err
+// KillInPlace is like Kill, but keeps the path of the directory. It therefore waits until the program has returned.
+func (m *Machine) KillInPlace() error {
+	p := m.Process()
+	if err := m.Kill(); err != nil {
+		return err
 	}
-	image, err = os.MkdirTemp(filepath.Dir(dir), m.Name+".")
+	if p == nil || p.replacedDir == "" {
+		return nil
+	}
+
+	<-p.exited
+	if err := os.Rename(m.Dir(), p.replacedDir); err != nil {
+		return fmt.Errorf("kill the process on %s: %w", m.Name, err)
+	}
+	m.SetDir(p.Dir)
+	return nil
+}
+
+// copyNextToDir returns the paths of the machine's directory and of a new copy, without symbolic links.
+func (m *Machine) copyNextToDir() (original, image string, err error) {
+	if err := os.MkdirAll(m.Dir(), 0o700); err != nil { // the process may not have created it yet
+		return "", "", err
+	}
+	absolute, err := filepath.Abs(m.Dir())
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
-	return image, copyDir(image, dir)
+	original, err = filepath.EvalSymlinks(absolute)
+	if err != nil {
+		return "", "", err
+	}
+
+	image, err = os.MkdirTemp(filepath.Dir(original), m.Name+".")
+	if err != nil {
+		return "", "", err
+	}
+	return original, image, copyDir(image, original)
 }
 
 // CopyDir copies the machine's directory as it is at one instant, like a volume snapshot. Outside a bubble,

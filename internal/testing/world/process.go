@@ -25,8 +25,8 @@ type Process struct {
 	crashed chan struct{}
 	exited  chan struct{}
 
-	// isDirReplaced is valid once crashed is closed. It is set if the machine continues with a copy of Dir.
-	isDirReplaced bool
+	// replacedDir is valid once crashed is closed. It is the real path of Dir if the machine continues with a copy.
+	replacedDir string
 
 	// These are valid once exited is closed.
 	err          error
@@ -45,8 +45,8 @@ func (p *Process) run(ctx context.Context, program Program) {
 	p.isUnexpected = ctx.Err() == nil
 	p.releaseNetwork((*memnet.Network).CloseAll)
 
-	if p.HasCrashed() && p.isDirReplaced {
-		_ = os.RemoveAll(p.Dir) // only to save space
+	if p.HasCrashed() && p.replacedDir != "" {
+		_ = os.RemoveAll(p.replacedDir) // KillInPlace reports what is left
 	}
 }
 

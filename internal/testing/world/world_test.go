@@ -87,7 +87,7 @@ func TestCrash_LosesBlockedWriteInRealTime(t *testing.T) {
 	testkit.Must(first.Put(t.Context(), "synced", nil))(t)
 
 	repair := m.Disk.Hang()
-	go first.Put(t.Context(), "in flight", nil) //nolint:errcheck // the crash interrupts it
+	go first.Put(t.Context(), "in flight", nil) // the crash interrupts it
 	testkit.AwaitState(t, "a blocked write", func() (bool, string) { return m.Disk.Counts().Stalled > 0, "none" })
 	testkit.NoError(t, m.Crash())
 	repair()
