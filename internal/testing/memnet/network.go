@@ -106,8 +106,11 @@ func (n *Network) Host(name string) *Host { return &Host{network: n, name: name}
 
 // Cut stops all traffic from one host to another, including bytes that are already in flight. It
 // does not affect the opposite direction.
-func (n *Network) Cut(from, to string) {
-	n.change(func() { n.link(from, to).cut = true })
+func (n *Network) Cut(from, to string) { n.SetCut(from, to, true) }
+
+// SetCut cuts or restores one direction between two hosts.
+func (n *Network) SetCut(from, to string, isCut bool) {
+	n.change(func() { n.link(from, to).cut = isCut })
 }
 
 // CutBoth cuts both directions between two hosts.

@@ -44,6 +44,8 @@ type Disk struct {
 // Counts contains the number of writes that faults have affected.
 type Counts struct {
 	Full, Stalled int64
+	// Lost counts the writes that were in flight at a crash, and did not reach the file.
+	Lost int64
 }
 
 // Counts returns the totals since the disk was created.
@@ -149,11 +151,12 @@ type access struct {
 }
 
 func (a access) Before(op raftlog.Op) error {
-	if err := a.awaitHalfSync(op); err != nil {
-		return err
+	if a.hasCrashed() {
+		return syscall.EIO
 	}
 
-	for {
+	a.awaitHalfSync(op)
+	for !a.hasCrashed() {
 		repaired, err := a.disk.admit(op)
 		if repaired == nil {
 			return err
@@ -161,14 +164,24 @@ func (a access) Before(op raftlog.Op) error {
 		select {
 		case <-repaired:
 		case <-a.crashed:
-			return syscall.EIO
 		}
 	}
+
+	a.disk.mu.Lock()
+	defer a.disk.mu.Unlock()
+	a.disk.counts.Lost++
+	return syscall.EIO
 }
 
-func (a access) After(op raftlog.Op) error { return a.awaitHalfSync(op) }
+func (a access) After(op raftlog.Op) error {
+	a.awaitHalfSync(op)
+	if a.hasCrashed() {
+		return syscall.EIO
+	}
+	return nil
+}
 
-func (a access) awaitHalfSync(op raftlog.Op) error {
+func (a access) awaitHalfSync(op raftlog.Op) {
 	a.disk.mu.Lock()
 	duration := time.Duration(syncsPerOp[op]) * a.disk.syncTime / 2
 	a.disk.mu.Unlock()
@@ -179,12 +192,14 @@ func (a access) awaitHalfSync(op raftlog.Op) error {
 		case <-a.crashed:
 		}
 	}
+}
 
+func (a access) hasCrashed() bool {
 	select {
 	case <-a.crashed:
-		return syscall.EIO
+		return true
 	default:
-		return nil
+		return false
 	}
 }
 
