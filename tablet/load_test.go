@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -57,6 +58,12 @@ func TestLoad_OutageIsLimited(t *testing.T) {
 	// Config.TTL documents a failover within 1.5 TTLs.
 	const failoverTime = ttl*3/2 + time.Second
 
+	// A server that can identify its previous lock does not wait for its old lease.
+	restartTime := failoverTime
+	if runtime.GOOS == "linux" {
+		restartTime = ttl
+	}
+
 	for name, tt := range map[string]struct {
 		maxOutage time.Duration
 		inject    func(*group)
@@ -78,6 +85,13 @@ func TestLoad_OutageIsLimited(t *testing.T) {
 		}},
 		"all servers lose power": {failoverTime, func(g *group) {
 			g.powerOff(0, 1, 2)
+			g.bootLossy(0, 1, 2)
+		}},
+		"all servers restart with their locks": {restartTime, func(g *group) {
+			for id := range catalog.ServerID(3) {
+				g.kill(id)
+			}
+			g.dropUnsynced(0, 1, 2)
 			g.bootLossy(0, 1, 2)
 		}},
 	} {
