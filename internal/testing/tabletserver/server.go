@@ -70,7 +70,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	peers := NewClient(network.Dial)
 	defer peers.Close()
 
-	var h handler
+	h := handler{noSync: cfg.NoSync}
 	frontend := &rowFrontend{peers: peers}
 	mux := http.NewServeMux()
 	mux.Handle("/", &h)
@@ -147,6 +147,7 @@ type handler struct {
 	shared *sharedStore                  // set before server, if the storage is shared
 	logs   *Server                       // set before server otherwise
 	store  *Store                        // set if logs is
+	noSync bool
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -190,6 +191,9 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		offset, err := h.logs.Append(r.Context(), req, body)
 		if err != nil {
 			return nil, err
+		}
+		if !h.noSync {
+			h.store.checkSynced(req.Bucket, offset)
 		}
 		return json.Marshal(Ack{Offset: offset, Epoch: epoch})
 	case "/read":

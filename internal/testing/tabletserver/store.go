@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -120,6 +121,20 @@ func (s *Store) findOpen(b routing.TableBucket) *Log {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.logs[b]
+}
+
+// checkSynced reports a record that is acknowledged before this server has synced it. The other replicas would
+// hide that bug, unless they lost their rows at the same time.
+func (s *Store) checkSynced(b routing.TableBucket, offset catalog.LogOffset) {
+	l := s.findOpen(b)
+	if l == nil {
+		return
+	}
+
+	c := l.current()
+	if offset >= c.Synced && offset < c.End() {
+		s.reportMisuse(b, fmt.Sprintf("offset %d was acknowledged, but the log is only synced up to %d", offset, c.Synced))
+	}
 }
 
 // Delete implements tablet.LogStore.
