@@ -19,7 +19,7 @@ table() {
 KIND   NAME       TIME  NEEDS                                  DESCRIPTION
 suite  check      15m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
 suite  race       30m   cc                                     all tests, or those of PKGS, with the race detector
-suite  simulate   5m    -                                      SEEDS simulations of each kind, or only that of SEED
+suite  simulate   5m    -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
 suite  model      15m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
 suite  mutants    1h    -                                      the tests detect every bug in testdata/mutants
 suite  fuzz       20m   -                                      make fuzz
@@ -120,7 +120,7 @@ suite_race() {
 
 suite_simulate() {
 	step chaos random --net sim --seed "$SEED" --seeds "$SEEDS" --quiet --report "$REPORTS/nodes"
-	step chaos random --net sim --tablets 4 --seed "$SEED" --seeds "$SEEDS" --quiet --report "$REPORTS/rows"
+	step chaos random --net sim --tablets 3,4 --seed "$SEED" --seeds "$SEEDS" --quiet --report "$REPORTS/rows"
 }
 
 suite_model() {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
@@ -95,16 +96,25 @@ func TestScripts_Mistakes(t *testing.T) {
 		"cluster 3\nkill n1":                                 ":2: the script has no 'check'",
 		"cluster 3\n[sim] check":                             ":2: the script has no 'check'",
 		"kill n1\ncluster 3\ncheck":                          ":1: kill: must come after 'cluster'",
-		"cluster 3\n\n# comment\nisolat n1\ncheck":           ":4: isolat n1: unknown command",
+		"cluster 3\n\n# comment\nisolat n1\ncheck":           ":4: isolat n1: unknown command; 'stave-chaos faults'",
 		"cluster 3\n? kill n4\ncheck":                        `:2: kill: unknown node "n4"`,
 		"cluster 3\n[netns] slow n1 fast\ncheck":             `:2: slow: invalid duration "fast"`,
 		"cluster 3\nsleep 1\ncheck":                          `:2: sleep: invalid duration "1"`,
 		"cluster 3\nstdout '('\ncheck":                       ":2: stdout: error parsing regexp",
 		"cluster 3\nwriters 1 for 1s kw\ncheck":              `:2: writers: unknown workload "kw"`,
 		"cluster 3\nwriters 1 for 1s &\ncheck":               ":3: check: a command is still running",
-		"cluster 3\nnemesis majorities-ring for 1s\ncheck":   ":2: nemesis: nemesis majorities-ring needs at least 4 nodes",
-		"cluster 3\npartition n1 n2\ncheck":                  ":2: partition: usage: partition NODES | NODES",
+		"cluster 3\nnemesis ring for 1s\ncheck":              ":2: nemesis: not supported: the cluster needs at least 4 nodes",
+		"cluster 3\npartition n1 n2\ncheck":                  ":2: partition: usage: partition HOSTS | HOSTS",
 		"cluster 3\npartition n1 n2 | n2 n3\ncheck":          ":2: partition: n2 is in more than one group",
+		"cluster 3\nsick-silent leader\ncheck":               ":2: sick-silent: not supported: the cluster needs the option simulation",
+		"cluster 3\nwipe t0\ncheck":                          ":2: wipe: not supported: the cluster needs the option tablets=N",
+		"cluster 3 tablets=3\ndisk-full t0\ncheck":           ":2: disk-full: t0 is not a node",
+		"cluster 3\nthrottle n1\ncheck":                      ":2: throttle: usage: throttle HOSTS RATE",
+		"cluster 3\nnemesis kil for 1s\ncheck":               `:2: nemesis: unknown fault "kil"`,
+		"cluster 3 simulation\nload kv=1\ncheck":             ":2: load: a simulation runs its own workloads",
+		"cluster 3 simulation spares=1\ncheck":               ":1: cluster: a simulation has its own machines",
+		"cluster 3\nkill tablets\ncheck":                     `:2: kill: unknown node "tablets"`,
+		"cluster 3\nkill victim\ncheck":                      ":2: kill: the selector victim must come after",
 		"cluster 3\ncut n1 n1\ncheck":                        ":2: cut: FROM and TO are both n1",
 		"cluster 3\ncheck effective kil":                     `:2: check: unknown fault "kil"`,
 		"cluster 3\ncheck\nkill n1":                          ":3: kill: must come before 'check'",
@@ -183,6 +193,29 @@ func TestRun_InterruptedStart(t *testing.T) {
 	})
 }
 
+// An interrupt during the final checks does not hide that a command has failed.
+func TestRun_InterruptedAfterFailure(t *testing.T) {
+	t.Parallel()
+	s := testkit.Must(script.Parse(writeFile(t, "s.txt", "cluster 1\nkill n1\nawait leader within 1s\ncheck")))(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		runner := script.Runner{
+			Kind: cluster.Sim, Dir: t.TempDir(), Log: t.Output(),
+			Open: func(cfg cluster.Config) (*cluster.Cluster, error) { return cluster.NewSim(cfg), nil },
+			Progress: func(_ string, args ...any) {
+				if strings.Contains(fmt.Sprint(args...), "await") {
+					time.AfterFunc(time.Second+time.Millisecond, interrupt)
+				}
+			},
+		}
+		if r := runner.Run(ctx, s); r.Status() != history.Fail || ctx.Err() == nil {
+			t.Errorf("status = %s with the context's error %v, want %s after an interrupt", r.Status(), ctx.Err(), history.Fail)
+		}
+	})
+}
+
 func TestRun_BinaryExits(t *testing.T) {
 	t.Parallel()
 	binary, err := exec.LookPath("false")
@@ -218,7 +251,13 @@ func TestRun_Verdicts(t *testing.T) {
 			"cluster 1\nkill all\nwriters 1 for 1s kv locks znode-order\ncheck exactly-once leases session-order", 1,
 			`(?s)"exactly-once" was not.*"leases".*"session-order"`,
 		},
-		"fault without effect": {"cluster 1\ncheck effective kill", 1, `"kill" did not occur`},
+		"effect by the fault's name": {"cluster 1\ndisk-ro n1\nrestart n1\ncheck effective disk-ro restart", 0, "PASS"},
+		"fault on a stopped node":    {"cluster 1\nkill n1\ndisk-ro n1\ncheck effective disk-ro", 1, `"disk-ro" did not occur`},
+		"removed victim stays down": {
+			"cluster 1 spares=1\nchange-members\nvictim n2\nchange-members\nrestart victim\ncheck", 0, "PASS",
+		},
+		"restore without a copy": {"cluster 1 tablets=3\nrestore-dir t0\ncheck", 1, "t0 has not been copied"},
+		"fault without effect":   {"cluster 1\ncheck effective kill", 1, `"kill" did not occur`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -227,10 +266,65 @@ func TestRun_Verdicts(t *testing.T) {
 	}
 }
 
-func TestRandom_Sim(t *testing.T) {
-	testkit.FullOnly(t)
+func TestRandom_Passes(t *testing.T) {
+	for name, args := range map[string][]string{
+		"simulation": {"--seeds=2", "--nodes=3"},
+		"rows":       {"--seeds=2", "--tablets=3,4"},
+		"archive":    {"--seeds=2", "--archive", "--duration=8s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name == "archive" {
+				testkit.FullOnly(t)
+			}
+			t.Parallel()
+			// A stalling leader can still make calls late.
+			args := append([]string{"random", "--net=sim", "--seed=1", "--except=sick-stalls"}, args...)
+			dir := staveChaos(t, args, 0, `2 passed, 0 failed`, `\d+ calls, .*\d+ start`)
+			if reports, _ := os.ReadDir(dir); len(reports) > 0 {
+				t.Errorf("found reports %v, want none for seeds that pass", reports)
+			}
+		})
+	}
+}
+
+// A run that fails prints its script, and that script fails in the same way.
+func TestRandom_PrintsScriptThatRepeatsFailure(t *testing.T) {
 	t.Parallel()
-	staveChaos(t, []string{"random", "--net=sim", "--duration=15s", "--seed=1"}, 0, "PASS  random")
+	args := []string{
+		"random", "--net=sim", "--seed=3", "--archive", "--nemesis=isolate,kill", "--duration=1s", "--max-outage=1ms",
+	}
+	const problem = `availability: .* limit of 1ms`
+	dir := staveChaos(t, args, 1, problem, `(?s)script, saved as .*script.txt:\n.*cluster 3 .*victim .*recover.*check\n`)
+
+	file := filepath.Join(dir, "random", "script.txt")
+	if !strings.Contains(readFile(t, dir, "random", "report.html"), "load kv=4") {
+		t.Error("the report does not contain the script")
+	}
+	staveChaos(t, []string{"run", file, "--net=sim", "--seed=3"}, 1, problem)
+}
+
+func TestRandom_RejectsInvalidFlags(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--nemesis=kil":                `--nemesis: unknown fault "kil"`,
+		"--except=resume":              "--except: resume is never injected at random",
+		"--nodes=3,2":                  "--nodes is 2, want 3 to 7",
+		"--tablets=2":                  "--tablets is 2, want 3 to 7",
+		"--max-outage=1s":              "--max-outage needs --net sim",
+		"--nemesis=kill --except=kill": "exclude each other",
+		"--seeds=0":                    "--seeds is 0, want at least 1",
+		"--no-sync":                    "--no-sync needs --tablets",
+		"--standard-knobs=client":      "--standard-knobs needs a simulation",
+		"--net=sim --max-outage=1s":    "--max-outage needs --archive",
+		"--net=sim --duration=0s":      "--duration is 0s, want a positive value",
+	} {
+		staveChaos(t, append([]string{"random"}, strings.Fields(flags)...), 2, want)
+	}
+}
+
+func TestRandom_SkipsWithoutSupportedFault(t *testing.T) {
+	t.Parallel()
+	staveChaos(t, []string{"random", "--net=sim", "--nodes=3", "--nemesis=reject,wipe"}, 3,
+		`no fault is left: .*did not inject wipe `)
 }
 
 // A run against an embedded node leaves its data as it was.

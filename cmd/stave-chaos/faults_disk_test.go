@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -79,8 +80,8 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			lead := c.awaitLeader("")
 			var cure func() error
 			if fault == "hang" {
-				testkit.NoError(t, c.Disk(cluster.DiskFrozen, lead))
-				cure = func() error { return c.Disk(cluster.DiskHealthy, lead) }
+				testkit.NoError(t, c.Disk(testdisk.Frozen, lead))
+				cure = func() error { return c.Disk(testdisk.Healthy, lead) }
 			} else {
 				ballast := fillDisk(t, filepath.Dir(c.LogDir(lead)))
 				cure = func() error { return os.Remove(ballast) }

@@ -108,9 +108,6 @@ func mutants(t *testing.T) []mutant {
 	return out
 }
 
-// seedLine matches the report of a simulation run that found a problem.
-var seedLine = regexp.MustCompile(`seed \d+: \d+ problems\n.*|seed \d+ is stuck.*`)
-
 // failedLine matches the output of a test that failed or panicked, but not the output of a failed
 // build.
 var failedLine = regexp.MustCompile(`(?m)^\s*--- FAIL: |^panic: `)
@@ -118,8 +115,8 @@ var failedLine = regexp.MustCompile(`(?m)^\s*--- FAIL: |^panic: `)
 // failedRun matches the output of stave-chaos for a failed run, up to its first problem.
 var failedRun = regexp.MustCompile(`(?m)^FAIL .*\n.*`)
 
-// mutantBudget is the time limit for detecting one mutant, including the build.
-const mutantBudget = 10 * time.Minute
+// mutantBudget is the time limit for detecting one mutant with stave-chaos.
+const mutantBudget = 30 * time.Minute
 
 // Every mutant still applies to the current code. With -mutants, it must also compile.
 func TestMutants_Fit(t *testing.T) {
@@ -152,54 +149,63 @@ func TestMutants(t *testing.T) {
 			}
 
 			started := time.Now()
-			if m.unit != "" {
-				pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
-				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "-run", tests, "../../"+pkg).
-					CombinedOutput()
-				if err == nil || !failedLine.Match(out) || strings.Contains(string(out), "panic: test timed out") {
-					t.Fatalf("%s\nthe tests of %s did not detect this mutant: %v\n%s", m.why, m.unit, err, out)
-				}
-				t.Logf("%s\ndetected after %s by the tests of %s: %s", m.why, time.Since(started).Round(time.Second), m.unit,
-					firstProblem(string(out)))
-				return
+			problem := m.detect(t, overlay)
+			took := time.Since(started).Round(time.Second)
+			if problem == "" {
+				t.Fatalf("%s\nthis mutant was not detected within %s", m.why, took)
 			}
-			if m.simulate != "" {
-				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../cmd/internal/chaos/simulation",
-					"-run", "TestSimulate$",
-					"-first", "-seeds", "1000", "-only", m.simulate, "-keep", dir).CombinedOutput()
-				found := seedLine.FindString(string(out))
-				if err == nil || found == "" {
-					t.Fatalf("%s\n1,000 simulation runs did not detect this mutant: %v\n%s", m.why, err, out)
-				}
-				t.Logf("%s\ndetected after %s by the simulation: %.300s", m.why, time.Since(started).Round(time.Second), found)
-				return
-			}
-
-			bin := buildMutant(t, overlay, "stave-chaos")
-			ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
-			defer cancel()
-
-			for round := range 6 {
-				args := []string{"random", "--duration", "15s", fmt.Sprint("--seed=", 1+round/2)}
-				if m.script != "" {
-					args = []string{"run", filepath.Join(scriptsDir, m.script+".txt"), fmt.Sprint("--seed=", 1+round)}
-				} else if round%2 == 1 {
-					args = []string{"run", scriptsDir, fmt.Sprint("--seed=", 1+round/2)}
-				}
-
-				out, _ := exec.CommandContext(ctx, bin, append(args, "--net", "sim", "--report", dir)...).CombinedOutput()
-				if ctx.Err() != nil {
-					break
-				}
-				if found := failedRun.Find(out); found != nil {
-					t.Logf("%s\ndetected after %s, in round %d: %.400s", m.why, time.Since(started).Round(time.Second), round+1,
-						found)
-					return
-				}
-			}
-			t.Errorf("%s\nthis mutant was not detected within %s", m.why, time.Since(started).Round(time.Second))
+			t.Logf("%s\ndetected after %s: %.400s", m.why, took, problem)
 		})
 	}
+}
+
+// detect returns the first problem that the mutant causes, or "" if there is none.
+func (m mutant) detect(t *testing.T, overlay string) string {
+	if m.unit != "" {
+		return m.runUnitTests(t, overlay)
+	}
+
+	bin := buildMutant(t, overlay, "stave-chaos")
+	ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
+	defer cancel()
+
+	for _, args := range m.attempts() {
+		args = append(args, "--net=sim", "--fail-fast", "--report", filepath.Dir(overlay))
+		cmd := exec.CommandContext(ctx, bin, args...)
+		out, _ := cmd.CombinedOutput() // the exit code does not say whether a run has failed
+		if found := failedRun.Find(out); found != nil {
+			return string(found)
+		}
+	}
+	return ""
+}
+
+// attempts returns the command lines of stave-chaos that may detect the mutant, in order.
+func (m mutant) attempts() (all [][]string) {
+	switch {
+	case m.simulate != "":
+		return [][]string{{"random", "--nemesis", m.simulate, "--duration=8s", "--seed=1", "--seeds=1000"}}
+	case m.script != "":
+		for seed := 1; seed <= 6; seed++ {
+			all = append(all, []string{"run", filepath.Join(scriptsDir, m.script+".txt"), fmt.Sprint("--seed=", seed)})
+		}
+	default:
+		for seed := 1; seed <= 3; seed++ {
+			all = append(all, []string{"random", "--archive", "--duration=15s", fmt.Sprint("--seed=", seed)})
+			all = append(all, []string{"run", scriptsDir, fmt.Sprint("--seed=", seed)})
+		}
+	}
+	return all
+}
+
+func (m mutant) runUnitTests(t *testing.T, overlay string) string {
+	pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
+	out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "-run", tests, "../../"+pkg).CombinedOutput()
+	if err == nil || !failedLine.Match(out) || strings.Contains(string(out), "panic: test timed out") {
+		t.Logf("the tests of %s: %v\n%s", m.unit, err, out)
+		return ""
+	}
+	return firstProblem(string(out))
 }
 
 // buildMutant builds a binary in cmd with an overlay, and returns its path.

@@ -47,13 +47,14 @@ type app struct {
 	mu  sync.Mutex
 	out io.Writer
 
-	net, report    string
-	binaries       []string
-	upgrade        string
-	program, table string
-	maxStall       time.Duration
-	seed           uint64
-	quiet          bool
+	net, report            string
+	binaries               []string
+	upgrade                string
+	program, table         string
+	maxStall               time.Duration
+	seed                   uint64
+	parallel               int
+	quiet, failFast, debug bool
 }
 
 func (a *app) printf(format string, args ...any) {
@@ -93,7 +94,7 @@ func Run(ctx context.Context, stdout, stderr io.Writer, args []string) int {
 	}
 
 	root.PersistentFlags().StringVar(&a.report, "report", "", "write the reports to `DIR` (default chaos-reports/TIME)")
-	root.AddCommand(a.runCommand(), a.randomCommand(), a.checkCommand())
+	root.AddCommand(a.runCommand(), a.randomCommand(), a.checkCommand(), a.faultsCommand())
 	root.SetArgs(append([]string{}, args...)) // nil would select os.Args
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -127,7 +128,7 @@ func (a *app) repeat(cmd *cobra.Command, args ...string) string {
 			values = list.GetSlice()
 		}
 		switch f.Name {
-		case "report", "seed", "parallel", "quiet":
+		case "report", "seed", "seeds", "parallel", "quiet", "fail-fast":
 			return // the seed is added below, and the others do not affect a run
 		default:
 			for _, v := range values {

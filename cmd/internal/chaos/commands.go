@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/faults"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/cmd/internal/chaos/report"
 	"github.com/stavedb/stave/cmd/internal/chaos/script"
@@ -34,10 +34,13 @@ func (a *app) addClusterFlags(cmd *cobra.Command) {
 		"how long a bucket of the program may accept no write while a majority is connected")
 	f.Uint64Var(&a.seed, "seed", 0, "seed for the workloads and the faults (default random)")
 	f.BoolVarP(&a.quiet, "quiet", "q", false, "print only the results")
+	f.IntVar(&a.parallel, "parallel", 0, "number of runs at a time (default 1, or one per CPU for sim)")
+	f.BoolVar(&a.failFast, "fail-fast", false, "start no more runs after one has failed")
+	f.BoolVar(&a.debug, "debug", false, "record the nodes' debug messages in virtual time")
 }
 
-// newJob returns a job for a cluster with the given nodes.
-func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
+// chooseBackend sets a.net to its default if necessary, and validates it.
+func (a *app) chooseBackend() error {
 	needsNamespaces := len(a.binaries) > 0 || a.program != ""
 	if a.net == "" && needsNamespaces {
 		a.net = cluster.Netns
@@ -45,10 +48,18 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 
 	a.net = cmp.Or(a.net, cluster.Proxy)
 	if !slices.Contains(cluster.Backends, a.net) {
-		return nil, usageError("--net is %q, want one of %v", a.net, cluster.Backends)
+		return usageError("--net is %q, want one of %v", a.net, cluster.Backends)
+	}
+	return nil
+}
+
+// newJob returns a job for a cluster with the given nodes.
+func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
+	if err := a.chooseBackend(); err != nil {
+		return nil, err
 	}
 
-	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
+	j := &job{Net: a.net, Seed: a.seed, Debug: a.debug, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
 	var err error
 	j.Program, err = a.resolveProgram()
 	if err != nil {
@@ -158,7 +169,6 @@ func installedStave() string {
 }
 
 func (a *app) runCommand() *cobra.Command {
-	var parallel int
 	var remote remoteOptions
 	cmd := &cobra.Command{
 		Use:   "run SCRIPT...",
@@ -187,10 +197,7 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 			if err != nil {
 				return err
 			}
-			if parallel <= 0 && a.net == cluster.Sim {
-				parallel = runtime.GOMAXPROCS(0)
-			}
-			return a.runJobs(cmd.Context(), jobs, max(1, parallel))
+			return a.runJobs(cmd.Context(), jobs)
 		},
 	}
 
@@ -201,7 +208,6 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 		"",
 		"`PATH` of the binary that a script's upgrade command installs",
 	)
-	cmd.Flags().IntVar(&parallel, "parallel", 0, "number of scripts to run at a time (default 1, or one per CPU for sim)")
 	remote.addFlags(cmd)
 	return cmd
 }
@@ -273,104 +279,21 @@ func scriptFiles(paths []string) (files []string, err error) {
 	return files, nil
 }
 
-func (a *app) randomCommand() *cobra.Command {
-	var o randomOptions
-	cmd := &cobra.Command{
-		Use:   "random",
-		Short: "Inject random faults while all workloads run",
-		Long: `Inject random faults while all workloads run. By default, each round combines two faults of any
-kinds that the backend supports. With --nemesis, each round injects one of the named faults.
-
-With --tablets, the only workload appends rows to replicating tablet servers. Each round then also
-injects faults into those servers, moves buckets or restores a backup.
-
-With --program, each node's machine runs your server, and each round injects one nemesis while its
-rows are written, read and rescaled.
-
-The history is kept in memory. With --heavy, a duration above 30 minutes is therefore divided into
-equal runs, each with a new cluster and the next seed.`,
-		Example: `  stave-chaos random --duration 10m --net netns
-  stave-chaos random --nodes 5 --nemesis majorities-ring,bridge,kill
-  stave-chaos random --tablets 4 --duration 30m --net netns`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := o.validate(); err != nil {
-				return err
+func (a *app) faultsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "faults",
+		Short: "List the faults that scripts can call and that random draws from",
+		Args:  cobra.NoArgs,
+		Run: func(*cobra.Command, []string) {
+			a.printf("%s\n\n", faults.SelectorHelp)
+			for _, f := range faults.Table {
+				a.printf("%s\n    %s\n", strings.TrimSpace(f.Name+" "+f.Usage()), f.Help)
+				if len(f.Needs) > 0 {
+					a.printf("    Needs: %s\n", f.DescribeNeeds())
+				}
 			}
-			hasOwnLoad := o.Tablets > 0 || o.Heavy
-			if a.program != "" && hasOwnLoad {
-				return usageError("--program cannot be combined with --tablets or --heavy")
-			}
-			jobs, err := a.randomJobs(cmd, o)
-			if err != nil {
-				return err
-			}
-			return a.runJobs(cmd.Context(), jobs, 1)
 		},
 	}
-
-	a.addClusterFlags(cmd)
-	f := cmd.Flags()
-	f.DurationVar(&o.Duration, "duration", time.Minute, "how long to inject faults")
-	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes")
-	f.IntVar(&o.Tablets, "tablets", 0, "number of replicating tablet servers")
-	f.BoolVar(&o.NoSync, "no-sync", false, "let the tablet servers acknowledge rows before they sync them")
-	f.StringSliceVar(&o.Nemeses, "nemesis", nil, "inject only these faults: "+strings.Join(cluster.Nemeses, ", "))
-	f.BoolVar(&o.Heavy, "heavy", false, "run about 500 callers at full speed instead of about 35 with pauses")
-	f.DurationVar(&o.MaxOutage, "max-outage", 0,
-		"in virtual time, fail if a client that reaches a majority has no successful call for longer")
-	return cmd
-}
-
-// maxHeavyRun limits the memory for the history, which grows by about 130 MB per minute and busy core.
-const maxHeavyRun = 30 * time.Minute
-
-// randomJobs returns the runs that together last for o.Duration.
-func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
-	jobs := make([]*job, 1)
-	if o.Heavy && o.Duration > maxHeavyRun {
-		jobs = make([]*job, (o.Duration-1)/maxHeavyRun+1)
-		o.Duration /= time.Duration(len(jobs))
-		if err := cmd.Flags().Set("duration", o.Duration.String()); err != nil { // for the command that repeats a run
-			return nil, err
-		}
-	}
-
-	for i := range jobs {
-		name := "random"
-		if len(jobs) > 1 {
-			name = fmt.Sprint("random/seed-", a.seed)
-		}
-		j, err := a.newJob(name, a.repeat(cmd), o.clusterConfig().NodeIDs())
-		if err != nil {
-			return nil, err
-		}
-		j.Random = o
-		jobs[i] = j
-		a.seed++
-	}
-	return jobs, nil
-}
-
-func (o randomOptions) validate() error {
-	if o.Duration <= 0 {
-		return usageError("--duration is %s, want a positive value", o.Duration)
-	}
-	if o.Nodes < 3 || o.Nodes > 7 {
-		return usageError("--nodes is %d, want 3 to 7", o.Nodes)
-	}
-	wantsTablets := o.Tablets != 0 || o.NoSync
-	validTablets := o.Tablets >= history.RowReplicas && o.Tablets <= 7
-	if wantsTablets && !validTablets {
-		return usageError("--tablets is %d, want %d to 7", o.Tablets, history.RowReplicas)
-	}
-
-	for _, name := range o.Nemeses {
-		if err := cluster.CheckNemesis(name, o.Nodes); err != nil {
-			return usageError("--nemesis: %w", err)
-		}
-	}
-	return nil
 }
 
 func (a *app) checkCommand() *cobra.Command {

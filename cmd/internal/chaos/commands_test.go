@@ -24,7 +24,7 @@ func TestRandomJobs(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		jobs, err := a.randomJobs(cmd, randomOptions{Nodes: 3, Heavy: tt.heavy, Duration: tt.total})
+		jobs, err := a.randomJobs(cmd, randomOptions{seeds: 1, heavy: tt.heavy, duration: tt.total})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,7 +33,7 @@ func TestRandomJobs(t *testing.T) {
 		for i, j := range jobs {
 			reports[j.ReportDir] = true
 			want := fmt.Sprintf("--duration=%s --seed=%d", tt.each, 7+i)
-			if j.Random.Duration != tt.each || j.Seed != uint64(7+i) || !strings.HasSuffix(j.Repeat, want) {
+			if j.Random.Schedule.Duration != tt.each || j.Seed != uint64(7+i) || !strings.HasSuffix(j.Repeat, want) {
 				t.Errorf("run %d of %s = %+v, want %s", i, tt.total, j, want)
 			}
 		}

@@ -6,10 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -44,8 +47,15 @@ func probeNamespaces() error {
 	return err
 }
 
+// progressInterval is the number of runs between two progress lines, if runs that pass print nothing.
+const progressInterval = 10
+
 // runJobs runs jobs in worker processes and prints their results.
-func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
+func (a *app) runJobs(ctx context.Context, jobs []*job) error {
+	parallel := max(1, a.parallel)
+	if a.parallel <= 0 && a.net == cluster.Sim {
+		parallel = runtime.GOMAXPROCS(0)
+	}
 	if a.net == cluster.Netns {
 		if err := checkNamespaces(); err != nil {
 			return err
@@ -60,10 +70,13 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 	errs := make([]error, len(jobs))
 	slots := make(chan struct{}, parallel)
 	var all sync.WaitGroup
+	var hasFailed atomic.Bool
+	var finished atomic.Int64
 	started := 0
 	for i, j := range jobs {
 		slots <- struct{}{}
-		if ctx.Err() != nil {
+		isAborted := a.failFast && hasFailed.Load()
+		if ctx.Err() != nil || isAborted {
 			break
 		}
 
@@ -82,8 +95,18 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 
 			start := time.Now()
 			runs[i], errs[i] = runJob(ctx, j, show)
-			if errs[i] == nil {
+			if errs[i] != nil {
+				return
+			}
+
+			if runs[i].Status == history.Fail {
+				hasFailed.Store(true)
+			}
+			if runs[i].Status != history.Pass || !j.IsOneOfMany {
 				a.printSummary(&runs[i], time.Since(start))
+			}
+			if n := finished.Add(1); j.IsOneOfMany && !a.quiet && n%progressInterval == 0 {
+				a.printf("%d of %d runs have finished\n", n, len(jobs))
 			}
 		})
 	}
@@ -101,8 +124,30 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 }
 
 // runJob runs a job in a worker process. Even a worker that crashes results in a report.
-func runJob(ctx context.Context, j *job, show func(line string)) (summary report.Summary, err error) {
-	dir, err := os.MkdirTemp("", "stave-chaos-")
+func runJob(ctx context.Context, j *job, show func(line string)) (report.Summary, error) {
+	const attempts = 5
+	for attempt := 1; ; attempt++ {
+		summary, err := attemptJob(ctx, j, show)
+		if !errors.Is(err, errClockStopped) || attempt == attempts {
+			return summary, err
+		}
+	}
+}
+
+// tempDir returns the parent of a job's directory. In virtual time, an fsync is only a waste of real time, so it
+// prefers a file system in memory.
+func tempDir(j *job) string {
+	const inMemory = "/dev/shm"
+	var stat syscall.Statfs_t
+	hasRoom := syscall.Statfs(inMemory, &stat) == nil && stat.Bavail*uint64(stat.Bsize) > 1<<30
+	if j.Net == cluster.Sim && os.Getenv("TMPDIR") == "" && hasRoom {
+		return inMemory
+	}
+	return os.TempDir()
+}
+
+func attemptJob(ctx context.Context, j *job, show func(line string)) (summary report.Summary, err error) {
+	dir, err := os.MkdirTemp(tempDir(j), "stave-chaos-")
 	if err != nil {
 		return summary, err
 	}
@@ -117,6 +162,10 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary report
 	if crash == nil {
 		err := readJSON(filepath.Join(dir, summaryFile), &summary)
 		return summary, err
+	}
+
+	if exit, ok := errors.AsType[*exec.ExitError](crash); ok && exit.ExitCode() == exitClockStopped {
+		return summary, fmt.Errorf("%s: %w", j.Name, errClockStopped)
 	}
 
 	r := &history.Result{Report: &history.Report{}, Skipped: "interrupted"}
@@ -135,13 +184,19 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary report
 	for _, file := range logs {
 		r.Logs[strings.TrimSuffix(filepath.Base(file), ".log")] = file
 	}
-	return report.Write(j.ReportDir, j.Run, r)
+	return j.conclude(dir, r)
 }
 
 func runWorker(ctx context.Context, j *job, dir, output string, show func(line string)) error {
 	cmd := Self("", workerArg, dir)
 	// In their own process group, the worker and its nodes do not receive the terminal's signals.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if j.Net == cluster.Sim { // these settings only save CPU time, and the caller's take precedence
+		cmd.Env = append([]string{"GOGC=400", "GODEBUG=gcshrinkstackoff=1,tlsmlkem=0"}, os.Environ()...)
+	}
+	if j.Net == cluster.Sim && j.IsRandom { // with one thread, a seed is more likely to fail again
+		cmd.Env = append(cmd.Env, "GOMAXPROCS=1")
+	}
 	if j.Net == cluster.Netns {
 		if err := cluster.Unshare(cmd); err != nil {
 			return err
@@ -197,6 +252,11 @@ func (a *app) printSummary(s *report.Summary, took time.Duration) {
 	if len(s.NotChecked) > 0 {
 		lines = append(lines, "not checked: "+strings.Join(s.NotChecked, ", "))
 	}
+	if s.Status == history.Fail && s.IsRandom {
+		file := filepath.Join(filepath.Dir(s.File), report.ScriptFile)
+		script := strings.ReplaceAll("\n"+strings.TrimSpace(s.Script), "\n", "\n  ")
+		lines = append(lines, "script, saved as "+file+":"+script)
+	}
 	if s.Status == history.Fail {
 		lines = append(lines, "report: "+s.File, "to repeat: "+s.Repeat)
 	}
@@ -206,13 +266,19 @@ func (a *app) printSummary(s *report.Summary, took time.Duration) {
 // conclude prints the totals, and returns an error if the exit code is not 0.
 func (a *app) conclude(runs []report.Summary) error {
 	a.printf("\n%s\n", report.Totals(runs))
-	if len(runs) > 1 {
-		index, err := report.WriteIndex(a.report, runs)
+	reported := slices.DeleteFunc(slices.Clone(runs), func(s report.Summary) bool { return s.File == "" })
+	if len(reported) < len(runs) {
+		a.printf("%s\n", report.DescribeCounts(runs))
+	}
+
+	switch {
+	case len(runs) > 1 && len(reported) > 0:
+		index, err := report.WriteIndex(a.report, reported)
 		if err != nil {
 			return err
 		}
 		a.printf("report: %s\n", index)
-	} else if len(runs) == 1 && runs[0].Status != history.Fail {
+	case len(reported) == 1 && runs[0].Status != history.Fail:
 		a.printf("report: %s\nto repeat: %s\n", runs[0].File, runs[0].Repeat)
 	}
 

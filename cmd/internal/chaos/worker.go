@@ -7,20 +7,18 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/cmd/internal/chaos/report"
 	"github.com/stavedb/stave/cmd/internal/chaos/script"
-	"github.com/stavedb/stave/cmd/internal/chaos/torture"
 )
 
 // The first argument of a child process that probes for namespaces, and of a worker.
@@ -47,26 +45,12 @@ type job struct {
 	MaxStall time.Duration
 	// ReportDir is the directory of the run's report.
 	ReportDir string
-	// File is the path of the script. If it is empty, the job injects random faults.
+	// IsOneOfMany omits the report of a run that passes.
+	IsOneOfMany bool
+	Debug       bool
+	// File is the path of the script, unless Run.IsRandom is set.
 	File   string
-	Random randomOptions
-}
-
-type randomOptions struct {
-	Duration, MaxOutage time.Duration
-	Nodes, Tablets      int
-	Nemeses             []string
-	Heavy, NoSync       bool
-}
-
-func (o randomOptions) clusterConfig() cluster.Config {
-	// With these settings and a heavy load, a node that is down for more than a second needs a
-	// snapshot to catch up. The archive must keep the entire log and therefore must never receive a
-	// snapshot, so it must not lag by more than a second.
-	return cluster.Config{
-		Nodes: o.Nodes, Spares: 1, SnapshotThreshold: 500, SnapshotInterval: 300 * time.Millisecond,
-		Tablets: o.Tablets, NoSync: o.NoSync,
-	}
+	Random script.Random
 }
 
 // tls reports whether the job uses TLS by default. For any seed, half of the scripts do.
@@ -97,27 +81,35 @@ func work(dir string) error {
 	}()
 
 	finish := func(r *history.Result) error {
-		summary, err := report.Write(j.ReportDir, j.Run, r)
+		summary, err := j.conclude(dir, r)
 		if err != nil {
 			return err
 		}
 		return writeJSON(filepath.Join(dir, summaryFile), summary)
 	}
 	if j.Net != cluster.Sim {
-		result := j.perform(ctx, dir)
+		result := j.perform(ctx, dir, nil)
 		return finish(result)
 	}
 
-	// Only package testing can create a synctest bubble. Its Main function runs a test in any binary,
-	// takes its flags from os.Args, and does not return. The timeout prints all stacks if the
-	// simulation hangs.
-	os.Args = []string{os.Args[0], fmt.Sprint("-test.timeout=", 10*time.Minute+5*j.Random.Duration)}
-	testing.Main(nil, []testing.InternalTest{{Name: "Simulation", F: func(t *testing.T) {
-		var r *history.Result
-		synctest.Test(t, func(t *testing.T) { r = j.perform(t.Context(), dir) })
-		exit(finish(r))
-	}}}, nil, nil)
+	inBubble(10*time.Minute+5*j.Random.Schedule.Duration, func(ctx context.Context, outside func(func())) *history.Result {
+		return j.perform(ctx, dir, outside)
+	}, finish)
 	return nil
+}
+
+// conclude writes the report of a run whose files are in dir.
+func (j *job) conclude(dir string, r *history.Result) (report.Summary, error) {
+	run := j.Run
+	if run.IsRandom {
+		transcript, _ := os.ReadFile(filepath.Join(dir, report.ScriptFile)) // the worker may not have started
+		run.Script = script.Complete(string(transcript))
+	}
+
+	if j.IsOneOfMany && r.Status() == history.Pass {
+		return report.Summarize(run, r), nil
+	}
+	return report.Write(j.ReportDir, run, r)
 }
 
 func progress(format string, args ...any) { fmt.Printf(format+"\n", args...) }
@@ -134,6 +126,9 @@ func (j *job) open(cfg cluster.Config) (*cluster.Cluster, error) {
 	cfg.Binaries = j.Binaries
 	cfg.UpgradeBinary = j.Upgrade
 	cfg.Program = j.Program
+	if j.Debug {
+		cfg.LogLevel = slog.LevelDebug
+	}
 	switch j.Net {
 	case cluster.Sim:
 		return cluster.NewSim(cfg), nil
@@ -143,78 +138,44 @@ func (j *job) open(cfg cluster.Config) (*cluster.Cluster, error) {
 	return cluster.NewProc(cfg)
 }
 
-func (j *job) perform(ctx context.Context, dir string) *history.Result {
-	if j.File == "" {
-		return j.performRandom(ctx, dir)
-	}
-
-	s, err := script.Parse(j.File)
-	if err != nil {
-		return failure(err)
-	}
-
+// perform runs the job. In virtual time, inRealTime calls a function outside the bubble.
+func (j *job) perform(ctx context.Context, dir string, inRealTime func(func())) *history.Result {
 	log, err := os.Create(filepath.Join(dir, "script.log"))
 	if err != nil {
 		return failure(err)
 	}
 	defer func() { _ = log.Close() }()
 
-	runner := script.Runner{
+	runner := &script.Runner{
 		Kind: j.Net, Open: j.open, Dir: dir, Seed: j.Seed, TLS: j.tls(), Progress: progress, Log: log,
-		Program: j.Program, MaxStall: j.MaxStall,
+		Program: j.Program, MaxStall: j.MaxStall, InRealTime: inRealTime,
 	}
-	r := runner.Run(ctx, s)
+	r, err := j.runScript(ctx, runner)
+	if err != nil {
+		return failure(err)
+	}
 	if r.Logs != nil {
 		r.Logs["script"] = log.Name()
 	}
 	return r
 }
 
-func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
-	o := j.Random
-	clusterConfig := o.clusterConfig()
-	clusterConfig.Dir = dir
-	clusterConfig.TLS = j.tls()
-	cfg := torture.Config{
-		Duration: o.Duration, Seed: j.Seed, Callers: torture.Few(), Pause: 50 * time.Millisecond,
-		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, MaxStall: j.MaxStall, Log: progress,
-	}
-
-	switch {
-	case o.Heavy:
-		cfg.Callers = torture.Many()
-		cfg.Pause = time.Millisecond
-		cfg.Every = 2 * time.Second
-	case j.Net == cluster.Sim:
-		cfg.Pause = 100 * time.Millisecond
-		clusterConfig.SnapshotThreshold = 50
-		clusterConfig.SnapshotInterval = time.Second
-	}
-
-	if o.Tablets > 0 {
-		cfg.Callers = map[string]int{history.Appends: 2 * history.RowBuckets}
-	}
-	switch {
-	case j.Program != nil:
-		clusterConfig.Spares = 0
-		cfg.Callers = map[string]int{"kv": 2, "watch": 1, "locks": 2}
-		cfg.Every = 12 * time.Second // a fault must outlast a lease
-		if len(cfg.Nemeses) == 0 {
-			cfg.Nemeses = slices.DeleteFunc(slices.Clone(cluster.Nemeses), func(name string) bool {
-				return cluster.CheckNemesis(name, o.Nodes) != nil
-			})
+func (j *job) runScript(ctx context.Context, runner *script.Runner) (*history.Result, error) {
+	if !j.IsRandom {
+		s, err := script.Parse(j.File)
+		if err != nil {
+			return nil, err
 		}
-	case len(o.Nemeses) > 0:
-		cfg.Every = 6 * time.Second
-	case j.Net == cluster.Proxy && cluster.CanLosePower() == nil:
-		clusterConfig.OwnDisks = 1 << 10
+		return runner.Run(ctx, s), nil
 	}
 
-	c, err := j.open(clusterConfig)
+	// The parent reads the file if this process crashes.
+	transcript, err := os.Create(filepath.Join(runner.Dir, report.ScriptFile))
 	if err != nil {
-		return failure(err)
+		return nil, err
 	}
-	return torture.Run(ctx, c, cfg)
+	r := runner.RunRandom(ctx, j.Random, report.ScriptFile, transcript)
+	return r, transcript.Close()
 }
 
 // setup describes the cluster of the job.

@@ -33,7 +33,7 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 			InitialCluster:    c.initial(),
 			Network:           c.backend.network(ArchiveHost),
 			TLS:               cert,
-			Logger:            c.cfg.logger(ArchiveHost),
+			Logger:            c.cfg.Logger(ArchiveHost),
 			LookupHost:        c.dns.lookupWithoutFaults,
 			SnapshotThreshold: 1 << 38,
 			SnapshotBytes:     1 << 50,

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -47,7 +49,48 @@ const (
 	ClockJumps Feature = "clock jumps"
 	PowerLoss  Feature = "power loss"
 	DNSFaults  Feature = "DNS faults"
+	SlowDisks  Feature = "slow disks"
 )
+
+// These features depend only on the Config.
+const (
+	Simulation     Feature = "simulation"
+	ReplicatedRows Feature = "replicated rows"
+	Restores       Feature = "restores"
+	SpareNodes     Feature = "spares"
+	FourNodes      Feature = "four nodes"
+	FiveNodes      Feature = "five nodes"
+	FourTablets    Feature = "four tablet servers"
+)
+
+var configuredFeatures = []Feature{Simulation, ReplicatedRows, Restores, SpareNodes, FourNodes, FiveNodes, FourTablets}
+
+// Supports returns an error that wraps ErrUnsupported if the configuration rules a feature out. The backend
+// may still lack it.
+func (c Config) Supports(f Feature) error {
+	needs := func(format string, args ...any) error {
+		return fmt.Errorf("%w: the cluster needs %s", ErrUnsupported, fmt.Sprintf(format, args...))
+	}
+
+	replicatesRows := c.Tablets > 0 && !c.SharedStorage
+	switch {
+	case f == Simulation && !c.Simulation:
+		return needs("the option simulation")
+	case f == ReplicatedRows && !replicatesRows:
+		return needs("the option tablets=N, without shared")
+	case f == Restores && !c.Simulation && !replicatesRows:
+		return needs("the option simulation or tablets=N, because the other checkers allow for no restore")
+	case f == SpareNodes && c.Spares == 0:
+		return needs("the option spares=N")
+	case f == FourNodes && c.Nodes < MinRing:
+		return needs("at least %d nodes, but has %d", MinRing, c.Nodes)
+	case f == FourTablets && c.Tablets < 4:
+		return needs("at least 4 tablet servers, but has %d", c.Tablets)
+	case f == FiveNodes && c.Nodes != 5:
+		return needs("exactly 5 nodes, but has %d", c.Nodes)
+	}
+	return nil
+}
 
 // ErrUnsupported indicates that the backend or the machine does not support an action.
 var ErrUnsupported = errors.New("not supported")
@@ -65,11 +108,20 @@ type Config struct {
 	Tablets int
 	// NoSync is their tablet.Config.NoSync.
 	NoSync bool
+	// Replication is the way in which they copy rows.
+	Replication tabletserver.Replication
 	// SharedStorage makes them keep their rows in one directory instead of replicating them. The sim
 	// backend does not support it.
 	SharedStorage bool
 	// NoArchive omits the archive, which saves CPU time but leaves no reference log.
 	NoArchive bool
+	// Simulation leaves it to package simulation to add the nodes; see Cluster.AddNode. It requires the sim backend.
+	Simulation bool
+	// Latency is the one-way latency of every link in the sim backend, and SyncTime the duration of a node's fsync.
+	// The default for the latter is 4 ms.
+	Latency, SyncTime time.Duration
+	// LogLevel is the minimum level of the messages that are logged in the sim backend.
+	LogLevel slog.Level
 	// Dir is the parent of all node directories. It is required.
 	Dir string
 	// SnapshotThreshold is the number of commands between snapshots. The default is 400. The log
@@ -109,14 +161,17 @@ func (c Config) withDefaults() Config {
 	if c.SnapshotInterval == 0 {
 		c.SnapshotInterval = time.Second
 	}
+	if c.SyncTime == 0 {
+		c.SyncTime = 4 * time.Millisecond
+	}
 	return c
 }
 
 func (c Config) logFile(host string) string { return filepath.Join(c.Dir, host+".log") }
 
-// logger returns the logger of a node that runs in this process.
-func (c Config) logger(host string) *slog.Logger {
-	return slog.New(slog.NewTextHandler(appendTo(c.logFile(host)), nil))
+// Logger returns a logger for a host in this process that never crashes.
+func (c Config) Logger(host string) *slog.Logger {
+	return slog.New(slog.NewTextHandler(appendTo(c.logFile(host)), &slog.HandlerOptions{Level: c.LogLevel}))
 }
 
 // appendTo is a file that is opened for each write, so that it never needs to be closed.
@@ -158,6 +213,7 @@ type backend interface {
 	// start starts a node without waiting for it to open.
 	start(id string) error
 	stop(ctx context.Context, id string) error
+	// kill ends a process at once. In the sim backend, a node also loses its unsynced writes.
 	kill(id string) error
 	pause(id string) error
 	resume(id string) error
@@ -166,7 +222,7 @@ type backend interface {
 	setLinks(all links) error
 	// reset resets the connections between a host and the given peers.
 	reset(host string, peers ...string) error
-	disk(id string, mode DiskMode) error
+	disk(id string, mode testdisk.Mode) error
 	clock(id string, by time.Duration) error
 	status(ctx context.Context, id string) (Status, error)
 	// raftAddr returns the Raft address that a host advertises.

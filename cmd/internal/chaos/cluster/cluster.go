@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -29,8 +30,7 @@ import (
 type Cluster struct {
 	backend  backend
 	cfg      Config
-	ids      []string
-	spares   []string
+	ids      []string // the initial nodes
 	started  time.Time
 	archive  *raftnode.Node
 	archived bool
@@ -40,18 +40,23 @@ type Cluster struct {
 	net network
 	dns *DNS
 
-	mu      sync.Mutex
-	joined  []string // spares that are members or are being added
-	running map[string]bool
-	paused  map[string]bool
-	disks   map[string]DiskMode // the disks that have a fault
-	last    []string            // the result of the last Select
-	leader  string              // the last leader seen
-	counts  map[string]int
-	meters  map[string]*meter
-	events  []Event
-	applied uint64 // the archive's applied index when it was closed
-	once    sync.Once
+	mu             sync.Mutex
+	spares         []string // the other nodes
+	joined         []string // spares that are members or are being added
+	running        map[string]bool
+	paused         map[string]bool
+	disks          map[string]testdisk.Mode // the disks that have a fault
+	slowed         map[string]bool          // the disks with slow syncs
+	dnsNames       map[string]string        // the name in each node's Raft address
+	victim         string                   // see SetVictim
+	selectedLeader string                   // the node that the selector "leader" last resolved to
+	last           []string                 // the result of the last Select
+	leader         string                   // the last leader seen
+	counts         map[string]int
+	meters         map[string]*meter
+	events         []Event
+	applied        uint64 // the archive's applied index when it was closed
+	once           sync.Once
 }
 
 // Event records an action that was performed on the cluster.
@@ -68,7 +73,7 @@ type Event struct {
 func NewSim(cfg Config) *Cluster {
 	cfg = cfg.withDefaults()
 	c := newCluster(cfg)
-	c.backend = newSim(cfg, c.ids, c.dns)
+	c.backend = newSim(cfg, c.dns)
 	return c
 }
 
@@ -98,10 +103,20 @@ func newProcCluster(cfg Config, connect func(hosts []string, dns *DNS) (fabric, 
 	return c, nil
 }
 
-// NodeIDs returns the IDs of the initial nodes, followed by those of the spares.
+// NodeIDs returns the IDs of the initial nodes, followed by those of the spares. A simulation has neither.
 func (c Config) NodeIDs() []string {
-	var ids []string
-	for i := range c.withDefaults().Nodes + c.Spares {
+	ids := c.initialIDs()
+	for range c.Spares {
+		ids = append(ids, nodeID(len(ids)))
+	}
+	return ids
+}
+
+func (c Config) initialIDs() (ids []string) {
+	if c.Simulation {
+		return nil
+	}
+	for i := range c.withDefaults().Nodes {
 		ids = append(ids, nodeID(i))
 	}
 	return ids
@@ -111,20 +126,23 @@ func nodeID(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 func newCluster(cfg Config) *Cluster {
 	c := &Cluster{
-		cfg: cfg, started: time.Now(), running: map[string]bool{}, paused: map[string]bool{}, disks: map[string]DiskMode{},
-		counts: map[string]int{}, meters: map[string]*meter{},
+		cfg:      cfg,
+		started:  time.Now(),
+		running:  map[string]bool{},
+		paused:   map[string]bool{},
+		disks:    map[string]testdisk.Mode{},
+		slowed:   map[string]bool{},
+		dnsNames: map[string]string{},
+		counts:   map[string]int{},
+		meters:   map[string]*meter{},
 	}
-	for i := range cfg.Nodes {
-		c.ids = append(c.ids, nodeID(i))
-	}
+	c.ids = cfg.initialIDs()
+	c.spares = cfg.NodeIDs()[len(c.ids):]
 
-	for i := range cfg.Spares {
-		c.spares = append(c.spares, nodeID(cfg.Nodes+i))
-	}
-
-	c.dns = NewDNS(c.count)
+	c.dns = NewDNS(c.Count)
 	for _, id := range cfg.NodeIDs() {
 		c.dns.Register(hostName(id), cfg.peerIP(id))
+		c.dnsNames[id] = hostName(id)
 	}
 
 	c.certErr = cfg.issue(c.peers())
@@ -132,7 +150,15 @@ func newCluster(cfg Config) *Cluster {
 }
 
 // Supports returns an error that wraps ErrUnsupported if the cluster lacks a feature.
-func (c *Cluster) Supports(f Feature) error { return c.backend.supports(f) }
+func (c *Cluster) Supports(f Feature) error {
+	if slices.Contains(configuredFeatures, f) {
+		return c.cfg.Supports(f)
+	}
+	return c.backend.supports(f)
+}
+
+// Config returns the configuration of the cluster.
+func (c *Cluster) Config() Config { return c.cfg }
 
 // Kind returns the name of the backend.
 func (c *Cluster) Kind() string { return c.backend.kind() }
@@ -143,11 +169,23 @@ func (c *Cluster) StartTime() time.Time { return c.started }
 // Dir returns the directory of the cluster.
 func (c *Cluster) Dir() string { return c.cfg.Dir }
 
-// Nodes returns the IDs of the initial nodes, excluding spares.
-func (c *Cluster) Nodes() []string { return slices.Clone(c.ids) }
+// Nodes returns the IDs of the initial nodes, excluding spares. In a simulation, it returns the members.
+func (c *Cluster) Nodes() []string {
+	if c.cfg.Simulation {
+		return c.Members()
+	}
+	return slices.Clone(c.ids)
+}
 
-// Spares returns the IDs of the spare nodes.
-func (c *Cluster) Spares() []string { return slices.Clone(c.spares) }
+// Spares returns the IDs of the nodes that are not initial ones.
+func (c *Cluster) Spares() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.spares)
+}
+
+// allNodes returns all nodes, whether or not they are members.
+func (c *Cluster) allNodes() []string { return slices.Concat(c.ids, c.Spares()) }
 
 // Running returns the nodes that were started and have not been stopped or killed.
 func (c *Cluster) Running() []string {
@@ -169,23 +207,10 @@ func (c *Cluster) IsDown(id string) bool {
 	return !c.running[id]
 }
 
-// Paused returns the paused nodes and tablet servers.
-func (c *Cluster) Paused() []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	var out []string
-	for id, on := range c.paused {
-		if on {
-			out = append(out, id)
-		}
-	}
-	return out
-}
-
-// Endpoints returns the API addresses of the initial nodes.
+// Endpoints returns the API addresses of Nodes.
 func (c *Cluster) Endpoints() []string {
 	var out []string
-	for _, id := range c.ids {
+	for _, id := range c.Nodes() {
 		out = append(out, c.backend.apiAddr(id))
 	}
 	return out
@@ -300,7 +325,7 @@ func (c *Cluster) Archived() bool { return c.archived }
 // Status returns the status of a node.
 func (c *Cluster) Status(ctx context.Context, id string) (Status, error) {
 	if id == ArchiveHost {
-		return statusOf(ctx, c.archive, NewDisk())
+		return statusOf(ctx, c.archive, testdisk.Counts{})
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -587,6 +612,11 @@ func (c *Cluster) Finish() error {
 	c.once.Do(func() {
 		err = errors.Join(c.stopLoops(), c.backend.close())
 		c.countTabletEffects()
+		if s, ok := c.backend.(*sim); ok {
+			for range s.lostWrites() {
+				c.Count(unsyncedLost)
+			}
+		}
 		if c.archive != nil {
 			c.applied = c.archive.Status().AppliedIndex
 			err = errors.Join(err, c.archive.Close())

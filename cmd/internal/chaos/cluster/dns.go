@@ -5,11 +5,8 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"time"
-
-	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // DNSMode is a fault that affects every lookup.
@@ -130,16 +127,8 @@ func (d *DNS) lookupWithoutFaults(_ context.Context, name string) ([]string, err
 	return nil, &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
 }
 
-// DropToDeadAddress makes a host's Raft connections to the dead address of DNS.Misdirect hang. They
-// would otherwise be rejected at once. It must not be called concurrently.
-func DropToDeadAddress(n *memnet.Network, from string) {
-	if l, err := n.Host(deadIP).Listen(deadIP + raftPort); err == nil {
-		_ = l.Close() // the network remembers which host had the address
-	}
-	n.Cut(from, deadIP)
-}
-
-const raftPort = ":7001"
+// RaftPort is the port of every Raft address in the sim and netns backends.
+const RaftPort = ":7001"
 
 // hostName returns the DNS name of a node. A bare ID such as n1 could be in the machine's /etc/hosts.
 func hostName(id string) string { return id + ".stave.test" }
@@ -148,9 +137,9 @@ func hostName(id string) string { return id + ".stave.test" }
 // has no name, because it is exempt from faults.
 func advertisedRaft(host, ip string) string {
 	if host == ArchiveHost {
-		return ip + raftPort
+		return ip + RaftPort
 	}
-	return hostName(host) + raftPort
+	return hostName(host) + RaftPort
 }
 
 // BreakDNS applies a fault to the lookups of all nodes.
@@ -159,7 +148,7 @@ func (c *Cluster) BreakDNS(m DNSMode) error {
 		return err
 	}
 	c.dns.SetMode(m)
-	c.record("dns", "dns %s", m)
+	c.Record("dns", "dns %s", m)
 	return nil
 }
 
@@ -168,12 +157,19 @@ func (c *Cluster) Misdirect(id string) error {
 	if err := c.Supports(DNSFaults); err != nil {
 		return err
 	}
-	nodes := c.cfg.NodeIDs()
-	i := slices.Index(nodes, id)
-	if i < 0 || len(nodes) < 2 {
-		return fmt.Errorf("misdirect %s: want one of at least two nodes, and the nodes are %s", id, strings.Join(nodes, " "))
+	others := slices.DeleteFunc(c.Nodes(), func(other string) bool { return other == id })
+	if c.dnsName(id) == "" || len(others) == 0 {
+		return fmt.Errorf("misdirect %s: want one of at least two nodes, and the nodes are %v", id, c.Nodes())
 	}
-	c.dns.Misdirect(hostName(id), hostName(nodes[(i+1)%len(nodes)]))
-	c.record("dns", "dns changing %s", id)
+
+	next := max(0, slices.Index(c.Nodes(), id)) % len(others)
+	c.dns.Misdirect(c.dnsName(id), c.dnsName(others[next]))
+	c.Record("dns", "dns changing %s", id)
 	return nil
+}
+
+func (c *Cluster) dnsName(id string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.dnsNames[id]
 }

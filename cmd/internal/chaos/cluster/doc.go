@@ -1,8 +1,8 @@
 // Package cluster runs clusters and injects faults into them. A Cluster has one of three
 // backends:
 //
-//   - sim runs real nodes, servers and clients in one process over an in-memory network. It is
-//     meant for a testing/synctest bubble, where minutes of virtual time take milliseconds.
+//   - sim runs real nodes, servers and clients in one process, on the machines of package world. It
+//     needs a testing/synctest bubble, where minutes of virtual time take milliseconds.
 //   - proxy runs one process per node over loopback TCP, with a proxy between each pair of nodes.
 //   - netns runs each node as an unmodified binary in its own network namespace. The packets between
 //     the namespaces pass through a router with nftables rules.
@@ -10,7 +10,7 @@
 // An action that a backend cannot perform returns an error that wraps ErrUnsupported.
 // docs/guides/jepsen.md shows how each backend implements each fault.
 //
-// A cluster can also have replicating tablet servers from package replica. Each of them is a
+// A cluster can also have replicating tablet servers from package tabletserver. Each of them is a
 // separate host on every backend.
 //
 // # The archive

@@ -19,6 +19,7 @@ type link struct {
 	flaps  bool // the link is cut half of the time
 	delay  time.Duration
 	loss   int   // percentage of packets that are dropped
+	stalls bool  // the link imitates packet loss; see Cluster.Drop
 	rate   int64 // limit in bits per second, or 0
 }
 
@@ -97,6 +98,9 @@ func (c *Cluster) inject(f Feature, on []direction, fault func(*link), format st
 			l := n.links[k]
 			fault(&l)
 			n.links[k] = l
+			if l == (link{}) {
+				delete(n.links, k)
+			}
 		}
 	})
 	if err != nil {
@@ -104,7 +108,7 @@ func (c *Cluster) inject(f Feature, on []direction, fault func(*link), format st
 	}
 
 	kind, _, _ := strings.Cut(format, " ")
-	c.record(kind, format, args...)
+	c.Record(kind, format, args...)
 	return nil
 }
 
@@ -128,7 +132,7 @@ func between(group []string, others ...string) []direction {
 }
 
 // peers returns the hosts that exchange Raft messages.
-func (c *Cluster) peers() []string { return slices.Concat(c.ids, c.spares, []string{ArchiveHost}) }
+func (c *Cluster) peers() []string { return append(c.allNodes(), ArchiveHost) }
 
 // servers returns the hosts that accept connections.
 func (c *Cluster) servers() []string { return append(c.peers(), c.Tablets()...) }
@@ -216,10 +220,56 @@ func (c *Cluster) Slow(id string, by time.Duration) error {
 	return c.inject(LinkFaults, between(c.hosts(), id), func(l *link) { l.delay = by }, "slow %s %s", id, by)
 }
 
-// Throttle limits the bandwidth of each link between a node and the other nodes, in each direction.
-func (c *Cluster) Throttle(id string, bitsPerSecond int64) error {
-	return c.inject(RateLimits, between(slices.Concat(c.ids, c.spares), id), func(l *link) { l.rate = bitsPerSecond },
+// Throttle limits the bandwidth of each link between a node and the other nodes, in each direction. If
+// clients is true, it also limits the links to the clients.
+func (c *Cluster) Throttle(id string, bitsPerSecond int64, clients bool) error {
+	others := c.allNodes()
+	if clients {
+		others = append(others, ClientHost)
+	}
+	return c.inject(RateLimits, between(others, id), func(l *link) { l.rate = bitsPerSecond },
 		"throttle %s %dkbit", id, bitsPerSecond/1000)
+}
+
+// Narrow makes the links between a node and the other nodes like those to a distant site.
+func (c *Cluster) Narrow(id string, bitsPerSecond int64, roundTrip time.Duration, lossPercent int) error {
+	narrow := func(l *link) {
+		l.rate = bitsPerSecond
+		l.delay = roundTrip / 2
+		l.loss = lossPercent
+	}
+	return c.inject(RateLimits, between(c.allNodes(), id), narrow,
+		"narrow %s %dkbit, round trip %s, loss %d%%", id, bitsPerSecond/1000, roundTrip, lossPercent)
+}
+
+// Delay delays the traffic in one direction.
+func (c *Cluster) Delay(from, to string, by time.Duration) error {
+	on := []direction{{from: from, to: to}}
+	return c.inject(LinkFaults, on, func(l *link) { l.delay = by }, "slow %s > %s %s", from, to, by)
+}
+
+// BlockResponses blocks or unblocks the traffic from all nodes to the clients.
+func (c *Cluster) BlockResponses(isBlocked bool) error {
+	on := directed(c.allNodes(), []string{ClientHost})
+	if isBlocked {
+		return c.inject(LinkFaults, on, cut, "cut nodes > %s", ClientHost)
+	}
+	return c.inject(LinkFaults, on, func(l *link) { l.cut = false }, "connect nodes > %s", ClientHost)
+}
+
+// ResetClients resets the connections between the clients and all nodes.
+func (c *Cluster) ResetClients() error {
+	if err := c.Supports(Resets); err != nil {
+		return err
+	}
+
+	c.Record("reset", "reset %s", ClientHost)
+	for _, id := range c.allNodes() {
+		if err := c.backend.reset(id, ClientHost); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Reset resets all connections of a node.
@@ -227,14 +277,14 @@ func (c *Cluster) Reset(id string) error {
 	if err := c.Supports(Resets); err != nil {
 		return err
 	}
-	c.record("reset", "reset %s", id)
+	c.Record("reset", "reset %s", id)
 	return c.backend.reset(id, slices.DeleteFunc(c.hosts(), func(h string) bool { return h == id })...)
 }
 
 // Flap cuts and restores the links between a node and the other nodes, and changes their state
 // after each period. All flapping links have the period of the latest call.
 func (c *Cluster) Flap(id string, period time.Duration) error {
-	err := c.inject(LinkFaults, between(slices.Concat(c.ids, c.spares), id), func(l *link) { l.flaps = true },
+	err := c.inject(LinkFaults, between(c.allNodes(), id), func(l *link) { l.flaps = true },
 		"flap %s %s", id, period)
 	if err != nil {
 		return err
@@ -248,14 +298,14 @@ func (c *Cluster) Flap(id string, period time.Duration) error {
 // Only the netns backend has packets. The others imitate the effect on TCP connections: every
 // 50 ms, each link stalls with the given probability, and occasionally a connection is reset.
 func (c *Cluster) Drop(percent int, seed uint64) error {
-	servers := slices.Concat(c.ids, c.Tablets())
+	servers := slices.Concat(c.Nodes(), c.Tablets())
 	on := directed(servers, append(slices.Clone(servers), ClientHost))
 	if c.Kind() == Netns {
 		on = append(on, directed([]string{ClientHost}, servers)...)
+		return c.inject(LinkFaults, on, func(l *link) { l.loss = percent }, "drop %d%%", percent)
 	}
 
-	err := c.inject(LinkFaults, on, func(l *link) { l.loss = percent }, "drop %d%%", percent)
-	if err != nil || c.Kind() == Netns {
+	if err := c.inject(LinkFaults, on, func(l *link) { l.stalls = true }, "drop %d%%", percent); err != nil {
 		return err
 	}
 

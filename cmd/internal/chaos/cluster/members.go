@@ -44,15 +44,9 @@ func (c *Cluster) Members() []string {
 // Join turns a spare into a voter: it starts the node if necessary, adds it and promotes it. It is
 // safe to retry after an error.
 func (c *Cluster) Join(ctx context.Context, id string) error {
-	c.mu.Lock()
-	if !slices.Contains(c.joined, id) {
-		c.joined = append(c.joined, id)
-	}
-	c.mu.Unlock()
-	if !slices.Contains(c.Running(), id) {
-		if err := c.Start(id); err != nil {
-			return err
-		}
+	c.SetMember(id, true)
+	if err := c.Start(id); err != nil {
+		return err
 	}
 
 	if err := c.add(ctx, id); err != nil {
@@ -67,7 +61,7 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 		return fmt.Errorf("promote %s: %w", id, err)
 	}
 
-	c.record("join", "join %s", id)
+	c.Record("join", "join %s", id)
 	return nil
 }
 
@@ -90,17 +84,12 @@ func (c *Cluster) Leave(ctx context.Context, id string) error {
 	if err != nil {
 		return fmt.Errorf("remove %s: %w", id, err)
 	}
-	if slices.Contains(c.Running(), id) {
-		if err := c.Kill(id); err != nil {
-			return err
-		}
+	if err := c.Kill(id); err != nil {
+		return err
 	}
 
-	c.mu.Lock()
-	c.joined = slices.DeleteFunc(c.joined, func(j string) bool { return j == id })
-	c.mu.Unlock()
-
-	c.record("leave", "leave %s", id)
+	c.SetMember(id, false)
+	c.Record("leave", "leave %s", id)
 	return os.RemoveAll(c.backend.dir(id))
 }
 
@@ -114,7 +103,7 @@ func (c *Cluster) Transfer(ctx context.Context) error {
 		return err
 	}
 
-	c.record("transfer", "transfer")
+	c.Record("transfer", "transfer")
 	return nil
 }
 

@@ -215,7 +215,7 @@ func (n *namespaces) proxies(string) proxiedNetwork { return proxiedNetwork{} }
 func (n *namespaces) addrs(host string) hostAddrs {
 	ip := n.ips[host].String()
 	return hostAddrs{
-		raft: ip + raftPort, api: ip + ":7401", http: ip + ":7501", zooKeeper: ip + ":2181",
+		raft: ip + RaftPort, api: ip + ":7401", http: ip + ":7501", zooKeeper: ip + ":2181",
 		advertisedRaft: advertisedRaft(host, ip),
 	}
 }

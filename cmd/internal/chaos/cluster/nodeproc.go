@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/world"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -24,8 +26,8 @@ const nodeEnv = "STAVE_TEST_NODE"
 // Seams contains the fault injection hooks that a node process must set in raftnode.Config.
 type Seams struct {
 	Network raftnode.Network
-	Disk    *Disk
-	Clock   *Clock
+	Disk    *testdisk.Disk
+	Clock   *world.Clock
 }
 
 // NodeSeams returns the seams of this process. It returns false if the process was not started by a
@@ -39,7 +41,7 @@ func NodeSeams() (Seams, bool, error) {
 	if err := json.Unmarshal([]byte(v), &network); err != nil {
 		return Seams{}, true, fmt.Errorf("%s: %w", nodeEnv, err)
 	}
-	return Seams{Network: network, Disk: NewDisk(), Clock: NewClock()}, true, nil
+	return Seams{Network: network, Disk: &testdisk.Disk{}, Clock: world.NewClock()}, true, nil
 }
 
 // proxiedNetwork is a TCP network that dials through the proxies of the parent process.
@@ -100,7 +102,7 @@ func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
 
 	switch words[0] {
 	case "disk":
-		return "ok", s.Disk.Set(DiskMode(words[1]))
+		return "ok", s.Disk.Set(testdisk.Mode(words[1]))
 	case "clock":
 		d, err := time.ParseDuration(words[1])
 		s.Clock.Jump(d)
@@ -113,7 +115,7 @@ func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 
-		st, err := statusOf(ctx, n, s.Disk)
+		st, err := statusOf(ctx, n, s.Disk.Counts())
 		if err != nil {
 			return "", err
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -59,7 +60,7 @@ type proc struct {
 
 	mu         sync.Mutex
 	procs      map[string]*process
-	modes      map[string]DiskMode // the last mode set for each node
+	modes      map[string]testdisk.Mode // the last mode set for each node
 	unexpected []string
 }
 
@@ -71,7 +72,7 @@ type process struct {
 	controlMu sync.Mutex
 	exited    chan struct{}
 	err       error // nil or an *exec.ExitError, valid once the exited channel is closed
-	// broke is true if the disk has ever been in mode DiskBroken, which makes a node exit. It is
+	// broke is true if the disk has ever been in mode testdisk.Broken, which makes a node exit. It is
 	// protected by proc.mu.
 	broke bool
 }
@@ -94,7 +95,7 @@ func (x *process) signal(sig syscall.Signal) error {
 func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 	p := &proc{
 		fabric: f, cfg: cfg, ids: slices.Concat(ids, spares, cfg.TabletIDs()), images: map[string]*Image{},
-		procs: map[string]*process{}, modes: map[string]DiskMode{},
+		procs: map[string]*process{}, modes: map[string]testdisk.Mode{},
 	}
 	var err error
 	if cfg.isUnmodified() {
@@ -136,6 +137,8 @@ func (p *proc) supports(f Feature) error {
 			return unsupported(f, "an unmodified binary has no fault injection hooks")
 		}
 		return nil
+	case SlowDisks:
+		return unsupported(f, "only the sim backend delays syncs")
 	case PowerLoss:
 		if p.cfg.OwnDisks != 0 {
 			return nil
@@ -143,7 +146,7 @@ func (p *proc) supports(f Feature) error {
 		if err := CanLosePower(); err != nil {
 			return err
 		}
-		return unsupported(f, "the nodes do not have their own disks")
+		return unsupported(f, "the nodes do not have their own disks; add the cluster option power")
 	default:
 		return p.fabric.supports(f)
 	}
@@ -276,12 +279,17 @@ func (p *proc) reap(id string, x *process, within time.Duration) error {
 	return nil
 }
 
+func endedBy(exit *exec.ExitError, sig syscall.Signal) bool {
+	status, ok := exit.Sys().(syscall.WaitStatus)
+	return ok && status.Signaled() && status.Signal() == sig
+}
+
 func (p *proc) stop(_ context.Context, id string) error {
 	child, err := p.get(id)
 	if err != nil {
 		return err
 	}
-	if err := p.disk(id, DiskHealthy); err != nil {
+	if err := p.disk(id, testdisk.Healthy); err != nil {
 		return err
 	}
 	if err := child.signal(syscall.SIGTERM); err != nil {
@@ -291,7 +299,7 @@ func (p *proc) stop(_ context.Context, id string) error {
 	if err := p.reap(id, child, 30*time.Second); err != nil {
 		return err
 	}
-	if exit, ok := errors.AsType[*exec.ExitError](child.err); ok && !exit.Exited() && p.cfg.isTablet(id) {
+	if exit, ok := errors.AsType[*exec.ExitError](child.err); ok && endedBy(exit, syscall.SIGTERM) {
 		return nil // the process was so new that it had no signal handler
 	}
 	if child.err != nil {
@@ -306,7 +314,7 @@ func (p *proc) kill(id string) error {
 		return err
 	}
 
-	mode := p.setMode(id, DiskHealthy)
+	mode := p.setMode(id, testdisk.Healthy)
 	img := p.images[id]
 	select {
 	case <-child.exited:
@@ -324,7 +332,8 @@ func (p *proc) kill(id string) error {
 	}
 
 	_ = child.signal(syscall.SIGKILL)
-	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
+	if mode == testdisk.Frozen &&
+		img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
 		if err := img.Thaw(); err != nil {
 			return err
 		}
@@ -375,7 +384,7 @@ func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) er
 		binary = c.cfg.UpgradeBinary
 	}
 
-	c.record("binary", "install %s on %s", binary, id)
+	c.Record("binary", "install %s on %s", binary, id)
 	return c.Start(id)
 }
 
@@ -400,16 +409,16 @@ func (c *Cluster) hasExited(id string) bool {
 }
 
 // setMode records the mode of a disk and returns the previous one.
-func (p *proc) setMode(id string, m DiskMode) DiskMode {
+func (p *proc) setMode(id string, m testdisk.Mode) testdisk.Mode {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if x := p.procs[id]; x != nil && m == DiskBroken {
+	if x := p.procs[id]; x != nil && m == testdisk.Broken {
 		x.broke = true
 	}
 	before, faulty := p.modes[id]
 	p.modes[id] = m
 	if !faulty {
-		return DiskHealthy
+		return testdisk.Healthy
 	}
 	return before
 }
@@ -419,9 +428,9 @@ func (p *proc) setMode(id string, m DiskMode) DiskMode {
 func (p *proc) powerLoss(id string) error {
 	img := p.images[id]
 	if img == nil {
-		return fmt.Errorf("%s does not have its own disk", id)
+		return p.kill(id) // a spare has no disk of its own
 	}
-	if err := p.disk(id, DiskHealthy); err != nil { // a frozen file system cannot be shut down
+	if err := p.disk(id, testdisk.Healthy); err != nil { // a frozen file system cannot be shut down
 		return err
 	}
 	if err := p.signal(id, syscall.SIGSTOP); err != nil {
@@ -496,17 +505,17 @@ func (p *proc) action(id, format string, args ...any) error {
 	return err
 }
 
-func (p *proc) disk(id string, mode DiskMode) error {
+func (p *proc) disk(id string, mode testdisk.Mode) error {
 	before := p.setMode(id, mode)
 	img := p.images[id]
 	switch {
 	case before == mode:
 		return nil
-	case before == DiskFrozen && img != nil:
+	case before == testdisk.Frozen && img != nil:
 		if err := img.Thaw(); err != nil {
 			return err
 		}
-	case mode == DiskFrozen && img != nil:
+	case mode == testdisk.Frozen && img != nil:
 		return img.Freeze()
 	}
 	return p.action(id, "disk %s", mode)

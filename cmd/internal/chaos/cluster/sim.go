@@ -4,76 +4,114 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"io"
+	"log/slog"
 	"net"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/server/seams"
-	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/world"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// sim runs all nodes in this process. It must be created and closed in the same synctest bubble.
+// sim runs all hosts on the machines of package world. It must be created and closed in the same synctest bubble.
 type sim struct {
 	cfg     Config
-	net     *memnet.Network
+	world   *world.World
 	dns     *DNS
 	initial map[string]string
 
-	mu     sync.Mutex
-	nodes  map[string]*simNode
-	links  links
-	frozen map[string]bool
-	clocks map[string]*Clock
-
-	tablets    map[string]*simTablet
-	copies     map[string]int // the number of times that each tablet server's directory was copied
+	mu         sync.Mutex
+	hosts      map[string]*simHost
+	links      links
 	unexpected []string
-	background sync.WaitGroup // all tablet servers, including killed ones
 }
 
-// simNode is one run of a node in virtual time.
-type simNode struct {
-	disk        *Disk
-	cancelStart context.CancelFunc
-	started     chan struct{} // closed once server and startErr have the results of stave.Start
-	server      *stave.Server
-	startErr    error
+// simHost is a node or a tablet server.
+type simHost struct {
+	*world.Machine
+	setup NodeSetup // nil unless the node was added with Cluster.AddNode
+
+	// These are protected by sim.mu.
+	isPaused      bool
+	countsAtStart testdisk.Counts
 }
 
-func newSim(cfg Config, ids []string, dns *DNS) *sim {
-	s := &sim{
-		cfg: cfg, net: memnet.New(), dns: dns, initial: map[string]string{}, nodes: map[string]*simNode{},
-		frozen: map[string]bool{}, clocks: map[string]*Clock{},
-		tablets: map[string]*simTablet{}, copies: map[string]int{},
+func newSim(cfg Config, dns *DNS) *sim {
+	s := &sim{cfg: cfg, world: world.New(), dns: dns, initial: map[string]string{}, hosts: map[string]*simHost{}}
+	s.world.Network.SetLatency(cfg.Latency)
+
+	// A connection to the dead address would be refused at once, unless the network knows its host.
+	if l, err := s.world.Network.Host(deadIP).Listen(deadIP + RaftPort); err == nil {
+		_ = l.Close() // it has no connections
 	}
-	for _, id := range ids {
+
+	for _, id := range cfg.initialIDs() {
 		s.initial[id] = s.raftAddr(id)
 	}
-	for _, id := range cfg.NodeIDs() {
-		DropToDeadAddress(s.net, id)
+	for _, id := range slices.Concat(cfg.NodeIDs(), cfg.TabletIDs()) {
+		s.addHost(id, nil)
 	}
 	return s
+}
+
+func (s *sim) addHost(name string, setup NodeSetup) *world.Machine {
+	m := s.world.AddMachine(name, filepath.Join(s.cfg.Dir, name))
+	m.Disk.SetSyncTime(s.cfg.SyncTime)
+	s.world.Network.Cut(name, deadIP)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hosts[name] = &simHost{Machine: m, setup: setup}
+	return m
+}
+
+func (s *sim) host(name string) *simHost {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hosts[name]
 }
 
 func (s *sim) kind() string                      { return Sim }
 func (s *sim) raftAddr(id string) string         { return advertisedRaft(id, s.cfg.peerIP(id)) }
 func (s *sim) apiAddr(id string) string          { return id + ":7401" }
 func (s *sim) zooKeeperAddr(id string) string    { return id + ":2181" }
-func (s *sim) network(h string) raftnode.Network { return s.net.Host(h) }
+func (s *sim) network(h string) raftnode.Network { return s.world.Network.Host(h) }
+
+func (s *sim) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return s.dialFrom(ctx, ClientHost, addr)
+}
+
+// dialFrom connects a client, which DNS faults do not affect. A host without a DNS record listens on its name.
+func (s *sim) dialFrom(ctx context.Context, from, addr string) (net.Conn, error) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	if ips, err := s.dns.lookupWithoutFaults(ctx, host); err == nil {
+		addr = net.JoinHostPort(ips[0], port)
+	}
+	return s.network(from).Dial(ctx, addr)
+}
 
 func (s *sim) dir(id string) string {
-	if !s.cfg.isTablet(id) {
+	if id == ArchiveHost {
 		return filepath.Join(s.cfg.Dir, id)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return filepath.Join(s.cfg.Dir, id, strconv.Itoa(s.copies[id]))
+	return s.host(id).Dir()
+}
+
+func (s *sim) supports(f Feature) error {
+	if f == Rejects {
+		return unsupported(f, "the sim backend has no packets")
+	}
+	return nil
 }
 
 func (s *sim) unexpectedExits() []string {
@@ -82,266 +120,217 @@ func (s *sim) unexpectedExits() []string {
 	return slices.Clone(s.unexpected)
 }
 
-func (s *sim) dial(ctx context.Context, addr string) (net.Conn, error) {
-	return s.net.Host(ClientHost).Dial(ctx, addr)
-}
-
-func (s *sim) get(id string) *simNode {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.nodes[id]
-}
-
 func (s *sim) start(id string) error {
+	h := s.host(id)
 	if s.cfg.isTablet(id) {
-		return s.startTablet(id)
+		cfg := s.cfg.tablet(s, id)
+		h.Start(func(ctx context.Context, p *world.Process) error { return s.runTablet(ctx, p, cfg) })
+		return nil
+	}
+
+	cfg, observer, err := s.nodeConfig(h)
+	if err != nil {
+		return err
 	}
 
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	h.countsAtStart = h.Disk.Counts()
+	s.mu.Unlock()
 
-	if s.nodes[id] != nil {
-		return fmt.Errorf("%s is already running", id)
-	}
-	if s.clocks[id] == nil {
-		s.clocks[id] = NewClock()
-	}
-
-	ctx, cancel := context.WithCancel(context.Background())
-	n := &simNode{disk: NewDisk(), cancelStart: cancel, started: make(chan struct{})}
-	s.nodes[id] = n
-
-	ctx = seams.With(ctx, seams.Set{
-		Network: s.net.Host(id), LookupHost: s.dns.LookupHost, Clock: s.clocks[id], Faults: n.disk,
+	h.Start(func(ctx context.Context, p *world.Process) error {
+		hooks := seams.From(ctx)
+		hooks.LookupHost = s.dns.LookupHost
+		hooks.Observer = observer
+		cfg.Logger = s.logger(p)
+		return runNode(seams.With(ctx, hooks), cfg)
 	})
-	go func() {
-		defer close(n.started)
-		n.server, n.startErr = s.startServer(ctx, id)
-	}()
 	return nil
 }
 
-func (s *sim) startServer(ctx context.Context, id string) (*stave.Server, error) {
-	cert, err := s.cfg.credentials(id)
-	if err != nil {
-		return nil, err
-	}
-
-	return stave.Start(ctx, stave.Config{
-		ID:                id,
-		Dir:               s.dir(id),
-		Peers:             s.initial,
-		RaftAddr:          s.cfg.peerIP(id) + raftPort,
-		AdvertiseRaft:     s.raftAddr(id),
-		APIAddr:           s.apiAddr(id),
-		ZooKeeper:         stave.ZooKeeperConfig{Addr: s.zooKeeperAddr(id)},
-		TLS:               cert,
+func (s *sim) nodeConfig(h *simHost) (stave.Config, Observer, error) {
+	cfg := stave.Config{
+		ID:                h.Name,
+		Dir:               h.Dir(),
+		APIAddr:           s.apiAddr(h.Name),
+		ZooKeeper:         stave.ZooKeeperConfig{Addr: s.zooKeeperAddr(h.Name)},
 		InitialOperators:  s.cfg.operators(),
 		SnapshotThreshold: s.cfg.SnapshotThreshold,
 		SnapshotInterval:  s.cfg.SnapshotInterval,
-		Logger:            s.cfg.logger(id),
-	})
-}
-
-func (s *sim) take(id string) (*simNode, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	n := s.nodes[id]
-	if n == nil {
-		return nil, fmt.Errorf("%s is not running", id)
 	}
-	delete(s.nodes, id)
-	return n, nil
+	if h.setup != nil {
+		observer := h.setup(&cfg)
+		return cfg, observer, nil
+	}
+
+	cfg.Peers = s.initial
+	cfg.RaftAddr = s.cfg.peerIP(h.Name) + RaftPort
+	cfg.AdvertiseRaft = s.raftAddr(h.Name)
+
+	var err error
+	cfg.TLS, err = s.cfg.credentials(h.Name)
+	return cfg, nil, err
 }
 
-// shutdown closes the node, even if it is still starting or its disk is stalled.
-func (n *simNode) shutdown() error {
-	if err := n.disk.Set(DiskHealthy); err != nil {
+// runNode runs a node like the binary, which exits if the node stops by itself.
+func runNode(ctx context.Context, cfg stave.Config) error {
+	server, err := stave.Start(ctx, cfg)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil //nolint:nilerr // it was stopped during the start
+	case err != nil:
+		cfg.Logger.Error("failed to start", "error", err)
 		return err
 	}
 
-	n.cancelStart()
-	<-n.started
-	if n.server == nil {
-		return nil
+	select {
+	case <-ctx.Done():
+		return server.Close()
+	case <-server.Done():
+		cause := server.Err()
+		_ = server.Close() // the cause is more useful
+		return cause
 	}
-	return n.server.Close()
 }
 
-func (s *sim) stop(_ context.Context, id string) error {
-	if s.cfg.isTablet(id) {
-		return s.stopTablet(id)
+func (s *sim) runTablet(ctx context.Context, p *world.Process, cfg tabletserver.Config) error {
+	err := tabletserver.Serve(ctx, cfg, p, s.logger(p))
+	if err != nil && !p.HasCrashed() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.unexpected = append(s.unexpected, fmt.Sprintf("%s exited unexpectedly: %v", p.Machine().Name, err))
 	}
-	n, err := s.take(id)
-	if err != nil {
+	return nil
+}
+
+func (s *sim) logger(p *world.Process) *slog.Logger {
+	log := processLog{process: p, file: appendTo(s.cfg.logFile(p.Machine().Name))}
+	return slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: s.cfg.LogLevel}))
+}
+
+// processLog discards what a process logs after it has crashed.
+type processLog struct {
+	process *world.Process
+	file    io.Writer
+}
+
+func (l processLog) Write(p []byte) (int, error) {
+	if l.process.HasCrashed() {
+		return len(p), nil
+	}
+	return l.file.Write(p)
+}
+
+func (s *sim) stop(ctx context.Context, id string) error {
+	h := s.host(id)
+	if err := h.Disk.Set(testdisk.Healthy); err != nil {
 		return err
 	}
-	return n.shutdown()
+
+	p := h.Process()
+	err := h.Stop(context.WithoutCancel(ctx))
+	if p.Failure() != nil {
+		return nil //nolint:nilerr // it had already exited, and logged why
+	}
+	return err
 }
 
 func (s *sim) kill(id string) error {
-	if s.cfg.isTablet(id) {
-		return s.killTablet(id)
-	}
-
-	n, err := s.take(id)
-	if err != nil {
-		return err
-	}
-
-	// The node loses its connections and links before it learns of the shutdown. Like a killed
-	// process, it can neither respond to the calls in flight nor transfer its leadership.
-	s.freeze(id, true)
-	s.net.Crash(id)
-	_ = n.shutdown() // the error of a killed node does not matter
-	s.freeze(id, false)
-	return nil
+	h := s.host(id)
+	killErr := h.Kill()
+	repairErr := h.Disk.Set(testdisk.Healthy)
+	return errors.Join(killErr, repairErr)
 }
 
-func (s *sim) pause(id string) error {
-	s.freeze(id, true)
-	return nil
-}
+func (s *sim) powerLoss(id string) error { return s.kill(id) }
 
-func (s *sim) resume(id string) error {
-	s.freeze(id, false)
-	return nil
-}
+func (s *sim) pause(id string) error  { return s.setPaused(id, true) }
+func (s *sim) resume(id string) error { return s.setPaused(id, false) }
 
-func (s *sim) powerLoss(string) error { return s.supports(PowerLoss) }
-
-func (s *sim) supports(f Feature) error {
-	switch f {
-	case PowerLoss:
-		return unsupported(f, "the sim backend has no separate file systems")
-	case Rejects:
-		return unsupported(f, "the sim backend has no packets")
-	default:
-		return nil
-	}
-}
-
-func (s *sim) freeze(id string, on bool) {
+func (s *sim) setPaused(id string, isPaused bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.frozen[id] = on
-	for _, other := range s.hosts() {
-		if other != id {
-			s.applyLinks(id, other)
-		}
-	}
-}
-
-func (s *sim) hosts() []string {
-	out := append(s.cfg.TabletIDs(), ClientHost, ArchiveHost)
-	for i := range s.cfg.Nodes + s.cfg.Spares {
-		out = append(out, nodeID(i))
-	}
-	return out
+	s.hosts[id].isPaused = isPaused
+	s.world.Network.SetPaused(id, isPaused)
+	return nil
 }
 
 func (s *sim) setLinks(all links) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	before := s.links
 	s.links = all
-	for _, a := range s.hosts() {
-		for _, b := range s.hosts() {
-			k := direction{from: a, to: b}
-			if all[k] != before[k] {
-				s.applyLinks(a, b)
-			}
+	for k := range before {
+		if _, isFaulty := all[k]; !isFaulty {
+			s.applyLink(k)
+		}
+	}
+	for k := range all {
+		if all[k] != before[k] {
+			s.applyLink(k)
 		}
 	}
 	return nil
 }
 
-// applyLinks updates the network between two hosts to match s.links and s.frozen. The caller must
-// hold s.mu.
-func (s *sim) applyLinks(a, b string) {
-	ab := s.links[direction{from: a, to: b}]
-	ba := s.links[direction{from: b, to: a}]
-	s.net.Delay(a, b, ab.delay)
-	s.net.Delay(b, a, ba.delay)
-	s.net.Throttle(a, b, ab.rate)
-	s.net.Throttle(b, a, ba.rate)
-	frozen := s.frozen[a] || s.frozen[b]
-	bothCut := ab.cut && ba.cut
-	if !frozen && !bothCut { // Heal opens both directions, so one may have to be cut again
-		s.net.Heal(a, b)
-	}
-	if frozen || ab.cut {
-		s.net.Cut(a, b)
-	}
-	if frozen || ba.cut {
-		s.net.Cut(b, a)
-	}
+// applyLink updates one direction of the network to match s.links. The caller must hold s.mu.
+func (s *sim) applyLink(k direction) {
+	l := s.links[k]
+	n := s.world.Network
+	n.SetCut(k.from, k.to, l.cut)
+	n.Delay(k.from, k.to, l.delay)
+	n.Throttle(k.from, k.to, l.rate)
+	n.Loss(k.from, k.to, float64(l.loss)/100, uint64(time.Now().UnixNano()))
 }
 
 func (s *sim) reset(host string, peers ...string) error {
 	for _, peer := range peers {
-		s.net.Reset(host, peer)
+		s.world.Network.Reset(host, peer)
 	}
 	return nil
 }
 
-func (s *sim) disk(id string, mode DiskMode) error {
-	n := s.get(id)
-	if n == nil {
-		return fmt.Errorf("%s is not running", id)
-	}
-	return n.disk.Set(mode)
-}
+func (s *sim) disk(id string, mode testdisk.Mode) error { return s.host(id).Disk.Set(mode) }
+
+// slowDisk adds to the sync time of a node's disk.
+func (s *sim) slowDisk(id string, by time.Duration) { s.host(id).Disk.SetSyncTime(s.cfg.SyncTime + by) }
 
 func (s *sim) clock(id string, by time.Duration) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.clocks[id] == nil {
-		return fmt.Errorf("%s has never been started", id)
-	}
-	s.clocks[id].Jump(by)
+	s.host(id).Clock.Jump(by)
 	return nil
 }
 
 func (s *sim) status(ctx context.Context, id string) (Status, error) {
-	n := s.get(id)
-	if n == nil {
-		return Status{}, fmt.Errorf("%s is not running", id)
-	}
-
 	s.mu.Lock()
-	frozen := s.frozen[id]
+	h := s.hosts[id]
+	isPaused := h.isPaused
+	before := h.countsAtStart
 	s.mu.Unlock()
-	if frozen {
-		return Status{}, fmt.Errorf("%s is paused", id)
-	}
 
-	select {
-	case <-n.started:
-	case <-ctx.Done():
+	p := h.Process()
+	switch {
+	case p == nil:
+		return Status{}, fmt.Errorf("%s is not running", id)
+	case isPaused:
+		return Status{}, fmt.Errorf("%s is paused", id)
+	case p.Failure() != nil:
+		return Status{}, fmt.Errorf("%s: %w", id, p.Failure())
+	case p.Server() == nil || p.Server().Node() == nil:
 		return Status{}, fmt.Errorf("%s is not open yet", id)
 	}
 
-	if n.startErr != nil {
-		return Status{}, fmt.Errorf("%s: %w", id, n.startErr)
-	}
-
-	node := n.server.Node()
-	if node != nil {
-		return statusOf(ctx, node, n.disk)
-	}
-	if err := n.server.Err(); err != nil {
-		return Status{}, fmt.Errorf("%s: %w", id, err)
-	}
-	return Status{}, fmt.Errorf("%s is not open yet", id)
+	now := h.Disk.Counts()
+	return statusOf(ctx, p.Server().Node(), testdisk.Counts{
+		Full: now.Full - before.Full, Stalled: now.Stalled - before.Stalled,
+	})
 }
 
 // statusOf returns the status of a node in this process.
-func statusOf(ctx context.Context, n *raftnode.Node, d *Disk) (Status, error) {
+func statusOf(ctx context.Context, n *raftnode.Node, disk testdisk.Counts) (Status, error) {
 	st := n.Status()
 	out := Status{
-		ID: st.ID, Role: st.Role, Leader: st.Leader, Term: st.Term, Installed: st.SnapshotsInstalled, Full: d.full.Load(),
-		Stalled: d.stalled.Load(),
+		ID: st.ID, Role: st.Role, Leader: st.Leader, Term: st.Term, Installed: st.SnapshotsInstalled, Full: disk.Full,
+		Stalled: disk.Stalled,
 	}
 	for _, h := range st.Health {
 		out.Health = append(out.Health, h.Code+": "+h.Message)
@@ -358,27 +347,17 @@ func statusOf(ctx context.Context, n *raftnode.Node, d *Disk) (Status, error) {
 	return out, nil
 }
 
-func (s *sim) close() error {
-	var errs []error
+// lostWrites returns how many writes of the nodes have been lost in crashes.
+func (s *sim) lostWrites() (total int) {
 	s.mu.Lock()
-	for _, n := range s.nodes {
-		errs = append(errs, n.disk.Set(DiskHealthy))
+	defer s.mu.Unlock()
+	for _, h := range s.hosts {
+		total += int(h.Disk.Counts().Lost)
 	}
+	return total
+}
 
-	s.frozen = map[string]bool{}
-	tablets := slices.Collect(maps.Keys(s.tablets))
-	s.mu.Unlock()
-
-	s.net.HealAll()
-	for _, id := range tablets {
-		errs = append(errs, s.killTablet(id))
-	}
-	defer s.background.Wait()
-
-	for _, id := range s.hosts() {
-		if s.get(id) != nil {
-			errs = append(errs, s.kill(id))
-		}
-	}
-	return errors.Join(errs...)
+func (s *sim) close() error {
+	s.world.Close()
+	return nil
 }

@@ -50,7 +50,7 @@ func (c Config) tablet(b backend, id string) tabletserver.Config {
 	cfg := tabletserver.Config{
 		ID: catalog.ServerID(slices.Index(c.TabletIDs(), id)), Dir: b.dir(id), Addr: b.apiAddr(id), NoSync: c.NoSync,
 		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(), SharedDir: c.sharedDir(),
-		FaultDir: filepath.Join(c.faultsDir(), id),
+		FaultDir: filepath.Join(c.faultsDir(), id), Replication: c.Replication,
 	}
 	for i := range c.Nodes {
 		cfg.Endpoints = append(cfg.Endpoints, b.apiAddr(nodeID(i)))
@@ -66,7 +66,7 @@ func (c *Cluster) Tablets() []string { return c.cfg.TabletIDs() }
 func (c *Cluster) SharedDir() string { return c.cfg.sharedDir() }
 
 // ReplicatesRows reports whether the cluster has tablet servers that replicate their rows.
-func (c *Cluster) ReplicatesRows() bool { return c.cfg.Tablets > 0 && !c.cfg.SharedStorage }
+func (c *Cluster) ReplicatesRows() bool { return c.Supports(ReplicatedRows) == nil }
 
 // NoSync reports whether the tablet servers acknowledge rows that they have not synced.
 func (c *Cluster) NoSync() bool { return c.cfg.NoSync }
@@ -83,7 +83,7 @@ func (c *Cluster) InjectTabletFault(f tabletserver.Fault, ids ...string) error {
 			return err
 		}
 	}
-	c.record("tablet-fault", "tablet-fault %s %s", f, strings.Join(ids, " "))
+	c.Record("tablet-fault", "tablet-fault %s %s", f, strings.Join(ids, " "))
 	return nil
 }
 
@@ -98,7 +98,7 @@ func (c *Cluster) countTabletEffects() {
 		text, _ := os.ReadFile(c.cfg.logFile(id)) // a server may have logged nothing
 		for _, f := range tabletserver.Faults {
 			for range bytes.Count(text, []byte(f.EffectMessage())) {
-				c.count(string(f))
+				c.Count(string(f))
 			}
 		}
 	}
@@ -110,11 +110,15 @@ func (c *Cluster) CopyDir(id string) error {
 		return err
 	}
 
+	if err := os.MkdirAll(c.cfg.copyDir(id), 0o755); err != nil { // the server may have no files
+		return err
+	}
+
 	err := c.whileSuspended(id, func() error { return copyIfExists(c.cfg.copyDir(id), c.backend.dir(id)) })
 	if err != nil {
 		return fmt.Errorf("copy the directory of %s: %w", id, err)
 	}
-	c.record("copy-dir", "copy-dir %s", id)
+	c.Record("copy-dir", "copy-dir %s", id)
 	return nil
 }
 
@@ -126,7 +130,7 @@ func (c *Cluster) whileSuspended(id string, do func() error) error {
 	}
 
 	const signalTime = 50 * time.Millisecond // signals are asynchronous
-	if c.IsDown(id) || slices.Contains(c.Paused(), id) {
+	if c.IsDown(id) || c.isPaused(id) {
 		time.Sleep(signalTime)
 		return do()
 	}
@@ -140,8 +144,12 @@ func (c *Cluster) whileSuspended(id string, do func() error) error {
 	return errors.Join(err, resumeErr)
 }
 
-// RestoreDir kills a tablet server if it is running, and replaces its files with those of its last CopyDir, if any.
+// RestoreDir kills a tablet server if it is running, and replaces its files with those of its last CopyDir.
 func (c *Cluster) RestoreDir(id string) error {
+	if _, err := os.Stat(c.cfg.copyDir(id)); err != nil {
+		return fmt.Errorf("the directory of %s has not been copied", id)
+	}
+
 	return c.damage("restore-dir", []string{id}, func(dir string) error {
 		if err := os.RemoveAll(dir); err != nil {
 			return err
@@ -158,26 +166,27 @@ func copyIfExists(to, from string) error {
 	return os.CopyFS(to, os.DirFS(from))
 }
 
-// dropUnsynced implements PowerLoss for tablet servers.
-func (c *Cluster) dropUnsynced(ids []string) error {
-	return c.damage("power-loss", ids, func(dir string) error {
-		lost, err := tabletserver.DropUnsynced(dir)
-		if lost {
-			c.count("unsynced-lost")
-		}
-		return err
-	})
+// unsyncedLost is the effect of a crash that loses writes.
+const unsyncedLost = "unsynced-lost"
+
+// dropUnsynced undoes the writes that a stopped tablet server has not synced.
+func (c *Cluster) dropUnsynced(dir string) error {
+	lost, err := tabletserver.DropUnsynced(dir)
+	if lost {
+		c.Count(unsyncedLost)
+	}
+	return err
 }
 
 func (c *Cluster) damage(kind string, ids []string, do func(dir string) error) error {
-	if err := c.Kill(slices.DeleteFunc(slices.Clone(ids), c.IsDown)...); err != nil {
+	if err := c.KillProcess(ids...); err != nil {
 		return err
 	}
 	for _, id := range ids {
 		if err := do(c.backend.dir(id)); err != nil {
 			return fmt.Errorf("%s %s: %w", kind, id, err)
 		}
-		c.record(kind, "%s %s", kind, id)
+		c.Record(kind, "%s %s", kind, id)
 	}
 	return nil
 }
@@ -185,7 +194,7 @@ func (c *Cluster) damage(kind string, ids []string, do func(dir string) error) e
 // DelayISRChanges holds back the ISR changes of all tablet servers until DeliverISRChanges.
 func (c *Cluster) DelayISRChanges() error {
 	err := tabletserver.DelayISRChanges(c.cfg.delayFile())
-	c.record("delay-isr", "delay-isr")
+	c.Record("delay-isr", "delay-isr")
 	return err
 }
 
@@ -225,14 +234,14 @@ func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
 			return fmt.Errorf("deliver an ISR change: %w", err)
 		}
 		if slices.Contains(wire.ResultFromProto(response.GetResult()).Buckets, catalog.Done) {
-			c.count("late-isr-accepted")
+			c.Count("late-isr-accepted")
 		} else {
-			c.count("late-isr-rejected")
+			c.Count("late-isr-rejected")
 		}
 	}
 
 	err = os.Remove(c.cfg.delayFile())
-	c.record("deliver-isr", "deliver-isr: %d requests", len(requests))
+	c.Record("deliver-isr", "deliver-isr: %d requests", len(requests))
 	return err
 }
 
@@ -274,7 +283,7 @@ func (c *Cluster) Move(ctx context.Context, table string, bucket catalog.BucketI
 		return err
 	}
 
-	c.record("move", "move bucket %d to %v", bucket, to)
+	c.Record("move", "move bucket %d to %v", bucket, to)
 	return nil
 }
 
@@ -312,7 +321,7 @@ func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
 			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) // reported below
 			_, err = stream.CloseAndRecv()
 			if err == nil {
-				c.record("restore", "restore")
+				c.Record("restore", "restore")
 				return nil
 			}
 			if !errors.Is(err, catalog.ErrNotLeader) || ctx.Err() != nil {

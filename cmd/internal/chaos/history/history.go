@@ -246,3 +246,10 @@ func (h *History) countDuringReads(kind string) int {
 	}
 	return n
 }
+
+// HasViolation reports whether Violation has been called.
+func (h *History) HasViolation() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.Errors) > 0
+}

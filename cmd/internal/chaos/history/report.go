@@ -149,13 +149,13 @@ func (r *Report) Problems() []string {
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.3f s", d.Seconds()) }
 
-// Effects lists the names that RequireEffects accepts.
+// Effects lists the names that the cluster and the workloads count by themselves.
 var Effects = strings.Fields(`start stop kill power-loss pause resume partition cut isolate reject one-way bridge
 	ring flap slow throttle drop reset disk-full disk-read-only disk-stall disk-frozen clock-jump join leave transfer
 	leader-change installed enospc stalled duplicate compacted unknown events rejected znode-expired znode-resumed
 	znode-lost znode-events znode-unexecuted znode-locked znode-large wipe unsynced-lost delay-isr
 	late-isr-accepted late-isr-rejected move restore dns-slow dns-failing dns-changing hung-disk failing-disk
-	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable`)
+	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable install`)
 
 // RequireEffects returns an error unless each of the named faults and effects occurred during the
 // run.
@@ -190,7 +190,7 @@ func (r *Report) RequireEffects(faults ...string) error {
 
 // Properties lists the names that RequireProperties accepts.
 var Properties = strings.Fields("linearizable invariants converged exactly-once watches leases logs hashes " +
-	"session-order rows")
+	"session-order rows convergence real-time replay")
 
 // RequireProperties returns an error unless the run has produced something to check for each named property. A
 // check without operations cannot fail.

@@ -27,6 +27,7 @@ const (
 	ReportFile  = "report.html"
 	HistoryFile = "history.jsonl"
 	PlotFile    = "timeline.svg"
+	ScriptFile  = "script.txt"
 )
 
 // A page embeds at most the last maxLog bytes of each log, and a history only if it has at most
@@ -45,6 +46,8 @@ type Run struct {
 	Repeat string
 	// Script is the text of the script, if there is one.
 	Script string
+	// IsRandom is true if the scheduler has written the script. It is then saved next to the report.
+	IsRandom bool
 }
 
 // Summary is the outcome of a run, in brief.
@@ -58,7 +61,9 @@ type Summary struct {
 	Calls               int
 	// Outage is the longest outage, or 0 if it was not measured.
 	Outage time.Duration
-	// File is the path of the report.
+	// Counts has the number of times that each fault and effect occurred.
+	Counts map[string]int
+	// File is the path of the report, if there is one.
 	File string
 }
 
@@ -109,31 +114,45 @@ type logFile struct {
 	Truncated  bool
 }
 
-// Write writes the report of a run to dir, along with its history, its plot and its logs.
-func Write(dir string, run Run, r *history.Result) (Summary, error) {
-	p := &page{Result: r, Summary: Summary{
-		Run: run, Status: r.Status(), Calls: r.Report.Calls, Outage: r.Report.Outage.Length(),
-		File: filepath.Join(dir, ReportFile),
-	}}
+// Summarize returns the outcome of a run, without a report.
+func Summarize(run Run, r *history.Result) Summary {
+	s := Summary{
+		Run:    run,
+		Status: r.Status(),
+		Calls:  r.Report.Calls,
+		Outage: r.Report.Outage.Length(),
+		Counts: r.Report.Counts,
+	}
 	for _, v := range r.Report.Verdicts {
 		if v.Status == history.Skip {
-			p.NotChecked = append(p.NotChecked, v.Checker)
+			s.NotChecked = append(s.NotChecked, v.Checker)
 		} else {
-			p.Checked = append(p.Checked, v.Checker)
+			s.Checked = append(s.Checked, v.Checker)
 		}
 		if v.Status == history.Fail {
-			p.Reasons = append(p.Reasons, v.Checker+": "+v.Problems[0])
+			s.Reasons = append(s.Reasons, v.Checker+": "+v.Problems[0])
 		}
 	}
 
 	if r.Skipped != "" {
-		p.Reasons = append(p.Reasons, r.Skipped)
+		s.Reasons = append(s.Reasons, r.Skipped)
 	}
+	return s
+}
+
+// Write writes the report of a run to dir, along with its history, its plot and its logs.
+func Write(dir string, run Run, r *history.Result) (Summary, error) {
+	p := &page{Result: r, Summary: Summarize(run, r)}
+	p.File = filepath.Join(dir, ReportFile)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return p.Summary, err
 	}
 
 	err := p.addLogs(dir)
+	if run.IsRandom {
+		scriptErr := os.WriteFile(filepath.Join(dir, ScriptFile), []byte(run.Script), 0o644)
+		err = errors.Join(err, scriptErr)
+	}
 	if r.History != nil {
 		err = errors.Join(err, p.addPlot(dir), p.addHistory(dir))
 	}
@@ -158,6 +177,24 @@ func Totals(runs []Summary) string {
 		n[runs[i].Status]++
 	}
 	return fmt.Sprintf("%d passed, %d failed, %d skipped", n[history.Pass], n[history.Fail], n[history.Skip])
+}
+
+// DescribeCounts sums up the calls, the faults and the effects of several runs.
+func DescribeCounts(runs []Summary) string {
+	calls := 0
+	totals := map[string]int{}
+	for i := range runs {
+		calls += runs[i].Calls
+		for name, n := range runs[i].Counts {
+			totals[name] += n
+		}
+	}
+
+	parts := []string{fmt.Sprint(calls, " calls")}
+	for _, name := range slices.Sorted(maps.Keys(totals)) {
+		parts = append(parts, fmt.Sprint(totals[name], " ", name))
+	}
+	return strings.Join(parts, ", ")
 }
 
 func create(file string, write func(io.Writer) error) error {

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"rsc.io/script"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/faults"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/cmd/internal/cli"
 )
@@ -21,9 +21,7 @@ import (
 // clusterCommands returns the commands that create a cluster, use it and check its history.
 func (x *run) clusterCommands() map[string]command {
 	return map[string]command{
-		"cluster": action(
-			"N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [tls|plain] [power] [tablets=N] [nosync|shared]",
-			x.parseCluster).in(beforeCluster),
+		"cluster": action(clusterUsage, x.parseCluster).in(beforeCluster),
 		"stave": x.cli("SUBCOMMAND ARGS...", nil, func(args []string) ([]string, []string, error) {
 			return x.cluster.Endpoints(), args, nil
 		}),
@@ -31,112 +29,12 @@ func (x *run) clusterCommands() map[string]command {
 		"as":         x.cli("NAME SUBCOMMAND ARGS...", nil, x.asArgs),
 		"code":       action("N", x.wantCode),
 		"writers":    x.writersCommand(),
+		"load":       action("WORKLOAD=CALLERS...", x.parseLoad),
 		"await":      action("CONDITION [N] [within DURATION]", x.await),
 		"max-outage": action("DURATION", x.maxOutage),
 		"check":      action("[PROPERTY...] [effective FAULT...]", x.check),
 		"effective":  action("FAULT...", x.effective).in(afterCheck),
 	}
-}
-
-func (x *run) parseCluster(args []string) (step, error) {
-	if len(args) == 0 {
-		return nil, script.ErrUsage
-	}
-
-	cfg := cluster.Config{Dir: x.Dir, TLS: x.TLS}
-	var err error
-	cfg.Nodes, err = strconv.Atoi(args[0])
-	if err != nil || cfg.Nodes < 1 || cfg.Nodes > 7 {
-		return nil, fmt.Errorf("nodes %q: want 1 to 7", args[0])
-	}
-
-	for _, a := range args[1:] {
-		key, value, _ := strings.Cut(a, "=")
-		n, nerr := strconv.ParseUint(value, 10, 32)
-		switch {
-		case a == "power":
-			if x.Kind == cluster.Proxy && cluster.CanLosePower() == nil {
-				cfg.OwnDisks = 1 << 10
-			}
-		case a == "tls", a == "plain":
-			cfg.TLS = a == "tls"
-		case key == "spares" && nerr == nil && n <= 7:
-			cfg.Spares = int(n)
-		case key == "tablets" && nerr == nil && n >= history.RowReplicas && n <= 7:
-			cfg.Tablets = int(n)
-		case a == "nosync":
-			cfg.NoSync = true
-		case a == "shared":
-			cfg.SharedStorage = true
-		case key == "snapshot" && nerr == nil:
-			cfg.SnapshotThreshold = n
-		case key == "interval":
-			cfg.SnapshotInterval, err = parsePositiveDuration(value)
-			if err != nil {
-				return nil, err
-			}
-		default:
-			return nil, fmt.Errorf("option %q: want spares=N (at most 7), snapshot=N, interval=DURATION, tls, plain, "+
-				"power, tablets=N (3 to 7), nosync or shared", a)
-		}
-	}
-
-	if cfg.SharedStorage && cfg.Tablets == 0 {
-		return nil, errors.New("option shared requires tablets=N")
-	}
-
-	x.cfg = &cfg
-	return func() error {
-		if x.Kind == cluster.Sim && cfg.SharedStorage {
-			return fmt.Errorf("shared: %w: the file locks need separate processes", cluster.ErrUnsupported)
-		}
-		if x.Kind == cluster.Netns && slices.Contains(args, "plain") {
-			return fmt.Errorf("plain: %w: the netns backend always uses TLS", cluster.ErrUnsupported)
-		}
-		if err := x.checkProgram(args); err != nil {
-			return err
-		}
-		return x.open()
-	}, nil
-}
-
-// checkProgram returns an error that wraps cluster.ErrUnsupported if the program cannot run the script's cluster.
-func (x *run) checkProgram(options []string) error {
-	switch {
-	case x.Program == nil:
-		return nil
-	case x.cfg.Tablets > 0:
-		return fmt.Errorf("tablets: %w: the program is the tablet server", cluster.ErrUnsupported)
-	case x.cfg.Spares > 0:
-		return fmt.Errorf("spares: %w: the program only runs as an initial member", cluster.ErrUnsupported)
-	case slices.Contains(options, "tls") && !x.Program.UsesTLS():
-		return fmt.Errorf("tls: %w: the program's command lacks {certs-dir}", cluster.ErrUnsupported)
-	}
-	return nil
-}
-
-func (x *run) open() (err error) {
-	x.cluster, err = x.Open(*x.cfg)
-	if err != nil {
-		return err
-	}
-
-	x.history = history.New(x.cluster.StartTime())
-	x.history.MaxStall = x.MaxStall
-	x.load = history.NewLoad(x.cluster, x.history, x.Seed)
-	x.load.Pause = 20 * time.Millisecond
-	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do
-		x.load.Pause = 100 * time.Millisecond
-	}
-	if err := x.cluster.Open(x.ctx); err != nil {
-		return err
-	}
-
-	x.stopObserving = x.load.Observe(100 * time.Millisecond)
-	if err := history.CreateRowTable(x.ctx, x.cluster); err != nil {
-		return err
-	}
-	return history.StartRows(x.ctx, x.cluster, x.history, x.Seed)
 }
 
 // stave runs one command line in this process, and returns its output and exit code.
@@ -215,82 +113,16 @@ func (x *run) wantCode(args []string) (step, error) {
 	}, nil
 }
 
-// writersCommand returns the command that runs workloads, possibly in the background.
-func (x *run) writersCommand() command {
-	const usage = "N for DURATION [WORKLOAD...]"
-	parse := func(args []string) (starter, error) {
-		if len(args) < 3 || args[1] != "for" {
-			return nil, script.ErrUsage
-		}
-
-		n, err := strconv.Atoi(args[0])
-		if err != nil || n < 1 || n > 256 {
-			return nil, fmt.Errorf("callers %q: want 1 to 256", args[0])
-		}
-
-		d, err := parsePositiveDuration(args[2])
-		if err != nil {
-			return nil, err
-		}
-		if err := checkWords("workload", args[3:], history.KindNames); err != nil {
-			return nil, err
-		}
-
-		return func(s *script.State) (script.WaitFunc, error) {
-			kinds, err := x.chooseKinds(args[3:])
-			if err != nil {
-				return nil, err
-			}
-
-			ctx, cancel := context.WithTimeout(s.Context(), d)
-			var out string
-			done := make(chan error, 1)
-			go func() {
-				defer cancel()
-				var err error
-				out, err = x.writers(ctx, n, kinds)
-				done <- err
-			}()
-
-			return func(*script.State) (string, string, error) {
-				err := <-done
-				return out, "", err
-			}, nil
-		}, nil
-	}
-	return command{CmdUsage: script.CmdUsage{Args: usage, Async: true}, phase: beforeCheck, parse: parse}
-}
-
-func (x *run) chooseKinds(requested []string) ([]string, error) {
-	switch {
-	case len(requested) == 0:
-		return []string{"kv"}, nil
-	case x.Program != nil:
-		return history.KindsBesideProgram(requested)
-	}
-	return requested, nil
-}
-
-func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error) {
-	before := x.history.Len()
-	errs := make([]error, len(kinds))
-	var all sync.WaitGroup
-	for i, kind := range kinds {
-		all.Go(func() { errs[i] = x.load.Run(ctx, kind, n) })
-	}
-	all.Wait()
-	return fmt.Sprintf("%d calls\n", x.history.Len()-before), errors.Join(errs...)
-}
-
 var conditions = []string{
 	"leader", "new-leader", "ready", "equal", "installed", "stalled", "calls", "tablets", "isr", "delayed",
+	"caught-up", "settled",
 }
 
 func (x *run) await(args []string) (do step, err error) {
 	within := 30 * time.Second
 	want := int64(1)
 	if n := len(args); n >= 2 && args[n-2] == "within" {
-		within, err = parsePositiveDuration(args[n-1])
+		within, err = faults.ParseDuration(args[n-1])
 		if err != nil {
 			return nil, err
 		}
@@ -308,6 +140,10 @@ func (x *run) await(args []string) (do step, err error) {
 
 	return func() error {
 		switch args[0] {
+		case "caught-up":
+			return x.target.AwaitCaughtUp(x.ctx)
+		case "settled":
+			return x.target.AwaitSettled(x.ctx)
 		case "tablets":
 			return history.AwaitTablets(x.ctx, x.cluster, within)
 		case "installed":
@@ -336,7 +172,7 @@ func (x *run) condition(name string, want int64) func(context.Context) string {
 	calls := x.history.Len()
 	return map[string]func(context.Context) string{
 		"leader":     func(ctx context.Context) string { return x.checkLeader(ctx, "") },
-		"new-leader": func(ctx context.Context) string { return x.checkLeader(ctx, x.lastLeader) },
+		"new-leader": func(ctx context.Context) string { return x.checkLeader(ctx, x.cluster.SelectedLeader()) },
 		"ready":      x.tryWrite,
 		"equal":      x.cluster.Difference,
 		"installed":  counted("snapshots installed", func() int64 { return x.cluster.Meters().Installed }),
@@ -373,7 +209,7 @@ func (x *run) maxOutage(args []string) (step, error) {
 	if len(args) != 1 {
 		return nil, script.ErrUsage
 	}
-	d, err := parsePositiveDuration(args[0])
+	d, err := faults.ParseDuration(args[0])
 	return func() error {
 		x.history.MaxOutage = d
 		return nil
@@ -396,7 +232,7 @@ func (x *run) check(args []string) (step, error) {
 	if err := checkWords("property", words, history.Properties); err != nil {
 		return nil, err
 	}
-	if err := checkWords("fault", effects, history.Effects); err != nil {
+	if err := faults.CheckEffects(effects); err != nil {
 		return nil, err
 	}
 
@@ -410,5 +246,20 @@ func (x *run) effective(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
-	return func() error { return x.report.RequireEffects(args...) }, checkWords("fault", args, history.Effects)
+	return func() error { return x.report.RequireEffects(args...) }, faults.CheckEffects(args)
+}
+
+// delayedBuckets counts the buckets that have a delayed ISR change.
+func (x *run) delayedBuckets() int64 {
+	requests, err := x.cluster.DelayedISRChanges()
+	if err != nil {
+		x.history.Violation("%v", err)
+	}
+	buckets := map[int32]bool{}
+	for _, r := range requests {
+		for _, change := range r.GetChanges() {
+			buckets[change.GetBucket().GetBucket()] = true
+		}
+	}
+	return int64(len(buckets))
 }

@@ -10,11 +10,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"rsc.io/script"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/faults"
 )
 
 // Script is a script whose commands and arguments are valid.
@@ -68,11 +68,11 @@ func Parse(file string) (*Script, error) {
 
 func (s *Script) lines() []string { return strings.Split(strings.TrimRight(s.Text, "\n"), "\n") }
 
-// execute executes the line with the given index. The preceding newlines make the engine report the
-// correct line number.
-func (s *Script) execute(e *script.Engine, st *script.State, n int, line string, log io.Writer) error {
+// executeLine executes the line of a file that has the given index. The preceding newlines make the engine
+// report the correct line number.
+func executeLine(e *script.Engine, st *script.State, file string, n int, line string, log io.Writer) error {
 	text := strings.Repeat("\n", n) + line + "\n"
-	return e.Execute(st, s.File, bufio.NewReader(strings.NewReader(text)), log)
+	return e.Execute(st, file, bufio.NewReader(strings.NewReader(text)), log)
 }
 
 // validate executes the script with commands that only parse their arguments.
@@ -83,15 +83,15 @@ func (s *Script) validate(kind string) (problems []error) {
 	}
 
 	x := &run{Runner: &Runner{Kind: kind}, dry: true}
-	e := x.engine()
+	e := x.newEngine()
 	lines := s.lines()
 	for n, line := range lines {
 		x.invalid = nil
-		err := s.execute(e, st, n, line, io.Discard)
+		err := executeLine(e, st, s.File, n, line, io.Discard)
 		if x.invalid != nil { // a '!' or '?' prefix hides this error from the engine
 			problems = append(problems, fmt.Errorf("%s:%d: %w", s.File, n+1, x.invalid))
 		} else if err != nil && !errors.Is(err, script.ErrUnexpectedSuccess) {
-			problems = append(problems, err)
+			problems = append(problems, withHint(err))
 		}
 		if x.cfg == nil && len(problems) > 0 {
 			return problems // without a cluster, all later commands are invalid too
@@ -105,6 +105,14 @@ func (s *Script) validate(kind string) (problems []error) {
 
 	s.Nodes = x.cfg.NodeIDs()
 	return problems
+}
+
+// withHint says where to find the commands, if err is the engine's error for an unknown one.
+func withHint(err error) error {
+	if strings.HasSuffix(err.Error(), "unknown command") { // the engine has no error value for it
+		return fmt.Errorf("%w; 'stave-chaos faults' lists the faults", err)
+	}
+	return err
 }
 
 // step performs a command whose arguments have been parsed.
@@ -214,7 +222,7 @@ func (x *run) standard(name string) script.Cmd {
 		case len(args) == 0 && name != "echo", len(args) > 1 && name == "sleep":
 			err = fmt.Errorf("usage: %s %s", name, cmd.Usage().Args)
 		case name == "sleep":
-			_, err = parsePositiveDuration(args[0])
+			_, err = faults.ParseDuration(args[0])
 		case patterns != nil && len(patterns(args...)) > 0:
 			_, err = regexp.Compile(args[patterns(args...)[0]])
 		}
@@ -234,23 +242,4 @@ func checkWords(what string, words, allowed []string) error {
 		}
 	}
 	return nil
-}
-
-func parseDuration(word string) (time.Duration, error) {
-	d, err := time.ParseDuration(word)
-	if err != nil {
-		return 0, fmt.Errorf("invalid duration %q: want a value such as 500ms or 10s", word)
-	}
-	return d, nil
-}
-
-func parsePositiveDuration(word string) (time.Duration, error) {
-	d, err := parseDuration(word)
-	if err != nil {
-		return 0, err
-	}
-	if d <= 0 {
-		return 0, fmt.Errorf("invalid duration %q: want a positive value", word)
-	}
-	return d, nil
 }

@@ -1,22 +1,25 @@
 // Package script runs scripts that inject faults into a cluster and check the results. The
-// language is rsc.io/script, extended with the actions of package cluster, the workloads and
+// language is rsc.io/script, extended with the table of package faults, the workloads and
 // checkers of package history, and all stave subcommands. See docs/guides/jepsen.md for a
 // reference.
 package script
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"rsc.io/script"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/faults"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 )
 
@@ -37,26 +40,38 @@ type Runner struct {
 	// Progress receives each command before it runs. Log receives the commands with their output.
 	Progress func(format string, args ...any)
 	Log      io.Writer
+	// InRealTime calls a function outside the synctest bubble. Only a simulation needs it.
+	InRealTime func(func())
 }
 
 // run is the state of a script that is running or being validated.
 type run struct {
 	*Runner
 
-	dry        bool            // whether commands only parse their arguments
-	invalid    error           // the mistake in the last command
-	background int             // in a dry run, the number of commands that would still be running
-	cfg        *cluster.Config // set when the cluster command is parsed
-	checked    bool            // set when the check command is parsed
+	dry           bool            // whether commands only parse their arguments
+	invalid       error           // the mistake in the last command
+	background    int             // in a dry run, the number of commands that would still be running
+	cfg           *cluster.Config // set when the cluster command is parsed
+	standardKnobs []string        // likewise
+	pause         time.Duration   // likewise
+	hasVictim     bool            // set when a victim command is parsed
+	checked       bool            // set when the check command is parsed
 
-	ctx      context.Context
-	rand     *rand.Rand
+	ctx     context.Context
+	engine  *script.Engine
+	state   *script.State
+	file    string
+	line    int // the number of the last line that was executed
+	started time.Time
+
 	cluster  *cluster.Cluster
 	history  *history.History
+	target   *faults.Target
 	load     *history.Load
 	exitCode int
-	// lastLeader is the node that the selector "leader" last resolved to.
-	lastLeader    string
+
+	loads         sync.WaitGroup // the workloads of the load command
+	cancelLoads   []context.CancelFunc
 	stopObserving func()
 	report        *history.Report
 	unsupported   error // the reason why the backend could not perform a command
@@ -65,14 +80,28 @@ type run struct {
 // Run runs a script. If a command fails or is not supported, or if ctx is canceled, Run omits the
 // remaining commands and checks the history so far.
 func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
-	result := &history.Result{Report: &history.Report{}}
 	if len(s.only) > 0 && !slices.Contains(s.only, r.Kind) {
-		result.Skipped = fmt.Sprintf("runs only on %s: %s", strings.Join(s.only, " and "), s.why)
-		return result
+		reason := fmt.Sprintf("runs only on %s: %s", strings.Join(s.only, " and "), s.why)
+		return &history.Result{Report: &history.Report{}, Skipped: reason}
 	}
 
-	x := &run{Runner: r, ctx: ctx, rand: rand.New(rand.NewPCG(r.Seed, 3))}
-	line, err := x.execute(s)
+	return r.run(ctx, s.File, func(x *run) error {
+		for _, line := range s.lines() {
+			if err := x.execute(line); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// run calls a function that executes the lines of a script, and returns the result of the checkers.
+func (r *Runner) run(ctx context.Context, file string, executeAll func(*run) error) *history.Result {
+	x := &run{Runner: r, ctx: ctx, file: file, started: time.Now()}
+	err := x.withState(executeAll)
+	isInterrupted := ctx.Err() != nil // a later interrupt must not hide the error
+
+	result := &history.Result{Report: &history.Report{}}
 	if x.cluster != nil {
 		if x.report == nil {
 			x.finish()
@@ -80,13 +109,16 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		result.History = x.history
 		result.Report = x.report
 		result.Logs = x.cluster.Logs()
+		if x.target.Simulation != nil {
+			maps.Copy(result.Logs, x.target.Simulation.Logs())
+		}
 	}
 
 	switch {
-	case ctx.Err() != nil:
-		result.Skipped = fmt.Sprintf("%s:%d: interrupted", s.File, line)
-	case x.unsupported != nil:
-		result.Skipped = fmt.Sprintf("%s:%d: %v", s.File, line, x.unsupported)
+	case isInterrupted:
+		result.Skipped = fmt.Sprintf("%s:%d: interrupted", file, x.line)
+	case errors.Is(err, cluster.ErrUnsupported):
+		result.Skipped = fmt.Sprintf("%s:%d: %v", file, x.line, cmp.Or(x.unsupported, err))
 	default:
 		result.Report.AddError("script", "every command had its expected result", err)
 		return result
@@ -96,49 +128,40 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 	return result
 }
 
-// execute returns the number of the last line that it executed.
-func (x *run) execute(s *Script) (last int, err error) {
-	st, err := script.NewState(x.ctx, x.Dir, []string{"HOME=" + x.Dir})
+// withState calls executeAll with an engine, and waits for the commands that it has started in the background.
+func (x *run) withState(executeAll func(*run) error) (err error) {
+	x.engine = x.newEngine()
+	x.state, err = script.NewState(x.ctx, x.Dir, []string{"HOME=" + x.Dir})
 	if err != nil {
-		return 0, err
+		return err
 	}
 
-	e := x.engine()
-	started := time.Now()
-	for n, line := range s.lines() {
-		line = strings.TrimSpace(line)
-		if line == "" || line[0] == '#' {
-			continue
-		}
-		x.Progress("%6.1f s  %s", time.Since(started).Seconds(), line)
-		last = n + 1
-		err = s.execute(e, st, n, line, x.Log)
-		if err != nil || x.unsupported != nil {
-			break
-		}
+	err = executeAll(x)
+	if err != nil && x.target != nil && x.target.Simulation != nil {
+		x.target.Simulation.CaptureStacks()
 	}
 
-	backgroundErr := st.CloseAndWait(x.Log)
-	if err != nil {
-		return last, err
-	}
-	return last, backgroundErr
+	backgroundErr := x.state.CloseAndWait(x.Log)
+	return cmp.Or(err, backgroundErr)
 }
 
-// finish heals the cluster, waits for it to recover, shuts it down and checks its history.
-func (x *run) finish() {
-	var converged error
-	if x.stopObserving != nil { // otherwise, the cluster did not start
-		converged = history.Converge(context.WithoutCancel(x.ctx), x.cluster, x.history)
-		x.stopObserving()
+// execute executes the next line. A '!' or '?' prefix does not hide that a command is invalid or unsupported.
+func (x *run) execute(line string) error {
+	x.line++
+	line = strings.TrimSpace(line)
+	if line == "" || line[0] == '#' {
+		return nil
 	}
-	x.report = history.Check(x.cluster, x.history)
-	if x.stopObserving != nil {
-		x.report.AddError("convergence", history.ConvergenceRule, converged)
+	if err := x.ctx.Err(); err != nil {
+		return err
 	}
+
+	x.Progress("%6.1f s  %s", time.Since(x.started).Seconds(), line)
+	err := executeLine(x.engine, x.state, x.file, x.line-1, line, x.Log)
+	return cmp.Or(x.unsupported, err, x.invalid)
 }
 
-func (x *run) engine() *script.Engine {
+func (x *run) newEngine() *script.Engine {
 	e := &script.Engine{Cmds: map[string]script.Cmd{}, Conds: map[string]script.Cond{}}
 	for _, name := range []string{
 		"cat", "cmp", "echo", "env", "exists", "grep", "mkdir", "sleep", "stderr", "stdout", "wait",
@@ -148,7 +171,6 @@ func (x *run) engine() *script.Engine {
 
 	own := x.clusterCommands()
 	maps.Copy(own, x.faultCommands())
-	maps.Copy(own, x.tabletCommands())
 	for name, c := range own {
 		e.Cmds[name] = x.bind(name, c)
 	}
@@ -164,25 +186,12 @@ func (x *run) checkNodes(words []string) error {
 	if len(words) == 0 {
 		return script.ErrUsage
 	}
-	return checkWords("node", words, slices.Concat(x.cfg.NodeIDs(), x.cfg.TabletIDs(), cluster.Selectors))
-}
-
-// nodes resolves node IDs and selectors.
-func (x *run) nodes(words ...string) ([]string, error) {
-	ids, err := x.cluster.Select(x.ctx, words...)
-	if err != nil {
-		return nil, err
-	}
-
-	if i := slices.Index(words, "leader"); i >= 0 {
-		x.lastLeader = ids[i]
-	}
-	return ids, nil
+	return x.cfg.CheckSelectors(words...)
 }
 
 // node resolves a node ID or a selector that must select one node.
 func (x *run) node(word string) (string, error) {
-	ids, err := x.nodes(word)
+	ids, err := x.cluster.Select(x.ctx, word)
 	if err != nil {
 		return "", err
 	}

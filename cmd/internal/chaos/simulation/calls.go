@@ -33,7 +33,7 @@ const (
 // calls records the operations of the callers that run all the time.
 type calls struct {
 	*history.History
-	world *world
+	sim   *Simulation
 	quiet atomic.Bool // if true, callers pause, so that new writes do not mask lost writes
 }
 
@@ -51,7 +51,7 @@ type caller struct {
 }
 
 func (c *calls) caller(id int) *caller {
-	return &caller{calls: c, id: id, rand: rand.New(rand.NewPCG(c.world.cfg.Seed, uint64(100+id)))}
+	return &caller{calls: c, id: id, rand: rand.New(rand.NewPCG(c.sim.seed, uint64(100+id)))}
 }
 
 // next blocks while the callers are paused, and then reports whether to make another call.
@@ -66,7 +66,7 @@ func (k *caller) next(ctx context.Context) bool {
 func (k *caller) run(ctx context.Context, rest time.Duration) {
 	version := uint64(0)
 	for n := 0; k.next(ctx); n++ {
-		key := fmt.Sprintf("k%d.%d", k.calls.world.now()/keyLife, k.rand.IntN(2))
+		key := fmt.Sprintf("k%d.%d", k.calls.sim.now()/keyLife, k.rand.IntN(2))
 		value := []byte(fmt.Sprintf("%d.%d", k.id, n))
 		switch x := k.rand.IntN(20); {
 		case x < 8:
@@ -106,19 +106,19 @@ func (k *caller) putAt(p *process, key string, embedded bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
-	w := k.calls.world
-	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: w.now()}
+	s := k.calls.sim
+	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: s.now()}
 	if embedded {
-		op.Result, op.Err = p.server.Client().Do(ctx, op.Command)
+		op.Result, op.Err = p.Server().Client().Do(ctx, op.Command)
 	} else {
-		op.Result, op.Err = submit(ctx, w.clients.grpcTo(p.machine), nil, op.Command)
+		op.Result, op.Err = submit(ctx, s.clients.grpcTo(p.machine), nil, op.Command)
 	}
 
 	op.Outcome = outcomeOf(op.Err)
-	if embedded && p.port.dead.Load() { // the caller died with its host
+	if embedded && p.HasCrashed() { // the caller died with its host
 		op.Outcome = history.Unknown
 	}
-	op.Return = w.now()
+	op.Return = s.now()
 	k.calls.Add(op)
 }
 
@@ -140,7 +140,7 @@ func wasExecuted(err error) bool { return outcomeOf(err) == history.Acked }
 // pickNode picks a running node, usually the leader, to send a call to. It returns nil if no node is
 // running.
 func (k *caller) pickNode() *process {
-	all := k.calls.world.running()
+	all := k.calls.sim.running()
 	if len(all) == 0 {
 		return nil
 	}
@@ -160,20 +160,20 @@ func (k *caller) pickNode() *process {
 
 // pickTransport returns a connection to one node.
 func (k *caller) pickTransport() transport {
-	w := k.calls.world
-	m := w.all()[0]
+	s := k.calls.sim
+	m := s.all()[0]
 	if p := k.pickNode(); p != nil {
 		m = p.machine
 	}
 	if k.rand.IntN(5) == 0 {
-		return w.clients.httpTo(m)
+		return s.clients.httpTo(m)
 	}
-	return w.clients.grpcTo(m)
+	return s.clients.grpcTo(m)
 }
 
 // write executes a command at most once, and adds it to the history.
 func (k *caller) write(key string, cmd catalog.Command) {
-	op := history.Op{Caller: k.id, Command: cmd, Call: k.calls.world.now()}
+	op := history.Op{Caller: k.id, Command: cmd, Call: k.calls.sim.now()}
 	if key != "" {
 		op.Object = "kv " + key
 	}
@@ -185,7 +185,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 		op.Result, op.Outcome = k.writeSequenced(cmd)
 	}
 
-	op.Return = k.calls.world.now()
+	op.Return = k.calls.sim.now()
 	k.calls.Add(op)
 }
 
@@ -301,7 +301,7 @@ func (k *caller) read(via transport, key string) uint64 {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 
-	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.calls.world.now(), Outcome: history.Failed}
+	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.calls.sim.now(), Outcome: history.Failed}
 	response, err := invoke(ctx, via, &pb.GetRequest{Key: key})
 	row := response.(*pb.GetResponse).GetKeyValue()
 	if wasExecuted(err) {
@@ -309,7 +309,7 @@ func (k *caller) read(via transport, key string) uint64 {
 		op.Read = &history.Seen{Version: row.GetVersion(), Value: string(row.GetValue())}
 	}
 
-	op.Return = k.calls.world.now()
+	op.Return = k.calls.sim.now()
 	k.calls.Add(op)
 	return row.GetVersion()
 }
@@ -330,4 +330,36 @@ func lookup(st *state.State, key string) history.Seen {
 		return history.Seen{}
 	}
 	return history.Seen{Version: v.Version, Value: string(v.Value)}
+}
+
+// recordReads records a linearizable read that returned st. It adds one read to the history for
+// each object that recent calls accessed. The parameter named last is the number of recent calls to
+// consider.
+func (c *calls) recordReads(by string, call time.Duration, st *state.State, last int) {
+	c.sim.inspector.checkState(by, st)
+	now := c.sim.now()
+	for _, o := range c.Objects(last) {
+		seen := lookupObject(st, o)
+		c.Add(history.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
+	}
+}
+
+// checkIDs reports a violation if any ID was allocated twice. IDs must be unique even across a restore.
+func (c *calls) checkIDs() []string {
+	given := map[uint64]int{}
+	for i := range c.Ops {
+		op := &c.Ops[i]
+		if op.Outcome != history.Acked {
+			continue
+		}
+		if a, ok := op.Command.(catalog.AllocateIDs); ok && op.Result.Changed {
+			for id := op.Result.FirstID; id < op.Result.FirstID+a.Count; id++ {
+				if by, twice := given[id]; twice {
+					return []string{fmt.Sprintf("ID %d was allocated to both caller %d and caller %d", id, by, op.Caller)}
+				}
+				given[id] = op.Caller
+			}
+		}
+	}
+	return nil
 }

@@ -31,14 +31,14 @@ const (
 	// clusterHost resolves to all members, like a headless service.
 	clusterHost = "cluster.test"
 
-	adminPrincipal  = "admin"
+	adminPrincipal  = cluster.ClientHost
 	writerPrincipal = "writer"
 )
 
 // clients are the connections from outside the cluster. They are all on cluster.ClientHost.
 type clients struct {
-	world  *world
-	log    *recorder
+	sim    *Simulation
+	log    *slog.Logger
 	issuer certs.Issue
 	cert   *certs.Credentials // of the administrator
 	token  string             // of the administrator
@@ -53,21 +53,18 @@ type clients struct {
 	connections map[string]int // how often each Go client has connected to each node
 }
 
-func newClients(w *world) (*clients, error) {
+func newClients(s *Simulation) (*clients, error) {
 	c := &clients{
-		world:       w,
-		log:         &recorder{},
-		issuer:      certs.Issue{Dir: filepath.Join(w.cfg.Dir, "certs"), ValidFor: 365 * 24 * time.Hour},
+		sim:         s,
+		log:         s.cluster.Config().Logger(cluster.ClientHost),
+		issuer:      s.cluster.Issuer(),
 		plain:       map[*machine]*grpc.ClientConn{},
 		connections: map[string]int{},
 	}
 	c.token, _ = api.NewToken(adminPrincipal)
-	if err := c.issuer.CA(); err != nil {
-		return nil, err
-	}
 
 	var err error
-	c.cert, err = c.issueClientCert(adminPrincipal)
+	c.cert, err = certs.Open(certs.InDir(s.cluster.CertsDir(adminPrincipal)))
 	if err != nil {
 		return nil, err
 	}
@@ -108,12 +105,12 @@ func (c *clients) issueClientCert(principal string) (*certs.Credentials, error) 
 
 // issueNodeCert creates the certificate of a machine. It must not be called concurrently.
 func (c *clients) issueNodeCert(m *machine) (*certs.Credentials, error) {
-	dir, err := c.issuer.Node(m.id, []string{m.apiHost(), clusterHost})
+	dir, err := c.issuer.Node(m.id, []string{m.Name, clusterHost})
 	if err != nil {
 		return nil, err
 	}
 
-	own := filepath.Join(c.issuer.Dir, m.apiHost()) // the next machine may have the same ID
+	own := filepath.Join(c.issuer.Dir, m.Name+"."+clusterHost) // the next machine may have the same ID
 	if err := os.Rename(dir, own); err != nil {
 		return nil, err
 	}
@@ -122,21 +119,22 @@ func (c *clients) issueNodeCert(m *machine) (*certs.Credentials, error) {
 
 func (c *clients) newClient(name string, cert *certs.Credentials, options ...client.Option) (*client.Client, error) {
 	dial := func(ctx context.Context, addr string) (net.Conn, error) {
-		conn, err := c.dial(ctx, addr)
+		conn, err := c.sim.cluster.Dial(ctx, addr)
 		if err == nil {
 			c.countConnection(fmt.Sprintf("the %s client connected to %s", name, addr))
 		}
 		return conn, err
 	}
-	logger := slog.New(slog.NewTextHandler(c.log, &slog.HandlerOptions{Level: c.world.cfg.LogLevel}))
 
-	options = append(options, client.WithName(name), client.WithCertFiles(cert.Files()), client.WithDialer(dial),
-		client.WithResolver(c.resolveCluster), client.WithLogger(logger.With("name", name)))
-	return client.New([]string{"dns:///" + clusterHost + apiPort}, options...)
+	defaults := []client.Option{
+		client.WithName(name), client.WithCertFiles(cert.Files()), client.WithDialer(dial),
+		client.WithResolver(c.resolveCluster), client.WithLogger(c.log.With("name", name)),
+	}
+	return client.New([]string{"dns:///" + clusterHost + apiPort}, append(defaults, options...)...)
 }
 
 func (c *clients) logf(format string, args ...any) {
-	_, _ = fmt.Fprintf(c.log, "%8.3f %s\n", c.world.now().Seconds(), fmt.Sprintf(format, args...))
+	c.log.Info("call failed", "detail", fmt.Sprintf(format, args...))
 }
 
 func (c *clients) countConnection(description string) {
@@ -156,23 +154,14 @@ func (c *clients) takeConnectionCounts() map[string]int {
 
 func (c *clients) resolveCluster(context.Context, string) ([]string, error) {
 	var hosts []string
-	for _, m := range c.world.members() {
-		hosts = append(hosts, m.apiHost())
+	for _, m := range c.sim.members() {
+		hosts = append(hosts, m.Name)
 	}
 	return hosts, nil
 }
 
-// dial connects to a port of a machine. DNS faults affect only the nodes.
-func (c *clients) dial(ctx context.Context, addr string) (net.Conn, error) {
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return nil, err
-	}
-	return c.world.net.Host(cluster.ClientHost).Dial(ctx, net.JoinHostPort(c.world.ipOf(host), port))
-}
-
 func (c *clients) dialTLS(ctx context.Context, addr string) (net.Conn, error) {
-	raw, err := c.dial(ctx, addr)
+	raw, err := c.sim.cluster.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -189,8 +178,8 @@ func (c *clients) dialTLS(ctx context.Context, addr string) (net.Conn, error) {
 // newPlainConn returns a gRPC connection to one machine, as a program in another language has.
 func (c *clients) newPlainConn(m *machine, cert *certs.Credentials) *grpc.ClientConn {
 	const pause = 200 * time.Millisecond
-	conn, err := grpc.NewClient("passthrough:///"+m.apiHost()+apiPort,
-		grpc.WithContextDialer(c.dial),
+	conn, err := grpc.NewClient("passthrough:///"+m.Name+apiPort,
+		grpc.WithContextDialer(c.sim.cluster.Dial),
 		grpc.WithTransportCredentials(credentials.NewTLS(cert.Client())),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1, MaxDelay: pause},
@@ -214,7 +203,7 @@ func (c *clients) grpcTo(m *machine) grpcTransport {
 
 // httpTo returns the administrator's HTTP client for a machine.
 func (c *clients) httpTo(m *machine) httpTransport {
-	return httpTransport{client: c.http, base: "https://" + m.apiHost() + httpPort, token: c.token}
+	return httpTransport{client: c.http, base: "https://" + m.Name + httpPort, token: c.token}
 }
 
 // enableAccessControl creates the principals of a new cluster.

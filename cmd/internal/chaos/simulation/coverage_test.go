@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -56,7 +58,7 @@ func publicOperations(t *testing.T) (names []string) {
 }
 
 // runAllScenarios runs every scenario with every kind of access, on a healthy cluster.
-func (s *simulation) runAllScenarios(ctx context.Context) error {
+func (s *Simulation) runAllScenarios(ctx context.Context) error {
 	if err := s.awaitLeases(ctx); err != nil {
 		return err
 	}
@@ -65,30 +67,37 @@ func (s *simulation) runAllScenarios(ctx context.Context) error {
 	var users sync.WaitGroup
 	for _, sc := range scenarios {
 		for _, via := range sc.access {
-			users.Go(func() { s.world.runScenario(ctx, sc.run, via, healthy) })
+			users.Go(func() { s.runScenario(ctx, sc.run, via, healthy) })
 		}
 	}
 	users.Wait()
 
 	for _, procedure := range s.procedures() {
-		s.world.runScenario(ctx, procedure, viaBatched, healthy)
+		s.runScenario(ctx, procedure, viaBatched, healthy)
 	}
 	return nil
 }
 
 func TestScenarios_CoverEveryOperation(t *testing.T) {
-	var h *History
+	var s *Simulation
 	synctest.Test(t, func(t *testing.T) {
-		cfg := Config{Seed: 4, Dir: t.TempDir(), StandardKnobs: []string{""}}
-		h = testkit.Must(run(t.Context(), cfg, (*simulation).runAllScenarios))(t)
+		const seed = 4
+		cfg := cluster.Config{Dir: t.TempDir(), SnapshotThreshold: 20}
+		Configure(&cfg, seed)
+		c := cluster.NewSim(cfg)
+		s = testkit.Must(New(c, history.New(c.StartTime()), seed, []string{""}))(t)
+		defer func() { testkit.NoError(t, s.Finish(t.Context())) }()
+
+		testkit.NoError(t, s.Start(t.Context()))
+		testkit.NoError(t, s.runAllScenarios(t.Context()))
 	})
-	for _, problem := range h.Check().Problems() {
+	for _, problem := range s.Check().Problems() {
 		t.Error(problem)
 	}
 
 	operations := publicOperations(t)
 	for _, name := range operations {
-		isExercised := h.world.operations[name] > 0
+		isExercised := s.operations[name] > 0
 		_, isExempt := exemptions[name]
 		if !isExercised && !isExempt {
 			t.Errorf("no scenario completes %s: add it to one, or to the exemptions", name)
@@ -102,7 +111,7 @@ func TestScenarios_CoverEveryOperation(t *testing.T) {
 			t.Errorf("%s is exempt, but is not an operation", name)
 		}
 	}
-	if h.world.counts["snapshots-loaded"] < 2 {
+	if s.cluster.Counts()["snapshots-loaded"] < 2 {
 		t.Errorf("the inspector found none of the nodes' snapshots")
 	}
 }

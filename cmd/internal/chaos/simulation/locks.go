@@ -45,7 +45,7 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 	}
 
 	k.seq++
-	sent := k.calls.world.now() // a command with a sequence number also renews its session
+	sent := k.calls.sim.now() // a command with a sequence number also renews its session
 	ref := &pb.ClientRef{ClientId: uint64(k.client), Sequence: k.seq, Ack: k.seq - 1}
 	acquire := catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client}
 	res, err := k.send(ctx, ref, acquire, false)
@@ -63,7 +63,7 @@ func (l *lockChecker) recordGrant(c *calls, token catalog.Revision, safeUntil ti
 	defer l.mu.Unlock()
 
 	safeUntil -= time.Millisecond // allow for the resolution of the lease clock
-	switch now := c.world.now(); {
+	switch now := c.sim.now(); {
 	case now >= safeUntil:
 		return // the response arrived too late to be used
 	case now < l.safeUntil:

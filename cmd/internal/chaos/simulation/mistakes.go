@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
-	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave"
@@ -17,108 +17,83 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// mistakes are the faults of an operator. Each run has one of them. A mistake must be harmless or get an
-// error that names the next step, and every member must serve again once it is undone.
-var mistakes = []fault{
-	{kind: "mistake-copy", weight: 3, do: mistake(startCopies)},
-	{kind: "mistake-swap", weight: 1, do: mistake(swapDirectories)},
-	{kind: "mistake-rollback", weight: 2, do: mistake(rollBackRunning)},
-	{kind: "mistake-neighbor", weight: 2, do: mistake(confuseClusters)},
-	{kind: "mistake-volumes", weight: 1, do: mistake(detachVolumes)},
-	{kind: "mistake-flags", weight: 1, do: mistake(keepStaleFlags)},
-	{kind: "mistake-steps", weight: 2, do: mistake(repeatSteps)},
-}
-
 // gossipTime is long enough for all members to learn each other's runs and stored indexes.
 const gossipTime = 1500 * time.Millisecond
 
-// mistake returns the fault for a function that makes a mistake and undoes it.
-func mistake(makeAndUndo func(context.Context, *simulation) error) func(context.Context, *simulation) error {
-	return func(ctx context.Context, s *simulation) error {
-		return s.whenStable(ctx, func(*machine) error {
-			s.world.stopRetired() // they have seen no recent start, so they would accept a copy
-			cluster.Sleep(ctx, gossipTime)
-			if err := makeAndUndo(ctx, s); err != nil {
-				return err
-			}
-			return s.checkUnharmed(ctx)
-		})
-	}
+// MakeMistake calls a method that makes a mistake of an operator in a healthy cluster, and undoes it. A mistake must
+// be harmless or get an error that names the next step, and every member must serve again once it is undone.
+func (s *Simulation) MakeMistake(ctx context.Context, makeAndUndo func(*Simulation, context.Context) error) error {
+	return s.whenStable(ctx, func(*machine) error {
+		s.stopRetired() // they have seen no recent start, so they would accept a copy
+		cluster.Sleep(ctx, gossipTime)
+		if err := makeAndUndo(s, ctx); err != nil {
+			return err
+		}
+		return s.checkUnharmed(ctx)
+	})
 }
 
 // checkUnharmed checks that every member serves. Some damage only shows after a restart.
-func (s *simulation) checkUnharmed(ctx context.Context) error {
-	if err := restartSome(ctx, s); err != nil {
-		return err
-	}
-	for _, m := range s.world.members() {
-		s.world.start(m)
+func (s *Simulation) checkUnharmed(ctx context.Context) error {
+	s.restart(s.pickSome(s.members()))
+	for _, m := range s.members() {
+		s.start(m)
 	}
 
-	for _, m := range s.world.members() {
+	for _, m := range s.members() {
 		if !pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
-			return fmt.Errorf("%s does not serve after the mistake was undone; %s", m.name, s.world.describe())
+			return fmt.Errorf("%s does not serve after the mistake was undone; %s", m.Name, s.describe())
 		}
 	}
 	return nil
 }
 
 // expectExit checks that a process exits with an error that contains one of the given next steps.
-func (s *simulation) expectExit(ctx context.Context, m *machine, nextSteps ...string) {
+func (s *Simulation) expectExit(ctx context.Context, m *machine, nextSteps ...string) {
 	p := m.process()
 	pollUntil(ctx, writeTimeout, func() bool { return p.exitErr() != nil })
-	s.expectError(m.name, p.exitErr(), nextSteps...)
+	s.expectError(m.Name, p.exitErr(), nextSteps...)
 }
 
-func (s *simulation) expectError(what string, err error, texts ...string) {
+func (s *Simulation) expectError(what string, err error, texts ...string) {
 	matches := func(text string) bool { return err != nil && strings.Contains(err.Error(), text) }
 	if !slices.ContainsFunc(texts, matches) {
-		s.world.calls.Violation("%s: error %v, want one with any of %q", what, err, texts)
+		s.calls.Violation("%s: error %v, want one with any of %q", what, err, texts)
 	}
 }
 
 // newStranger returns a machine that is on the same network and has a valid certificate, but is not a member.
-func (w *world) newStranger(id string) *machine {
-	return w.addMachine(&machine{id: id, retired: true, lost: true, stranger: true})
+func (s *Simulation) newStranger(id string) *machine {
+	return s.addMachine(&machine{id: id, isStranger: true})
 }
 
 // pickMembers returns between one and limit members.
-func (s *simulation) pickMembers(limit int) []*machine {
-	members := s.world.members()
-	s.world.rand.Shuffle(len(members), func(i, k int) { members[i], members[k] = members[k], members[i] })
-	return members[:1+s.world.rand.IntN(min(limit, len(members)))]
-}
-
-// copyRunning copies the directory of a running machine at one instant, as a volume snapshot does.
-func copyRunning(to string, m *machine) error {
-	synctest.Wait()
-	return copyDir(to, m.dir)
+func (s *Simulation) pickMembers(limit int) []*machine {
+	members := s.members()
+	s.rand.Shuffle(len(members), func(i, k int) { members[i], members[k] = members[k], members[i] })
+	return members[:1+s.rand.IntN(min(limit, len(members)))]
 }
 
 // withDirectories runs members on other directories during check. It leaves them stopped, with their own.
-func (s *simulation) withDirectories(dirs map[*machine]string, check func(*machine)) error {
-	w := s.world
-	affected := slices.DeleteFunc(w.members(), func(m *machine) bool { return dirs[m] == "" })
+func (s *Simulation) withDirectories(dirs map[*machine]string, check func(*machine)) {
+	affected := slices.DeleteFunc(s.members(), func(m *machine) bool { return dirs[m] == "" })
 	own := map[*machine]string{}
 	for _, m := range affected {
-		if err := w.kill(m); err != nil {
-			return err
-		}
-		own[m] = m.dir
-		m.dir = dirs[m]
+		s.kill(m)
+		own[m] = m.Dir()
+		m.SetDir(dirs[m])
 	}
 
 	for _, m := range affected {
-		w.start(m)
+		s.start(m)
 	}
 	for _, m := range affected {
 		check(m)
 	}
 	for _, m := range affected {
-		w.stop(m)
-		m.dir = own[m]
+		s.stop(m)
+		m.SetDir(own[m])
 	}
-	return nil
 }
 
 // The ways in which an operator configures the copies in a drill.
@@ -128,18 +103,17 @@ const (
 	copyWithFalseMove    = "a declared move"
 )
 
-// startCopies starts copies of some directories on other machines.
-func startCopies(ctx context.Context, s *simulation) error {
-	w := s.world
-	originals := s.pickMembers(w.nodes)
-	how := pick(w.rand, []string{copyWithNewAddresses, copyWithSameSettings, copyWithFalseMove})
-	w.record("mistake", "start %d copies with %s", len(originals), how)
+// StartCopies starts copies of some directories on other machines.
+func (s *Simulation) StartCopies(ctx context.Context) error {
+	originals := s.pickMembers(s.nodes)
+	how := pick(s.rand, []string{copyWithNewAddresses, copyWithSameSettings, copyWithFalseMove})
+	s.record("mistake", "start %d copies with %s", len(originals), how)
 
 	var copies []*machine
-	peers := w.addresses()
+	peers := s.addresses()
 	for _, original := range originals {
-		m := w.newStranger(original.id)
-		if err := copyRunning(m.dir, original); err != nil {
+		m := s.newStranger(original.id)
+		if err := original.CopyDir(m.Dir()); err != nil {
 			return err
 		}
 		if how != copyWithSameSettings {
@@ -157,99 +131,96 @@ func startCopies(ctx context.Context, s *simulation) error {
 
 	if how != copyWithFalseMove { // the declared move of a stopped node is not a mistake
 		for _, m := range s.pickSome(originals) {
-			w.stop(m)
+			s.stop(m)
 		}
 	}
 	for _, m := range copies {
-		w.start(m)
+		s.start(m)
 	}
-	cluster.Sleep(ctx, time.Duration(w.rand.IntN(3000))*time.Millisecond)
+	cluster.Sleep(ctx, time.Duration(s.rand.IntN(3000))*time.Millisecond)
 	for _, m := range originals {
-		w.start(m)
+		s.start(m)
 	}
 
 	for _, m := range copies {
 		s.expectExit(ctx, m, "stave recover drill")
 	}
-	w.stopRetired()
+	s.stopRetired()
 	return nil
 }
 
-func swapDirectories(ctx context.Context, s *simulation) error {
-	w := s.world
-	a := w.pickVictim()
-	b := pick(w.rand, w.others(a))
-	w.record("mistake", "swap the directories of %s and %s", a.name, b.name)
-	w.stop(a)
-	w.stop(b)
+// SwapDirectories starts two members with each other's directories.
+func (s *Simulation) SwapDirectories(ctx context.Context) error {
+	a := s.pickVictim()
+	b := pick(s.rand, s.others(a))
+	s.record("mistake", "swap the directories of %s and %s", a.Name, b.Name)
+	s.stop(a)
+	s.stop(b)
 
-	return s.withDirectories(map[*machine]string{a: b.dir, b: a.dir}, func(m *machine) {
+	s.withDirectories(map[*machine]string{a: b.Dir(), b: a.Dir()}, func(m *machine) {
 		s.expectExit(ctx, m, "its own directory")
 	})
+	return nil
 }
 
-// rollBackRunning puts back copies that were taken from running nodes. At least one member is left to notice.
-func rollBackRunning(ctx context.Context, s *simulation) error {
-	w := s.world
+// RollBackRunning puts back copies that were taken from running nodes. At least one member is left to notice.
+func (s *Simulation) RollBackRunning(ctx context.Context) error {
 	older := map[*machine]string{}
-	for _, m := range s.pickMembers(w.nodes - 1) {
-		older[m] = m.dir + ".snapshot"
-		if err := copyRunning(older[m], m); err != nil {
+	for _, m := range s.pickMembers(s.nodes - 1) {
+		older[m] = m.Dir() + ".snapshot"
+		if err := m.CopyDir(older[m]); err != nil {
 			return err
 		}
 	}
 
-	if err := s.checkProgress(ctx, w.pickVictim(), catalog.PutKV{Key: "bulk"}); err != nil {
+	if err := s.checkProgress(ctx, s.pickVictim(), catalog.PutKV{Key: "bulk"}); err != nil {
 		return err
 	}
 	cluster.Sleep(ctx, gossipTime)
 
-	w.record("mistake", "roll back %d directories", len(older))
-	return s.withDirectories(older, func(m *machine) { s.expectExit(ctx, m, "put its latest directory back") })
+	s.record("mistake", "roll back %d directories", len(older))
+	s.withDirectories(older, func(m *machine) { s.expectExit(ctx, m, "put its latest directory back") })
+	return nil
 }
 
-// confuseClusters starts a second cluster that has a member's node ID, and mixes the two up.
-func confuseClusters(ctx context.Context, s *simulation) error {
-	w := s.world
+// ConfuseClusters starts a second cluster that has a member's node ID, and mixes the two up.
+func (s *Simulation) ConfuseClusters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 
-	member := w.pickVictim()
-	neighbor := w.newStranger(member.id)
-	defer w.stopRetired()
-	w.start(neighbor)
+	member := s.pickVictim()
+	neighbor := s.newStranger(member.id)
+	defer s.stopRetired()
+	s.start(neighbor)
 	if !pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, neighbor) }) {
-		return fmt.Errorf("a second cluster does not start; %s", w.describe())
+		return fmt.Errorf("a second cluster does not start; %s", s.describe())
 	}
 
-	w.record("mistake", "restore the snapshot of the second cluster at %s, and add its node", neighbor.name)
+	s.record("mistake", "restore the snapshot of the second cluster at %s, and add its node", neighbor.Name)
 	var snapshot bytes.Buffer
 	_, err := neighbor.process().openNode().Snapshot(ctx, raftnode.Linearizable, &snapshot)
 	if err != nil {
 		return err
 	}
-	err = retryTransient(ctx, func() error { return upload(ctx, w.clients.grpcTo(member).conn, snapshot.Bytes()) })
+	err = retryTransient(ctx, func() error { return upload(ctx, s.clients.grpcTo(member).conn, snapshot.Bytes()) })
 	s.expectError("restore another cluster's snapshot", err, "as a copy")
 
 	_, err = s.operator.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: neighbor.id, RaftAddress: neighbor.addr})
 	s.expectError("add another cluster's node", err, "with an empty data directory")
 
-	w.record("mistake", "start %s with the directory of %s", member.name, neighbor.name)
-	w.stop(neighbor)
-	err = s.withDirectories(map[*machine]string{member: neighbor.dir}, func(m *machine) {
+	s.record("mistake", "start %s with the directory of %s", member.Name, neighbor.Name)
+	s.stop(neighbor)
+	s.withDirectories(map[*machine]string{member: neighbor.Dir()}, func(m *machine) {
 		s.expectExit(ctx, m, "belongs to the member at "+neighbor.addr)
 	})
-	if err != nil {
-		return err
-	}
 
 	// The second cluster's configuration lists the first one's nodes.
-	neighbor.initial = w.addresses()
-	w.start(neighbor)
-	w.start(member)
+	neighbor.initial = s.addresses()
+	s.start(neighbor)
+	s.start(member)
 	cluster.Sleep(ctx, gossipTime)
 	if !reachesLeader(ctx, neighbor) {
-		return fmt.Errorf("the second cluster was harmed; %s", w.describe())
+		return fmt.Errorf("the second cluster was harmed; %s", s.describe())
 	}
 	return nil
 }
@@ -264,35 +235,34 @@ func retryTransient(ctx context.Context, call func() error) error {
 	}
 }
 
-// detachVolumes starts all members, or some, with empty directories and the settings of the Helm chart.
-func detachVolumes(ctx context.Context, s *simulation) error {
-	w := s.world
-	detached := w.members()
-	if w.rand.IntN(2) == 0 {
-		detached = s.pickMembers(w.nodes)
+// DetachVolumes starts all members, or some, with empty directories and the settings of the Helm chart.
+func (s *Simulation) DetachVolumes(ctx context.Context) error {
+	detached := s.members()
+	if s.rand.IntN(2) == 0 {
+		detached = s.pickMembers(s.nodes)
 	}
-	w.record("mistake", "start %d nodes without their volumes", len(detached))
+	s.record("mistake", "start %d nodes without their volumes", len(detached))
 
 	empty := map[*machine]string{}
 	for _, m := range detached {
-		empty[m] = m.dir + ".empty"
+		empty[m] = m.Dir() + ".empty"
 		m.tune = func(cfg *stave.Config) { cfg.RequireExisting = true }
 	}
-	return s.withDirectories(empty, func(m *machine) {
+	s.withDirectories(empty, func(m *machine) {
 		m.tune = nil
 		cluster.Sleep(ctx, time.Second)
 		if m.process().openNode() != nil {
-			w.calls.Violation("%s has opened an empty directory", m.name)
+			s.calls.Violation("%s has opened an empty directory", m.Name)
 		}
 	})
+	return nil
 }
 
-// keepStaleFlags gives members, for the rest of the run, the settings of procedures that are long over.
-func keepStaleFlags(ctx context.Context, s *simulation) error {
+// KeepStaleFlags gives members, for the rest of the run, the settings of procedures that are long over.
+func (s *Simulation) KeepStaleFlags(ctx context.Context) error {
 	const formerOperator = "former-operator"
-	w := s.world
-	stale := s.pickMembers(w.nodes)
-	w.record("mistake", "restart %d nodes with stale flags", len(stale))
+	stale := s.pickMembers(s.nodes)
+	s.record("mistake", "restart %d nodes with stale flags", len(stale))
 	for _, m := range stale {
 		m.tune = func(cfg *stave.Config) {
 			cfg.AwaitRestore = true
@@ -300,9 +270,7 @@ func keepStaleFlags(ctx context.Context, s *simulation) error {
 		}
 	}
 
-	if err := s.restart(stale); err != nil {
-		return err
-	}
+	s.restart(stale)
 	for _, m := range stale {
 		if err := s.checkProgress(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true}); err != nil {
 			return err
@@ -314,25 +282,25 @@ func keepStaleFlags(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// repeatSteps interrupts each step of two runbooks, and then runs it twice.
-func repeatSteps(ctx context.Context, s *simulation) error {
-	w := s.world
+// RepeatSteps interrupts each step of two runbooks, and then runs it twice.
+func (s *Simulation) RepeatSteps(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 
-	w.record("mistake", "interrupt and repeat steps")
+	s.record("mistake", "interrupt and repeat steps")
 	guest := s.startGuest()
 	defer s.removeGuest(ctx)
-	s.save(ctx)
+	s.Backup(ctx)
 
 	steps := []func(context.Context){
 		func(ctx context.Context) { s.operator.add(ctx, guest) },
 		func(ctx context.Context) { s.operator.promote(ctx, guest) },
 		func(ctx context.Context) { s.operator.remove(ctx, guest) },
-		func(ctx context.Context) { s.restoreSaved(ctx, w.pickVictim(), writeTimeout) },
+		func(ctx context.Context) { s.restoreSaved(ctx, s.pickVictim(), writeTimeout) },
 	}
 	for _, step := range steps {
-		impatient, interrupt := context.WithTimeout(ctx, logUniform(w.rand, time.Millisecond, 100*time.Millisecond))
+		patience := time.Duration(math.Pow(100, s.rand.Float64()) * float64(time.Millisecond))
+		impatient, interrupt := context.WithTimeout(ctx, patience)
 		step(impatient)
 		interrupt()
 
@@ -340,7 +308,7 @@ func repeatSteps(ctx context.Context, s *simulation) error {
 		step(ctx)
 	}
 	if ctx.Err() != nil {
-		return fmt.Errorf("repeated steps did not succeed within %s; %s", membershipTimeout, w.describe())
+		return fmt.Errorf("repeated steps did not succeed within %s; %s", membershipTimeout, s.describe())
 	}
 	return nil
 }

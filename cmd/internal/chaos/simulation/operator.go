@@ -15,7 +15,7 @@ import (
 // operator changes the membership by the documented procedure while faults are injected. It retries
 // each step until the cluster confirms it.
 type operator struct {
-	world   *world
+	sim     *Simulation
 	cluster pb.ClusterClient
 	jobs    chan job
 	busy    chan struct{} // holds a token while a job is in progress
@@ -30,10 +30,10 @@ type job struct {
 	lost       bool // if true, the old machine never returns, and the leader removes its node automatically
 }
 
-func newOperator(w *world) *operator {
+func newOperator(s *Simulation) *operator {
 	return &operator{
-		world: w, cluster: pb.NewClusterClient(w.clients.batched),
-		jobs: make(chan job), busy: make(chan struct{}, 1), next: w.nodes + 1,
+		sim: s, cluster: pb.NewClusterClient(s.clients.batched),
+		jobs: make(chan job), busy: make(chan struct{}, 1), next: s.nodes + 1,
 	}
 }
 
@@ -85,7 +85,7 @@ func (o *operator) run(ctx context.Context) {
 }
 
 func (o *operator) replace(ctx context.Context, j job) {
-	if !j.lost && o.world.isRetired(j.old) { // the previous job replaced the machine, and its ID may be reused
+	if !j.lost && o.sim.isRetired(j.old) { // the previous job replaced the machine, and its ID may be reused
 		return
 	}
 
@@ -98,19 +98,19 @@ func (o *operator) replace(ctx context.Context, j job) {
 	if j.joinsFirst || j.lost {
 		order = "adding first"
 	}
-	o.world.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, order)
+	o.sim.record("replace", "replace %s with a new machine as %s, %s", j.old.Name, id, order)
 
 	switch {
 	case j.lost:
-		o.setVoters(ctx, uint32(o.world.nodes))
+		o.setVoters(ctx, uint32(o.sim.nodes))
 		o.join(ctx, id)
 		o.awaitRemoval(ctx, j.old)
 		o.setVoters(ctx, 0)
 	case j.joinsFirst:
 		o.join(ctx, id)
-		o.remove(ctx, j.old)
+		o.retire(ctx, j.old)
 	default:
-		o.remove(ctx, j.old)
+		o.retire(ctx, j.old)
 		o.join(ctx, id)
 	}
 }
@@ -143,7 +143,13 @@ func (o *operator) awaitRemoval(ctx context.Context, m *machine) {
 	})
 }
 
-// remove removes a node from the cluster and retires its machine.
+// retire removes a member whose machine may be started again later.
+func (o *operator) retire(ctx context.Context, m *machine) {
+	o.remove(ctx, m)
+	m.mayReturn.Store(true)
+}
+
+// remove removes a node from the cluster.
 func (o *operator) remove(ctx context.Context, m *machine) {
 	o.retry(ctx, "remove "+m.id, func(ctx context.Context) error {
 		_, err := o.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: m.id})
@@ -152,15 +158,12 @@ func (o *operator) remove(ctx context.Context, m *machine) {
 		}
 		return err
 	})
-	o.world.mu.Lock()
-	m.retired = true
-	o.world.mu.Unlock()
+	o.sim.cluster.SetMember(m.Name, false)
 }
 
 // join starts a machine with an empty directory and makes it a voter.
 func (o *operator) join(ctx context.Context, id string) {
-	m := o.world.newMachine(id, o.world.initialCluster())
-	o.world.start(m)
+	m := o.sim.startMember(id, o.sim.initialCluster())
 	o.add(ctx, m)
 	o.promote(ctx, m)
 }
@@ -185,11 +188,11 @@ func (o *operator) retry(ctx context.Context, what string, do func(context.Conte
 		err := do(try)
 		cancel()
 		if err == nil {
-			o.world.record("members", "%s: done", what)
+			o.sim.record("members", "%s: done", what)
 			return
 		}
 		if text := err.Error(); text != last {
-			o.world.record("members", "%s: %v", what, err)
+			o.sim.record("members", "%s: %v", what, err)
 			last = text
 		}
 		cluster.Sleep(ctx, 200*time.Millisecond)

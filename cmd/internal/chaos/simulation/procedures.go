@@ -14,13 +14,13 @@ import (
 )
 
 // procedures returns the scenarios that affect the whole cluster. They run only in trials.
-func (s *simulation) procedures() []func(*user) {
+func (s *Simulation) procedures() []func(*user) {
 	return []func(*user){transferLeadership, s.addAndRemoveMember, saveAndRestore}
 }
 
 func transferLeadership(u *user) { u.rpc(&pb.TransferLeadershipRequest{}) }
 
-func (s *simulation) addAndRemoveMember(u *user) {
+func (s *Simulation) addAndRemoveMember(u *user) {
 	guest := s.startGuest()
 	u.rpc(&pb.AddMemberRequest{NodeId: guest.id, RaftAddress: guest.addr})
 	u.rpc(&pb.PromoteMemberRequest{NodeId: guest.id})
@@ -28,20 +28,14 @@ func (s *simulation) addAndRemoveMember(u *user) {
 }
 
 // startGuest starts a machine that takes part in one fault only. The operator must be paused.
-func (s *simulation) startGuest() *machine {
-	w := s.world
-	s.guest = w.newMachine(s.operator.newID(), w.addresses())
-	w.mu.Lock()
-	s.guest.retired = true
-	s.guest.lost = true
-	w.mu.Unlock()
-
-	w.start(s.guest)
+func (s *Simulation) startGuest() *machine {
+	s.guest = s.addMachine(&machine{id: s.operator.newID(), initial: s.addresses()})
+	s.start(s.guest)
 	return s.guest
 }
 
 // removeGuest undoes startGuest, if it was called. The cluster must have been healed.
-func (s *simulation) removeGuest(ctx context.Context) {
+func (s *Simulation) removeGuest(ctx context.Context) {
 	if s.guest == nil {
 		return
 	}
@@ -49,7 +43,7 @@ func (s *simulation) removeGuest(ctx context.Context) {
 	defer cancel()
 
 	s.operator.remove(ctx, s.guest)
-	s.world.stop(s.guest)
+	s.stop(s.guest)
 	s.guest = nil
 }
 
@@ -57,11 +51,11 @@ func saveAndRestore(u *user) {
 	conn := func() grpcTransport { return u.transport(u.nodes[0], &pb.SnapshotSaveRequest{}).(grpcTransport) }
 	var snapshot *saved
 	u.call("Cluster/SnapshotSave", func(ctx context.Context) (err error) {
-		snapshot, err = u.world.saveSnapshot(ctx, conn())
+		snapshot, err = u.sim.saveSnapshot(ctx, conn())
 		return err
 	})
 	u.call("Cluster/SnapshotRestore", func(ctx context.Context) error {
-		return u.world.restoreSnapshot(ctx, conn(), snapshot)
+		return u.sim.restoreSnapshot(ctx, conn(), snapshot)
 	})
 }
 
@@ -71,7 +65,7 @@ type saved struct {
 	state *state.State
 }
 
-func (w *world) saveSnapshot(ctx context.Context, via transport) (*saved, error) {
+func (s *Simulation) saveSnapshot(ctx context.Context, via transport) (*saved, error) {
 	snapshot := &saved{}
 	err := via.send(ctx, &pb.SnapshotSaveRequest{}, func(chunk proto.Message) bool {
 		snapshot.bytes = append(snapshot.bytes, chunk.(*pb.SnapshotChunk).GetData()...)
@@ -81,7 +75,7 @@ func (w *world) saveSnapshot(ctx context.Context, via transport) (*saved, error)
 		return nil, err
 	}
 
-	snapshot.state = w.inspector.loadSnapshot("a saved snapshot", snapshot.bytes)
+	snapshot.state = s.inspector.loadSnapshot("a saved snapshot", snapshot.bytes)
 	if snapshot.state == nil {
 		return nil, errors.New("the saved snapshot does not load")
 	}
@@ -89,16 +83,16 @@ func (w *world) saveSnapshot(ctx context.Context, via transport) (*saved, error)
 }
 
 // restoreSnapshot makes one attempt to restore a snapshot, and adds it to the history.
-func (w *world) restoreSnapshot(ctx context.Context, via grpcTransport, snapshot *saved) error {
-	called := w.now()
+func (s *Simulation) restoreSnapshot(ctx context.Context, via grpcTransport, snapshot *saved) error {
+	called := s.now()
 	err := typedError(upload(ctx, via.conn, snapshot.bytes))
-	w.calls.AddRestore(history.Restored{
+	s.calls.AddRestore(history.Restored{
 		Call:    called,
-		Return:  w.now(),
+		Return:  s.now(),
 		Outcome: outcomeOf(err),
 		See:     func(object string) history.Seen { return lookupObject(snapshot.state, object) },
 	})
-	w.record("restore", "restore revision %d: %v", snapshot.state.Revision(), err)
+	s.record("restore", "restore revision %d: %v", snapshot.state.Revision(), err)
 	return err
 }
 

@@ -16,7 +16,7 @@ import (
 
 // useAccessRPCs creates an operator, and checks that no node obeys it once it has been revoked.
 func useAccessRPCs(u *user) {
-	cert, err := u.world.clients.issueClientCert(u.name)
+	cert, err := u.sim.clients.issueClientCert(u.name)
 	if err != nil {
 		u.reportf("issue a certificate: %v", err)
 		return
@@ -29,10 +29,10 @@ func useAccessRPCs(u *user) {
 	u.rpc(&pb.ListPrincipalsRequest{})
 
 	target := u.nodes[0]
-	conn := u.world.clients.newPlainConn(target, cert)
+	conn := u.sim.clients.newPlainConn(target, cert)
 	defer func() { _ = conn.Close() }()
 	conn.Connect()
-	withToken := u.world.clients.httpTo(target)
+	withToken := u.sim.clients.httpTo(target)
 	withToken.token = token
 	u.linger()
 
@@ -63,7 +63,7 @@ func (u *user) expectDenial(target *machine, via transport, req proto.Message) {
 	// A leader that has been replaced without its knowledge validates a command, but cannot commit it.
 	node := target.process().openNode()
 	_, isCommand := req.(wire.Request)
-	mayValidate := isCommand && node != nil && node.Leads() && u.world.leader() != target
+	mayValidate := isCommand && node != nil && node.Leads() && u.sim.leader() != target
 
 	_, err := invoke(ctx, via, req)
 	if err != nil && mayValidate {
@@ -71,7 +71,7 @@ func (u *user) expectDenial(target *machine, via transport, req proto.Message) {
 	}
 	isDenied := isAnyOf(err, []error{catalog.ErrAuthorization, catalog.ErrAuthenticate})
 	u.expect(isDenied || isTransient(err), "%s authorized %s for a revoked operator (error: %v)",
-		target.name, rpcName(methodOf(req)), err)
+		target.Name, rpcName(methodOf(req)), err)
 }
 
 // mutatingRequests returns a request for every method that can change anything.

@@ -65,7 +65,7 @@ func useAdminMethods(u *user) {
 
 // abandonWrite gives up on a write before its response can arrive, and reports whether it was executed.
 func (u *user) abandonWrite(cmd catalog.Command) (wasExecuted bool) {
-	ctx, cancel := context.WithTimeout(u.ctx, u.world.latency)
+	ctx, cancel := context.WithTimeout(u.ctx, u.sim.cluster.Config().Latency)
 	defer cancel()
 	_, err := u.client.Do(ctx, cmd)
 	abandoned, ok := errors.AsType[*client.CallError](err)

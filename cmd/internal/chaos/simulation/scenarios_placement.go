@@ -21,7 +21,7 @@ const leaseTTL = 9 * time.Second
 
 // tabletServers keeps the servers 0, 1 and 2 registered, so that tables have a place. They store nothing.
 type tabletServers struct {
-	world        *world
+	sim          *Simulation
 	incarnations [3]atomic.Uint64 // 0 while a server is not registered
 }
 
@@ -47,9 +47,9 @@ func (t *tabletServers) run(ctx context.Context) {
 }
 
 func (t *tabletServers) keepRegistered(ctx context.Context, id int32) {
-	placement := pb.NewPlacementClient(t.world.clients.batched)
+	placement := pb.NewPlacementClient(t.sim.clients.batched)
 	incarnation := uint64(0)
-	for k := t.world.calls.caller(13); k.next(ctx); cluster.Sleep(ctx, time.Second) {
+	for k := t.sim.calls.caller(13); k.next(ctx); cluster.Sleep(ctx, time.Second) {
 		registered, err := placement.RegisterServer(ctx, registration(id, incarnation))
 		if err != nil {
 			continue
@@ -82,7 +82,7 @@ func (t *tabletServers) leases() (all []*pb.Lease) {
 
 // renew returns an error unless all of the leases are valid.
 func (t *tabletServers) renew(ctx context.Context, leases []*pb.Lease) error {
-	renewed, err := pb.NewPlacementClient(t.world.clients.batched).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: leases})
+	renewed, err := pb.NewPlacementClient(t.sim.clients.batched).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: leases})
 	if len(renewed.GetLost()) > 0 {
 		return fmt.Errorf("tablet servers lost their leases: %v", renewed.GetLost())
 	}
@@ -109,7 +109,7 @@ func usePlacementRPCs(u *user) {
 	u.linger()
 
 	bucket := &pb.BucketRef{TableId: partition.GetTableId(), PartitionId: new(partition.GetPartitionId())}
-	leader := u.world.tablets.lease(0)
+	leader := u.sim.tablets.lease(0)
 	epoch := buckets[0].GetLeaderEpoch()
 	u.rpcInAnyOrder(
 		&pb.KeepAliveRequest{Leases: []*pb.Lease{leader}},
@@ -154,7 +154,7 @@ func usePlacementRPCs(u *user) {
 
 func awaitFeed(u *user) {
 	table := u.createTable()
-	lease := u.world.tablets.lease(1)
+	lease := u.sim.tablets.lease(1)
 	feed := &pb.FeedRequest{ServerId: lease.GetServerId(), Incarnation: lease.GetIncarnation()}
 	activated := u.startStream(feed, func(response proto.Message) bool {
 		isOwn := func(a *pb.Activation) bool { return a.GetTable() == table }

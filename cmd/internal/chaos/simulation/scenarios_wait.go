@@ -18,9 +18,9 @@ import (
 // The scenarios in this file start to wait before a fault, for something that happens after it.
 
 // openSession returns a session that is closed with the scenario, or nil if the user has stopped.
-func (u *user) openSession(c *client.Client) (session *client.Session) {
+func (u *user) openSession(c *client.Client, ttl time.Duration) (session *client.Session) {
 	u.call("Client.OpenSession", func(ctx context.Context) (err error) {
-		session, err = c.OpenSession(ctx, leaseTTL)
+		session, err = c.OpenSession(ctx, ttl)
 		return err
 	})
 	if session != nil {
@@ -33,8 +33,8 @@ func (u *user) openSession(c *client.Client) (session *client.Session) {
 }
 
 func awaitLock(u *user) {
-	holder := u.openSession(u.world.clients.batched)
-	waiter := u.openSession(u.client)
+	holder := u.openSession(u.sim.clients.batched, leaseTTL)
+	waiter := u.openSession(u.client, leaseTTL)
 	var held, next client.Lock
 	u.call("Session.TryLock", func(ctx context.Context) (err error) {
 		held, err = holder.TryLock(ctx, u.name)
@@ -43,7 +43,7 @@ func awaitLock(u *user) {
 	granted := u.start(func(ctx context.Context) (err error) {
 		next, err = waiter.Lock(ctx, u.name)
 		if err == nil && held.Context().Err() == nil {
-			u.world.calls.Violation("lock %s has the holders %d and %d", u.name, held.Token(), next.Token())
+			u.sim.calls.Violation("lock %s has the holders %d and %d", u.name, held.Token(), next.Token())
 		}
 		return err
 	})
@@ -59,8 +59,8 @@ func awaitLock(u *user) {
 }
 
 func awaitElection(u *user) {
-	incumbent := u.openSession(u.world.clients.batched)
-	candidate := u.openSession(u.client)
+	incumbent := u.openSession(u.sim.clients.batched, leaseTTL)
+	candidate := u.openSession(u.client, leaseTTL)
 	election := u.client.Election(u.name)
 	var leadership client.Leadership
 	u.call("Election.Campaign", func(ctx context.Context) (err error) {
@@ -173,11 +173,11 @@ func probeReadiness(u *user) {
 	cluster.Sleep(u.ctx, progressLimit)
 	for _, m := range u.nodes {
 		ctx, cancel := context.WithTimeout(u.ctx, time.Second)
-		isReady := u.world.clients.httpTo(m).isReady(ctx)
+		isReady := u.sim.clients.httpTo(m).isReady(ctx)
 		cancel()
 		if isReady {
 			applied := m.process().openNode().State().Revision()
-			u.expect(applied >= written.Revision, "%s is ready, but lacks a write from %s ago", m.name, progressLimit)
+			u.expect(applied >= written.Revision, "%s is ready, but lacks a write from %s ago", m.Name, progressLimit)
 		}
 	}
 }

@@ -80,7 +80,7 @@ const (
 // user runs one scenario. Its methods record failures instead of returning them, so a scenario is a
 // plain list of steps.
 type user struct {
-	world *world
+	sim   *Simulation
 	ctx   context.Context // canceled when the scenario returns
 	rand  *rand.Rand
 	name  string // unique; a valid name for every kind of object
@@ -98,11 +98,11 @@ type user struct {
 }
 
 // runScenario runs a scenario to its end. The trial may be nil.
-func (w *world) runScenario(ctx context.Context, run func(*user), via access, t *trial) {
-	id := w.users.Add(1)
+func (s *Simulation) runScenario(ctx context.Context, run func(*user), via access, t *trial) {
+	id := s.users.Add(1)
 	u := &user{
-		world: w, rand: rand.New(rand.NewPCG(w.cfg.Seed, 10_000+id)), name: fmt.Sprintf("u%05d", id), trial: t,
-		access: via, nodes: w.members(), incarnation: w.inspector.latestIncarnation(),
+		sim: s, rand: rand.New(rand.NewPCG(s.seed, 10_000+id)), name: fmt.Sprintf("u%05d", id), trial: t,
+		access: via, nodes: s.members(), incarnation: s.inspector.latestIncarnation(),
 	}
 	u.rand.Shuffle(len(u.nodes), func(i, k int) { u.nodes[i], u.nodes[k] = u.nodes[k], u.nodes[i] })
 	if t != nil {
@@ -111,15 +111,15 @@ func (w *world) runScenario(ctx context.Context, run func(*user), via access, t 
 
 	switch via {
 	case viaBatched:
-		u.client = w.clients.batched
+		u.client = s.clients.batched
 	case viaUnbatched:
-		u.client = w.clients.unbatched
+		u.client = s.clients.unbatched
 	case viaEmbedded:
 		host := u.nodes[0].process()
 		if host.openNode() == nil {
 			return
 		}
-		u.client = host.server.Client()
+		u.client = host.Server().Client()
 	default:
 	}
 
@@ -131,10 +131,10 @@ func (w *world) runScenario(ctx context.Context, run func(*user), via access, t 
 }
 
 // runRandomScenarios runs one scenario after another until ctx is done.
-func (w *world) runRandomScenarios(ctx context.Context) {
-	for k := w.calls.caller(12); k.next(ctx); cluster.Sleep(ctx, time.Second) {
-		s := pick(k.rand, scenarios)
-		w.runScenario(ctx, s.run, pick(k.rand, s.access), nil)
+func (s *Simulation) runRandomScenarios(ctx context.Context) {
+	for k := s.calls.caller(12); k.next(ctx); cluster.Sleep(ctx, time.Second) {
+		sc := pick(k.rand, scenarios)
+		s.runScenario(ctx, sc.run, pick(k.rand, sc.access), nil)
 	}
 }
 
@@ -144,7 +144,7 @@ func (u *user) linger() {
 		return
 	}
 	if u.trial != nil {
-		cluster.Sleep(u.ctx, u.trial.start-u.world.now())
+		cluster.Sleep(u.ctx, u.trial.start-u.sim.now())
 	}
 
 	// Mostly continue before the cluster has noticed the fault.
@@ -158,16 +158,16 @@ func (u *user) call(operation string, attempt func(context.Context) error, accep
 		return
 	}
 
-	started := u.world.now()
+	started := u.sim.now()
 	if u.trial != nil { // once the operation has returned, it is too late to see what it was waiting for
-		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit, u.world.captureStacks)
+		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit, u.sim.CaptureStacks)
 		defer late.Stop()
 	}
 	err := u.retry(attempt)
 	u.checkProgress(operation, started, err)
 
 	if err == nil || isAnyOf(err, acceptable) {
-		u.world.countOperation(operation)
+		u.sim.countOperation(operation)
 		return
 	}
 	if u.trial != nil && !isTransient(err) {
@@ -190,7 +190,7 @@ func (u *user) callRejected(operation string, want error, attempt func(context.C
 func (u *user) retry(attempt func(context.Context) error) error {
 	timeout := progressLimit
 	if u.trial != nil { // wait longer, to report how late the operation is
-		timeout = 3*progressLimit + max(0, u.trial.start-u.world.now())
+		timeout = 3*progressLimit + max(0, u.trial.start-u.sim.now())
 	}
 	ctx, cancel := context.WithTimeout(u.ctx, timeout)
 	defer cancel()
@@ -201,7 +201,7 @@ func (u *user) retry(attempt func(context.Context) error) error {
 			return err
 		}
 
-		u.world.clients.logf("%s, through %s: %v", u.name, u.describeAccess(), err)
+		u.sim.clients.logf("%s, through %s: %v", u.name, u.describeAccess(), err)
 		if isAmbiguous(err) {
 			u.phase = userInDoubt
 		}
@@ -219,7 +219,7 @@ func (u *user) checkProgress(operation string, started time.Duration, err error)
 	if u.trial == nil {
 		return
 	}
-	took := u.world.now() - max(started, u.trial.start)
+	took := u.sim.now() - max(started, u.trial.start)
 	if took > progressLimit {
 		u.reportf("no progress: %s took %s, limit %s (error: %v)", operation, took, progressLimit, err)
 	}
@@ -227,25 +227,25 @@ func (u *user) checkProgress(operation string, started time.Duration, err error)
 
 // expect reports a violation if a condition on the user's objects does not hold.
 func (u *user) expect(holds bool, format string, args ...any) {
-	wasRestored := u.world.inspector.latestIncarnation() != u.incarnation
+	wasRestored := u.sim.inspector.latestIncarnation() != u.incarnation
 	if !holds && u.phase == userCertain && !wasRestored {
 		u.reportf(format, args...)
 	}
 }
 
 func (u *user) reportf(format string, args ...any) {
-	circumstances := fmt.Sprintf("%s at %s through %s", u.name, u.world.now(), u.describeAccess())
+	circumstances := fmt.Sprintf("%s at %s through %s", u.name, u.sim.now(), u.describeAccess())
 	if u.trial != nil {
 		circumstances += ", with " + u.trial.description
 	}
-	u.world.calls.Violation("%s; %s", fmt.Sprintf(format, args...), circumstances)
+	u.sim.calls.Violation("%s; %s", fmt.Sprintf(format, args...), circumstances)
 }
 
 func (u *user) describeAccess() string {
 	if u.access == viaBatched || u.access == viaUnbatched {
 		return string(u.access)
 	}
-	return fmt.Sprintf("%s of %s", u.access, u.nodes[0].name)
+	return fmt.Sprintf("%s of %s", u.access, u.nodes[0].Name)
 }
 
 // start runs a blocking operation in the background. It returns an attempt that waits for its result.
@@ -272,7 +272,7 @@ func (u *user) start(operation func(context.Context) error) func(context.Context
 // doElsewhere executes a command through another client, to trigger what the user is waiting for.
 func (u *user) doElsewhere(cmd catalog.Command) (result catalog.Result) {
 	u.call("Client.Do", func(ctx context.Context) (err error) {
-		result, err = u.world.clients.batched.Do(ctx, cmd)
+		result, err = u.sim.clients.batched.Do(ctx, cmd)
 		return err
 	})
 	return result
@@ -284,9 +284,9 @@ func (u *user) transport(m *machine, req proto.Message) transport {
 		return grpcTransport{u.client}
 	}
 	if verb, _ := httpRoute(req); u.access == viaHTTP && verb != "" {
-		return u.world.clients.httpTo(m)
+		return u.sim.clients.httpTo(m)
 	}
-	return u.world.clients.grpcTo(m)
+	return u.sim.clients.grpcTo(m)
 }
 
 // rpc is call for a method of the API. The response has the method's type, and is empty after a failure.

@@ -15,17 +15,17 @@ import (
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
-func (w *world) dialZooKeeper(ctx context.Context, m *machine) (net.Conn, error) {
-	return w.clients.dialTLS(ctx, m.apiHost()+zooKeeperPort)
+func (s *Simulation) dialZooKeeper(ctx context.Context, m *machine) (net.Conn, error) {
+	return s.clients.dialTLS(ctx, m.Name+zooKeeperPort)
 }
 
 // runZnodeLoad runs the znode workloads until ctx is done. The clients also try to connect to
 // replaced machines. They can reach both sides of a partition, but not a paused machine.
-func (w *world) runZnodeLoad(ctx context.Context) {
+func (s *Simulation) runZnodeLoad(ctx context.Context) {
 	load := &history.ZnodeLoad{
-		History: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
+		History: s.calls.History, Seed: s.seed, Quiet: s.calls.quiet.Load,
 		Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
-			return w.dialZooKeeper(ctx, pick(r, w.all()))
+			return s.dialZooKeeper(ctx, pick(r, s.all()))
 		},
 	}
 
@@ -41,23 +41,23 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 }
 
 // checkZooKeeperPorts checks that every member of a recovered cluster can execute a znode write.
-func (w *world) checkZooKeeperPorts(ctx context.Context) error {
-	for _, m := range w.members() {
+func (s *Simulation) checkZooKeeperPorts(ctx context.Context) error {
+	for _, m := range s.members() {
 		err := cluster.Until(ctx, writeTimeout, func(ctx context.Context) string {
-			if err := w.writeZnode(ctx, m); err != nil {
+			if err := s.writeZnode(ctx, m); err != nil {
 				return err.Error()
 			}
 			return ""
 		})
 		if err != nil {
-			return fmt.Errorf("%s is not serving ZooKeeper clients after recovery: %w; %s", m.name, err, w.describe())
+			return fmt.Errorf("%s is not serving ZooKeeper clients after recovery: %w; %s", m.Name, err, s.describe())
 		}
 	}
 	return nil
 }
 
-func (w *world) writeZnode(ctx context.Context, m *machine) error {
-	raw, err := w.dialZooKeeper(ctx, m)
+func (s *Simulation) writeZnode(ctx context.Context, m *machine) error {
+	raw, err := s.dialZooKeeper(ctx, m)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (w *world) writeZnode(ctx context.Context, m *machine) error {
 // zooKeeperSession is the session of a user. Like a real client, it moves to the next node as soon as its
 // connection is lost.
 type zooKeeperSession struct {
-	world   *world
+	sim     *Simulation
 	nodes   []*machine
 	session zk.Session
 }
@@ -98,7 +98,7 @@ func (z *zooKeeperSession) attach(ctx context.Context, use func(*zk.Conn) error)
 }
 
 func (z *zooKeeperSession) useFirstNode(ctx context.Context, use func(*zk.Conn) error) error {
-	raw, err := z.world.dialZooKeeper(ctx, z.nodes[0])
+	raw, err := z.sim.dialZooKeeper(ctx, z.nodes[0])
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (z *zooKeeperSession) useFirstNode(ctx context.Context, use func(*zk.Conn) 
 // awaitZnodeChange waits for a znode with a watch, while another session creates it.
 func awaitZnodeChange(u *user) {
 	newSession := func() *zooKeeperSession {
-		return &zooKeeperSession{world: u.world, nodes: slices.Clone(u.nodes), session: zk.Session{Timeout: leaseTTL}}
+		return &zooKeeperSession{sim: u.sim, nodes: slices.Clone(u.nodes), session: zk.Session{Timeout: leaseTTL}}
 	}
 	send := func(z *zooKeeperSession, request zk.Request) func(context.Context) error {
 		return func(ctx context.Context) error {
