@@ -225,8 +225,12 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 // wait, the cluster would immediately replace the other process's registration and move its
 // buckets. That would be unsafe, because the process may only be partitioned or paused. There is no
 // need to wait for a drained server, because Close stops serving before it drains.
+//
+// The other process is running only if its renewals keep arriving for longer than a TTL. Those that a dead process
+// had in flight can arrive any time after its previous one, for example at the end of an outage of the cluster.
 func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
-	var first *catalog.Server
+	var last *catalog.Server
+	var firstRenewalTime time.Time // when this process first saw the lease being renewed
 	for {
 		old, err := s.readRegistration(ctx)
 		if errors.Is(err, catalog.ErrServerNotExist) {
@@ -242,19 +246,21 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		switch {
 		case !old.Live || drainedHere || hasStopped:
 			return s.checkDirectoryAge(old)
-		case first == nil || first.Incarnation != old.Incarnation:
-			first = old
+		case last == nil || last.Incarnation != old.Incarnation:
+			firstRenewalTime = time.Time{}
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
-		case old.RenewTime-first.RenewTime > old.TTL:
-			// A single in-flight renewal cannot extend the lease this far, so the other process is
-			// still running.
+		case old.RenewTime == last.RenewTime:
+		case firstRenewalTime.IsZero():
+			firstRenewalTime = time.Now()
+		case time.Since(firstRenewalTime) > time.Duration(old.TTL)*time.Millisecond:
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
 				old.Listeners, s.cfg.ID)}
 		}
 
+		last = old
 		if platform.Sleep(ctx, predecessorPoll) != nil {
 			return ctx.Err()
 		}

@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
@@ -53,6 +56,32 @@ func TestStart_WaitsForPreviousLease(t *testing.T) {
 		f.await(6*ttl, "the old process stops", func() bool { return old.Err() != nil })
 		if !errors.Is(old.Err(), catalog.ErrServerIDInUse) || f.leader() != p {
 			t.Errorf("the old process stopped with %v, want SERVER_ID_IN_USE", old.Err())
+		}
+	})
+}
+
+// Renewals of a killed process that arrived late were taken for a running server, so its successor did not start.
+func TestStart_OutwaitsLateRenewals(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		old := f.setUp(1, 1, 1)[0]
+		placement := pb.NewPlacementClient(f.admin)
+		registration := testkit.Must(placement.GetServer(t.Context(), &pb.GetServerRequest{}))(t).GetServer()
+		renewal := &pb.KeepAliveRequest{Leases: []*pb.Lease{{Incarnation: registration.GetIncarnation()}}}
+		f.IsolateClient(old.conn.Client)
+
+		var network sync.WaitGroup
+		defer network.Wait()
+		network.Go(func() {
+			for range 2 {
+				time.Sleep(ttl * 6 / 10)
+				if response, err := placement.KeepAlive(t.Context(), renewal); err != nil || len(response.GetLost()) > 0 {
+					t.Errorf("the late renewal returned %v and %v, want success", response, err)
+				}
+			}
+		})
+
+		if err := f.launch(f.newProcess(0), tablet.Config{}); err != nil {
+			t.Errorf("Start() = %v, want success once the lease has expired", err)
 		}
 	})
 }
