@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -47,16 +48,18 @@ func TestCheck_Errors(t *testing.T) {
 
 // The test is not parallel, because AllocsPerRun counts the allocations of all goroutines.
 func TestCheck_DoesNotAllocate(t *testing.T) {
-	cl := stavetest.NewCluster(t, 1)
-	f := &fixture{Cluster: cl, t: t, admin: cl.Client(), sharedDir: t.TempDir()}
-	p := f.start(0)
-	f.createTable(1, 1)
-	f.awaitServed(time.Minute)
-	for _, req := range []routing.Request{f.requests[0], {Bucket: routing.TableBucket{Table: 99}}} {
-		if n := testing.AllocsPerRun(100_000, func() { _ = p.Check(req) }); n != 0 {
-			t.Errorf("Check() of %s: got %v allocations, want 0", req.Bucket, n)
+	synctest.Test(t, func(t *testing.T) {
+		cl := stavetest.NewCluster(t, 1)
+		f := &fixture{Cluster: cl, t: t, admin: cl.Client(), sharedDir: t.TempDir()}
+		p := f.start(0)
+		f.createTable(1, 1)
+		f.awaitServed(time.Minute)
+		for _, req := range []routing.Request{f.requests[0], {Bucket: routing.TableBucket{Table: 99}}} {
+			if n := testing.AllocsPerRun(100_000, func() { _ = p.Check(req) }); n != 0 {
+				t.Errorf("Check() of %s: got %v allocations, want 0", req.Bucket, n)
+			}
 		}
-	}
+	})
 }
 
 func TestCheck_PartitionedLeader(t *testing.T) {
