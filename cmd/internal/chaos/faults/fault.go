@@ -164,13 +164,16 @@ func (c *Call) Run(ctx context.Context, t *Target) error {
 		resolved.groups = append(resolved.groups, hosts)
 	}
 
-	before := t.Cluster.EventCount()
+	name := c.fault.Name
+	events := t.Cluster.EventCount()
+	count := t.Cluster.Counts()[name]
 	err := c.fault.do(ctx, t, resolved)
 
-	// Unless the name has a stricter meaning, the fault has taken effect if anything was done to the cluster.
-	hasActed := t.Cluster.EventCount() > before
-	if hasActed && !slices.Contains(history.Effects, c.fault.Name) {
-		t.Cluster.Count(c.fault.Name)
+	// Unless its name has a stricter meaning, a fault has taken effect if it has done anything to the cluster.
+	hasActed := t.Cluster.EventCount() > events
+	countsItself := slices.Contains(history.Effects, name) || t.Cluster.Counts()[name] > count
+	if hasActed && !countsItself {
+		t.Cluster.Count(name)
 	}
 	return err
 }
