@@ -4,6 +4,8 @@ import (
 	"flag"
 	"os"
 	"os/exec"
+	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -44,7 +46,9 @@ func TestPush(t *testing.T) {
 	t.Parallel()
 
 	pattern := testkit.QuickOrFull(strings.Join(quickPushTests, "|"), "Test")
-	output, err := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern).CombinedOutput()
+	threads := strconv.Itoa(runtime.GOMAXPROCS(0)) // the race detector needs one in virtual time
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern, "-test.cpu", threads)
+	output, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Errorf("%v; repeat a test with 'go test ./tablet -run NAME -push':\n%s", err, output)
 	}
