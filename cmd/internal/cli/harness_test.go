@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -47,6 +48,8 @@ type runner struct {
 	env       map[string]string
 	// defaultTimeouts keeps the CLI's timeouts instead of testkit.Patience. Set it if a command must time out.
 	defaultTimeouts bool
+	// dial, if set, connects to a cluster in virtual time.
+	dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // output is the result of one command line.
@@ -70,6 +73,7 @@ func (r runner) invocation(out, errs io.Writer) *command.Invocation {
 		Stdin:  strings.NewReader(r.in),
 		Stdout: out,
 		Stderr: errs,
+		Dial:   r.dial,
 		LookupEnv: func(k string) (string, bool) {
 			if k == "STAVE_ENDPOINTS" && len(r.endpoints) > 0 {
 				return strings.Join(r.endpoints, ","), true

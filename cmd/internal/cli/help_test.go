@@ -71,7 +71,7 @@ func TestCompletion(t *testing.T) {
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
 	r.must(t, "table", "create", "shop.t", "--column", "id INT")
-	r.must(t, "tablet", "register", "7", "--listener", "h:1")
+	r.must(t, "tablet", "register", "7", "--listener", "h:1", "--ttl", "10m")
 	r.must(t, "table", "create", "shop.p", "--column", "day STRING", "--column", "hour STRING",
 		"--partition-key", "day,hour")
 	r.must(t, "partition", "create", "shop.p", "day=1", "hour=1", "--and", "day=1,hour=2", "--and", "day=2,hour=3")

@@ -7,9 +7,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -125,7 +127,12 @@ func TestWatch_Until(t *testing.T) {
 // with SESSION_EXPIRED once another registration replaces it.
 func TestTablet_Keep(t *testing.T) {
 	t.Parallel()
-	r, _ := newDev(t, 1)
+	synctest.Test(t, testKeep)
+}
+
+func testKeep(t *testing.T) {
+	c := testcluster.Start(t, testcluster.Options{Size: 1})
+	r := runner{endpoints: c.Endpoints(), dial: c.Dial}
 	keep := func(id string) *backgroundCommand {
 		b := r.background(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "3s", "--keep")
 		b.awaitText(t, "h:"+id)
@@ -154,7 +161,6 @@ func TestTablet_Keep(t *testing.T) {
 		t.Error("server 1 expired despite --keep")
 	}
 
-	// On a busy machine, a late renewal may print a warning, so check only for errors.
 	if code := kept.end(t); code != command.ExitOK || strings.Contains(kept.errs.String(), "error:") {
 		t.Errorf("the interrupted registration exited with code %d, want 0 and no error: %s", code, kept.errs.String())
 	}
