@@ -251,6 +251,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
 		case old.RenewTime == last.RenewTime:
+			// Only a new renewal is evidence. Without one, the lease expires.
 		case firstRenewalTime.IsZero():
 			firstRenewalTime = time.Now()
 		case time.Since(firstRenewalTime) > time.Duration(old.TTL)*time.Millisecond:
