@@ -48,8 +48,17 @@ type Cluster struct {
 	Group string `since:"1"`
 	// AwaitsRestore is set from the creation of a cluster that must receive a snapshot until the restore.
 	AwaitsRestore bool `since:"1"`
-	// TakeoverTime is when this Raft group took ID from a snapshot, or 0 if it created the ID.
-	TakeoverTime Millis `since:"1"`
+	// Reserved holds a field of old snapshots, which their hashes cover.
+	//
+	// Unstable: only Stave's own packages may use this field.
+	Reserved int64 `since:"1"`
+	// PreviousGroup is the Raft group of the snapshot from which this group took ID or was copied. It is empty if there
+	// is none.
+	PreviousGroup string `since:"1"`
+	// SeenFloor stands in for Server.Seen if a tablet server has no record. Changes to it produce no event.
+	SeenFloor Revision `since:"1"`
+	// Rollback is set from an accepted ReportRollback until the next restore.
+	Rollback RollbackEvidence `since:"1"`
 }
 
 // GroupID identifies the Raft group. It differs from ID once the cluster was restored into new directories.

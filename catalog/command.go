@@ -41,6 +41,12 @@ func (StartRebalance) Kind() Kind     { return opcode.StartRebalance }
 func (CancelRebalance) Kind() Kind    { return opcode.CancelRebalance }
 func (AckDeletion) Kind() Kind        { return opcode.AckDeletion }
 func (ReportLogs) Kind() Kind         { return opcode.ReportLogs }
+func (ReportDamage) Kind() Kind       { return opcode.ReportDamage }
+func (ReportSealed) Kind() Kind       { return opcode.ReportSealed }
+func (ReportServer) Kind() Kind       { return opcode.ReportServer }
+func (ReportUnassigned) Kind() Kind   { return opcode.ReportUnassigned }
+func (AckFeed) Kind() Kind            { return opcode.AckFeed }
+func (ReportRollback) Kind() Kind     { return opcode.ReportRollback }
 func (RegisterClient) Kind() Kind     { return opcode.RegisterClient }
 func (UnregisterClient) Kind() Kind   { return opcode.UnregisterClient }
 func (CancelWrite) Kind() Kind        { return opcode.CancelWrite }
@@ -105,6 +111,12 @@ var kindNames = [256]string{
 	opcode.PurgeDropped:        "PurgeDropped",
 	opcode.StepFailover:        "StepFailover",
 	opcode.ReportLogs:          "ReportLogs",
+	opcode.ReportDamage:        "ReportDamage",
+	opcode.ReportSealed:        "ReportSealed",
+	opcode.ReportServer:        "ReportServer",
+	opcode.ReportUnassigned:    "ReportUnassigned",
+	opcode.AckFeed:             "AckFeed",
+	opcode.ReportRollback:      "ReportRollback",
 	opcode.RegisterClient:      "RegisterClient",
 	opcode.ExpireClients:       "ExpireClients",
 	opcode.UnregisterClient:    "UnregisterClient",

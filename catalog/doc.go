@@ -7,7 +7,8 @@
 //     [DropPartitions].
 //   - Commands for keys and IDs: [PutKV], [DeleteKV], [Txn] and [AllocateIDs].
 //   - Commands for tablet servers: [RegisterServer], [UnregisterServer], [AdjustISR], [ReportLogs],
-//     [AckDeletion], [CommitSnapshots] and [CommitLakeSnapshot].
+//     [ReportDamage], [ReportSealed], [ReportServer], [ReportUnassigned], [AckDeletion], [AckFeed],
+//     [ReportRollback], [CommitSnapshots] and [CommitLakeSnapshot].
 //   - Command fields: [NewColumn], [Property], [PartitionSpec], and [Some] for optional values.
 //   - Outcomes: [Result], [Error] and [Code], and [Event] and [Change] from a watch.
 //

@@ -8,15 +8,13 @@ const (
 	// ElectDefault only reports whether each bucket has a leader. A bucket gets one without a
 	// request as soon as that is safe.
 	ElectDefault ElectionReason = iota
-	// ElectPreferred elects the first replica of each bucket, if it is in sync.
+	// ElectPreferred elects the first replica of each bucket, if it is in sync. If the current leader has
+	// Server.Resigns, it only sets BucketState.Yield, so that this leader stops before the next one starts.
 	ElectPreferred
 	// ElectControlledShutdown moves all leadership away from ElectLeaders.Server.
 	ElectControlledShutdown
 	// ElectReplica elects ElectLeaders.Server as the leader of one bucket.
 	ElectReplica
-	// ElectBalance is like ElectPreferred, but on shared storage it sets BucketState.Yield, so that
-	// the current leader stops before the next one starts.
-	ElectBalance
 )
 
 // ElectLeaders elects leaders for buckets, or moves all leadership away from a server.
@@ -32,4 +30,7 @@ type ElectLeaders struct {
 	// the bucket has no leader. All other replicas then discard the rows that this replica lacks.
 	// If the replica already leads, it lets them discard such rows.
 	AcceptDataLoss bool
+	// Stopped is, for a controlled shutdown, the incarnation that has stopped serving all buckets for good, or 0 if an
+	// operator drains a running server.
+	Stopped ServerIncarnation `since:"1"`
 }

@@ -74,6 +74,9 @@ const (
 	// ReasonExpiryNotConfirmed means that a change of properties would delete partitions. AlterTable makes the change
 	// if MaxExpired is at least their number.
 	ReasonExpiryNotConfirmed Reason = "EXPIRY_NOT_CONFIRMED"
+	// ReasonRolledBack means that a tablet server has seen a later state of the cluster, and that an operator must
+	// restore a snapshot; see [RollbackEvidence]. The code is ErrInvalidCoordinator.
+	ReasonRolledBack Reason = "ROLLED_BACK"
 	// ReasonUnacknowledged means that the client has too many unacknowledged results. The command is
 	// accepted once all earlier sequence numbers are acknowledged.
 	ReasonUnacknowledged Reason = "UNACKNOWLEDGED_RESULTS"

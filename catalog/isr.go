@@ -1,7 +1,7 @@
 package catalog
 
-// MaxBucketChanges is the maximum number of buckets in one AdjustISR, ElectLeaders, ReportLogs or
-// CommitSnapshots command.
+// MaxBucketChanges is the maximum number of buckets in one AdjustISR, ElectLeaders, ReportLogs,
+// ReportDamage, ReportSealed, ReportUnassigned or CommitSnapshots command.
 const MaxBucketChanges = 256
 
 // ISRChange is a new ISR that the leader of a bucket requests.
@@ -11,7 +11,6 @@ type ISRChange struct {
 	BucketEpoch BucketEpoch
 	Coordinator CoordinatorEpoch
 	ISR         []ServerID
-	Standby     []ServerID
 	// Added names the incarnation that caught up, for each member of ISR that is not in the current
 	// ISR. The change is rejected if one of these servers has registered again, because it may have
 	// lost its data (Kafka's KIP-903).

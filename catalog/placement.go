@@ -16,9 +16,8 @@ type BucketState struct {
 	BucketEpoch      BucketEpoch
 	CoordinatorEpoch CoordinatorEpoch
 	// Ready is false for a bucket whose replicas were all abandoned, until it has a live one.
-	Ready   bool
-	ISR     []ServerID
-	Standby []ServerID
+	Ready bool
+	ISR   []ServerID
 	// MinISR is the smallest ISR with which the leader may commit records. See PropMinISR.
 	MinISR int32
 	// AssignmentEpoch is the bucket epoch at which the replica list last changed or a replica was damaged, or 0.

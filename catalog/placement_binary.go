@@ -13,7 +13,7 @@ import (
 )
 
 // Placement records which tablet servers host the buckets of a table or partition, and which server
-// leads each bucket. It is immutable. Placements with the same buckets are equal as values.
+// leads each bucket. It is immutable. Placements that were built from the same buckets are equal as values.
 //
 // A state can have tens of millions of buckets, so they are stored packed, in about 15 bytes each.
 type Placement struct {
@@ -288,7 +288,8 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 		b.ISR, space = r.readServers(space)
 	}
 
-	b.Standby, space = r.readServers(space)
+	retired := int(r.readNumber()) // see appendBinary
+	r = r[r.sizeOf(retired):]
 	b.MinISR = int32(majority(len(b.Replicas)))
 	b.Yield = flags&flagYield != 0
 	b.Degraded = flags&flagDegraded != 0
@@ -358,7 +359,8 @@ func (b *Bucket) appendBinary(buf []byte) []byte {
 		buf = appendServers(buf, b.ISR)
 	}
 
-	buf = appendServers(buf, b.Standby)
+	// Old snapshots list standby replicas here. Their hashes cover that list, so it stays until the bucket changes.
+	buf = appendServers(buf, nil)
 	if flags&flagOwnMin != 0 {
 		buf = binary.AppendVarint(buf, int64(b.MinISR))
 	}
@@ -487,7 +489,7 @@ func (v *validator) skipBucket() int {
 		}
 	}
 
-	v.skipServers() // the standby replicas
+	v.skipServers() // the retired list; see appendBinary
 	canonical := v.skipOptionalFields(flags, n)
 	if !canonical {
 		v.failed = true

@@ -38,12 +38,6 @@ type LogReport struct {
 	// After a restore, the list shows where the bucket was moved since the snapshot.
 	AssignmentEpoch BucketEpoch
 	Replicas        []ServerID
-	// Damaged reports that the replica has failed, and removes it from the ISR. The bucket may have a leader.
-	// Of the other fields, only Bucket and AssignmentEpoch are used, which must be the bucket's current one.
-	Damaged bool `since:"1"`
-	// Seal, if not 0, is the Expiry.Seal of a sealed partition. The report then comes from the bucket's leader, which has
-	// stopped accepting rows, and End is the end of all rows. Of the other fields, only Bucket and LeaderEpoch are used.
-	Seal Revision `since:"1"`
 }
 
 // ReportLogs reports logs of buckets that have no leader. Each report is accepted or rejected
@@ -53,12 +47,37 @@ type ReportLogs struct {
 	Server      ServerID
 	Incarnation ServerIncarnation
 	Logs        []LogReport
-	// If Inventory is set, the command has no Logs, and replaces Server.Orphans. Unassigned then has one replica of
-	// each table or partition that the server stores without an assignment, up to MaxBucketChanges.
-	Inventory  bool        `since:"1"`
-	Unassigned []BucketRef `since:"1"`
-	// If Status is set, the command has no Logs, and replaces Server.Warnings and Server.Checkpoint.
-	Status     bool     `since:"1"`
-	Warnings   []string `since:"1"`
-	Checkpoint uint64   `since:"1"`
+}
+
+// DamagedReplica identifies a replica of the reporting server that has failed.
+type DamagedReplica struct {
+	Bucket BucketRef
+	// AssignmentEpoch must be the bucket's current one, because the replica may have been repaired since an earlier one.
+	AssignmentEpoch BucketEpoch
+}
+
+// ReportDamage removes failed replicas from their ISRs, and replaces them as leaders. Each replica is accepted or
+// rejected separately; see Result.Buckets.
+type ReportDamage struct {
+	Server      ServerID
+	Incarnation ServerIncarnation
+	Replicas    []DamagedReplica
+}
+
+// SealedEnd is the end of all rows of a bucket whose leader has stopped accepting rows.
+type SealedEnd struct {
+	Bucket BucketRef
+	// LeaderEpoch is the epoch in which the reporting server leads the bucket.
+	LeaderEpoch LeaderEpoch
+	// Seal is the Expiry.Seal of the bucket's partition.
+	Seal Revision
+	End  LogPosition
+}
+
+// ReportSealed reports the ends of buckets of sealed partitions; see [Expiry]. Each end is accepted or rejected
+// separately; see Result.Buckets.
+type ReportSealed struct {
+	Server      ServerID
+	Incarnation ServerIncarnation
+	Buckets     []SealedEnd
 }

@@ -41,8 +41,8 @@ type Result struct {
 	Client ClientID
 	// ServerIncarnation identifies the registration that RegisterServer created.
 	ServerIncarnation ServerIncarnation
-	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders, ReportLogs or
-	// CommitSnapshots command, in order.
+	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders, ReportLogs,
+	// ReportDamage, ReportSealed or CommitSnapshots command, in order.
 	Buckets []Code
 	// Moves is the number of bucket moves that were started or canceled.
 	Moves int32

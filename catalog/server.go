@@ -38,6 +38,12 @@ type Server struct {
 	// of the last one. Each period doubles the time until leadership returns to the server.
 	Stalls    uint32 `since:"1"`
 	StallTime Millis `since:"1"`
+	// Seen is the highest revision that the server's storage may have recorded; see [AckFeed]. It is kept across
+	// registrations, also with another directory. Changes to it produce no event.
+	Seen Revision `since:"1"`
+	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
+	// while its lease is valid.
+	Resigns bool `since:"1"`
 	hashed
 }
 
@@ -49,7 +55,7 @@ const (
 )
 
 // Storage describes where a tablet server keeps its replicas. Either all servers of a cluster use
-// StorageShared, or none does.
+// StorageShared, or none does. A record from an old snapshot may have a higher value, which means StorageLocal.
 type Storage uint8
 
 // Kinds of storage.
@@ -60,9 +66,6 @@ const (
 	StorageSynced
 	// StorageShared is storage that all servers access, so that every replica is always complete.
 	StorageShared
-	// StorageUnreplicated is a local disk whose data the server does not copy to other servers. Its
-	// buckets cannot be moved, and it only gets new buckets that have a single replica.
-	StorageUnreplicated
 )
 
 // ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets replicas of
@@ -123,6 +126,13 @@ type RegisterServer struct {
 	// ClusterID is the cluster that the data belongs to. Any other cluster rejects the registration. If it is
 	// empty, the cluster must have issued Previous, or restored a record with this DirectoryID.
 	ClusterID string `since:"1"`
+	// Seen is the revision that the server's storage has recorded, or 0. It is checked like AckFeed.Previous.
+	Seen Revision `since:"1"`
+	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
+	// while its lease is valid.
+	Resigns bool `since:"1"`
+	// Replaces is the earlier incarnation that the caller knows to have stopped serving.
+	Replaces ServerIncarnation `since:"1"`
 }
 
 // UnregisterServer deletes the record of a tablet server. It is rejected while the server has
@@ -137,6 +147,23 @@ type UnregisterServer struct {
 	ID          ServerID
 	Incarnation Opt[ServerIncarnation]
 	Abandon     bool
+}
+
+// ReportServer replaces Server.Warnings and raises Server.Checkpoint.
+type ReportServer struct {
+	Server      ServerID
+	Incarnation ServerIncarnation
+	Warnings    []string
+	Checkpoint  uint64
+}
+
+// ReportUnassigned replaces Server.Orphans with those of the replicas whose table or partition does not exist.
+type ReportUnassigned struct {
+	Server      ServerID
+	Incarnation ServerIncarnation
+	// Replicas has one replica of each table or partition that the server stores without an assignment, up to
+	// MaxBucketChanges.
+	Replicas []BucketRef
 }
 
 // TagServer sets a tag on tablet servers, or clears the tag if Remove is true.

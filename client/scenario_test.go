@@ -241,7 +241,7 @@ func registered(id catalog.ServerID) catalog.RegisterServer {
 func ordersOn(n int, buckets int32) catalog.CreateTable {
 	c := createOrders(buckets)
 	c.Properties = []catalog.Property{
-		{Key: catalog.PropReplication, Value: fmt.Sprint(n)}, {Key: catalog.PropStandby, Value: "false"},
+		{Key: catalog.PropReplication, Value: fmt.Sprint(n)},
 	}
 	return c
 }

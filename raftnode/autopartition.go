@@ -179,7 +179,7 @@ func (a *autoPartitions) handleOutcome(cmd autoCommand, o Outcome) error {
 		return nil
 	case tableChanged: // the next run examines it again
 		return nil
-	case !isFinal(o.Err) || errors.Is(o.Err, catalog.ErrFenced):
+	case !isFinal(o.Err) || errors.Is(o.Err, catalog.ErrFenced) || waitsForRestore(o.Err):
 		return o.Err
 	}
 

@@ -90,7 +90,7 @@ func (d *leaderDuties) balanceLeaders() func(context.Context, *leadership) error
 		st := d.fsm.State()
 		buckets := balancer.Next(st, l.clocksAfter(st).Wall)
 		for refs := range slices.Chunk(buckets, catalog.MaxBucketChanges) {
-			elect := catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: refs}
+			elect := catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: refs}
 			if _, err := d.proposer.proposeFenced(ctx, l, elect); err != nil {
 				return err
 			}

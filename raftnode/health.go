@@ -79,6 +79,9 @@ func stateHealth(st *state.State) (out []HealthIssue) {
 	if st.AwaitsRestore() {
 		add("AWAITING_RESTORE", state.ErrAwaitingRestore.Message)
 	}
+	if err := st.RollbackError(); err != nil {
+		add(string(catalog.ReasonRolledBack), err.Message)
+	}
 	add(catalog.ErrClockJump.String(), clockJumpWarning(st))
 	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
 	for _, shortage := range st.Shortages() {

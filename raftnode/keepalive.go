@@ -299,6 +299,9 @@ func areClocksStale(st *state.State, now catalog.Clocks) bool {
 		return true
 	}
 
+	if st.IsRolledBack() { // records stay live until the restore, but their leases are over
+		return false
+	}
 	for server := range st.Servers() {
 		if server.Live && lag >= server.TTL/clockShare {
 			return true

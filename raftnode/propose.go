@@ -146,6 +146,11 @@ func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command
 		return nil, err
 	}
 
+	// Leader tasks retry until the restore. A client's command must enter the log, which consumes its sequence number.
+	if err := st.CheckNotRolledBack(cmd); err != nil && env.Client == 0 {
+		return nil, err
+	}
+
 	env = l.envelope(env)
 	if altersTable(cmd) {
 		env.Previewed = catalog.Some(st.Revision())

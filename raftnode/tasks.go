@@ -64,7 +64,7 @@ func (d *leaderDuties) runTask(ctx context.Context, l *leadership, t leaderTask)
 		if ctx.Err() != nil {
 			return
 		}
-		if errors.Is(err, ErrBusy) || errors.Is(err, state.ErrAwaitingRestore) { // the command waits for a restore
+		if waitsForRestore(err) {
 			err = nil
 		}
 		if err == nil {
@@ -75,6 +75,13 @@ func (d *leaderDuties) runTask(ctx context.Context, l *leadership, t leaderTask)
 		}
 		d.taskErrors.set(t.name, err)
 	}
+}
+
+// waitsForRestore reports whether a task's command was rejected only until a restore has finished.
+func waitsForRestore(err error) bool {
+	rejection, ok := errors.AsType[*catalog.Error](err)
+	isRolledBack := ok && rejection.Reason == catalog.ReasonRolledBack
+	return isRolledBack || errors.Is(err, ErrBusy) || errors.Is(err, state.ErrAwaitingRestore)
 }
 
 // taskErrors maps the name of each failing leader task to its last error.

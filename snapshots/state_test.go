@@ -120,7 +120,6 @@ func placed(buckets int) *catalog.Placement {
 	}
 
 	out[1].ISR = out[1].Replicas[:2]
-	out[1].Standby = []catalog.ServerID{3}
 	out[1].MinISR = 1
 	out[1].AssignmentEpoch = 2
 	out[1].Yield = true

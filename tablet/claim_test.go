@@ -40,7 +40,7 @@ func (c *memoryClaimer) Claim(_ context.Context, record string, replace bool) (s
 func TestOrigin_AcceptsOnlyOwnerOrSuccessor(t *testing.T) {
 	const takeover = 1_000_000
 	tolerance := originTolerance.Milliseconds()
-	cluster := &pb.ClusterState{ClusterId: "c", GroupId: "new", TakeoverTimeMs: takeover}
+	cluster := &pb.ClusterState{ClusterId: "c", GroupId: "new"}
 	cases := map[string]struct {
 		data                    origin
 		adoptFrom               string
@@ -49,7 +49,6 @@ func TestOrigin_AcceptsOnlyOwnerOrSuccessor(t *testing.T) {
 		"unused":        {origin{}, "", true, false},
 		"own":           {origin{Cluster: "c", Group: "new", RenewTime: 2 * takeover}, "", true, false},
 		"predecessor":   {origin{Cluster: "c", Group: "old", RenewTime: takeover + tolerance}, "", true, true},
-		"running copy":  {origin{Cluster: "c", Group: "old", RenewTime: takeover + tolerance + 1}, "", false, true},
 		"adopted":       {origin{Cluster: "c", Group: "old", RenewTime: 2 * takeover}, "old", true, false},
 		"other cluster": {origin{Cluster: "x", Group: "old"}, "", false, true},
 	}
@@ -153,13 +152,12 @@ func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
 
 func TestRegister_RejectsSuccessorThatHasUsedOtherDirectory(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		cluster := &pb.ClusterState{GroupId: "new", TakeoverTimeMs: 100}
+		cluster := &pb.ClusterState{GroupId: "new"}
 		check := func(record *catalog.Server) error {
 			s.registeredAs(record)
 			return s.checkInheritance(t.Context(), cluster, origin{Group: "old"})
 		}
 		wantError(t, check(&catalog.Server{DirectoryID: "other", RegisterTime: 100}), catalog.ErrInvalidArgument)
-		wantError(t, check(&catalog.Server{DirectoryID: "other", RegisterTime: 99}), nil)
 		wantError(t, check(&catalog.Server{DirectoryID: s.dir.DirectoryID, RegisterTime: 100}), nil)
 		wantError(t, check(nil), errInjected)
 	})

@@ -21,7 +21,7 @@ const (
 )
 
 // Config configures a tablet server. Addr and exactly one of Logs and Store are required. Dir is
-// required unless Store embeds [SharedStore].
+// required with Logs.
 type Config struct {
 	// ID identifies the server in the cluster, and is stable across restarts. It must not be negative.
 	ID catalog.ServerID
@@ -32,8 +32,7 @@ type Config struct {
 	// Logs stores a log for each bucket on this server's disk. The Server directs their replication, and the
 	// application carries it out; see the package documentation.
 	Logs LogStore
-	// Store holds data that the Server does not replicate: data on shared storage, or local data of
-	// tables with a replication factor of 1.
+	// Store holds data that all servers access. It must embed [SharedStore].
 	Store Store
 	// Dir is the directory of the server's local data. It is created if necessary. The Server keeps
 	// the file "tablet.db" in it, with the cluster ID, a random directory ID and a clean-shutdown marker, and locks
@@ -89,6 +88,9 @@ func (c Config) Validate() error {
 	case (c.Store == nil) == (c.Logs == nil):
 		errs = append(errs, errors.New("tablet: set exactly one of Config.Logs and Config.Store; "+
 			"use Logs to replicate local data, or SharedStore{} if all servers access the same data"))
+	case c.Store != nil && !c.isShared():
+		errs = append(errs, fmt.Errorf("tablet: Config.Store is a %T, which does not embed SharedStore; "+
+			"for local data, use Config.Logs, also with a replication factor of 1", c.Store))
 	case c.isShared() && c.Dir != "":
 		errs = append(errs, fmt.Errorf(
 			"tablet: Config.Dir is %q, want none, because Config.Store embeds SharedStore and has no local data", c.Dir))
@@ -134,8 +136,6 @@ func (c Config) storage() catalog.Storage {
 	switch {
 	case c.isShared():
 		return catalog.StorageShared
-	case c.Logs == nil:
-		return catalog.StorageUnreplicated
 	case c.NoSync:
 		return catalog.StorageLocal
 	}

@@ -133,7 +133,7 @@ func (l *replicaLog) canRebuild() bool {
 }
 
 // tendDamage returns the report of a failure that the cluster does not know yet, and starts a repair that is due.
-func (l *replicaLog) tendDamage() (report catalog.LogReport, needed bool) {
+func (l *replicaLog) tendDamage() (report catalog.DamagedReplica, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -142,12 +142,12 @@ func (l *replicaLog) tendDamage() (report catalog.LogReport, needed bool) {
 		l.server.pending.add(l.id)
 		l.queueStep()
 	}
-	report = catalog.LogReport{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch, Damaged: true}
+	report = catalog.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}
 	return report, l.phase == failed
 }
 
 // recordDamageReport handles the cluster's response to the report from tendDamage.
-func (l *replicaLog) recordDamageReport(report *catalog.LogReport, code catalog.Code) {
+func (l *replicaLog) recordDamageReport(report *catalog.DamagedReplica, code catalog.Code) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

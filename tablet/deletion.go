@@ -122,14 +122,10 @@ func (s *Server) deleteData(ctx context.Context, d Deletion) error {
 		return s.store.Delete(ctx, d)
 	}
 
-	remove := s.deleteLogs
-	if s.cfg.Logs == nil {
-		remove = s.store.Delete
-	}
 	if err := s.dir.putTombstone(d); err != nil {
 		return err
 	}
-	if err := remove(ctx, d); err != nil {
+	if err := s.deleteLogs(ctx, d); err != nil {
 		return err
 	}
 	return s.dir.removeTombstone(d)

@@ -176,7 +176,7 @@ func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
 		s.setLeaseValidity(time.Hour)
 		pass(defaultTTL)
 		want := []catalog.Command{
-			catalog.ReportLogs{Server: 1, Incarnation: 1, Inventory: true, Unassigned: []catalog.BucketRef{testRef}},
+			catalog.ReportUnassigned{Server: 1, Incarnation: 1, Replicas: []catalog.BucketRef{testRef}},
 		}
 		wantEqual(t, "commands", s.script.takeCommands(), want)
 		pass(3 * defaultTTL)

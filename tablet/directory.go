@@ -272,19 +272,6 @@ func (d *directory) saveAssignments(list []feed.Activation) error {
 	})
 }
 
-// remember gives a bucket without a log an empty checkpoint, which shows that it may have data.
-func (d *directory) remember(b routing.TableBucket) error {
-	var known bool
-	err := d.db.View(func(tx *bolt.Tx) error {
-		known = tx.Bucket(offsetsTable).Get(bucketKey(b)) != nil
-		return nil
-	})
-	if err != nil || known {
-		return err
-	}
-	return d.db.Batch(func(tx *bolt.Tx) error { return put(tx, offsetsTable, bucketKey(b), &offsets{}) })
-}
-
 // putTombstone records that a deletion has started, and removes the entries that it covers. It keeps the assignment
 // of a moved bucket, which leads to the bucket's data if an older snapshot of the cluster is restored.
 func (d *directory) putTombstone(del Deletion) error {

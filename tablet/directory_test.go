@@ -202,7 +202,8 @@ func TestDirectory_TombstoneRemovesOnlyCoveredEntries(t *testing.T) {
 	}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, deletion Deletion) {
 		for _, id := range all {
-			testkit.NoError(t, s.dir.remember(id))
+			checkpoint := func(tx *bolt.Tx) error { return put(tx, offsetsTable, bucketKey(id), &offsets{}) }
+			testkit.NoError(t, s.dir.db.Update(checkpoint))
 			for _, epoch := range []catalog.BucketEpoch{4, 3} {
 				a := feed.Activation{Bucket: refOf(id), State: catalog.BucketState{AssignmentEpoch: epoch}}
 				testkit.NoError(t, s.dir.saveAssignments([]feed.Activation{a}))

@@ -39,7 +39,7 @@ func TestDrain_WaitsOnlyForSuccessorsThatAreNeeded(t *testing.T) {
 		wantError(t, s.Check(testRequest), errClosing)
 		wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{
 			catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)},
-			catalog.ReportLogs{Server: 1, Incarnation: 1, Status: true, Checkpoint: 1},
+			catalog.ReportServer{Server: 1, Incarnation: 1, Checkpoint: 1},
 		})
 	})
 }

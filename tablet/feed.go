@@ -165,6 +165,7 @@ func activationFrom(a *pb.Activation) feed.Activation {
 	return feed.Activation{
 		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(),
 		Count: a.GetBucketCount(), State: b.BucketState, Replicas: b.Replicas, Seal: catalog.Revision(a.GetSeal()),
+		Creation: a.GetCreation(),
 	}
 }
 

@@ -495,6 +495,10 @@ func (c *scriptedCluster) Do(_ context.Context, cmd catalog.Command) (catalog.Re
 		buckets = len(cmd.Changes)
 	case catalog.ReportLogs:
 		buckets = len(cmd.Logs)
+	case catalog.ReportDamage:
+		buckets = len(cmd.Replicas)
+	case catalog.ReportSealed:
+		buckets = len(cmd.Buckets)
 	}
 	return catalog.Result{Buckets: slices.Repeat([]catalog.Code{code}, buckets)}, nil
 }

@@ -158,11 +158,10 @@ func (l *replicaLog) maybeReportStall(change *catalog.ISRChange, stall catalog.S
 	}
 }
 
-// removeFollower removes a follower from the lists of a change.
+// removeFollower removes a follower from the ISR of a change.
 func removeFollower(change *catalog.ISRChange, id catalog.ServerID) {
 	isFollower := func(other catalog.ServerID) bool { return other == id }
 	change.ISR = slices.DeleteFunc(change.ISR, isFollower)
-	change.Standby = slices.DeleteFunc(change.Standby, isFollower)
 }
 
 // maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up. The caller must

@@ -11,7 +11,6 @@ import (
 func TestISR_LaggingFollowerIsRemovedAfterMaxLag(t *testing.T) {
 	cases := map[string]bool{"stalled server": false, "progress in other buckets": true}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, hasOtherProgress bool) {
-		s.activation.State.Standby = serverIDs{3}
 		s.leadInSync()
 		s.runISRRounds()
 		s.startAppend(2)

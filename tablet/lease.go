@@ -160,7 +160,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	r, err := s.client.Do(ctx, catalog.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
-		ClusterID: s.claimedCluster(cluster),
+		ClusterID: s.claimedCluster(cluster), Resigns: s.cfg.isShared(),
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {

@@ -165,7 +165,7 @@ func TestStatus_IsSentOnceForEachChange(t *testing.T) {
 
 		s.script.reject(errInjected)
 		s.warn(topicSeal, "problem")
-		want := catalog.ReportLogs{Server: 1, Incarnation: 1, Status: true, Warnings: []string{"problem"}}
+		want := catalog.ReportServer{Server: 1, Incarnation: 1, Warnings: []string{"problem"}}
 		wantEqual(t, "commands with a retry", commands(), []catalog.Command{want, want})
 
 		s.warnOf(topicSeal, "problem", nil)

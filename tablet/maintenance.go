@@ -151,7 +151,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 	}
 
 	var changes []catalog.ISRChange
-	var damaged []catalog.LogReport
+	var damaged []catalog.DamagedReplica
 	for _, m := range r.buckets {
 		if m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
 			change := newISRChange(m.Activation)
@@ -171,7 +171,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 
 	// The two commands concern different buckets, so one's failure must not delay the other.
 	changeErr := s.changeISRs(ctx, reg, changes)
-	reportErr := s.reportLogs(ctx, reg, damaged)
+	reportErr := s.reportDamage(ctx, reg, damaged)
 	if time.Since(reg.stallTime) > s.cfg.TTL {
 		s.warnings.clear(topicStall)
 	}
@@ -259,7 +259,7 @@ func newISRChange(a feed.Activation) catalog.ISRChange {
 	return catalog.ISRChange{
 		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
 		Coordinator: a.State.CoordinatorEpoch,
-		ISR:         slices.Clone(a.State.ISR), Standby: slices.Clone(a.State.Standby),
+		ISR:         slices.Clone(a.State.ISR),
 	}
 }
 
@@ -307,21 +307,31 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []ca
 		}
 
 		for i, code := range r.Buckets {
-			report := &batch[i]
-			id := feed.TableBucket(report.Bucket)
-			switch {
-			case report.Seal != 0 && code == catalog.ErrBusy:
-				s.pendingSeals.add(id)
-			case report.Seal != 0: // after any other rejection, the feed delivers a new state
-			case report.Damaged:
-				if l, err := s.findLog(id); err == nil {
-					l.recordDamageReport(report, code)
-				}
-			case code == catalog.ErrBusy:
+			id := feed.TableBucket(batch[i].Bucket)
+			switch code {
+			case catalog.ErrBusy:
 				s.pendingWrites.add(id)
-			case code == catalog.Done, code == catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
+			case catalog.Done, catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
 			default:
 				s.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
+			}
+		}
+	}
+	return nil
+}
+
+// reportDamage reports failed replicas.
+func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas []catalog.DamagedReplica) error {
+	for batch := range slices.Chunk(replicas, catalog.MaxBucketChanges) {
+		cmd := catalog.ReportDamage{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: batch}
+		r, err := s.client.Do(ctx, cmd)
+		if err != nil {
+			return err
+		}
+
+		for i, code := range r.Buckets {
+			if l, err := s.findLog(feed.TableBucket(batch[i].Bucket)); err == nil {
+				l.recordDamageReport(&batch[i], code)
 			}
 		}
 	}

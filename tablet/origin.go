@@ -81,7 +81,7 @@ func (s *Server) checkInheritance(ctx context.Context, c *pb.ClusterState, owner
 	if err != nil {
 		return err
 	}
-	if record.DirectoryID != s.dir.DirectoryID && int64(record.RegisterTime) >= c.GetTakeoverTimeMs() {
+	if record.DirectoryID != s.dir.DirectoryID {
 		return wrongCluster("Raft group %s has its own tablet server %d; correct the endpoints, "+
 			"or set Config.AdoptFrom to %q to hand the data over", c.GetGroupId(), s.cfg.ID, owner.Group)
 	}
@@ -224,13 +224,6 @@ func (o origin) check(c *pb.ClusterState, adoptFrom string) error {
 	if o.Cluster != c.GetClusterId() {
 		return wrongCluster("the data belongs to cluster %s, but the client is connected to cluster %s; %s",
 			o.Cluster, c.GetClusterId(), advice)
-	}
-
-	// A replacement takes over after its predecessor has stopped. A group that ran alongside it is a copy.
-	overlap := time.UnixMilli(o.RenewTime).Sub(time.UnixMilli(c.GetTakeoverTimeMs()))
-	if overlap > originTolerance {
-		return wrongCluster("cluster %s exists twice: the client is connected to Raft group %s, "+
-			"but group %s has used the data since that one started; %s", o.Cluster, c.GetGroupId(), o.Group, advice)
 	}
 	return nil
 }

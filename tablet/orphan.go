@@ -122,8 +122,8 @@ func (s *Server) sendInventory(
 	if err != nil || !isNews(list) {
 		return list, err
 	}
-	_, err = s.client.Do(ctx, catalog.ReportLogs{
-		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Inventory: true, Unassigned: list,
+	_, err = s.client.Do(ctx, catalog.ReportUnassigned{
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: list,
 	})
 	return list, err
 }

@@ -1,13 +1,15 @@
 package tablet_test
 
 import (
+	"context"
 	"fmt"
-	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
@@ -57,12 +59,23 @@ func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
 	})
 }
 
-func TestOrphans_PartitionOfUnreplicatedStore(t *testing.T) {
+type deletionCounter struct {
+	tablet.LogStore
+	deletions atomic.Int32
+}
+
+func (c *deletionCounter) Delete(ctx context.Context, d tablet.Deletion) error {
+	c.deletions.Add(1)
+	return c.LogStore.Delete(ctx, d)
+}
+
+func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f}
-		calls := &store{t: t}
-		local := struct{ tablet.Store }{calls}
-		ts := testkit.Must(tablet.Start(t.Context(), f.admin, tablet.Config{Addr: "s:1", Dir: t.TempDir(), Store: local}))(t)
+		store := &tabletserver.Store{Dir: t.TempDir()}
+		logs := &deletionCounter{LogStore: store.Logs()}
+		cfg := tablet.Config{Addr: "s:1", Dir: store.Dir, Logs: logs}
+		ts := store.Attach(testkit.Must(tablet.Start(t.Context(), f.admin, cfg))(t))
 		defer ts.Close()
 
 		f.do(catalog.CreateDatabase{Name: "db"})
@@ -79,15 +92,18 @@ func TestOrphans_PartitionOfUnreplicatedStore(t *testing.T) {
 			createPartition(fmt.Sprint(day))
 		}
 		time.Sleep(time.Second)
+		for p := range f.Server("n1").Node().State().Partitions(f.table().ID, "") {
+			bucket := routing.TableBucket{Table: p.Table, Partition: p.ID}
+			testkit.Must(ts.Append(t.Context(), routing.Request{Bucket: bucket, Count: 2}, []byte("row")))(t)
+		}
 
 		g.restore(backup, false)
 		f.awaitOrphans(1)
 		testkit.NoError(t, ts.DeleteOrphans(t.Context()))
 		f.awaitOrphans(0)
 
-		deletions := slices.DeleteFunc(calls.history(), func(call string) bool { return call != "delete" })
-		if len(deletions) != catalog.MaxOrphans+1 {
-			t.Errorf("%d partitions were deleted, want %d", len(deletions), catalog.MaxOrphans+1)
+		if n := logs.deletions.Load(); n != catalog.MaxOrphans+1 {
+			t.Errorf("%d partitions were deleted, want %d", n, catalog.MaxOrphans+1)
 		}
 		testkit.NoError(t, ts.Check(routing.Request{Bucket: routing.TableBucket{Table: f.table().ID}, Count: 2}))
 	})

@@ -21,8 +21,7 @@ func (s *isolated) failRead(cause error) {
 func (s *isolated) fence() {
 	s.t.Helper()
 	s.runRound(s.pending, false, s.maintainISRs)
-	report := catalog.LogReport{Bucket: testRef, AssignmentEpoch: s.activation.State.AssignmentEpoch, Damaged: true}
-	wantEqual(s.t, "commands", s.script.takeCommands(), reportOf(report))
+	wantEqual(s.t, "commands", s.script.takeCommands(), damageReport(s.activation.State.AssignmentEpoch))
 
 	s.activation.State.AssignmentEpoch++
 	s.activation.State.ISR = serverIDs{2, 3}
@@ -31,6 +30,17 @@ func (s *isolated) fence() {
 
 func reportOf(log catalog.LogReport) []catalog.Command {
 	return []catalog.Command{catalog.ReportLogs{Server: 1, Incarnation: 1, Logs: []catalog.LogReport{log}}}
+}
+
+func damageReport(assignment catalog.BucketEpoch) []catalog.Command {
+	replica := catalog.DamagedReplica{Bucket: testRef, AssignmentEpoch: assignment}
+	return []catalog.Command{catalog.ReportDamage{Server: 1, Incarnation: 1, Replicas: []catalog.DamagedReplica{replica}}}
+}
+
+// sealedReport returns the report of testBucket in leader epoch 5, with seal 9.
+func sealedReport(end catalog.LogPosition) []catalog.Command {
+	sealed := catalog.SealedEnd{Bucket: testRef, LeaderEpoch: 5, Seal: 9, End: end}
+	return []catalog.Command{catalog.ReportSealed{Server: 1, Incarnation: 1, Buckets: []catalog.SealedEnd{sealed}}}
 }
 
 func (s *isolated) probe() {

@@ -35,7 +35,7 @@ func TestReplica_FailureWhileStartingTakesItOffline(t *testing.T) {
 		s.elect(1, 5)
 		s.wantPhase(failed)
 		wantError(t, s.Check(testRequest), errNotReady)
-		wantEqual(t, "commands", s.runISRRounds(), reportOf(catalog.LogReport{Bucket: testRef, Damaged: true}))
+		wantEqual(t, "commands", s.runISRRounds(), damageReport(0))
 	})
 }
 
@@ -144,7 +144,7 @@ func TestSeal_ReportsEndOnceItIsCommitted(t *testing.T) {
 		s.acknowledgeUpTo(2, 1)
 		s.acknowledgeUpTo(3, 1)
 		s.script.reject(catalog.ErrBusy, catalog.ErrFencedLeaderEpoch)
-		want := reportOf(catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, End: 1, Seal: 9})
+		want := sealedReport(catalog.LogPosition{Offset: 1, Epoch: 5})
 		wantEqual(t, "commands", commands(), want)
 		wantEqual(t, "commands after a busy response", commands(), want)
 		wantEqual(t, "commands after a rejection", commands(), nil)

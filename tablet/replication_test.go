@@ -439,34 +439,3 @@ func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
 		}
 	})
 }
-
-// Package tablet cannot copy the data of a local Store, so an added replica would stay empty.
-func TestLocalStore_CannotBeMoved(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		for id := range catalog.ServerID(2) {
-			ts, err := tablet.Start(t.Context(), f.Client(), tablet.Config{
-				ID: id, Addr: fmt.Sprintf("s%d:1", id), Dir: t.TempDir(), Store: idleStore{}, Logger: f.logger(),
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = ts.Close() })
-			if id == 0 {
-				f.createTable(1, 1)
-			}
-		}
-
-		_, err := f.admin.Do(t.Context(), catalog.Reassign{Moves: []catalog.Move{
-			{Bucket: catalog.BucketRef{Table: f.table().ID}, To: []catalog.ServerID{1}},
-		}})
-		if err == nil || !strings.Contains(err.Error(), "do not replicate data") {
-			t.Errorf("Reassign() = %v, want a rejection", err)
-		}
-	})
-}
-
-type idleStore struct{}
-
-func (idleStore) Lead(context.Context, tablet.Replica) error    { return nil }
-func (idleStore) Follow(context.Context, tablet.Replica) error  { return nil }
-func (idleStore) Delete(context.Context, tablet.Deletion) error { return nil }

@@ -21,14 +21,14 @@ func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) err
 		return nil
 	}
 
-	var reports []catalog.LogReport
+	var reports []catalog.SealedEnd
 	var failure error
 	for _, m := range r.buckets {
 		if m.Seal == 0 || m.State.Leader != s.cfg.ID {
 			continue
 		}
 
-		report := catalog.LogReport{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
+		report := catalog.SealedEnd{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
 		var err error
 		if m.log != nil {
 			report.End, err = m.log.finalEnd(&report)
@@ -48,27 +48,49 @@ func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) err
 
 	s.warnOf(topicSeal, "it cannot seal a bucket of an expired partition", failure)
 	// A command rewrites each partition that it touches.
-	slices.SortFunc(reports, func(a, b catalog.LogReport) int { return a.Bucket.Compare(b.Bucket) })
-	return s.reportLogs(ctx, reg, reports)
+	slices.SortFunc(reports, func(a, b catalog.SealedEnd) int { return a.Bucket.Compare(b.Bucket) })
+	return s.sendEnds(ctx, reg, reports)
+}
+
+func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []catalog.SealedEnd) error {
+	for batch := range slices.Chunk(ends, catalog.MaxBucketChanges) {
+		cmd := catalog.ReportSealed{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
+		r, err := s.client.Do(ctx, cmd)
+		if err != nil {
+			return err
+		}
+
+		for i, code := range r.Buckets {
+			if code == catalog.ErrBusy { // after any other rejection, the feed delivers a new state
+				s.pendingSeals.add(feed.TableBucket(batch[i].Bucket))
+			}
+		}
+	}
+	return nil
 }
 
 // finalEnd returns the end of the log, once no append can extend it and all of its records are committed.
-func (l *replicaLog) finalEnd(report *catalog.LogReport) (catalog.LogOffset, error) {
+func (l *replicaLog) finalEnd(report *catalog.SealedEnd) (catalog.LogPosition, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	rejectsAppends := l.leads(report.LeaderEpoch) && l.latest.Seal == report.Seal
 	if !rejectsAppends || l.writers > 0 || l.committed < l.end {
-		return 0, errNotFinal
+		return catalog.LogPosition{}, errNotFinal
 	}
-	return l.end, nil
+	if l.end == 0 {
+		return catalog.LogPosition{}, nil
+	}
+	return catalog.LogPosition{Offset: l.end, Epoch: l.lastEpoch}, nil
 }
 
 // sealStore queries the store for the end of a bucket.
-func (s *Server) sealStore(ctx context.Context, sealer Sealer, report *catalog.LogReport) (catalog.LogOffset, error) {
+func (s *Server) sealStore(
+	ctx context.Context, sealer Sealer, report *catalog.SealedEnd,
+) (catalog.LogPosition, error) {
 	r, ok := s.servingReplica(report)
 	if !ok {
-		return 0, errNotFinal
+		return catalog.LogPosition{}, errNotFinal
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.TTL)
@@ -76,16 +98,19 @@ func (s *Server) sealStore(ctx context.Context, sealer Sealer, report *catalog.L
 
 	end, err := sealer.Seal(ctx, r)
 	if err != nil {
-		return 0, fmt.Errorf("seal %s: %w", r.Bucket, err)
+		return catalog.LogPosition{}, fmt.Errorf("seal %s: %w", r.Bucket, err)
 	}
 	if end < 0 {
-		return 0, fmt.Errorf("seal %s: the end offset is %d, want at least 0", r.Bucket, end)
+		return catalog.LogPosition{}, fmt.Errorf("seal %s: the end offset is %d, want at least 0", r.Bucket, end)
 	}
-	return end, nil
+	if end == 0 {
+		return catalog.LogPosition{}, nil
+	}
+	return catalog.LogPosition{Offset: end, Epoch: catalog.UnknownEpoch}, nil
 }
 
 // servingReplica returns the bucket of a report if the store leads it in the report's epoch.
-func (s *Server) servingReplica(report *catalog.LogReport) (Replica, bool) {
+func (s *Server) servingReplica(report *catalog.SealedEnd) (Replica, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 

@@ -168,12 +168,9 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 
 // openStorage chooses the store, and opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) (err error) {
-	switch {
-	case s.cfg.isShared():
+	if s.cfg.isShared() {
 		s.store = s.cfg.Store
 		return nil
-	case s.cfg.Logs == nil:
-		s.store = localStore{Store: s.cfg.Store, server: s}
 	}
 
 	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.mu.origin)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -18,7 +17,6 @@ import (
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -34,13 +32,19 @@ func TestConfig_ReportsAllProblems(t *testing.T) {
 func TestConfig_RequiresDirUnlessStorageIsShared(t *testing.T) {
 	for name, cfg := range map[string]tablet.Config{
 		"logs":         {Logs: new(tabletserver.Store).Logs()},
-		"local store":  {Store: localStore{}},
 		"shared store": {Store: tablet.SharedStore{}, Dir: "data"},
 	} {
 		cfg.Addr = "s:1"
 		if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), "Config.Dir") {
 			t.Errorf("%s: Validate() = %v, want an error about Config.Dir", name, err)
 		}
+	}
+}
+
+func TestConfig_RejectsLocalStore(t *testing.T) {
+	cfg := tablet.Config{Addr: "s:1", Dir: "data", Store: struct{ tablet.Store }{}}
+	if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), "use Config.Logs") {
+		t.Errorf("Validate() = %v, want advice to use Config.Logs", err)
 	}
 }
 
@@ -287,46 +291,6 @@ func TestSharedStore_LeadershipReturnsWithoutOverlap(t *testing.T) {
 		p := f.start(preferred.id)
 		f.await(3*ttl, "leadership returns", func() bool { return p.Check(f.requests[0]) == nil })
 	})
-}
-
-// localStore is a Store that does not declare shared storage.
-type localStore struct{ tablet.Store }
-
-func TestLocalStore_LeadsOnlyUnreplicatedBuckets(t *testing.T) {
-	for replicas, want := range map[int]error{1: nil, 2: catalog.ErrLeaderNotAvailable} {
-		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			run(t, 1, func(t *testing.T, f *fixture) {
-				var servers []*tablet.Server
-				for id := range catalog.ServerID(2) {
-					ts, err := tablet.Start(t.Context(), f.Client(), tablet.Config{
-						ID: id, Addr: "s:1", Dir: t.TempDir(), Store: localStore{tablet.SharedStore{}}, Logger: f.logger(),
-					})
-					if err != nil {
-						t.Fatal(err)
-					}
-					defer ts.Close()
-					servers = append(servers, ts)
-				}
-
-				// Only an explicit assignment gives such servers a bucket with several replicas.
-				f.do(catalog.CreateDatabase{Name: "db"})
-				f.do(catalog.CreateTable{
-					Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "p", Type: "STRING"}},
-					PartitionKeys: []string{"p"},
-				})
-				f.do(catalog.CreatePartitions{
-					Table: table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "a"}}},
-					Assignment: [][]catalog.ServerID{[]catalog.ServerID{0, 1}[:replicas]},
-				})
-				time.Sleep(time.Second)
-
-				req := routing.Request{Bucket: routing.TableBucket{Table: f.table().ID, Partition: 0}, Count: 1}
-				if err := servers[0].Check(req); !errors.Is(err, want) {
-					t.Errorf("Check() = %v, want %v", err, want)
-				}
-			})
-		})
-	}
 }
 
 var errDisk = errors.New("disk error")

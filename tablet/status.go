@@ -208,16 +208,16 @@ func (w *warnings) list() []string {
 }
 
 // status returns the command that reports the server's warnings and its last checkpoint.
-func (s *Server) status(reg *registration) catalog.ReportLogs {
-	return catalog.ReportLogs{
+func (s *Server) status(reg *registration) catalog.ReportServer {
+	return catalog.ReportServer{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation,
-		Status: true, Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(),
+		Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(),
 	}
 }
 
 // reportStatus sends each change of the status until ctx is done.
 func (s *Server) reportStatus(ctx context.Context, reg *registration) {
-	var reported catalog.ReportLogs
+	var reported catalog.ReportServer
 	var err error
 	for ctx.Err() == nil {
 		status := s.status(reg)

@@ -2,16 +2,13 @@ package tablet
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 )
 
-// Store is the application's storage for buckets that the Server does not replicate. If all servers
-// access the same data, embed [SharedStore]. Otherwise, the data is local, and the server leads only
-// buckets that have no other in-sync replica, such as those with a replication factor of 1. Such a
-// bucket cannot be moved. To replicate local data, implement [LogStore] instead.
+// Store is the application's storage for data that all servers access. It must embed [SharedStore]. For local
+// data, implement [LogStore] instead, also with a replication factor of 1.
 //
 // A Server calls a Store according to these rules:
 //
@@ -79,24 +76,6 @@ func (SharedStore) Follow(context.Context, Replica) error { return nil }
 func (SharedStore) Delete(context.Context, Deletion) error { return nil }
 
 func (SharedStore) sharedStorage() {}
-
-// localStore is a Store with local data that nothing replicates.
-type localStore struct {
-	Store
-	server *Server
-}
-
-// Lead rejects a bucket that the cluster could fail over to a replica without the data.
-func (s localStore) Lead(ctx context.Context, r Replica) error {
-	if len(r.ISR) > 1 || r.MinISR > 1 {
-		return fmt.Errorf("table %s has replicas %v, but Config.Store does not replicate; "+
-			"use Config.Logs, SharedStore or a replication factor of 1", r.Table, r.Replicas)
-	}
-	if err := s.server.dir.remember(r.Bucket); err != nil {
-		return err
-	}
-	return s.Store.Lead(ctx, r)
-}
 
 // Replica is a point-in-time view of one bucket that is assigned to this server. Its slices are
 // shared and must not be modified.

@@ -11,8 +11,11 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// recordingStore is a local Store and a Sealer. Its log records and intercepts the calls, and has the sealed end.
-type recordingStore struct{ log *epochLog }
+// recordingStore is a Store and a Sealer. Its log records and intercepts the calls, and has the sealed end.
+type recordingStore struct {
+	SharedStore
+	log *epochLog
+}
 
 func (r *recordingStore) Lead(context.Context, Replica) error { return r.log.do("lead", func() {}) }
 
@@ -29,12 +32,11 @@ func (r *recordingStore) Seal(context.Context, Replica) (catalog.LogOffset, erro
 	return r.log.End(), r.log.do("seal", func() {})
 }
 
-// isolateStore is like isolate, for the only replica of a bucket in a local Store.
+// isolateStore is like isolate, for the only replica of a bucket in a Store.
 func isolateStore(t *testing.T, test func(*testing.T, *isolated)) {
 	store := &recordingStore{}
 	isolate(t, Config{Store: store}, func(t *testing.T, s *isolated) {
 		store.log = s.stored
-		testkit.NoError(t, s.dir.remember(testBucket)) // or the first Lead call would take time
 		s.activation.Replicas = serverIDs{1}
 		s.activation.State.ISR = serverIDs{1}
 		s.activation.State.MinISR = 1
@@ -134,7 +136,7 @@ func TestStore_ReportsOnlyValidEndOfServedBucket(t *testing.T) {
 		s.wantWarnings(1)
 
 		s.stored.fail("seal", nil)
-		wantEqual(t, "commands", commands(), reportOf(catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, Seal: 9}))
+		wantEqual(t, "commands", commands(), sealedReport(catalog.LogPosition{}))
 		s.wantWarnings(0)
 	})
 }
@@ -179,15 +181,6 @@ func TestConfig_Limits(t *testing.T) {
 			t.Errorf("Start(%+v) = %v, want an error about %s", c.cfg, err, c.invalid)
 		}
 	}
-}
-
-func TestStore_DoesNotLeadBucketThatNeedsOtherReplicas(t *testing.T) {
-	isolateStore(t, func(t *testing.T, s *isolated) {
-		s.activation.State.MinISR = 2
-		s.elect(1, 5)
-		wantError(t, s.Check(testRequest), errNotReady)
-		s.stored.wantCalls()
-	})
 }
 
 func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {

@@ -198,7 +198,7 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 		return nil
 	}
 
-	pool := p.tx.serverPool().forFactor(t.Replication)
+	pool := p.tx.serverPool()
 	n := uint64(len(pool.live))
 	start := int(id % n)
 	shift := int((id / n) % max(1, n-1))
@@ -288,7 +288,6 @@ func (tx *Txn) newPlacement(
 	t *catalog.Table,
 	replicas, isr [][]catalog.ServerID,
 ) *catalog.Placement {
-	standby := hasStandby(t)
 	shared := tx.state.sharedStorage()
 	cluster := &tx.state.cluster
 	p.Pack(len(replicas), func(i int) catalog.Bucket {
@@ -296,9 +295,6 @@ func (tx *Txn) newPlacement(
 			Ready: true, Leader: isr[i][0], ISR: isr[i], CoordinatorEpoch: cluster.Coordinator,
 			LeaderEpoch: catalog.LeaderEpoch(cluster.EpochFloor), BucketEpoch: catalog.BucketEpoch(cluster.EpochFloor),
 			MinISR: int32(minISR(t, len(replicas[i]), shared)),
-		}
-		if standby && len(s.ISR) > 1 {
-			s.Standby = s.ISR[1:2]
 		}
 		return catalog.Bucket{BucketState: s, Replicas: replicas[i]}
 	})

@@ -25,7 +25,6 @@ type serverPool struct {
 	live []candidate
 	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
 	racks int
-	// topology describes the live servers. It is nil until an assignment is repaired.
 	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
 	// assigned replicas only if there are not enough live servers.
 	offline []candidate
@@ -36,41 +35,13 @@ type serverPool struct {
 	gone []candidate
 	// dividedAt is the revision of the command that computed recent and gone.
 	dividedAt catalog.Revision
-	// unreplicated is the number of these servers that cannot copy rows. If it is not 0, replicating is the pool of
-	// the others.
-	unreplicated int
-	replicating  *serverPool
-	// topology is nil until an assignment is repaired.
+	// topology describes the live servers. It is nil until an assignment is repaired.
 	topology *topology
 }
 
 func (s *State) serverPool() serverPool {
-	p := s.poolOf(func(*catalog.Server) bool { return true })
-	if p.unreplicated > 0 {
-		p.replicating = new(s.poolOf(func(v *catalog.Server) bool { return v.Storage != catalog.StorageUnreplicated }))
-	}
-	return p
-}
-
-// forFactor returns the pool for buckets with the given number of replicas. A server that cannot copy rows would
-// be elected without them, so it only gets buckets that have no other replica.
-func (p *serverPool) forFactor(replication int32) *serverPool {
-	if replication > 1 && p.unreplicated > 0 {
-		return p.replicating
-	}
-	return p
-}
-
-func (s *State) poolOf(include func(*catalog.Server) bool) serverPool {
 	p := serverPool{shared: s.sharedStorage()}
 	for _, v := range tree.All(&s.servers) {
-		if !include(v) {
-			continue
-		}
-		if v.Storage == catalog.StorageUnreplicated && v.Tag != catalog.PermanentOffline {
-			p.unreplicated++
-		}
-
 		switch {
 		case isAssignable(v):
 			p.live = append(p.live, newCandidate(v.ID, v.Rack))
@@ -87,7 +58,6 @@ func (s *State) poolOf(include func(*catalog.Server) bool) serverPool {
 
 // covers reports whether the pool has enough servers for the buckets of a table.
 func (p *serverPool) covers(t *catalog.Table) bool {
-	p = p.forFactor(t.Replication)
 	n := int(t.Replication)
 	return n <= len(p.live)+len(p.offline) && len(p.live) >= minISR(t, n, p.shared)
 }
@@ -95,16 +65,8 @@ func (p *serverPool) covers(t *catalog.Table) bool {
 // shortage returns the error to report when the pool has too few servers for a table.
 func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 	replication := t.Replication
-	unreplicated := p.unreplicated
-	p = p.forFactor(replication)
 	live := len(p.live)
 	available := len(p.live) + len(p.offline)
-	if int(replication) > available && unreplicated > 0 {
-		return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(available), uint64(replication),
-			"replication factor %d exceeds the %d available tablet servers that replicate data (%d do not); "+
-				"register %d more, or use a lower replication factor", replication, available, unreplicated,
-			int(replication)-available)
-	}
 	if int(replication) > available {
 		return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(available), uint64(replication),
 			"replication factor %d exceeds the %d available tablet servers (%d registered, %d tagged permanent-offline); "+
@@ -129,7 +91,7 @@ func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 // extended lists and each bucket's ISR, which consists of the live servers. The id argument is the
 // table or partition ID.
 func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64) (replicas, isr [][]catalog.ServerID) {
-	pool := tx.serverPool().forFactor(int32(replication))
+	pool := tx.serverPool()
 	if pool.dividedAt != tx.rev {
 		var recent, gone []candidate
 		for _, c := range pool.offline {

@@ -27,10 +27,9 @@ func (h *history) wantOffline(p *catalog.Placement, isr []catalog.ServerID, offl
 		h.t.Fatal("the buckets have no replicas")
 	}
 	for b, s := range p.Buckets() {
-		strayStandby := len(s.Standby) > 0 && !slices.Contains(isr, s.Standby[0])
 		if !slices.Equal(slices.Sorted(slices.Values(s.ISR)), isr) ||
 			!slices.Equal(s.Replicas, slices.Concat(s.ISR, offline)) ||
-			s.Leader != s.ISR[0] || strayStandby {
+			s.Leader != s.ISR[0] {
 			h.t.Errorf("bucket %d has replicas %v and state %+v, want ISR %v and offline replicas %v", b,
 				s.Replicas, s.BucketState, isr, offline)
 		}

@@ -83,7 +83,7 @@ func TestPlacement_StartAndShift(t *testing.T) {
 			t.Errorf("table %d: -want +got\n%s", id, d)
 		}
 		for i, b := range got.Buckets() {
-			if b.Leader != want[i][0] || !b.Ready || !cmp.Equal(b.ISR, want[i]) || !cmp.Equal(b.Standby, want[i][1:2]) {
+			if b.Leader != want[i][0] || !b.Ready || !cmp.Equal(b.ISR, want[i]) {
 				t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, b)
 			}
 		}

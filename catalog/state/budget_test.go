@@ -110,14 +110,14 @@ func TestBudget_EndsOfLargePartitionShareOneWrite(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 2)
 	h.create("d.t", "p", "q")
 	table := h.table("d.t")
-	report := catalog.ReportLogs{Server: 0, Incarnation: h.incarnation(0)}
+	report := catalog.ReportSealed{Server: 0, Incarnation: h.incarnation(0)}
 	for _, name := range []string{"p", "q"} {
 		expired := []catalog.PartitionID{h.partition("d.t", name).ID}
 		h.must(ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: expired})
 		seal := h.partition("d.t", name).Seal()
-		report.Logs = append(report.Logs,
-			catalog.LogReport{Bucket: partitionRef(h, name, 0), Seal: seal},
-			catalog.LogReport{Bucket: partitionRef(h, name, 1), Seal: seal})
+		report.Buckets = append(report.Buckets,
+			catalog.SealedEnd{Bucket: partitionRef(h, name, 0), Seal: seal},
+			catalog.SealedEnd{Bucket: partitionRef(h, name, 1), Seal: seal})
 	}
 
 	want := []catalog.Code{catalog.Done, catalog.Done, catalog.ErrBusy, catalog.ErrBusy}
@@ -264,7 +264,7 @@ func randomJobCommand(h *history, r *modelRun) catalog.Command {
 	case 6:
 		return catalog.CancelRebalance{}
 	case 7:
-		return catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: buckets}
+		return catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: buckets}
 	case 8:
 		session := h.attach(0)
 		for range 3 {

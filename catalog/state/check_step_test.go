@@ -132,8 +132,7 @@ func (c *stepChecker) newBuckets() {
 		}
 
 		t, _ := c.after.TableByID(ref.Table)
-		strayStandby := len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0])
-		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] || strayStandby {
+		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
 

@@ -58,6 +58,14 @@ const (
 	// quotaExempt marks commands that must succeed even when the quota is exhausted: deletions,
 	// renewals, failovers, and commands sent by operators and nodes.
 	quotaExempt
+	// The control flag marks commands that manage the cluster, its tablet servers or its permissions. The leader
+	// gives them priority.
+	control
+	// waitsForRestore marks commands that change the input of State.PrepareRestore: databases, tables, tablet servers
+	// and counters. They fail with ErrBusy while a restore is in progress; see also State.CheckNotRolledBack.
+	waitsForRestore
+	// allowedWhileAwaiting marks the only commands that run while a new cluster awaits its snapshot.
+	allowedWhileAwaiting
 )
 
 // commandSpec describes one command kind.
@@ -105,45 +113,51 @@ func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Err
 // The command table cannot be built in a variable initializer, because the apply functions refer to
 // the table.
 func init() {
-	define((*Txn).newTerm, quotaExempt)
-	define((*Txn).activateIncarnation, quotaExempt)
-	define((*Txn).setLimits, public|quotaExempt)
-	define((*Txn).setFeatureLevel, quotaExempt)
-	define((*Txn).checksum, quotaExempt)
-	define((*Txn).announceMember, quotaExempt)
-	define((*Txn).forgetMember, quotaExempt)
-	define((*Txn).beginRestore, quotaExempt)
-	define((*Txn).restorePart, quotaPrechecked)
-	define((*Txn).commitRestore, quotaExempt)
-	define((*Txn).abortRestore, quotaExempt)
-	define((*Txn).setMemberSettings, public|quotaExempt)
-	define((*Txn).createDatabase, public)
-	define((*Txn).alterDatabase, public)
-	define((*Txn).dropDatabase, public|quotaExempt)
-	define((*Txn).createTable, public)
-	define((*Txn).alterTable, public)
-	define((*Txn).rescaleTable, public|quotaPrechecked)
-	define((*Txn).dropTable, public|quotaExempt)
-	define((*Txn).createPartitions, public|quotaPrechecked)
-	define((*Txn).dropPartitions, public|quotaExempt)
-	define((*Txn).importBatch, public)
-	define((*Txn).expirePartitions, quotaExempt)
-	define((*Txn).registerServer, public|quotaPrechecked)
-	define((*Txn).renewLeases, quotaExempt)
-	define((*Txn).expireServers, quotaExempt)
-	define((*Txn).unregisterServer, public|quotaExempt)
-	define((*Txn).tagServer, public|quotaExempt)
-	define((*Txn).assignPending, public|quotaPrechecked)
-	define((*Txn).adjustISR, public|quotaExempt)
-	define((*Txn).electLeaders, public|quotaExempt)
-	define((*Txn).reassign, public|quotaExempt)
-	define((*Txn).startRebalance, public|quotaExempt)
-	define((*Txn).stepRebalance, quotaExempt)
-	define((*Txn).cancelRebalance, public|quotaExempt)
-	define((*Txn).ackDeletion, public|quotaExempt)
-	define((*Txn).purgeDropped, quotaExempt)
-	define((*Txn).stepFailover, quotaExempt)
-	define((*Txn).reportLogs, public|quotaExempt)
+	define((*Txn).newTerm, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).activateIncarnation, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).setLimits, public|quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).setFeatureLevel, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).checksum, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).announceMember, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).forgetMember, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).beginRestore, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).restorePart, quotaPrechecked|control|allowedWhileAwaiting)
+	define((*Txn).commitRestore, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).abortRestore, quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).setMemberSettings, public|quotaExempt|control|allowedWhileAwaiting)
+	define((*Txn).createDatabase, public|waitsForRestore)
+	define((*Txn).alterDatabase, public|waitsForRestore)
+	define((*Txn).dropDatabase, public|quotaExempt|waitsForRestore)
+	define((*Txn).createTable, public|waitsForRestore)
+	define((*Txn).alterTable, public|waitsForRestore)
+	define((*Txn).rescaleTable, public|quotaPrechecked|waitsForRestore)
+	define((*Txn).dropTable, public|quotaExempt|waitsForRestore)
+	define((*Txn).createPartitions, public|quotaPrechecked|waitsForRestore)
+	define((*Txn).dropPartitions, public|quotaExempt|waitsForRestore)
+	define((*Txn).importBatch, public|waitsForRestore)
+	define((*Txn).expirePartitions, quotaExempt|waitsForRestore)
+	define((*Txn).registerServer, public|quotaPrechecked|control|waitsForRestore)
+	define((*Txn).renewLeases, quotaExempt|control)
+	define((*Txn).expireServers, quotaExempt|control|waitsForRestore)
+	define((*Txn).unregisterServer, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).tagServer, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).assignPending, public|quotaPrechecked|control|waitsForRestore)
+	define((*Txn).adjustISR, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).electLeaders, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reassign, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).startRebalance, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).stepRebalance, quotaExempt|control|waitsForRestore)
+	define((*Txn).cancelRebalance, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).ackDeletion, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).purgeDropped, quotaExempt|control|waitsForRestore)
+	define((*Txn).stepFailover, quotaExempt|control|waitsForRestore)
+	define((*Txn).reportLogs, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reportDamage, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reportSealed, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reportServer, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reportUnassigned, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).ackFeed, public|quotaExempt|control|waitsForRestore)
+	define((*Txn).reportRollback, public|quotaExempt|control|waitsForRestore)
 	define((*Txn).registerClient, public|quotaExempt)
 	define((*Txn).expireClients, quotaExempt)
 	define((*Txn).unregisterClient, public|quotaExempt)
@@ -151,12 +165,12 @@ func init() {
 	define((*Txn).putKV, public|quotaPrechecked)
 	define((*Txn).deleteKV, public|quotaExempt)
 	define((*Txn).transact, public|quotaPrechecked)
-	define((*Txn).allocateIDs, public)
+	define((*Txn).allocateIDs, public|waitsForRestore)
 	define((*Txn).commitSnapshots, public)
 	define((*Txn).commitLakeSnapshot, public)
-	define((*Txn).grant, public|quotaExempt)
-	define((*Txn).revoke, public|quotaExempt)
-	define((*Txn).addToken, public|quotaExempt)
+	define((*Txn).grant, public|quotaExempt|control)
+	define((*Txn).revoke, public|quotaExempt|control)
+	define((*Txn).addToken, public|quotaExempt|control)
 	define((*Txn).attachSession, public|quotaExempt)
 	define((*Txn).writeZnodes, public|quotaPrechecked)
 	define((*Txn).writeZnodesPart, public|quotaPrechecked)
@@ -188,8 +202,8 @@ func (WriteZnodes) Kind() catalog.Kind         { return opcode.WriteZnodes }
 func (WriteZnodesPart) Kind() catalog.Kind     { return opcode.WriteZnodesPart }
 func (ExpireZnodes) Kind() catalog.Kind        { return opcode.ExpireZnodes }
 
-// kindGroup returns the first kind of the block that k belongs to.
-func kindGroup(k catalog.Kind) catalog.Kind { return k &^ 0xf }
+// hasFlag reports whether commands of a kind have a flag.
+func hasFlag(k catalog.Kind, flag commandFlags) bool { return commands[k].flags&flag != 0 }
 
 // KnownKind reports whether this binary supports the kind.
 func KnownKind(k catalog.Kind) bool { return commands[k].apply != nil }
@@ -205,11 +219,8 @@ func IsPublic(cmd catalog.Command) bool {
 // IsControl reports whether cmd manages the cluster, its tablet servers or its permissions. The
 // leader gives such commands priority.
 func IsControl(cmd catalog.Command) bool {
-	if _, ok := commandsByType[reflect.TypeOf(cmd)]; !ok {
-		return false
-	}
-	group := kindGroup(cmd.Kind())
-	return group == opcode.NewTerm || group == opcode.RegisterServer || group == opcode.Grant
+	spec, ok := commandsByType[reflect.TypeOf(cmd)]
+	return ok && spec.flags&control != 0
 }
 
 // Kinds returns all known kinds in ascending order. The caller owns the slice.

@@ -69,14 +69,13 @@ type aliveFunc func(catalog.ServerID) bool
 // elector applies the election rules to the buckets of one table.
 type elector struct {
 	*State
-	table   *catalog.Table
-	standby bool // the table keeps standby replicas
-	shared  bool // the servers use shared storage, so every replica is complete
+	table  *catalog.Table
+	shared bool // the servers use shared storage, so every replica is complete
 }
 
 func (s *State) elector(id catalog.TableID) elector {
 	t, _ := tree.Get(&s.tableIDs, id)
-	return elector{State: s, table: t, standby: hasStandby(t), shared: s.sharedStorage()}
+	return elector{State: s, table: t, shared: s.sharedStorage()}
 }
 
 // minISR returns the minimum ISR of a bucket with the given number of replicas.
@@ -97,7 +96,7 @@ func (e *elector) isSettled(b *catalog.Bucket, since catalog.Revision) bool {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(b.Standby, func(id catalog.ServerID) bool { return e.statusSince(id, since) != serving })
+	return true
 }
 
 // hasLostSyncedData reports whether a server that syncs has lost records since the given revision.
@@ -192,13 +191,12 @@ func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
 	}
 
 	// First choice: a member of the ISR, if possible one that has not stalled recently.
-	leader, standby, ok := chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isDependable)
+	leader, ok := chooseFromISR(b.Replicas, b.ISR, e.isDependable)
 	if !ok {
-		leader, standby, ok = chooseFromISR(b.Replicas, b.ISR, b.Standby, e.standby, e.isAlive)
+		leader, ok = chooseFromISR(b.Replicas, b.ISR, e.isAlive)
 	}
 	if ok {
 		b.Leader = leader
-		b.Standby = standby
 		return b, true
 	}
 
@@ -231,9 +229,6 @@ func (e *elector) restartEmpty(b catalog.Bucket) (catalog.Bucket, bool) {
 	b.Leader = live[0]
 	b.ISR = live
 	b.MinISR = e.minISR(len(b.Replicas))
-	if e.standby && len(live) > 1 {
-		b.Standby = live[1:2:2]
-	}
 	return b, true
 }
 
@@ -264,7 +259,6 @@ func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status serverSta
 	if s.Leader == id {
 		s.Leader = catalog.NoServer
 	}
-	s.Standby = withoutServer(s.Standby, id)
 
 	// A report makes the replica a candidate, and its log may have changed since.
 	if i := indexOfReport(s, id); i >= 0 {
@@ -334,7 +328,7 @@ func clearRecovery(s *catalog.BucketState) {
 
 // sameMembers compares all fields that settle can change without a new leader epoch.
 func sameMembers(s *catalog.BucketState, o *catalog.BucketState) bool {
-	return slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Standby, o.Standby) && slices.Equal(s.Eligible, o.Eligible) &&
+	return slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Eligible, o.Eligible) &&
 		slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Logs, o.Logs) && s.Recovery == o.Recovery &&
 		s.Yield == o.Yield && s.MinISR == o.MinISR && s.LossEpoch == o.LossEpoch && s.Degraded == o.Degraded
 }
@@ -358,34 +352,17 @@ func promote(s *catalog.BucketState, id catalog.ServerID) {
 	s.ISR = withServer(s.ISR, id)
 	s.Eligible = withoutServer(s.Eligible, id)
 	s.Suspect = withoutServer(s.Suspect, id)
-	s.Standby = withoutServer(s.Standby, id)
 	normalize(s)
 }
 
-// chooseFromISR chooses the first replica that is live and in the ISR. If the table uses standby
-// replicas, it prefers the current standby, and makes the next candidate the new standby.
-func chooseFromISR(
-	replicas, isr, oldStandby []catalog.ServerID, useStandby bool, alive aliveFunc,
-) (leader catalog.ServerID, newStandby []catalog.ServerID, ok bool) {
-	candidates := filter(replicas, func(id catalog.ServerID) bool { return slices.Contains(isr, id) && alive(id) })
-	if len(candidates) == 0 {
-		return catalog.NoServer, nil, false
-	}
-
-	leader = candidates[0]
-	if !useStandby {
-		return leader, nil, true
-	}
-	if len(oldStandby) > 0 && slices.Contains(candidates, oldStandby[0]) {
-		leader = oldStandby[0]
-	}
-
-	for _, c := range candidates {
-		if c != leader {
-			return leader, []catalog.ServerID{c}, true
+// chooseFromISR chooses the first replica that is live and in the ISR.
+func chooseFromISR(replicas, isr []catalog.ServerID, alive aliveFunc) (catalog.ServerID, bool) {
+	for _, id := range replicas {
+		if slices.Contains(isr, id) && alive(id) {
+			return id, true
 		}
 	}
-	return leader, nil, true
+	return catalog.NoServer, false
 }
 
 // filter returns the IDs for which f is true, in order. If f accepts every ID, filter returns the

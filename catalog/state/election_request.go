@@ -10,9 +10,9 @@ import (
 
 func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
 	switch n := len(c.Buckets); {
-	case c.Reason > catalog.ElectBalance:
+	case c.Reason > catalog.ElectReplica:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "unknown election reason %d, want 0..%d", c.Reason,
-			catalog.ElectBalance)
+			catalog.ElectReplica)
 	case c.AcceptDataLoss && c.Reason != catalog.ElectReplica:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"data loss can only be accepted when a named replica is elected")
@@ -61,7 +61,7 @@ func (tx *Txn) electPreferred(edits *bucketEdits, ref catalog.BucketRef, c catal
 		return catalog.ErrIneligibleReplica
 	}
 
-	if c.Reason == catalog.ElectBalance && tx.state.sharedStorage() {
+	if leader, ok := tree.Get(&tx.state.servers, b.Leader); ok && leader.Resigns {
 		b.Yield = true // the leader stops first, so that two servers never write at once
 	} else {
 		promote(&b.BucketState, preferred)
@@ -172,7 +172,7 @@ const (
 
 var maxBalanced = knob.New("state.maxBalanced", 4*catalog.MaxBucketChanges, 1)
 
-// Next returns the next buckets for an ElectBalance election at the given wall clock time. It skips
+// Next returns the next buckets for an ElectPreferred election at the given wall clock time. It skips
 // servers that are tagged, have just registered or have stalled, and returns nothing during a failover.
 func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.BucketRef) {
 	if tree.Len(&s.failing) > 0 {

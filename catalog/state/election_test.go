@@ -15,7 +15,6 @@ type electionState struct {
 	Leader           catalog.ServerID         `json:"leader"`
 	LeaderEpoch      catalog.LeaderEpoch      `json:"leader_epoch"`
 	ISR              []catalog.ServerID       `json:"isr"`
-	Standby          []catalog.ServerID       `json:"standby"`
 	CoordinatorEpoch catalog.CoordinatorEpoch `json:"coordinator_epoch"`
 	BucketEpoch      catalog.BucketEpoch      `json:"bucket_epoch"`
 }
@@ -24,7 +23,7 @@ func (e electionState) bucket() catalog.BucketState {
 	return catalog.BucketState{
 		Ready: true, Leader: e.Leader, LeaderEpoch: e.LeaderEpoch, BucketEpoch: e.BucketEpoch,
 		CoordinatorEpoch: e.CoordinatorEpoch,
-		ISR:              e.ISR, Standby: e.Standby,
+		ISR:              e.ISR,
 	}
 }
 
@@ -45,7 +44,6 @@ func TestElection_Vectors(t *testing.T) {
 			Live         []catalog.ServerID `json:"live"`
 			ShuttingDown []catalog.ServerID `json:"shutting_down"`
 			Current      electionState      `json:"current"`
-			Standby      bool               `json:"standby_enabled"`
 			Result       *struct {
 				State electionState `json:"state"`
 			} `json:"result"`
@@ -63,21 +61,19 @@ func TestElection_Vectors(t *testing.T) {
 		alive := func(id catalog.ServerID) bool { return slices.Contains(r.Live, id) }
 		leaving := func(id catalog.ServerID) bool { return slices.Contains(r.ShuttingDown, id) }
 		got := r.Current.bucket()
-		standby := r.Current.Standby
 		replicas := r.Assignment
 		switch r.Strategy {
 		case "default":
 		case "controlled_shutdown":
 			got.ISR = filter(got.ISR, func(id catalog.ServerID) bool { return !leaving(id) })
 		case "reassignment":
-			standby = nil
 			replicas = r.NewReplicas
 		default:
 			t.Fatalf("row %d has unknown strategy %q", i, r.Strategy)
 		}
 
 		var ok bool
-		got.Leader, got.Standby, ok = chooseFromISR(replicas, got.ISR, standby, r.Standby, alive)
+		got.Leader, ok = chooseFromISR(replicas, got.ISR, alive)
 		got.LeaderEpoch++
 		got.BucketEpoch++
 		if ok != (r.Result != nil) {
@@ -89,39 +85,33 @@ func TestElection_Vectors(t *testing.T) {
 		}
 
 		want := r.Result.State.bucket()
-		if len(want.Standby) == 0 {
-			want.Standby = nil
-		}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("row %d %s: (-want +got)\n%s", i, r.Strategy, diff)
 		}
 	}
 }
 
-// The first live replica of a new bucket becomes its leader, and all live replicas form its ISR. In
-// a primary-key table, the next replica may become the standby. A bucket without a live replica
-// stays uninitialized.
+// The first live replica of a new bucket becomes its leader, and all live replicas form its ISR.
+// A bucket without a live replica stays uninitialized.
 func TestElection_NewBucket(t *testing.T) {
 	for _, c := range []struct {
-		name    string
-		live    []catalog.ServerID
-		standby bool
-		want    catalog.BucketState
-		ok      bool
+		name string
+		live []catalog.ServerID
+		want catalog.BucketState
+		ok   bool
 	}{
-		{"log table", ids(1, 2), false, catalog.BucketState{Ready: true, Leader: 1, ISR: ids(1, 2)}, true},
-		{"standby", ids(1, 2), true, catalog.BucketState{Ready: true, Leader: 1, ISR: ids(1, 2), Standby: ids(2)}, true},
-		{"nobody", nil, true, catalog.BucketState{Leader: catalog.NoServer}, false},
+		{"two live replicas", ids(1, 2), catalog.BucketState{Ready: true, Leader: 1, ISR: ids(1, 2)}, true},
+		{"nobody", nil, catalog.BucketState{Leader: catalog.NoServer}, false},
 	} {
 		h := newHistory(t)
 		h.servers(c.live...)
-		e := elector{State: h.last, table: new(catalog.Table), standby: c.standby}
+		e := elector{State: h.last, table: new(catalog.Table)}
 		got, ok := e.restartEmpty(
 			catalog.Bucket{BucketState: catalog.BucketState{Leader: catalog.NoServer}, Replicas: ids(0, 1, 2)},
 		)
 		if ok != c.ok || got.Ready != c.want.Ready || got.Leader != c.want.Leader || got.LeaderEpoch != 0 ||
 			got.BucketEpoch != 0 ||
-			!slices.Equal(got.ISR, c.want.ISR) || !slices.Equal(got.Standby, c.want.Standby) {
+			!slices.Equal(got.ISR, c.want.ISR) {
 			t.Errorf("%s: got state %+v and ok = %v, want %+v and %v", c.name, got, ok, c.want, c.ok)
 		}
 	}
@@ -145,31 +135,21 @@ func TestElection_NewBucket(t *testing.T) {
 	h.wantBucket(partitionRef(h, "q", 0), 1, 1, ids(1), ids(0, 1))
 }
 
-// The first replica that is live and in sync becomes the leader, but the current standby is
-// preferred. Nothing changes if no replica is live.
-func TestElection_PrefersStandby(t *testing.T) {
-	live := func(list ...catalog.ServerID) aliveFunc {
-		return func(id catalog.ServerID) bool { return slices.Contains(list, id) }
-	}
+func TestElection_ChoosesFirstLiveMemberOfISR(t *testing.T) {
 	for _, c := range []struct {
-		name                     string
-		replicas, live, isr, was []catalog.ServerID
-		standby                  bool
-		leader                   catalog.ServerID
-		next                     []catalog.ServerID
-		ok                       bool
+		name                string
+		replicas, live, isr []catalog.ServerID
+		leader              catalog.ServerID
 	}{
-		{"re-election", ids(2, 4), ids(2, 4), ids(2, 4), nil, false, 2, nil, true},
-		{"no standby known", ids(2, 3, 4), ids(3, 4), ids(2, 3, 4), nil, true, 3, ids(4), true},
-		{"known standby", ids(2, 3, 4), ids(3, 4), ids(2, 3, 4), ids(4), true, 4, ids(3), true},
-		{"no live replica", ids(2, 4), nil, ids(2, 4), nil, false, 4, nil, false},
-		{"outside of the ISR", ids(2, 4), ids(2), ids(4), nil, false, 4, nil, false},
+		{"re-election", ids(2, 4), ids(2, 4), ids(4, 2), 2},
+		{"first replica is down", ids(2, 3, 4), ids(3, 4), ids(2, 3, 4), 3},
+		{"no live replica", ids(2, 4), nil, ids(2, 4), catalog.NoServer},
+		{"outside of the ISR", ids(2, 4), ids(2), ids(4), catalog.NoServer},
 	} {
-		leader, next, ok := chooseFromISR(c.replicas, c.isr, c.was, c.standby, live(c.live...))
-		wrongChoice := ok && (leader != c.leader || !slices.Equal(next, c.next))
-		if ok != c.ok || wrongChoice {
-			t.Errorf("%s: leader %d, standby %v, ok %v", c.name, leader, next, ok)
-		}
+		isLive := func(id catalog.ServerID) bool { return slices.Contains(c.live, id) }
+		leader, ok := chooseFromISR(c.replicas, c.isr, isLive)
+		wantEqual(t, c.name+": leader", leader, c.leader)
+		wantEqual(t, c.name+": elected", ok, c.leader != catalog.NoServer)
 	}
 }
 

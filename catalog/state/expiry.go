@@ -193,7 +193,7 @@ type sealedEnds map[catalog.PartitionID][]catalog.LogOffset
 // recordEnd accepts or rejects the end that a leader reports for a bucket of a sealed partition. A later report
 // replaces an earlier one, because a new leader may commit records that its predecessor did not have.
 func (tx *Txn) recordEnd(
-	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket,
+	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *catalog.SealedEnd, b *catalog.Bucket,
 ) catalog.Code {
 	if b.Leader != server || b.LeaderEpoch != l.LeaderEpoch {
 		return catalog.ErrFencedLeaderEpoch
@@ -213,7 +213,7 @@ func (tx *Txn) recordEnd(
 		ends[p.ID] = list
 		edits.reserveWrite(l.Bucket)
 	}
-	list[l.Bucket.Bucket] = l.End
+	list[l.Bucket.Bucket] = l.End.Offset
 	return catalog.Done
 }
 

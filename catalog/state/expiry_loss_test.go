@@ -44,9 +44,12 @@ func TestExpiry_LakeOffsetFromBeforeDataLoss(t *testing.T) {
 			}
 			h.must(expire)
 			b, _ := h.bucket(ref)
-			report := h.logOf(ref, b.Leader, c.end)
-			report.Logs[0].Seal = h.partition("d.t", "p").Seal()
-			h.must(report)
+			end := catalog.SealedEnd{
+				Bucket: ref, LeaderEpoch: b.LeaderEpoch, Seal: h.partition("d.t", "p").Seal(),
+				End: catalog.LogPosition{Offset: c.end},
+			}
+			lease := h.incarnation(b.Leader)
+			h.must(catalog.ReportSealed{Server: b.Leader, Incarnation: lease, Buckets: []catalog.SealedEnd{end}})
 			h.must(expire)
 
 			if kept := h.last.LakeBacklog(0).Untiered == 1; kept != c.kept {

@@ -69,17 +69,17 @@ func (h *history) expiry() ExpirePartitions {
 	return ExpirePartitions{Table: t.ID, Revision: t.Revision, Expired: []catalog.PartitionID{h.partition("d.t", "p").ID}}
 }
 
-func (h *history) endReport(bucket catalog.BucketID, end catalog.LogOffset) catalog.LogReport {
+func (h *history) endReport(bucket catalog.BucketID, end catalog.LogOffset) catalog.SealedEnd {
 	p := h.partition("d.t", "p")
 	_, epoch := p.Placement.Leader(int(bucket))
-	return catalog.LogReport{
+	return catalog.SealedEnd{
 		Bucket:      catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: bucket},
-		LeaderEpoch: epoch, Seal: p.Seal(), End: end,
+		LeaderEpoch: epoch, Seal: p.Seal(), End: catalog.LogPosition{Offset: end, Epoch: epoch},
 	}
 }
 
-func (h *history) reportEnds(reports ...catalog.LogReport) []catalog.Code {
-	return h.must(catalog.ReportLogs{Server: 1, Incarnation: h.incarnation(1), Logs: reports}).Buckets
+func (h *history) reportEnds(reports ...catalog.SealedEnd) []catalog.Code {
+	return h.must(catalog.ReportSealed{Server: 1, Incarnation: h.incarnation(1), Buckets: reports}).Buckets
 }
 
 func TestExpiry_RejectsStaleDecisions(t *testing.T) {

@@ -131,6 +131,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 
 	if f.Passes == 0 && f.Abandoned > f.Registered {
 		tx.cancelServerDeletions(id)
+		tx.retireWitness(old)
 		tx.deleteServer(old)
 		return work
 	}

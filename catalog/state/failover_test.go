@@ -192,7 +192,7 @@ func TestLeaderBalancer_ReturnsLeadershipGradually(t *testing.T) {
 		if len(refs) > displaced/balanceShare+1 {
 			t.Fatalf("%d of %d buckets return at once", len(refs), displaced)
 		} else if len(refs) > 0 {
-			h.must(catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: refs})
+			h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: refs})
 		}
 	}
 
@@ -201,9 +201,10 @@ func TestLeaderBalancer_ReturnsLeadershipGradually(t *testing.T) {
 	}
 }
 
-func TestElectBalance_SharedLeaderYieldsFirst(t *testing.T) {
+func TestElectPreferred_ResigningLeaderYieldsFirst(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageShared)
-	balance := catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: []catalog.BucketRef{ref}}
+	balance := catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}}
+	h.resigning(1)
 	h.must(h.restarted(0))
 	h.must(balance)
 	h.must(h.restarted(0))
@@ -223,6 +224,23 @@ func TestElectBalance_SharedLeaderYieldsFirst(t *testing.T) {
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
 	}})
 	h.wantBucket(ref, 0, s.LeaderEpoch+1, ids(0, 1, 2), ids(0, 1, 2))
+}
+
+// resigning registers a server again, as one that follows BucketState.Yield.
+func (h *history) resigning(id catalog.ServerID) {
+	h.t.Helper()
+	c := h.restarted(id)
+	c.Resigns = true
+	h.must(c)
+}
+
+func TestElectPreferred_ReplacesLeaderThatDoesNotResign(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageShared)
+	h.expire(0)
+	h.resigning(0)
+	h.wantLeader(ref, 1)
+	h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}})
+	h.wantLeader(ref, 0)
 }
 
 // TestFailover_Random runs the real commands against simulated disks, with failovers that take many
@@ -511,20 +529,15 @@ func TestFailover_LeavesNoBucketUnsettled(t *testing.T) {
 
 func runRandomCommands(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 2))
-	storage := catalog.Storage(seed % 4)
-	initial := storage
-	if storage == catalog.StorageUnreplicated { // such servers only have replicated buckets from an earlier registration
-		initial = catalog.StorageLocal
+	storage := catalog.Storage(seed % 3)
+	h := manyPartitions(t, 6, 2, storage)
+	for id := range catalog.ServerID(3) {
+		h.editServer(id, func(v *catalog.Server) { v.Resigns = true })
 	}
-	h := manyPartitions(t, 6, 2, initial)
 	for i, p := range [][]catalog.Property{
 		{replication(1)}, {replication(2)}, {replication(5)}, {replication(3), {Key: catalog.PropMinISR, Value: "1"}}, {replication(3), {Key: catalog.PropMinISR, Value: "3"}},
 	} {
 		h.must(plainTable(fmt.Sprint("d.x", i), 2, p...))
-	}
-
-	if storage != initial {
-		h.register(storage, 0, 1, 2, 3, 4, 5)
 	}
 
 	h.tx.stepWork = []int{0, 30, 80}[r.IntN(3)]
@@ -569,7 +582,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		case n < 30:
 			h.try(
 				catalog.ElectLeaders{
-					Reason:  []catalog.ElectionReason{catalog.ElectBalance, catalog.ElectPreferred}[r.IntN(2)],
+					Reason:  catalog.ElectPreferred,
 					Buckets: refs,
 				},
 			)
@@ -638,7 +651,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		h.last.eachBucket(func(ref catalog.BucketRef, s catalog.BucketState, replicas []catalog.ServerID) {
 			_, _, since := h.last.findPlacement(objectOf(ref))
 			e := h.last.elector(ref.Table)
-			if !allIn(s.Standby, replicas) || slices.Contains(s.Standby, s.Leader) || int(s.MinISR) > len(replicas) {
+			if int(s.MinISR) > len(replicas) {
 				t.Fatalf("%s: %+v %v", ref, s, replicas)
 			}
 			if e.shared && s.Leader == catalog.NoServer && len(e.standInCandidates()) > 0 {

@@ -13,11 +13,10 @@ import (
 // A goal is violated only if a change to one bucket would improve it, so a cluster that lacks the servers
 // or racks for a goal does not violate it. The definitions use these terms:
 //
-//   - A server is eligible if it is live, not draining and not tagged, and its storage is not
-//     StorageUnreplicated.
+//   - A server is eligible if it is live, not draining and not tagged.
 //   - A server is retired if it is unregistered or tagged PermanentOffline.
-//   - A bucket is movable if it has a leader, and no replica on a server with StorageUnreplicated. Only
-//     movable buckets violate a goal, but the replicas of all buckets count toward loads.
+//   - A bucket is movable if it has a leader. Only movable buckets violate a goal, but the replicas of all
+//     buckets count toward loads.
 //   - A target of a bucket is an eligible server that has no replica of it.
 //   - A move takes a replica of a movable bucket from an eligible server, the source, to a target. A bucket
 //     has no moves while it has a replica on a server that is down, draining or unregistered.

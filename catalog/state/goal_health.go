@@ -97,7 +97,7 @@ type goalScan struct {
 
 func (s *State) findViolations() []Violation {
 	tables := s.placedTables()
-	scan := goalScan{topology: s.topology(isEligible), state: s, evenTotal: s.tolerantly(clusterScope, tables...)}
+	scan := goalScan{topology: s.topology(), state: s, evenTotal: s.tolerantly(clusterScope, tables...)}
 	for _, t := range tables {
 		s.addTableLoad(scan.topology, t, clusterScope)
 	}
@@ -130,7 +130,7 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 		for i := range p.Len() {
 			b := p.Unpack(i, space[:0])
 			bucket = g.appendHosts(bucket[:0], b.Replicas)
-			if !isMovable(&b.BucketState, bucket) {
+			if !isMovable(&b.BucketState) {
 				continue
 			}
 

@@ -57,14 +57,8 @@ func (h *host) isRetired() bool { return h.server == nil || h.server.Tag == cata
 // isAway reports whether a server cannot follow a leader.
 func (h *host) isAway() bool { return h.server == nil || !h.server.Live || h.server.ShuttingDown }
 
-func (h *host) isUnreplicated() bool {
-	return h.server != nil && h.server.Storage == catalog.StorageUnreplicated
-}
-
 // isMovable reports whether the goals apply to a bucket.
-func isMovable(b *catalog.BucketState, bucket []*host) bool {
-	return b.Leader != catalog.NoServer && !slices.ContainsFunc(bucket, (*host).isUnreplicated)
-}
+func isMovable(b *catalog.BucketState) bool { return b.Leader != catalog.NoServer }
 
 // rackGroup holds the eligible servers of a rack.
 type rackGroup struct {
@@ -126,13 +120,8 @@ func newTopology(servers []*catalog.Server, isEligible func(*catalog.Server) boo
 }
 
 // topology returns a topology of all registered servers.
-func (s *State) topology(isEligible func(*catalog.Server) bool) *topology {
-	return newTopology(slices.Collect(s.Servers()), isEligible)
-}
-
-// isEligible reports whether existing replicas can be moved to and from a server.
-func isEligible(v *catalog.Server) bool {
-	return isAssignable(v) && v.Storage != catalog.StorageUnreplicated
+func (s *State) topology() *topology {
+	return newTopology(slices.Collect(s.Servers()), isAssignable)
 }
 
 // host returns the host of a server, which need not be registered.

@@ -259,6 +259,7 @@ func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
 		c.DirectoryID = v.DirectoryID
 		c.Previous = v.Incarnation
 		c.Storage = v.Storage
+		c.Resigns = v.Resigns
 	}
 	return c
 }

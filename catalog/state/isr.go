@@ -58,7 +58,6 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 	b.Eligible = filter(slices.Concat(b.Eligible, b.ISR), outside)
 	b.Suspect = filter(b.Suspect, outside)
 	b.ISR = c.ISR
-	b.Standby = c.Standby
 	if outside(b.Replicas[0]) {
 		b.Yield = false // the preferred replica can no longer take over
 	}
@@ -93,8 +92,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrIneligibleReplica
 	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.state.isAlive(id) }):
 		return catalog.ErrIneligibleReplica
-	case !allIn(c.ISR, b.Replicas) || !allIn(c.Standby, b.Replicas) || slices.Contains(c.Standby, b.Leader) ||
-		hasDuplicates(c.Standby):
+	case !allIn(c.ISR, b.Replicas):
 		return catalog.ErrFencedLeaderEpoch
 	case len(c.Added) > len(c.ISR):
 		return catalog.ErrIneligibleReplica

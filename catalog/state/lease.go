@@ -13,10 +13,15 @@ type RenewLeases struct {
 }
 
 // renewLeases applies a RenewLeases command. It skips servers that have expired or registered
-// again. The lease holder learns about a skipped renewal through RenewalError.
+// again, and all servers after a rollback. The lease holder learns about a skipped renewal through RenewalError.
 func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
-	for _, l := range c.Leases {
+	leases := c.Leases
+	if tx.state.IsRolledBack() {
+		leases = nil
+	}
+
+	for _, l := range leases {
 		old, ok := tree.Get(&tx.state.servers, l.ID)
 		if !ok || !old.Live || old.Incarnation != l.Incarnation {
 			continue
@@ -132,8 +137,13 @@ func (s *State) isAlive(id catalog.ServerID) bool {
 
 // ExpiredServers returns tablet servers that are still marked live although their leases have
 // expired at the given lease clock time. The limit argument caps the number of results. Each Expiry
-// records the server's last renewal, so a later renewal invalidates the Expiry.
+// records the server's last renewal, so a later renewal invalidates the Expiry. After a rollback, it returns
+// nothing, because ExpireServers would be rejected.
 func (s *State) ExpiredServers(now catalog.Millis, limit int) (due []Expiry) {
+	if s.IsRolledBack() {
+		return nil
+	}
+
 	for v := range s.Servers() {
 		if v.Live && now-v.RenewTime >= v.TTL {
 			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})

@@ -141,7 +141,7 @@ func TestLimits_Strings(t *testing.T) {
 			return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = s + ":1" })
 		}},
 		"warning": {catalog.MaxWarningBytes, func(s string) command {
-			return catalog.ReportLogs{Incarnation: h.incarnation(0), Status: true, Warnings: []string{s}}
+			return catalog.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{s}}
 		}},
 		"snapshot location": {maxLocationBytes, func(s string) command {
 			return h.commit(h.partition("d.t", "p"), 0, catalog.BucketSnapshot{ID: 1, Location: s})
@@ -299,9 +299,6 @@ func TestLimits_Ranges(t *testing.T) {
 		"server TTL": {int64(minServerTTL), int64(catalog.MaxServerTTL), invalid, invalid, func(n int64) command {
 			return serverWith(func(c *catalog.RegisterServer) { c.TTL = catalog.Millis(n) })
 		}},
-		"storage": {0, int64(catalog.StorageUnreplicated), unchecked, invalid, func(n int64) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.Storage = catalog.Storage(n) })
-		}},
 		"listeners": {1, maxListeners, invalid, invalid, func(n int64) command {
 			return serverWith(func(c *catalog.RegisterServer) { c.Listeners = slices.Repeat(c.Listeners, int(n)) })
 		}},
@@ -312,13 +309,27 @@ func TestLimits_Ranges(t *testing.T) {
 			return catalog.TagServer{IDs: make([]catalog.ServerID, n), Tag: catalog.TemporaryOffline}
 		}},
 		"warnings": {0, catalog.MaxWarnings, unchecked, invalid, func(n int64) command {
-			return catalog.ReportLogs{Incarnation: lease, Status: true, Warnings: make([]string, n)}
+			return catalog.ReportServer{Incarnation: lease, Warnings: make([]string, n)}
 		}},
 		"unassigned replicas": {0, catalog.MaxBucketChanges, unchecked, invalid, func(n int64) command {
-			return catalog.ReportLogs{Incarnation: lease, Inventory: true, Unassigned: make([]catalog.BucketRef, n)}
+			return catalog.ReportUnassigned{Incarnation: lease, Replicas: make([]catalog.BucketRef, n)}
 		}},
 		"log reports": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
 			return catalog.ReportLogs{Incarnation: lease, Logs: make([]catalog.LogReport, n)}
+		}},
+		"damaged replicas": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.ReportDamage{Incarnation: lease, Replicas: make([]catalog.DamagedReplica, n)}
+		}},
+		"sealed buckets": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
+			return catalog.ReportSealed{Incarnation: lease, Buckets: slices.Repeat([]catalog.SealedEnd{{Seal: 1}}, int(n))}
+		}},
+		"sealed epoch": {-1, -1, invalid, unchecked, func(n int64) command {
+			end := catalog.SealedEnd{Seal: 1, End: catalog.LogPosition{Epoch: catalog.LeaderEpoch(n)}}
+			return catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{end}}
+		}},
+		"sealed end": {0, 0, invalid, unchecked, func(n int64) command {
+			end := catalog.SealedEnd{Seal: 1, End: catalog.LogPosition{Offset: catalog.LogOffset(n)}}
+			return catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{end}}
 		}},
 		"reported replicas": {1, 2 * maxReplication, invalid, invalid, func(n int64) command {
 			l := catalog.LogReport{AssignmentEpoch: 1}
@@ -339,8 +350,12 @@ func TestLimits_Ranges(t *testing.T) {
 		"elections": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
 			return catalog.ElectLeaders{Buckets: make([]catalog.BucketRef, n)}
 		}},
-		"election reason": {0, int64(catalog.ElectBalance), unchecked, invalid, func(n int64) command {
-			return catalog.ElectLeaders{Reason: catalog.ElectionReason(n), Buckets: []catalog.BucketRef{ref}}
+		"election reason": {0, int64(catalog.ElectReplica), unchecked, invalid, func(n int64) command {
+			c := catalog.ElectLeaders{Reason: catalog.ElectionReason(n), Buckets: []catalog.BucketRef{ref}}
+			if c.Reason == catalog.ElectReplica {
+				c.Server = catalog.Some[catalog.ServerID](0)
+			}
+			return c
 		}},
 		"moves in flight": {0, catalog.MaxInFlight, unchecked, invalid, func(n int64) command {
 			move := catalog.Move{Bucket: ref, From: ids(0, 1, 2), To: ids(2, 1, 0)}
@@ -429,8 +444,11 @@ func TestLimits_TabletServerCommandsNeedCurrentLease(t *testing.T) {
 		for _, cmd := range []catalog.Command{
 			catalog.AdjustISR{Server: l.ID, Incarnation: l.Incarnation, Changes: []catalog.ISRChange{{Bucket: ref}}},
 			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Logs: []catalog.LogReport{{Bucket: ref}}},
-			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Status: true},
-			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Inventory: true},
+			catalog.ReportServer{Server: l.ID, Incarnation: l.Incarnation},
+			catalog.ReportUnassigned{Server: l.ID, Incarnation: l.Incarnation},
+			catalog.ReportDamage{Server: l.ID, Incarnation: l.Incarnation, Replicas: []catalog.DamagedReplica{{Bucket: ref}}},
+			catalog.ReportSealed{Server: l.ID, Incarnation: l.Incarnation, Buckets: []catalog.SealedEnd{{Seal: 1}}},
+			catalog.AckFeed{Server: l.ID, Incarnation: l.Incarnation},
 			catalog.AckDeletion{Server: l.ID, Incarnation: l.Incarnation, Objects: make([]catalog.DeletionAck, 1)},
 			catalog.CommitSnapshots{Server: l.ID, Incarnation: l.Incarnation, Snapshots: make([]catalog.SnapshotCommit, 1)},
 		} {

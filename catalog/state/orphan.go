@@ -9,18 +9,17 @@ import (
 
 // reportUnassigned records which of a server's unassigned replicas are orphans. A replica of an existing table or
 // partition never is, because a recovery may still find that the bucket was moved there.
-func (tx *Txn) reportUnassigned(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
-	if len(c.Logs) > 0 || len(c.Unassigned) > catalog.MaxBucketChanges {
-		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
-			"an inventory has %d log reports and %d unassigned replicas, want none and at most %d",
-			len(c.Logs), len(c.Unassigned), catalog.MaxBucketChanges)
+func (tx *Txn) reportUnassigned(c catalog.ReportUnassigned) (catalog.Result, *catalog.Error) {
+	if n := len(c.Replicas); n > catalog.MaxBucketChanges {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"request has %d unassigned replicas, limit %d", n, catalog.MaxBucketChanges)
 	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
 
 	var orphans []catalog.BucketRef
-	for _, ref := range c.Unassigned {
+	for _, ref := range c.Replicas {
 		tx.addWork(readRowWork)
 		if len(orphans) < catalog.MaxOrphans && !tx.state.hasObject(ref) {
 			orphans = append(orphans, ref)

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 	"testing"
 
@@ -99,7 +100,7 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 func FuzzPlacement(f *testing.F) {
 	seed, err := catalog.NewPlacement([]catalog.Bucket{
 		{
-			BucketState: catalog.BucketState{Leader: 1, Ready: true, ISR: ids(1, 2, 300), Standby: ids(2)},
+			BucketState: catalog.BucketState{Leader: 1, Ready: true, ISR: ids(1, 2, 300)},
 			Replicas:    ids(1, 2, 300),
 		},
 		{
@@ -122,11 +123,43 @@ func FuzzPlacement(f *testing.F) {
 	f.Add([]byte{0x80, 0})                                           // a non-minimal encoding of zero
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var p catalog.Placement
-		if p.UnmarshalBinary(data) != nil {
+		if p.UnmarshalBinary(data) != nil || hasRetiredList(data, &p) {
 			return
 		}
 		if again, err := catalog.NewPlacement(bucketsOf(&p)).MarshalBinary(); err != nil || !bytes.Equal(again, data) {
 			t.Errorf("%x re-encodes as %x, error %v", data, again, err)
 		}
 	})
+}
+
+// hasRetiredList reports whether an encoded placement lists standby replicas, which only old snapshots do.
+func hasRetiredList(data []byte, p *catalog.Placement) bool {
+	sizeOf := func(b catalog.Bucket) int { return len(catalog.NewPlacement([]catalog.Bucket{b}).Packed()) }
+	_, start := binary.Varint(data)
+	for _, b := range p.Buckets() {
+		// The list is the last field of a bucket without optional fields.
+		required := catalog.Bucket{Replicas: b.Replicas, BucketState: catalog.BucketState{
+			Leader: b.Leader, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, CoordinatorEpoch: b.CoordinatorEpoch,
+			ISR: b.ISR, MinISR: int32(len(b.Replicas)/2 + 1),
+		}}
+		if data[start+sizeOf(required)-1] != 0 {
+			return true
+		}
+		start += sizeOf(b)
+	}
+	return false
+}
+
+// The hash of an old snapshot covers its standby replicas.
+func TestPlacement_KeepsAndSkipsRetiredList(t *testing.T) {
+	old := []byte{2, 9, 2, 0, 0, 0, 4, 2, 4, 2, 4, 14} // standby [2], followed by assignment epoch 7
+	var p catalog.Placement
+	if err := p.UnmarshalBinary(old); err != nil {
+		t.Fatal(err)
+	}
+
+	want := catalog.BucketState{Ready: true, Leader: 1, ISR: ids(1, 2), MinISR: 2, AssignmentEpoch: 7}
+	wantEqual(t, "bucket", p.Bucket(0), catalog.Bucket{BucketState: want, Replicas: ids(1, 2)})
+	wantEqual(t, "hashed bytes", p.Packed(), string(old[1:]))
+	wantEqual(t, "has the list", hasRetiredList(old, &p), true)
 }

@@ -24,7 +24,7 @@ func newPlacedHistory(t *testing.T, servers int, replication string, buckets int
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PrimaryKey:    []string{"a", "dt"},
 		PartitionKeys: []string{"dt"}, Buckets: catalog.Some(buckets), Properties: []catalog.Property{
-			{Key: catalog.PropReplication, Value: replication}, {Key: catalog.PropStandby, Value: "false"},
+			{Key: catalog.PropReplication, Value: replication},
 		},
 	})
 	return h

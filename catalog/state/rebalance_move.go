@@ -94,9 +94,8 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 		return b, false
 	}
 
-	if leader, standby, ok := chooseFromISR(to, next.ISR, nil, e.standby, e.isAlive); ok {
+	if leader, ok := chooseFromISR(to, next.ISR, e.isAlive); ok {
 		next.Leader = leader
-		next.Standby = standby
 	}
 
 	next.Yield = false
@@ -143,9 +142,8 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return next
 	}
 	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
-		if leader, standby, ok := chooseFromISR(m.To, b.ISR, nil, e.standby, e.isAlive); ok && leader != b.Leader {
+		if leader, ok := chooseFromISR(m.To, b.ISR, e.isAlive); ok && leader != b.Leader {
 			b.Leader = leader
-			b.Standby = standby
 		}
 	}
 	return b
@@ -245,10 +243,6 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 
 	synced := func(id catalog.ServerID) bool { return slices.Contains(state.ISR, id) }
 	needed := addedReplicas(&m)
-	if len(needed) > 0 && state.Ready && s.anyUnreplicated(unionReplicas(&m)) {
-		return obstacle{why: "its tablet servers do not replicate data", final: true}
-	}
-
 	if s.leavesTooFewCopies(&m, &state, needed) {
 		needed = m.To // the remaining replicas must catch up before a holder can be removed
 	}
@@ -282,14 +276,6 @@ func (s *State) leavesTooFewCopies(m *catalog.Move, b *catalog.BucketState, adde
 	kept := filter(m.To, func(id catalog.ServerID) bool { return isComplete(b, id) && !slices.Contains(added, id) })
 	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
 	return len(added)+len(kept) < minISR(t, len(m.To), s.sharedStorage())
-}
-
-// anyUnreplicated reports whether one of the given servers cannot copy a bucket.
-func (s *State) anyUnreplicated(ids []catalog.ServerID) bool {
-	return slices.ContainsFunc(ids, func(id catalog.ServerID) bool {
-		v, ok := tree.Get(&s.servers, id)
-		return ok && v.Storage == catalog.StorageUnreplicated
-	})
 }
 
 // sourceObstacle returns an obstacle if a bucket has no leader to copy data from.

@@ -77,12 +77,7 @@ type planner struct {
 }
 
 func newPlanner(s *State, limit int) *planner {
-	p := &planner{topology: s.topology(isEligible), state: s, limit: limit}
-	if len(p.eligible) == 0 {
-		// Servers that do not replicate can still take buckets whose data was abandoned.
-		p.topology = s.topology(isAssignable)
-	}
-
+	p := &planner{topology: s.topology(), state: s, limit: limit}
 	for _, t := range s.placedTables() {
 		table := planTable{table: t}
 		for ref, placement := range s.placements(t) {
@@ -112,10 +107,9 @@ func (p *planner) addBuckets(ref catalog.BucketRef, placement *catalog.Placement
 		countBucket(hosts, 1)
 
 		ref.Bucket = catalog.BucketID(i)
-		pinned := b.Ready && slices.ContainsFunc(hosts, (*host).isUnreplicated)
 		buckets[i] = planBucket{
-			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState, hosts), displaced: isDisplaced(&b),
-			lost: pinned || p.state.sourceObstacle(&b.BucketState, p.state.cluster.Lease).final,
+			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState), displaced: isDisplaced(&b),
+			lost: p.state.sourceObstacle(&b.BucketState, p.state.cluster.Lease).final,
 		}
 		p.buckets = append(p.buckets, &buckets[i])
 	}

@@ -74,12 +74,6 @@ func mostRecentLog(b *catalog.Bucket) catalog.LogEnd {
 
 // reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
-	if c.Status {
-		return tx.reportStatus(c)
-	}
-	if c.Inventory {
-		return tx.reportUnassigned(c)
-	}
 	if err := validateReports(c.Logs); err != nil {
 		return catalog.Result{}, err
 	}
@@ -89,15 +83,9 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
-	ends := sealedEnds{}
 	var adopted []catalog.BucketRef
-	hasFailedLeader := false
 	for i, l := range c.Logs {
 		b, code := edits.bucket(l.Bucket)
-		if code == catalog.Done && l.Seal != 0 {
-			r.Buckets[i] = tx.recordEnd(ends, edits, c.Server, &l, &b)
-			continue
-		}
 		if code == catalog.Done {
 			code = tx.checkReport(c.Server, &l, &b)
 		}
@@ -108,11 +96,6 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		}
 
 		e := tx.state.elector(l.Bucket.Table)
-		if l.Damaged {
-			hasFailedLeader = hasFailedLeader || b.Leader == c.Server
-			edits.set(l.Bucket, e.afterDamage(b, c.Server))
-			continue
-		}
 		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
 			e.adoptReplicas(&b, &l)
 			adopted = append(adopted, l.Bucket)
@@ -131,11 +114,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		edits.set(l.Bucket, b)
 	}
 
-	if hasFailedLeader {
-		tx.recordStall(c.Server)
-	}
 	edits.write()
-	tx.putEnds(ends)
 	tx.forgetMoves(adopted)
 	r.Changed = len(tx.changes) > 0
 	return r, nil
@@ -143,9 +122,8 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 
 // validateReports runs the checks that do not depend on the state.
 func validateReports(reports []catalog.LogReport) *catalog.Error {
-	if n := len(reports); n < 1 || n > catalog.MaxBucketChanges {
-		return rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
-			"request has %d log reports, want 1..%d", n, catalog.MaxBucketChanges)
+	if err := checkReportCount("log reports", len(reports)); err != nil {
+		return err
 	}
 
 	for _, l := range reports {
@@ -153,11 +131,20 @@ func validateReports(reports []catalog.LogReport) *catalog.Error {
 			return reject(catalog.ErrInvalidArgument,
 				"the log of %s has last epoch %d and end offset %d, want at least -1 and 0", l.Bucket, l.LastEpoch, l.End)
 		}
-		if l.AssignmentEpoch > 0 && !l.Damaged && !isValidReplicaList(l.Replicas) {
+		if l.AssignmentEpoch > 0 && !isValidReplicaList(l.Replicas) {
 			return reject(catalog.ErrInvalidArgument,
 				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
 				2*maxReplication)
 		}
+	}
+	return nil
+}
+
+// checkReportCount limits the buckets of one report.
+func checkReportCount(what string, n int) *catalog.Error {
+	if n < 1 || n > catalog.MaxBucketChanges {
+		return rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"request has %d %s, want 1..%d", n, what, catalog.MaxBucketChanges)
 	}
 	return nil
 }
@@ -189,16 +176,9 @@ func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
 
 // checkReport returns catalog.Done if a report describes a candidate for the bucket's current election.
 func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket) catalog.Code {
-	tracksDamage := !tx.state.sharedStorage() && b.Ready && !awaitsRestore(&b.BucketState)
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
-	case l.Damaged && !tracksDamage:
-		return catalog.ErrIneligibleReplica
-	case l.Damaged && l.AssignmentEpoch != b.AssignmentEpoch:
-		return catalog.ErrInvalidUpdateVersion // the replica may have been repaired since
-	case l.Damaged:
-		return catalog.Done
 	case l.LeaderEpoch < b.LeaderEpoch || b.Leader != catalog.NoServer:
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:

@@ -21,7 +21,7 @@ func replicated(t *testing.T, servers int, storage catalog.Storage) (*history, c
 
 	h.must(catalog.CreateDatabase{Name: "d"})
 	c := ordersTable("d.t", 1)
-	c.Properties = []catalog.Property{replication(3), {Key: catalog.PropStandby, Value: "false"}}
+	c.Properties = []catalog.Property{replication(3)}
 	h.must(c)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0, 1, 2}}})
 	return h, partitionRef(h, "p", 0)
@@ -573,9 +573,6 @@ func TestAdjustISR_RejectsInvalidLists(t *testing.T) {
 	}{
 		{catalog.ISRChange{ISR: ids(0, 1, 1)}, catalog.ErrIneligibleReplica},
 		{catalog.ISRChange{ISR: ids(0), Added: h.leases(0, 1)}, catalog.ErrIneligibleReplica},
-		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(1, 1)}, catalog.ErrFencedLeaderEpoch},
-		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(0)}, catalog.ErrFencedLeaderEpoch},
-		{catalog.ISRChange{ISR: ids(0, 1), Standby: ids(3)}, catalog.ErrFencedLeaderEpoch},
 	} {
 		c.change.Bucket = ref
 		res := h.mustNotChange(catalog.AdjustISR{Incarnation: h.incarnation(0), Changes: []catalog.ISRChange{c.change}})
@@ -618,7 +615,6 @@ func TestRecovery_DegradedBucketNeedsOtherHoldersAsWitnesses(t *testing.T) {
 func TestSameMembers_ComparesEveryList(t *testing.T) {
 	for i, other := range []catalog.BucketState{
 		{ISR: ids(1)},
-		{Standby: ids(1)},
 		{Eligible: ids(1)},
 		{Suspect: ids(1)},
 		{Logs: make([]catalog.LogEnd, 1)},

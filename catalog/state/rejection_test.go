@@ -49,7 +49,6 @@ func TestRejections_NameTheirReason(t *testing.T) {
 	reportedReplicas := func(replicas ...catalog.ServerID) catalog.Command {
 		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
 	}
-	oneLog := make([]catalog.LogReport, 1)
 	bc := []string{"b", "c"}
 	server0 := catalog.Some[catalog.ServerID](0)
 
@@ -72,17 +71,11 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"unknown server tag", catalog.TagServer{IDs: ids(0)}},
 			{"belongs to cluster", serverWith(func(c *catalog.RegisterServer) { c.ClusterID = "other" })},
 			{"belongs to another cluster", serverWith(func(c *catalog.RegisterServer) { c.Previous = 1 })},
-			{"last used by a replacement", serverWith(func(c *catalog.RegisterServer) {
-				c.ClusterID = h.last.Cluster().ID
-				c.Previous = lease + 1000
-			})},
 			{"is not host:port", listener(":1")},
 			{"is not host:port", listener("a b:1")},
 			{"is not host:port", listener("[::1:1")},
 			{"is not host:port", listener("::1]:1")},
-			{"a status cannot have", catalog.ReportLogs{Incarnation: lease, Status: true, Inventory: true}},
-			{"a status cannot have", catalog.ReportLogs{Incarnation: lease, Status: true, Logs: oneLog}},
-			{"an inventory has 1 log", catalog.ReportLogs{Incarnation: lease, Inventory: true, Logs: oneLog}},
+			{"has seal 0", catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{{Bucket: ref}}}},
 			{"distinct server IDs", reportedReplicas(1, 1)},
 			{"distinct server IDs", reportedReplicas(-1)},
 			{"a server can only be", catalog.ElectLeaders{Buckets: []catalog.BucketRef{ref}, Server: server0}},
@@ -246,6 +239,7 @@ func TestCommands_AreClassified(t *testing.T) {
 		{catalog.PutKV{}, true, false},
 		{catalog.SetLimits{}, true, true},
 		{catalog.AdjustISR{}, true, true},
+		{catalog.ReportUnassigned{}, true, true},
 		{catalog.Revoke{}, true, true},
 		{ExpireClients{}, false, false},
 		{NewTerm{}, false, true},

@@ -84,7 +84,7 @@ func TestReplication_DefaultSurvivesOneOfThreeServers(t *testing.T) {
 }
 
 func TestReplication_DefaultDependsOnServers(t *testing.T) {
-	const synced, unreplicated = catalog.StorageSynced, catalog.StorageUnreplicated
+	const synced = catalog.StorageSynced
 	for name, c := range map[string]struct {
 		storage []catalog.Storage
 		down    []catalog.ServerID
@@ -96,8 +96,6 @@ func TestReplication_DefaultDependsOnServers(t *testing.T) {
 		"four servers":      {storage: []catalog.Storage{synced, synced, synced, synced}, want: 3},
 		"one of three down": {storage: []catalog.Storage{synced, synced, synced}, down: ids(0), want: 3},
 		"two of three down": {storage: []catalog.Storage{synced, synced, synced}, down: ids(0, 1), want: 1},
-		"none replicates":   {storage: []catalog.Storage{unreplicated, unreplicated, unreplicated}, want: 1},
-		"two replicate":     {storage: []catalog.Storage{synced, unreplicated, synced}, want: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := withServers(t, c.storage...)
@@ -139,21 +137,19 @@ func TestReplication_PendingBucketsGetTheRaisedFactor(t *testing.T) {
 	h.wantCopies("early", 3, 2)
 }
 
-func TestReplication_UnreplicatedServerOnlyGetsSingleReplicas(t *testing.T) {
-	h := syncedServers(t, 3)
-	h.register(catalog.StorageUnreplicated, 3)
-	h.must(plainTable("d.three", 8))
-	h.expire(0)
-	h.must(plainTable("d.offline", 8))
-	if n := h.last.hostedBy(3).replicas; n > 0 {
-		t.Fatalf("the server that cannot copy rows has %d replicas of replicated buckets", n)
-	}
+// Development builds had a fourth kind of storage, which their snapshots may contain.
+func TestReplication_RetiredStorageCountsAsLocal(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageLocal)
+	h.expire(1, 2)
+	h.editServer(0, func(v *catalog.Server) { v.Storage = catalog.StorageShared + 1 })
+	reload(t, h.last)
 
-	h.must(plainTable("d.one", 3, replication(1)))
-	if n := h.last.hostedBy(3).replicas; n != 1 {
-		t.Fatalf("the server that cannot copy rows has %d of 3 unreplicated buckets, want 1", n)
-	}
-	h.mustReject(catalog.ErrInvalidReplicationFactor, plainTable("d.four", 1, replication(4)), "that replicate data")
+	restart := h.crashed(0)
+	h.mustReject(catalog.ErrInvalidArgument, restart, "unknown storage 3")
+	restart.Storage = catalog.StorageLocal
+	h.must(restart)
+	s, _ := h.bucket(ref)
+	wantEqual(t, "recovery", s.Recovery, catalog.RecoverAll)
 }
 
 func TestAlterReplication_AppliesToNewPartitions(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/codec"
-	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // Restore is a restore in progress. It holds a new state, which is built alongside the current
@@ -113,14 +112,7 @@ func (tx *Txn) beginRestore(BeginRestore) (catalog.Result, *catalog.Error) {
 
 // checkNotRestoring returns ErrBusy if commands of a kind must wait for a restore.
 func (s *State) checkNotRestoring(k catalog.Kind) *catalog.Error {
-	if s.restore == nil {
-		return nil
-	}
-
-	group := kindGroup(k)
-	changesTables := group == opcode.CreateDatabase
-	changesServers := group == opcode.RegisterServer && k != opcode.RenewLeases
-	if changesTables || changesServers || k == opcode.AllocateIDs {
+	if s.restore != nil && hasFlag(k, waitsForRestore) {
 		return reject(catalog.ErrBusy,
 			"%s must wait for the restore that started at revision %d; retry later", k, s.restore.ID)
 	}
@@ -135,11 +127,13 @@ func (s *State) checkNotRestoring(k catalog.Kind) *catalog.Error {
 // a command.
 func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx := snapshot.Restorable().Begin()
-	b := bumpBetween(snapshot.Incarnation(), to)
+	latest := max(snapshot.revision, snapshot.cluster.Rollback.Seen, s.cluster.Rollback.Seen)
+	b := bumpBetween(snapshot.Incarnation(), to, latest-snapshot.revision)
 	tx.rev = max(s.revision+1, snapshot.revision+catalog.Revision(b.ids))
 	tx.state.revision = tx.rev
 	tx.bumpCounters(s, b)
 	tx.restorePlacements(s, b)
+	tx.state.cluster.Rollback = catalog.RollbackEvidence{}
 	return tx.Publish()
 }
 
@@ -285,9 +279,12 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	if cl.ID != now.GroupID() {
 		cl.Group = now.GroupID()
 	}
-	cl.TakeoverTime = now.TakeoverTime
-	if cl.ID != now.ID {
-		cl.TakeoverTime = catalog.Millis(c.Incarnation.Number)
+	cl.Reserved = 0
+	cl.PreviousGroup = now.PreviousGroup
+	takesID := cl.ID != now.ID
+	isCopy := cl.ID != from.ID
+	if takesID || isCopy {
+		cl.PreviousGroup = from.GroupID()
 	}
 
 	cl.Incarnation = c.Incarnation

@@ -40,8 +40,11 @@ type restoreBump struct {
 	epochs   int64 // added to coordinator, leader and bucket epochs
 }
 
-func bumpBetween(from, to catalog.Incarnation) restoreBump {
+// bumpBetween returns the amounts for a snapshot of the incarnation "from". The lost argument is the number of
+// revisions that are known to have followed the snapshot. The allowance covers them whatever the clocks say.
+func bumpBetween(from, to catalog.Incarnation, lost catalog.Revision) restoreBump {
 	age := min(to.Number-from.Number, maxRestoreAge)
+	age = max(age, (uint64(lost)+idsPerMilli-1)/idsPerMilli)
 	return restoreBump{
 		ids: RestoreGap + age*idsPerMilli, counters: counterGap + age*counterPerMilli,
 		epochs: epochGap + int64(age/millisPerEpoch),

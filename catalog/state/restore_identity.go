@@ -2,7 +2,6 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // ErrAwaitingRestore is the error that applications receive until a cluster has the snapshot that it awaits.
@@ -16,7 +15,7 @@ func (s *State) AwaitsRestore() bool { return s.cluster.AwaitsRestore }
 // CheckNotAwaiting returns ErrAwaitingRestore if cmd must wait for the cluster's snapshot. Only cluster
 // commands run before it. Any other command could issue an ID or a lock that the lost cluster has issued too.
 func (s *State) CheckNotAwaiting(cmd catalog.Command) *catalog.Error {
-	if s.cluster.AwaitsRestore && kindGroup(cmd.Kind()) != opcode.NewTerm {
+	if s.cluster.AwaitsRestore && !hasFlag(cmd.Kind(), allowedWhileAwaiting) {
 		return ErrAwaitingRestore
 	}
 	return nil

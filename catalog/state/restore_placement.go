@@ -10,8 +10,8 @@ import (
 
 // restorePlacements makes the restored tablet servers and buckets safe to use. The leaders, ISRs
 // and even the replica lists in a snapshot may have changed after it was taken. They are taken from
-// the replaced state if that is a later state of the same cluster. All other buckets recover from
-// the logs that their replicas report.
+// the replaced state if that is a later state of the same cluster, and neither went back. All
+// other buckets recover from the logs that their replicas report.
 //
 // Every server expires, and every bucket loses its leader and gets epochs that were not used
 // before.
@@ -19,10 +19,8 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	snapshot := tx.Publish()
 	cl := &tx.state.cluster
 	current := New()
-	servers := snapshot
 	if replaced.isSuccessorOf(snapshot) {
 		current = replaced
-		servers = replaced
 	}
 
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
@@ -31,26 +29,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
 	cl.EpochFloor += int32(by)
 
-	for v := range snapshot.Servers() {
-		tx.deleteServer(v)
-	}
-
-	for v := range servers.Servers() {
-		if servers.isRegistered(v.ID) { // settling the buckets completes the removal of an abandoned server
-			row := *v
-			row.Live = false
-			row.ShuttingDown = false
-			row.Orphans = nil
-			row.Warnings = nil
-			row.Failover = catalog.Failover{}
-			row.Revision = tx.rev
-			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served
-				row.Failover.Served = v.Failover.Served
-				row.RenewRevision = 0
-			}
-			tx.putServer(nil, &row, true)
-		}
-	}
+	tx.restoreServers(snapshot, replaced)
 
 	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, epochBump: int32(by)}
 	for t := range snapshot.TablesByID() {
@@ -62,8 +41,68 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	r.restoreMoves()
 }
 
-// isSuccessorOf reports whether s is a later state of the snapshot's Raft group, with the same kind of storage.
+// restoreServers replaces the records of the snapshot with the best known ones, none of which has a lease.
+func (tx *Txn) restoreServers(snapshot, replaced *State) {
+	for v := range snapshot.Servers() {
+		tx.deleteServer(v)
+	}
+
+	// A successor may have gone back without anyone noticing, so its witnesses must still be able to prove that.
+	isTrusted := replaced.isSuccessorOf(snapshot)
+	tx.state.cluster.SeenFloor = tx.rev
+	if isTrusted {
+		tx.state.cluster.SeenFloor = replaced.cluster.SeenFloor
+	}
+
+	restore := func(from *State, v *catalog.Server) {
+		row := *v
+		if !isTrusted {
+			row.Seen = tx.rev
+		}
+		if !from.isRegistered(v.ID) { // settling the buckets completes the removal of an abandoned server
+			tx.retireWitness(&row)
+			return
+		}
+
+		row.Live = false
+		row.ShuttingDown = false
+		row.Orphans = nil
+		row.Warnings = nil
+		row.Failover = catalog.Failover{}
+		row.Revision = tx.rev
+		if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served
+			row.Failover.Served = v.Failover.Served
+			row.RenewRevision = 0
+		}
+		tx.putServer(nil, &row, true)
+	}
+
+	preferred := snapshot
+	if replaced.continues(snapshot) {
+		preferred = replaced
+	}
+	for v := range preferred.Servers() {
+		restore(preferred, v)
+	}
+
+	// A state that went back lacks the servers that had joined by the time of a newer snapshot.
+	if preferred.IsRolledBack() {
+		for v := range snapshot.Servers() {
+			if !tree.Has(&preferred.servers, v.ID) {
+				restore(snapshot, v)
+			}
+		}
+	}
+}
+
+// isSuccessorOf reports whether s has every change since the snapshot. After a rollback, its ISRs may be outdated.
 func (s *State) isSuccessorOf(snapshot *State) bool {
+	return s.continues(snapshot) && !s.IsRolledBack() && !snapshot.IsRolledBack()
+}
+
+// continues reports whether s belongs to the snapshot's Raft group, in the same or a later incarnation, and has the
+// same kind of storage.
+func (s *State) continues(snapshot *State) bool {
 	sameGroup := s.cluster.GroupID() == snapshot.cluster.GroupID()
 	older := s.Incarnation().Compare(snapshot.Incarnation()) < 0
 	storageChanged := tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != s.sharedStorage()

@@ -120,7 +120,8 @@ func TestRestore_KeepsWhatBelongsToRunningCluster(t *testing.T) {
 	want.ID = "1000"
 	want.Group = "new"
 	want.AwaitsRestore = false
-	want.TakeoverTime = 3_000
+	want.PreviousGroup = "1000"
+	want.SeenFloor = h.rev
 	want.Incarnation = catalog.Incarnation{Number: 3_000}
 	want.Limits.Buckets = 5
 	want.HeldUntil = 50 + AgeHold
@@ -141,7 +142,10 @@ func TestRestore_KeepsWhatBelongsToRunningCluster(t *testing.T) {
 
 	// A later restore into the same group is not a takeover.
 	h.restoreAt(4_000, h.last)
-	wantEqual(t, "takeover time", h.last.Cluster().TakeoverTime, 3_000)
+	wantEqual(t, "previous group", h.last.Cluster().PreviousGroup, "1000")
+
+	h.restoreWith(CommitRestore{Incarnation: catalog.Incarnation{Number: 5_000}, AsCopy: true}, newClusterAt(t, 500).last)
+	wantEqual(t, "previous group of a copy", h.last.Cluster().PreviousGroup, "500")
 }
 
 func TestRestore_SourceMustMatchRequest(t *testing.T) {
@@ -243,8 +247,8 @@ func TestRestore_TrustsOnlyLaterStateOfSameGroup(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	shared, _ := replicated(t, 3, catalog.StorageShared)
 	earlier := h.last
-	h.must(catalog.ReportLogs{Incarnation: h.incarnation(0), Status: true, Warnings: []string{"disk"}})
-	h.must(catalog.ReportLogs{Incarnation: h.incarnation(0), Inventory: true, Unassigned: []catalog.BucketRef{{Table: 9}}})
+	h.must(catalog.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{"disk"}})
+	h.must(catalog.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: []catalog.BucketRef{{Table: 9}}})
 	h.restoreInto(earlier)
 
 	got := []bool{h.last.isSuccessorOf(earlier), earlier.isSuccessorOf(h.last), shared.last.isSuccessorOf(earlier)}

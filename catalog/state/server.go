@@ -37,6 +37,9 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if err := tx.state.checkOrigin(&c); err != nil {
 		return catalog.Result{}, err
 	}
+	if err := tx.state.checkSeen(c.ID, c.Seen); err != nil {
+		return catalog.Result{}, err
+	}
 
 	cl := &tx.state.cluster
 	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
@@ -71,6 +74,8 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		RegisterTime:  cl.Wall,
 		Owner:         tx.actor,
 		Revision:      tx.rev,
+		Seen:          tx.state.seenBy(c.ID),
+		Resigns:       c.Resigns,
 	}
 	growth := sizeOf(v)
 	if old != nil {
@@ -130,6 +135,10 @@ func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
 			c.ID, c.ClusterID, cl.ID)
 	}
 
+	if c.ClusterID != "" { // checkSeen detects data from a later state
+		return nil
+	}
+
 	issuedHere := c.Previous >= serverIncarnationAt(cl.Incarnation, 0) &&
 		c.Previous <= serverIncarnationAt(cl.Incarnation, s.revision)
 	if c.Previous == 0 || issuedHere {
@@ -139,14 +148,8 @@ func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
 	// Only a restore lets a cluster inherit directories.
 	old, ok := tree.Get(&s.servers, c.ID)
 	knowsDirectory := ok && old.DirectoryID == c.DirectoryID
-	isOwnData := c.ClusterID != "" || knowsDirectory
-	if cl.Restored() && isOwnData {
+	if cl.Restored() && knowsDirectory {
 		return nil
-	}
-	if c.ClusterID != "" {
-		return reject(catalog.ErrInvalidArgument,
-			"directory %s of tablet server %d was last used by a replacement or a later state of this cluster; "+
-				"to take it back, save a snapshot of this cluster and restore it, which raises the epochs", c.DirectoryID, c.ID)
 	}
 	return reject(catalog.ErrInvalidArgument,
 		"directory %s of tablet server %d belongs to another cluster; "+
@@ -196,8 +199,8 @@ func checkServer(c catalog.RegisterServer) *catalog.Error {
 	case c.TTL < minServerTTL || c.TTL > catalog.MaxServerTTL:
 		return reject(catalog.ErrInvalidArgument, "TTL %d ms is out of range %d..%d ms", c.TTL, minServerTTL,
 			catalog.MaxServerTTL)
-	case c.Storage > catalog.StorageUnreplicated:
-		return reject(catalog.ErrInvalidArgument, "unknown storage %d, want 0..%d", c.Storage, catalog.StorageUnreplicated)
+	case c.Storage > catalog.StorageShared:
+		return reject(catalog.ErrInvalidArgument, "unknown storage %d, want 0..%d", c.Storage, catalog.StorageShared)
 	case c.DirectoryID == "":
 		return reject(catalog.ErrInvalidArgument, "directory ID of tablet server %d is empty", c.ID)
 	case len(c.Listeners) < 1 || len(c.Listeners) > maxListeners:
@@ -254,7 +257,7 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 		if !c.Abandon || !awaited || !hasOther {
 			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.ID)
 		}
-		v = &catalog.Server{ID: c.ID, Storage: other.Storage, Revision: tx.rev}
+		v = &catalog.Server{ID: c.ID, Storage: other.Storage, Revision: tx.rev, Seen: tx.state.seenBy(c.ID)}
 	}
 	if c.Incarnation.Set && c.Incarnation.V != v.Incarnation {
 		return catalog.Result{}, replacedBy(v, c.Incarnation.V)

@@ -125,6 +125,57 @@ func demoteOne(b *catalog.BucketState, id catalog.ServerID, status serverStatus)
 	demote(b, []catalog.ServerID{id}, func(catalog.ServerID) serverStatus { return status })
 }
 
+// reportDamage removes a server's failed replicas from their ISRs.
+func (tx *Txn) reportDamage(c catalog.ReportDamage) (catalog.Result, *catalog.Error) {
+	if err := checkReportCount("damaged replicas", len(c.Replicas)); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return catalog.Result{}, err
+	}
+
+	edits := tx.editBuckets()
+	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Replicas))}
+	hasFailedLeader := false
+	for i, replica := range c.Replicas {
+		b, code := edits.bucket(replica.Bucket)
+		if code == catalog.Done {
+			code = tx.state.checkDamage(c.Server, replica, &b)
+		}
+		r.Buckets[i] = code
+		if code != catalog.Done {
+			continue
+		}
+
+		if b.Leader == c.Server {
+			hasFailedLeader = true
+		}
+		e := tx.state.elector(replica.Bucket.Table)
+		edits.set(replica.Bucket, e.afterDamage(b, c.Server))
+	}
+
+	if hasFailedLeader {
+		tx.recordStall(c.Server)
+	}
+	edits.write()
+	r.Changed = len(tx.changes) > 0
+	return r, nil
+}
+
+// checkDamage returns catalog.Done if a report describes a server's current replica of a bucket.
+func (s *State) checkDamage(server catalog.ServerID, replica catalog.DamagedReplica, b *catalog.Bucket) catalog.Code {
+	tracksDamage := !s.sharedStorage() && b.Ready && !awaitsRestore(&b.BucketState)
+	switch {
+	case !slices.Contains(b.Replicas, server):
+		return catalog.ErrUnknownTableOrBucket
+	case !tracksDamage:
+		return catalog.ErrIneligibleReplica
+	case replica.AssignmentEpoch != b.AssignmentEpoch:
+		return catalog.ErrInvalidUpdateVersion // the replica may have been repaired since
+	}
+	return catalog.Done
+}
+
 // afterDamage returns a bucket after one of its replicas has failed. The caller increments the bucket epoch.
 func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.Bucket {
 	b := old
@@ -143,11 +194,8 @@ func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.B
 	return b
 }
 
-// reportStatus replaces a server's warnings and checkpoint number.
-func (tx *Txn) reportStatus(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
-	if len(c.Logs) > 0 || c.Inventory {
-		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a status cannot have log reports or an inventory")
-	}
+// reportServer replaces a server's warnings and checkpoint number.
+func (tx *Txn) reportServer(c catalog.ReportServer) (catalog.Result, *catalog.Error) {
 	if n := len(c.Warnings); n > catalog.MaxWarnings {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxWarnings, uint64(n),
 			"a status has %d warnings, limit %d", n, catalog.MaxWarnings)

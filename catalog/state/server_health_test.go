@@ -42,8 +42,9 @@ func (h *history) reportDamage(
 	assignment catalog.BucketEpoch,
 ) catalog.Code {
 	h.t.Helper()
-	report := catalog.LogReport{Bucket: ref, AssignmentEpoch: assignment, Damaged: true}
-	return h.must(catalog.ReportLogs{Server: id, Incarnation: h.incarnation(id), Logs: []catalog.LogReport{report}}).Buckets[0]
+	report := catalog.DamagedReplica{Bucket: ref, AssignmentEpoch: assignment}
+	cmd := catalog.ReportDamage{Server: id, Incarnation: h.incarnation(id), Replicas: []catalog.DamagedReplica{report}}
+	return h.must(cmd).Buckets[0]
 }
 
 func TestStall_EveryReplicaGetsItsTurn(t *testing.T) {
@@ -200,8 +201,8 @@ func TestDamage_IsNotTrackedWithoutLocalReplica(t *testing.T) {
 func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	report := func(checkpoint uint64, warnings ...string) (hasEvent bool) {
-		_, event := h.try(catalog.ReportLogs{
-			Incarnation: h.incarnation(0), Status: true, Checkpoint: checkpoint, Warnings: warnings,
+		_, event := h.try(catalog.ReportServer{
+			Incarnation: h.incarnation(0), Checkpoint: checkpoint, Warnings: warnings,
 		})
 		wantEqual(t, "warnings", h.server(0).Warnings, warnings)
 		wantEqual(t, "servers with warnings", h.last.ServersWithWarnings(), len(warnings))
@@ -218,7 +219,7 @@ func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
 func TestInventory_OrphansAreReplicasOfUnknownObjects(t *testing.T) {
 	h, known := replicated(t, 3, catalog.StorageSynced)
 	inventory := func(refs ...catalog.BucketRef) catalog.Command {
-		return catalog.ReportLogs{Incarnation: h.incarnation(0), Inventory: true, Unassigned: refs}
+		return catalog.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: refs}
 	}
 	orphans := []catalog.BucketRef{{Table: 99}, {Table: known.Table, Partition: catalog.Some[catalog.PartitionID](99)}}
 
@@ -287,8 +288,8 @@ func TestElectLeaders_ReportsEachBucket(t *testing.T) {
 func TestDamage_FailedLeaderStallsWhateverElseItReports(t *testing.T) {
 	h, led := replicated(t, 3, catalog.StorageSynced)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]catalog.ServerID{{1, 0, 2}}})
-	reports := []catalog.LogReport{{Bucket: led, Damaged: true}, {Bucket: partitionRef(h, "q", 0), Damaged: true}}
-	h.must(catalog.ReportLogs{Incarnation: h.incarnation(0), Logs: reports})
+	reports := []catalog.DamagedReplica{{Bucket: led}, {Bucket: partitionRef(h, "q", 0)}}
+	h.must(catalog.ReportDamage{Incarnation: h.incarnation(0), Replicas: reports})
 	wantEqual(t, "stalls", h.server(0).Stalls, 1)
 }
 

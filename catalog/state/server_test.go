@@ -58,7 +58,7 @@ func TestRegisterServer_KeepsCheckpointOfSameDirectory(t *testing.T) {
 		return v
 	}
 	first := register("a")
-	h.must(catalog.ReportLogs{Server: 3, Incarnation: first.Incarnation, Status: true, Checkpoint: 7})
+	h.must(catalog.ReportServer{Server: 3, Incarnation: first.Incarnation, Checkpoint: 7})
 
 	if got := register("a").Checkpoint; got != 7 {
 		t.Errorf("the checkpoint after a restart is %d, want 7", got)

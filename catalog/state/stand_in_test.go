@@ -36,12 +36,13 @@ func drain(id catalog.ServerID) catalog.ElectLeaders {
 
 func TestStandIn_LeadsUntilTheReplicaReturns(t *testing.T) {
 	h, ref := sharedBucket(t, 2)
+	h.resigning(1)
 	h.expire(0)
 	h.wantServedBy(ref, 1, 0, 1)
 	h.wantHealth("with a stand-in", UnhealthyBuckets{}, 1)
 
 	h.must(h.restarted(0))
-	h.must(catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: new(LeaderBalancer).Next(h.last, 60_000)})
+	h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: new(LeaderBalancer).Next(h.last, 60_000)})
 	h.wantServedBy(ref, 1, 0, 1)
 
 	s, _ := h.bucket(ref)
@@ -121,7 +122,7 @@ func TestStandIn_MoveDuringFailover(t *testing.T) {
 }
 
 func TestStandIn_NeverOnLocalStorage(t *testing.T) {
-	for _, storage := range []catalog.Storage{catalog.StorageLocal, catalog.StorageSynced, catalog.StorageUnreplicated} {
+	for _, storage := range []catalog.Storage{catalog.StorageLocal, catalog.StorageSynced} {
 		h := withServers(t, storage, storage)
 		h.must(plainTable("d.t", 2, replication(1)))
 		h.expire(0)

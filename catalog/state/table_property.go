@@ -173,11 +173,6 @@ func checkTableProperties(props []catalog.Property) *catalog.Error {
 	return nil
 }
 
-// hasStandby reports whether the table keeps standby replicas of its buckets.
-func hasStandby(t *catalog.Table) bool {
-	return len(t.PrimaryKey) > 0 && t.BoolProperty(catalog.PropStandby)
-}
-
 // The functions below check that a table's properties are consistent with each other and with the
 // schema. They run when a command is applied, so all nodes must use the same rules or they would
 // diverge. After v0.1.0, changing a rule therefore requires a new feature level.

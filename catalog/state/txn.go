@@ -189,6 +189,9 @@ func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
 	if err := tx.state.checkNotRestoring(cmd.Kind()); err != nil {
 		return catalog.Result{}, err
 	}
+	if err := tx.state.CheckNotRolledBack(cmd); err != nil {
+		return catalog.Result{}, err
+	}
 	spec := &commands[cmd.Kind()]
 	if spec.flags&(quotaPrechecked|quotaExempt) == 0 {
 		return tx.applyMeasured(cmd)

@@ -310,11 +310,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Retained: make([]catalog.PartitionID, n)}
 		},
 		"inventory": func(n int) catalog.Command {
-			return catalog.ReportLogs{
-				Incarnation: lease,
-				Inventory:   true,
-				Unassigned:  slices.Repeat([]catalog.BucketRef{ref}, n),
-			}
+			return catalog.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
 		},
 		"elections": func(n int) catalog.Command {
 			return catalog.ElectLeaders{Buckets: slices.Repeat([]catalog.BucketRef{ref}, n)}
@@ -341,7 +337,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 
 func TestTopology_CountsWorkOfSearches(t *testing.T) {
 	h, _ := replicated(t, 5, catalog.StorageSynced)
-	topology := h.last.topology(isEligible)
+	topology := h.last.topology()
 	topology.examined = 0
 	topology.updateLeast()
 	wantEqual(t, "servers examined for the lower bounds", topology.examined, 5)

@@ -158,6 +158,7 @@ func (r *recorder) record() {
 		state.AnnounceMember{NodeID: "n2", Level: state.CurrentLevel}, state.ForgetMember{NodeID: "n2"},
 		state.SetFeatureLevel{Level: state.CurrentLevel},
 		catalog.CreateDatabase{Name: "early"}, testinflate.Table("early.t", 2, 1))
+	r.do(catalog.ReportRollback{Server: 1, ClusterID: r.replica.GroupID(), Seen: 1})
 	r.restore()
 	r.expiry()
 	r.mirror()
@@ -313,6 +314,14 @@ func (r *recorder) drops() {
 	table, _ := r.State().TableByID(id)
 	r.do(state.ExpirePartitions{Table: id, Revision: table.Revision, Expired: []catalog.PartitionID{p.ID}})
 	holder, _ := r.State().Server(p.Placement.Bucket(0).Replicas[0])
+	sealed, _ := r.State().Partition(id, p.Name)
+	leaderID, epoch := sealed.Placement.Leader(0)
+	leader, _ := r.State().Server(leaderID)
+	end := catalog.SealedEnd{
+		Bucket: catalog.BucketRef{Table: id, Partition: catalog.Some(p.ID)}, LeaderEpoch: epoch, Seal: sealed.Seal(),
+		End: catalog.LogPosition{Offset: 1, Epoch: epoch},
+	}
+	r.do(catalog.ReportSealed{Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []catalog.SealedEnd{end}})
 	r.do(catalog.DropPartitions{Table: lake.Table, IDs: []catalog.PartitionID{p.ID}},
 		catalog.AckDeletion{
 			Server: holder.ID, Incarnation: holder.Incarnation,

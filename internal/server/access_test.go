@@ -465,6 +465,14 @@ func TestAccess_Tablets(t *testing.T) {
 				})
 				return err
 			},
+			"report a rollback": func(p *testserver.Principal) error {
+				_, err := p.Servers.ReportRollback(s.Ctx(), &pb.ReportRollbackRequest{ServerId: 1})
+				return err
+			},
+			"acknowledge the feed": func(p *testserver.Principal) error {
+				_, err := p.Servers.AckFeed(s.Ctx(), &pb.AckFeedRequest{ServerId: 1, Incarnation: lease.Incarnation})
+				return err
+			},
 			"shutdown": func(p *testserver.Principal) error {
 				_, err := p.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 					ServerId: proto.Int32(1), Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN,

@@ -94,10 +94,14 @@ func (s *Server) writeAuditRecord(principal, remote, method string, subjects []s
 	}
 }
 
-// isAudited reports whether a request, which may be nil, is for operators or can lose data.
+// isAudited reports whether a request, which may be nil, is for operators, can lose data or can stop
+// the tablet servers.
 func isAudited(req any) bool {
 	if r, ok := req.(*pb.ElectLeadersRequest); ok {
 		return !drainsServer(r)
+	}
+	if _, ok := req.(*pb.ReportRollbackRequest); ok {
+		return true
 	}
 	if r, ok := req.(*pb.UnregisterClientRequest); ok {
 		return r.GetZookeeper()

@@ -134,16 +134,40 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.ReportLogs: func(g *gen) Command {
 		v := g.server()
-		if g.on("sealed") {
-			return g.reportEnds(v)
-		}
-
 		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
 		return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) LogReport {
 			return LogReport{
 				Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, AssignmentEpoch: BucketEpoch(g.n("moved", 0, 1)), Replicas: b.Replicas,
 			}
 		})}
+	},
+	opcode.ReportDamage: func(g *gen) Command {
+		v := g.server()
+		hosted := g.buckets(MaxBucketChanges, func(b bucket) bool { return slices.Contains(b.Replicas, v.ID) })
+		replicas := each(g, hosted, func(b bucket) DamagedReplica {
+			return DamagedReplica{Bucket: b.ref, AssignmentEpoch: b.AssignmentEpoch}
+		})
+		return ReportDamage{Server: v.ID, Incarnation: v.Incarnation, Replicas: replicas}
+	},
+	opcode.ReportSealed: func(g *gen) Command { return g.reportEnds(g.server()) },
+	opcode.ReportServer: func(g *gen) Command {
+		v := g.server()
+		warnings := list(g, g.count(MaxWarnings), func(int) string { return g.name(MaxWarningBytes) })
+		return ReportServer{Server: v.ID, Incarnation: v.Incarnation, Warnings: warnings}
+	},
+	opcode.ReportUnassigned: func(g *gen) Command {
+		v := g.server()
+		stored := g.buckets(MaxBucketChanges, func(bucket) bool { return true })
+		refs := each(g, stored, func(b bucket) BucketRef { return b.ref })
+		return ReportUnassigned{Server: v.ID, Incarnation: v.Incarnation, Replicas: refs}
+	},
+	opcode.AckFeed: func(g *gen) Command {
+		v := g.server()
+		return AckFeed{Server: v.ID, Incarnation: v.Incarnation, Previous: v.Seen, Seen: g.s.Revision()}
+	},
+	opcode.ReportRollback: func(g *gen) Command {
+		v := g.server()
+		return ReportRollback{Server: v.ID, ClusterID: g.s.Cluster().ID, Seen: v.Seen + Revision(g.n("lost", 0, 1))}
 	},
 	opcode.Reassign: func(g *gen) Command { return Reassign{Moves: g.moves()} },
 	opcode.StartRebalance: func(g *gen) Command {
@@ -302,11 +326,12 @@ func (g *gen) keyOp() Op {
 }
 
 // reportEnds reports the ends of buckets that a server leads, with the seals of their partitions.
-func (g *gen) reportEnds(v *Server) ReportLogs {
+func (g *gen) reportEnds(v *Server) ReportSealed {
 	led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID && b.ref.Partition.Set })
-	return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, led, func(b bucket) LogReport {
+	return ReportSealed{Server: v.ID, Incarnation: v.Incarnation, Buckets: each(g, led, func(b bucket) SealedEnd {
 		p, _ := g.s.PartitionByID(b.ref.Partition.V)
-		return LogReport{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: LogOffset(g.repetition), Seal: p.Seal()}
+		end := LogPosition{Offset: LogOffset(g.repetition)}
+		return SealedEnd{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: end, Seal: p.Seal()}
 	})}
 }
 

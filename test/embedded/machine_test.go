@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
 )
@@ -412,7 +413,8 @@ func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
 func TestStopInTurn(t *testing.T) {
 	configs := map[string]func(h *stavetest.Host) tablet.Config{
 		"local disks": func(h *stavetest.Host) tablet.Config {
-			return tablet.Config{Dir: filepath.Join(h.Dir(), "tablet"), Store: localStore{}}
+			store := &tabletserver.Store{Dir: filepath.Join(h.Dir(), "tablet")}
+			return tablet.Config{Dir: store.Dir, Logs: store.Logs()}
 		},
 		"shared storage": func(h *stavetest.Host) tablet.Config {
 			return tablet.Config{Store: tablet.SharedStore{}, ShutdownFile: filepath.Join(h.Dir(), "shutdown")}
@@ -487,10 +489,3 @@ func moveFiles(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 }
-
-// localStore is a tablet.Store without data.
-type localStore struct{}
-
-func (localStore) Lead(context.Context, tablet.Replica) error    { return nil }
-func (localStore) Follow(context.Context, tablet.Replica) error  { return nil }
-func (localStore) Delete(context.Context, tablet.Deletion) error { return nil }

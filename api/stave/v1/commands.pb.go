@@ -63,6 +63,12 @@ type Command struct {
 	//	*Command_ImportZnodes
 	//	*Command_RepairZnodes
 	//	*Command_MirrorZnodes
+	//	*Command_ReportDamage
+	//	*Command_ReportSealed
+	//	*Command_ReportServer
+	//	*Command_ReportUnassigned
+	//	*Command_AckFeed
+	//	*Command_ReportRollback
 	Command       isCommand_Command `protobuf_oneof:"command"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -429,6 +435,60 @@ func (x *Command) GetMirrorZnodes() *MirrorZnodesRequest {
 	return nil
 }
 
+func (x *Command) GetReportDamage() *ReportDamageRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportDamage); ok {
+			return x.ReportDamage
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportSealed() *ReportSealedRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportSealed); ok {
+			return x.ReportSealed
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportServer() *ReportServerRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportServer); ok {
+			return x.ReportServer
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportUnassigned() *ReportUnassignedRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportUnassigned); ok {
+			return x.ReportUnassigned
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAckFeed() *AckFeedRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_AckFeed); ok {
+			return x.AckFeed
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportRollback() *ReportRollbackRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportRollback); ok {
+			return x.ReportRollback
+		}
+	}
+	return nil
+}
+
 type isCommand_Command interface {
 	isCommand_Command()
 }
@@ -577,6 +637,30 @@ type Command_MirrorZnodes struct {
 	MirrorZnodes *MirrorZnodesRequest `protobuf:"bytes,134,opt,name=mirror_znodes,json=mirrorZnodes,proto3,oneof"`
 }
 
+type Command_ReportDamage struct {
+	ReportDamage *ReportDamageRequest `protobuf:"bytes,135,opt,name=report_damage,json=reportDamage,proto3,oneof"`
+}
+
+type Command_ReportSealed struct {
+	ReportSealed *ReportSealedRequest `protobuf:"bytes,136,opt,name=report_sealed,json=reportSealed,proto3,oneof"`
+}
+
+type Command_ReportServer struct {
+	ReportServer *ReportServerRequest `protobuf:"bytes,137,opt,name=report_server,json=reportServer,proto3,oneof"`
+}
+
+type Command_ReportUnassigned struct {
+	ReportUnassigned *ReportUnassignedRequest `protobuf:"bytes,138,opt,name=report_unassigned,json=reportUnassigned,proto3,oneof"`
+}
+
+type Command_AckFeed struct {
+	AckFeed *AckFeedRequest `protobuf:"bytes,139,opt,name=ack_feed,json=ackFeed,proto3,oneof"`
+}
+
+type Command_ReportRollback struct {
+	ReportRollback *ReportRollbackRequest `protobuf:"bytes,140,opt,name=report_rollback,json=reportRollback,proto3,oneof"`
+}
+
 func (*Command_SetLimits) isCommand_Command() {}
 
 func (*Command_SetMemberSettings) isCommand_Command() {}
@@ -648,6 +732,18 @@ func (*Command_ImportZnodes) isCommand_Command() {}
 func (*Command_RepairZnodes) isCommand_Command() {}
 
 func (*Command_MirrorZnodes) isCommand_Command() {}
+
+func (*Command_ReportDamage) isCommand_Command() {}
+
+func (*Command_ReportSealed) isCommand_Command() {}
+
+func (*Command_ReportServer) isCommand_Command() {}
+
+func (*Command_ReportUnassigned) isCommand_Command() {}
+
+func (*Command_AckFeed) isCommand_Command() {}
+
+func (*Command_ReportRollback) isCommand_Command() {}
 
 // SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
@@ -1122,7 +1218,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\x84\x13\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xb1\x16\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1165,7 +1261,13 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\tadd_token\x18r \x01(\v2\x19.stave.v1.AddTokenRequestH\x00R\baddToken\x12E\n" +
 	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodes\x12E\n" +
 	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodes\x12E\n" +
-	"\rmirror_znodes\x18\x86\x01 \x01(\v2\x1d.stave.v1.MirrorZnodesRequestH\x00R\fmirrorZnodesB\t\n" +
+	"\rmirror_znodes\x18\x86\x01 \x01(\v2\x1d.stave.v1.MirrorZnodesRequestH\x00R\fmirrorZnodes\x12E\n" +
+	"\rreport_damage\x18\x87\x01 \x01(\v2\x1d.stave.v1.ReportDamageRequestH\x00R\freportDamage\x12E\n" +
+	"\rreport_sealed\x18\x88\x01 \x01(\v2\x1d.stave.v1.ReportSealedRequestH\x00R\freportSealed\x12E\n" +
+	"\rreport_server\x18\x89\x01 \x01(\v2\x1d.stave.v1.ReportServerRequestH\x00R\freportServer\x12Q\n" +
+	"\x11report_unassigned\x18\x8a\x01 \x01(\v2!.stave.v1.ReportUnassignedRequestH\x00R\x10reportUnassigned\x126\n" +
+	"\back_feed\x18\x8b\x01 \x01(\v2\x18.stave.v1.AckFeedRequestH\x00R\aackFeed\x12K\n" +
+	"\x0freport_rollback\x18\x8c\x01 \x01(\v2\x1f.stave.v1.ReportRollbackRequestH\x00R\x0ereportRollbackB\t\n" +
 	"\acommand\"z\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
@@ -1254,11 +1356,17 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*ImportZnodesRequest)(nil),       // 38: stave.v1.ImportZnodesRequest
 	(*RepairZnodesRequest)(nil),       // 39: stave.v1.RepairZnodesRequest
 	(*MirrorZnodesRequest)(nil),       // 40: stave.v1.MirrorZnodesRequest
-	(*Result)(nil),                    // 41: stave.v1.Result
-	(*Error)(nil),                     // 42: stave.v1.Error
-	(*ResponseHeader)(nil),            // 43: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 44: stave.v1.ClientRef
-	(*Limits)(nil),                    // 45: stave.v1.Limits
+	(*ReportDamageRequest)(nil),       // 41: stave.v1.ReportDamageRequest
+	(*ReportSealedRequest)(nil),       // 42: stave.v1.ReportSealedRequest
+	(*ReportServerRequest)(nil),       // 43: stave.v1.ReportServerRequest
+	(*ReportUnassignedRequest)(nil),   // 44: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),            // 45: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),     // 46: stave.v1.ReportRollbackRequest
+	(*Result)(nil),                    // 47: stave.v1.Result
+	(*Error)(nil),                     // 48: stave.v1.Error
+	(*ResponseHeader)(nil),            // 49: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 50: stave.v1.ClientRef
+	(*Limits)(nil),                    // 51: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1297,21 +1405,27 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	38, // 33: stave.v1.Command.import_znodes:type_name -> stave.v1.ImportZnodesRequest
 	39, // 34: stave.v1.Command.repair_znodes:type_name -> stave.v1.RepairZnodesRequest
 	40, // 35: stave.v1.Command.mirror_znodes:type_name -> stave.v1.MirrorZnodesRequest
-	0,  // 36: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 37: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	41, // 38: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	42, // 39: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	43, // 40: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 41: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	44, // 42: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	44, // 43: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	45, // 44: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	44, // 45: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	41, // 36: stave.v1.Command.report_damage:type_name -> stave.v1.ReportDamageRequest
+	42, // 37: stave.v1.Command.report_sealed:type_name -> stave.v1.ReportSealedRequest
+	43, // 38: stave.v1.Command.report_server:type_name -> stave.v1.ReportServerRequest
+	44, // 39: stave.v1.Command.report_unassigned:type_name -> stave.v1.ReportUnassignedRequest
+	45, // 40: stave.v1.Command.ack_feed:type_name -> stave.v1.AckFeedRequest
+	46, // 41: stave.v1.Command.report_rollback:type_name -> stave.v1.ReportRollbackRequest
+	0,  // 42: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 43: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	47, // 44: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	48, // 45: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	49, // 46: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 47: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	50, // 48: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	50, // 49: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	51, // 50: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	50, // 51: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1366,6 +1480,12 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_ImportZnodes)(nil),
 		(*Command_RepairZnodes)(nil),
 		(*Command_MirrorZnodes)(nil),
+		(*Command_ReportDamage)(nil),
+		(*Command_ReportSealed)(nil),
+		(*Command_ReportServer)(nil),
+		(*Command_ReportUnassigned)(nil),
+		(*Command_AckFeed)(nil),
+		(*Command_ReportRollback)(nil),
 	}
 	file_stave_v1_commands_proto_msgTypes[3].OneofWrappers = []any{
 		(*CommandOutcome_Result)(nil),

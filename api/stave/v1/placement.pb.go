@@ -77,10 +77,9 @@ type ElectionReason int32
 
 const (
 	ElectionReason_ELECTION_REASON_UNSPECIFIED         ElectionReason = 0 // only reports whether each bucket has a leader
-	ElectionReason_ELECTION_REASON_PREFERRED           ElectionReason = 1 // elects the first replica if it is in sync
+	ElectionReason_ELECTION_REASON_PREFERRED           ElectionReason = 1 // elects the first replica if it is in sync; see Server.resigns
 	ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN ElectionReason = 2 // moves leadership away from server_id
 	ElectionReason_ELECTION_REASON_REPLICA             ElectionReason = 3 // elects server_id as the leader of one bucket
-	ElectionReason_ELECTION_REASON_BALANCE             ElectionReason = 4 // like PREFERRED, but sets BucketState.yield on shared storage
 )
 
 // Enum value maps for ElectionReason.
@@ -90,14 +89,12 @@ var (
 		1: "ELECTION_REASON_PREFERRED",
 		2: "ELECTION_REASON_CONTROLLED_SHUTDOWN",
 		3: "ELECTION_REASON_REPLICA",
-		4: "ELECTION_REASON_BALANCE",
 	}
 	ElectionReason_value = map[string]int32{
 		"ELECTION_REASON_UNSPECIFIED":         0,
 		"ELECTION_REASON_PREFERRED":           1,
 		"ELECTION_REASON_CONTROLLED_SHUTDOWN": 2,
 		"ELECTION_REASON_REPLICA":             3,
-		"ELECTION_REASON_BALANCE":             4,
 	}
 )
 
@@ -327,7 +324,6 @@ type ISRChange struct {
 	BucketEpoch      int32                  `protobuf:"varint,3,opt,name=bucket_epoch,json=bucketEpoch,proto3" json:"bucket_epoch,omitempty"`
 	CoordinatorEpoch int64                  `protobuf:"varint,4,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
 	Isr              []int32                `protobuf:"varint,5,rep,packed,name=isr,proto3" json:"isr,omitempty"`
-	Standby          []int32                `protobuf:"varint,6,rep,packed,name=standby,proto3" json:"standby,omitempty"`
 	// added names the incarnation that caught up, for each server that joins the ISR. The change is
 	// rejected if one of these servers has registered again.
 	Added []*Lease `protobuf:"bytes,7,rep,name=added,proto3" json:"added,omitempty"`
@@ -404,13 +400,6 @@ func (x *ISRChange) GetIsr() []int32 {
 	return nil
 }
 
-func (x *ISRChange) GetStandby() []int32 {
-	if x != nil {
-		return x.Standby
-	}
-	return nil
-}
-
 func (x *ISRChange) GetAdded() []*Lease {
 	if x != nil {
 		return x.Added
@@ -444,14 +433,8 @@ type LogReport struct {
 	// assignment_epoch and replicas are the latest replica list that the server has stored, if any.
 	AssignmentEpoch int32   `protobuf:"varint,5,opt,name=assignment_epoch,json=assignmentEpoch,proto3" json:"assignment_epoch,omitempty"`
 	Replicas        []int32 `protobuf:"varint,6,rep,packed,name=replicas,proto3" json:"replicas,omitempty"`
-	// If damaged is true, the replica has failed, and leaves the ISR. The bucket may have a leader. Of the other
-	// fields, only bucket and assignment_epoch are used, which must be the bucket's current one.
-	Damaged bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
-	// If seal is not 0, it is the Activation.seal of the bucket. The report then comes from the leader, and end_offset
-	// is the end of all rows. Of the other fields, only bucket and leader_epoch are used.
-	Seal          uint64 `protobuf:"varint,8,opt,name=seal,proto3" json:"seal,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *LogReport) Reset() {
@@ -526,35 +509,13 @@ func (x *LogReport) GetReplicas() []int32 {
 	return nil
 }
 
-func (x *LogReport) GetDamaged() bool {
-	if x != nil {
-		return x.Damaged
-	}
-	return false
-}
-
-func (x *LogReport) GetSeal() uint64 {
-	if x != nil {
-		return x.Seal
-	}
-	return 0
-}
-
 // ReportLogsRequest contains the logs that one tablet server reports.
 type ReportLogsRequest struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Logs        []*LogReport           `protobuf:"bytes,4,rep,name=logs,proto3" json:"logs,omitempty"`
-	// If inventory is true, the request has no logs, and replaces Server.orphans. unassigned then has one replica of
-	// each table or partition that the server stores without an assignment, up to 256.
-	Inventory  bool         `protobuf:"varint,5,opt,name=inventory,proto3" json:"inventory,omitempty"`
-	Unassigned []*BucketRef `protobuf:"bytes,6,rep,name=unassigned,proto3" json:"unassigned,omitempty"`
-	// If status is true, the request has no logs, and replaces Server.warnings and Server.checkpoint.
-	Status        bool     `protobuf:"varint,7,opt,name=status,proto3" json:"status,omitempty"`
-	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Checkpoint    uint64   `protobuf:"varint,9,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Logs          []*LogReport           `protobuf:"bytes,4,rep,name=logs,proto3" json:"logs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,37 +578,573 @@ func (x *ReportLogsRequest) GetLogs() []*LogReport {
 	return nil
 }
 
-func (x *ReportLogsRequest) GetInventory() bool {
-	if x != nil {
-		return x.Inventory
-	}
-	return false
+// DamagedReplica identifies a replica that has failed.
+type DamagedReplica struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bucket *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// assignment_epoch must be the bucket's current one.
+	AssignmentEpoch int32 `protobuf:"varint,2,opt,name=assignment_epoch,json=assignmentEpoch,proto3" json:"assignment_epoch,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
-func (x *ReportLogsRequest) GetUnassigned() []*BucketRef {
+func (x *DamagedReplica) Reset() {
+	*x = DamagedReplica{}
+	mi := &file_stave_v1_placement_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DamagedReplica) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DamagedReplica) ProtoMessage() {}
+
+func (x *DamagedReplica) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[4]
 	if x != nil {
-		return x.Unassigned
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DamagedReplica.ProtoReflect.Descriptor instead.
+func (*DamagedReplica) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DamagedReplica) GetBucket() *BucketRef {
+	if x != nil {
+		return x.Bucket
 	}
 	return nil
 }
 
-func (x *ReportLogsRequest) GetStatus() bool {
+func (x *DamagedReplica) GetAssignmentEpoch() int32 {
 	if x != nil {
-		return x.Status
+		return x.AssignmentEpoch
 	}
-	return false
+	return 0
 }
 
-func (x *ReportLogsRequest) GetWarnings() []string {
+// ReportDamageRequest contains the failed replicas of one tablet server.
+type ReportDamageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Replicas      []*DamagedReplica      `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportDamageRequest) Reset() {
+	*x = ReportDamageRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportDamageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportDamageRequest) ProtoMessage() {}
+
+func (x *ReportDamageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportDamageRequest.ProtoReflect.Descriptor instead.
+func (*ReportDamageRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReportDamageRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportDamageRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportDamageRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportDamageRequest) GetReplicas() []*DamagedReplica {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+// SealedEnd is the end of all rows of a bucket of a sealed partition.
+type SealedEnd struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bucket *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// leader_epoch is the epoch in which the server leads the bucket.
+	LeaderEpoch int32 `protobuf:"varint,2,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
+	// seal is the Activation.seal of the bucket.
+	Seal uint64 `protobuf:"varint,3,opt,name=seal,proto3" json:"seal,omitempty"`
+	// end_offset is the offset after the last record. end_epoch is the leader epoch of that record, 0 if there is no
+	// record, or -1 if the epoch is unknown.
+	EndOffset     int64 `protobuf:"varint,4,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	EndEpoch      int32 `protobuf:"varint,5,opt,name=end_epoch,json=endEpoch,proto3" json:"end_epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SealedEnd) Reset() {
+	*x = SealedEnd{}
+	mi := &file_stave_v1_placement_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SealedEnd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SealedEnd) ProtoMessage() {}
+
+func (x *SealedEnd) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SealedEnd.ProtoReflect.Descriptor instead.
+func (*SealedEnd) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *SealedEnd) GetBucket() *BucketRef {
+	if x != nil {
+		return x.Bucket
+	}
+	return nil
+}
+
+func (x *SealedEnd) GetLeaderEpoch() int32 {
+	if x != nil {
+		return x.LeaderEpoch
+	}
+	return 0
+}
+
+func (x *SealedEnd) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
+}
+
+func (x *SealedEnd) GetEndOffset() int64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
+func (x *SealedEnd) GetEndEpoch() int32 {
+	if x != nil {
+		return x.EndEpoch
+	}
+	return 0
+}
+
+// ReportSealedRequest contains the ends that one tablet server reports.
+type ReportSealedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Buckets       []*SealedEnd           `protobuf:"bytes,4,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportSealedRequest) Reset() {
+	*x = ReportSealedRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportSealedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportSealedRequest) ProtoMessage() {}
+
+func (x *ReportSealedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportSealedRequest.ProtoReflect.Descriptor instead.
+func (*ReportSealedRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ReportSealedRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportSealedRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportSealedRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportSealedRequest) GetBuckets() []*SealedEnd {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
+// ReportServerRequest contains the status of one tablet server.
+type ReportServerRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// warnings has up to 8 elements of up to 512 bytes.
+	Warnings      []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Checkpoint    uint64   `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportServerRequest) Reset() {
+	*x = ReportServerRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportServerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportServerRequest) ProtoMessage() {}
+
+func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportServerRequest.ProtoReflect.Descriptor instead.
+func (*ReportServerRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ReportServerRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportServerRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportServerRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportServerRequest) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
 	}
 	return nil
 }
 
-func (x *ReportLogsRequest) GetCheckpoint() uint64 {
+func (x *ReportServerRequest) GetCheckpoint() uint64 {
 	if x != nil {
 		return x.Checkpoint
+	}
+	return 0
+}
+
+// ReportUnassignedRequest lists the data that one tablet server stores without an assignment.
+type ReportUnassignedRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// replicas has one replica of each such table or partition, up to 256.
+	Replicas      []*BucketRef `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportUnassignedRequest) Reset() {
+	*x = ReportUnassignedRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportUnassignedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportUnassignedRequest) ProtoMessage() {}
+
+func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportUnassignedRequest.ProtoReflect.Descriptor instead.
+func (*ReportUnassignedRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ReportUnassignedRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportUnassignedRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportUnassignedRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportUnassignedRequest) GetReplicas() []*BucketRef {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+// AckFeedRequest contains the revision that a tablet server is about to store.
+type AckFeedRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// previous is the revision that the server's storage has recorded, or 0.
+	Previous uint64 `protobuf:"varint,4,opt,name=previous,proto3" json:"previous,omitempty"`
+	// seen is the revision of the feed update.
+	Seen          uint64 `protobuf:"varint,5,opt,name=seen,proto3" json:"seen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AckFeedRequest) Reset() {
+	*x = AckFeedRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AckFeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AckFeedRequest) ProtoMessage() {}
+
+func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AckFeedRequest.ProtoReflect.Descriptor instead.
+func (*AckFeedRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AckFeedRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *AckFeedRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *AckFeedRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *AckFeedRequest) GetPrevious() uint64 {
+	if x != nil {
+		return x.Previous
+	}
+	return 0
+}
+
+func (x *AckFeedRequest) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
+// ReportRollbackRequest contains what a tablet server's storage has recorded.
+type ReportRollbackRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Client   *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// cluster_id is the cluster that the server's data belongs to.
+	ClusterId string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// seen is the recorded revision. It must be below 2^53.
+	Seen          uint64 `protobuf:"varint,4,opt,name=seen,proto3" json:"seen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportRollbackRequest) Reset() {
+	*x = ReportRollbackRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportRollbackRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportRollbackRequest) ProtoMessage() {}
+
+func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportRollbackRequest.ProtoReflect.Descriptor instead.
+func (*ReportRollbackRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReportRollbackRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportRollbackRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportRollbackRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ReportRollbackRequest) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
 	}
 	return 0
 }
@@ -665,7 +1162,7 @@ type AdjustISRRequest struct {
 
 func (x *AdjustISRRequest) Reset() {
 	*x = AdjustISRRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[4]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +1174,7 @@ func (x *AdjustISRRequest) String() string {
 func (*AdjustISRRequest) ProtoMessage() {}
 
 func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[4]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +1187,7 @@ func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdjustISRRequest.ProtoReflect.Descriptor instead.
 func (*AdjustISRRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AdjustISRRequest) GetClient() *ClientRef {
@@ -731,13 +1228,16 @@ type ElectLeadersRequest struct {
 	// accept_data_loss allows ELECTION_REASON_REPLICA to elect a replica that may lack acknowledged
 	// rows, if the bucket has no leader. All other replicas then discard those rows.
 	AcceptDataLoss bool `protobuf:"varint,5,opt,name=accept_data_loss,json=acceptDataLoss,proto3" json:"accept_data_loss,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// stopped_incarnation is, for a controlled shutdown, the incarnation that has stopped serving all buckets for good,
+	// or 0 if an operator drains a running server.
+	StoppedIncarnation uint64 `protobuf:"varint,6,opt,name=stopped_incarnation,json=stoppedIncarnation,proto3" json:"stopped_incarnation,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ElectLeadersRequest) Reset() {
 	*x = ElectLeadersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[5]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +1249,7 @@ func (x *ElectLeadersRequest) String() string {
 func (*ElectLeadersRequest) ProtoMessage() {}
 
 func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[5]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +1262,7 @@ func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectLeadersRequest.ProtoReflect.Descriptor instead.
 func (*ElectLeadersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ElectLeadersRequest) GetClient() *ClientRef {
@@ -800,6 +1300,13 @@ func (x *ElectLeadersRequest) GetAcceptDataLoss() bool {
 	return false
 }
 
+func (x *ElectLeadersRequest) GetStoppedIncarnation() uint64 {
+	if x != nil {
+		return x.StoppedIncarnation
+	}
+	return 0
+}
+
 // ReassignRequest contains the moves to start. If Move.from is empty, the bucket's current replicas
 // are not checked.
 type ReassignRequest struct {
@@ -812,7 +1319,7 @@ type ReassignRequest struct {
 
 func (x *ReassignRequest) Reset() {
 	*x = ReassignRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[6]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +1331,7 @@ func (x *ReassignRequest) String() string {
 func (*ReassignRequest) ProtoMessage() {}
 
 func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[6]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +1344,7 @@ func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignRequest.ProtoReflect.Descriptor instead.
 func (*ReassignRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReassignRequest) GetClient() *ClientRef {
@@ -866,7 +1373,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[7]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +1385,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[7]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +1398,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PlanRebalanceRequest) GetConsistency() *Consistency {
@@ -923,7 +1430,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1442,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1455,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServerLoad) GetServerId() int32 {
@@ -1005,7 +1512,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1524,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1537,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PlanRebalanceResponse) GetHeader() *ResponseHeader {
@@ -1091,7 +1598,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1103,7 +1610,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1116,7 +1623,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StartRebalanceRequest) GetClient() *ClientRef {
@@ -1157,7 +1664,7 @@ type GetRebalanceRequest struct {
 
 func (x *GetRebalanceRequest) Reset() {
 	*x = GetRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1676,7 @@ func (x *GetRebalanceRequest) String() string {
 func (*GetRebalanceRequest) ProtoMessage() {}
 
 func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1689,7 @@ func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*GetRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetRebalanceRequest) GetConsistency() *Consistency {
@@ -1204,7 +1711,7 @@ type CancelRebalanceRequest struct {
 
 func (x *CancelRebalanceRequest) Reset() {
 	*x = CancelRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1723,7 @@ func (x *CancelRebalanceRequest) String() string {
 func (*CancelRebalanceRequest) ProtoMessage() {}
 
 func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1736,7 @@ func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*CancelRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CancelRebalanceRequest) GetClient() *ClientRef {
@@ -1265,7 +1772,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1784,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1797,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RebalanceResponse) GetHeader() *ResponseHeader {
@@ -1343,7 +1850,7 @@ type DeletionAck struct {
 
 func (x *DeletionAck) Reset() {
 	*x = DeletionAck{}
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1862,7 @@ func (x *DeletionAck) String() string {
 func (*DeletionAck) ProtoMessage() {}
 
 func (x *DeletionAck) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1875,7 @@ func (x *DeletionAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionAck.ProtoReflect.Descriptor instead.
 func (*DeletionAck) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeletionAck) GetTableId() uint64 {
@@ -1412,7 +1919,7 @@ type AckDeletionsRequest struct {
 
 func (x *AckDeletionsRequest) Reset() {
 	*x = AckDeletionsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1931,7 @@ func (x *AckDeletionsRequest) String() string {
 func (*AckDeletionsRequest) ProtoMessage() {}
 
 func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1944,7 @@ func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AckDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AckDeletionsRequest) GetClient() *ClientRef {
@@ -1484,7 +1991,7 @@ type FeedRequest struct {
 
 func (x *FeedRequest) Reset() {
 	*x = FeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +2003,7 @@ func (x *FeedRequest) String() string {
 func (*FeedRequest) ProtoMessage() {}
 
 func (x *FeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +2016,7 @@ func (x *FeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedRequest.ProtoReflect.Descriptor instead.
 func (*FeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FeedRequest) GetServerId() int32 {
@@ -1551,15 +2058,18 @@ type Activation struct {
 	BucketCount int32        `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	State       *BucketState `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	// seal is the Expiry.seal of a sealed partition, or 0. The leader must then reject writes, and report the end of
-	// the bucket with LogReport.seal.
-	Seal          uint64 `protobuf:"varint,6,opt,name=seal,proto3" json:"seal,omitempty"`
+	// the bucket with ReportSealed.
+	Seal uint64 `protobuf:"varint,6,opt,name=seal,proto3" json:"seal,omitempty"`
+	// creation is an opaque fingerprint that distinguishes two tables or partitions with the same ID. It is never 0, and
+	// a restore does not change it. Compare it only for equality.
+	Creation      uint64 `protobuf:"varint,7,opt,name=creation,proto3" json:"creation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Activation) Reset() {
 	*x = Activation{}
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +2081,7 @@ func (x *Activation) String() string {
 func (*Activation) ProtoMessage() {}
 
 func (x *Activation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +2094,7 @@ func (x *Activation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activation.ProtoReflect.Descriptor instead.
 func (*Activation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Activation) GetBucket() *BucketRef {
@@ -1629,6 +2139,13 @@ func (x *Activation) GetSeal() uint64 {
 	return 0
 }
 
+func (x *Activation) GetCreation() uint64 {
+	if x != nil {
+		return x.Creation
+	}
+	return 0
+}
+
 // TableEpoch is the layout epoch of a table. A server receives the epoch of every table for which
 // it hosts a replica, and of any table that is rescaled.
 type TableEpoch struct {
@@ -1644,7 +2161,7 @@ type TableEpoch struct {
 
 func (x *TableEpoch) Reset() {
 	*x = TableEpoch{}
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +2173,7 @@ func (x *TableEpoch) String() string {
 func (*TableEpoch) ProtoMessage() {}
 
 func (x *TableEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +2186,7 @@ func (x *TableEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableEpoch.ProtoReflect.Descriptor instead.
 func (*TableEpoch) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TableEpoch) GetTableId() uint64 {
@@ -1708,7 +2225,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +2237,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +2250,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Deletion) GetTableId() uint64 {
@@ -1780,7 +2297,7 @@ type FeedResponse struct {
 
 func (x *FeedResponse) Reset() {
 	*x = FeedResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +2309,7 @@ func (x *FeedResponse) String() string {
 func (*FeedResponse) ProtoMessage() {}
 
 func (x *FeedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +2322,7 @@ func (x *FeedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedResponse.ProtoReflect.Descriptor instead.
 func (*FeedResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FeedResponse) GetHeader() *ResponseHeader {
@@ -1894,14 +2411,21 @@ type RegisterServerRequest struct {
 	Clean               bool   `protobuf:"varint,9,opt,name=clean,proto3" json:"clean,omitempty"`
 	// cluster_id is the cluster that the server's data belongs to. Any other cluster rejects the request. If it is
 	// empty, the cluster must have issued previous_incarnation, or restored a record with this directory_id.
-	ClusterId     string `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClusterId string `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// seen is the revision that the server's storage has recorded, or 0; see AckFeed.
+	Seen uint64 `protobuf:"varint,11,opt,name=seen,proto3" json:"seen,omitempty"`
+	// resigns is true if the server follows BucketState.yield, so the cluster does not replace it as a leader while its
+	// lease is valid.
+	Resigns bool `protobuf:"varint,12,opt,name=resigns,proto3" json:"resigns,omitempty"`
+	// replaces_incarnation is the earlier incarnation that the caller knows to have stopped serving.
+	ReplacesIncarnation uint64 `protobuf:"varint,13,opt,name=replaces_incarnation,json=replacesIncarnation,proto3" json:"replaces_incarnation,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *RegisterServerRequest) Reset() {
 	*x = RegisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +2437,7 @@ func (x *RegisterServerRequest) String() string {
 func (*RegisterServerRequest) ProtoMessage() {}
 
 func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +2450,7 @@ func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterServerRequest.ProtoReflect.Descriptor instead.
 func (*RegisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RegisterServerRequest) GetClient() *ClientRef {
@@ -1999,6 +2523,27 @@ func (x *RegisterServerRequest) GetClusterId() string {
 	return ""
 }
 
+func (x *RegisterServerRequest) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
+func (x *RegisterServerRequest) GetResigns() bool {
+	if x != nil {
+		return x.Resigns
+	}
+	return false
+}
+
+func (x *RegisterServerRequest) GetReplacesIncarnation() uint64 {
+	if x != nil {
+		return x.ReplacesIncarnation
+	}
+	return 0
+}
+
 // ServerResponse contains the record of one tablet server. The result field is only set in response
 // to a write.
 type ServerResponse struct {
@@ -2012,7 +2557,7 @@ type ServerResponse struct {
 
 func (x *ServerResponse) Reset() {
 	*x = ServerResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2569,7 @@ func (x *ServerResponse) String() string {
 func (*ServerResponse) ProtoMessage() {}
 
 func (x *ServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2582,7 @@ func (x *ServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerResponse.ProtoReflect.Descriptor instead.
 func (*ServerResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ServerResponse) GetHeader() *ResponseHeader {
@@ -2072,7 +2617,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2629,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2642,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Lease) GetServerId() int32 {
@@ -2124,7 +2669,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2681,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2694,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KeepAliveRequest) GetLeases() []*Lease {
@@ -2170,7 +2715,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2727,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2740,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -2230,7 +2775,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2242,7 +2787,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2255,7 +2800,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -2297,7 +2842,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2854,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2867,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -2356,7 +2901,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2913,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2926,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -2425,7 +2970,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2982,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2995,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -2493,7 +3038,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +3050,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +3063,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -2581,7 +3126,7 @@ type ListBucketsRequest struct {
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2593,7 +3138,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2606,7 +3151,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -2679,7 +3224,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2691,7 +3236,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2704,7 +3249,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Bucket) GetTable() string {
@@ -2776,7 +3321,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3333,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3346,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -2837,7 +3382,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +3394,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +3407,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -2889,17 +3434,16 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"server_ids\x18\x02 \x03(\x05R\tserverIds\x12%\n" +
 	"\x03tag\x18\x03 \x01(\x0e2\x13.stave.v1.ServerTagR\x03tag\x12\x16\n" +
-	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xbd\x02\n" +
+	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xa3\x02\n" +
 	"\tISRChange\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12!\n" +
 	"\fbucket_epoch\x18\x03 \x01(\x05R\vbucketEpoch\x12+\n" +
 	"\x11coordinator_epoch\x18\x04 \x01(\x03R\x10coordinatorEpoch\x12\x10\n" +
-	"\x03isr\x18\x05 \x03(\x05R\x03isr\x12\x18\n" +
-	"\astandby\x18\x06 \x03(\x05R\astandby\x12%\n" +
+	"\x03isr\x18\x05 \x03(\x05R\x03isr\x12%\n" +
 	"\x05added\x18\a \x03(\v2\x0f.stave.v1.LeaseR\x05added\x12\x16\n" +
 	"\x06resign\x18\b \x01(\bR\x06resign\x12%\n" +
-	"\x05stall\x18\t \x01(\x0e2\x0f.stave.v1.StallR\x05stall\"\x8e\x02\n" +
+	"\x05stall\x18\t \x01(\x0e2\x0f.stave.v1.StallR\x05stall\"\xe0\x01\n" +
 	"\tLogReport\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12\x1d\n" +
@@ -2908,34 +3452,69 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\x04 \x01(\x03R\tendOffset\x12)\n" +
 	"\x10assignment_epoch\x18\x05 \x01(\x05R\x0fassignmentEpoch\x12\x1a\n" +
-	"\breplicas\x18\x06 \x03(\x05R\breplicas\x12\x18\n" +
-	"\adamaged\x18\a \x01(\bR\adamaged\x12\x12\n" +
-	"\x04seal\x18\b \x01(\x04R\x04seal\"\xcf\x02\n" +
+	"\breplicas\x18\x06 \x03(\x05R\breplicas\"\xa8\x01\n" +
 	"\x11ReportLogsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12'\n" +
-	"\x04logs\x18\x04 \x03(\v2\x13.stave.v1.LogReportR\x04logs\x12\x1c\n" +
-	"\tinventory\x18\x05 \x01(\bR\tinventory\x123\n" +
+	"\x04logs\x18\x04 \x03(\v2\x13.stave.v1.LogReportR\x04logs\"h\n" +
+	"\x0eDamagedReplica\x12+\n" +
+	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12)\n" +
+	"\x10assignment_epoch\x18\x02 \x01(\x05R\x0fassignmentEpoch\"\xb7\x01\n" +
+	"\x13ReportDamageRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x124\n" +
+	"\breplicas\x18\x04 \x03(\v2\x18.stave.v1.DamagedReplicaR\breplicas\"\xab\x01\n" +
+	"\tSealedEnd\x12+\n" +
+	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
+	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x12\x12\n" +
+	"\x04seal\x18\x03 \x01(\x04R\x04seal\x12\x1d\n" +
 	"\n" +
-	"unassigned\x18\x06 \x03(\v2\x13.stave.v1.BucketRefR\n" +
-	"unassigned\x12\x16\n" +
-	"\x06status\x18\a \x01(\bR\x06status\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\x12\x1e\n" +
+	"end_offset\x18\x04 \x01(\x03R\tendOffset\x12\x1b\n" +
+	"\tend_epoch\x18\x05 \x01(\x05R\bendEpoch\"\xb0\x01\n" +
+	"\x13ReportSealedRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
+	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xbd\x01\n" +
+	"\x13ReportServerRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x12\x1e\n" +
 	"\n" +
-	"checkpoint\x18\t \x01(\x04R\n" +
-	"checkpoint\"\xad\x01\n" +
+	"checkpoint\x18\x05 \x01(\x04R\n" +
+	"checkpoint\"\xb6\x01\n" +
+	"\x17ReportUnassignedRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12/\n" +
+	"\breplicas\x18\x04 \x03(\v2\x13.stave.v1.BucketRefR\breplicas\"\xac\x01\n" +
+	"\x0eAckFeedRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12\x1a\n" +
+	"\bprevious\x18\x04 \x01(\x04R\bprevious\x12\x12\n" +
+	"\x04seen\x18\x05 \x01(\x04R\x04seen\"\x94\x01\n" +
+	"\x15ReportRollbackRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04seen\x18\x04 \x01(\x04R\x04seen\"\xad\x01\n" +
 	"\x10AdjustISRRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
-	"\achanges\x18\x04 \x03(\v2\x13.stave.v1.ISRChangeR\achanges\"\xfd\x01\n" +
+	"\achanges\x18\x04 \x03(\v2\x13.stave.v1.ISRChangeR\achanges\"\xae\x02\n" +
 	"\x13ElectLeadersRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x120\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x18.stave.v1.ElectionReasonR\x06reason\x12-\n" +
 	"\abuckets\x18\x03 \x03(\v2\x13.stave.v1.BucketRefR\abuckets\x12 \n" +
 	"\tserver_id\x18\x04 \x01(\x05H\x00R\bserverId\x88\x01\x01\x12(\n" +
-	"\x10accept_data_loss\x18\x05 \x01(\bR\x0eacceptDataLossB\f\n" +
+	"\x10accept_data_loss\x18\x05 \x01(\bR\x0eacceptDataLoss\x12/\n" +
+	"\x13stopped_incarnation\x18\x06 \x01(\x04R\x12stoppedIncarnationB\f\n" +
 	"\n" +
 	"_server_id\"d\n" +
 	"\x0fReassignRequest\x12+\n" +
@@ -2991,7 +3570,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12(\n" +
 	"\rfrom_revision\x18\x03 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x12F\n" +
 	"\x13cluster_incarnation\x18\x04 \x01(\v2\x15.stave.v1.IncarnationR\x12clusterIncarnationB\x10\n" +
-	"\x0e_from_revision\"\xd1\x01\n" +
+	"\x0e_from_revision\"\xed\x01\n" +
 	"\n" +
 	"Activation\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x14\n" +
@@ -2999,7 +3578,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\x04 \x01(\x05R\vbucketCount\x12+\n" +
 	"\x05state\x18\x05 \x01(\v2\x15.stave.v1.BucketStateR\x05state\x12\x12\n" +
-	"\x04seal\x18\x06 \x01(\x04R\x04seal\"d\n" +
+	"\x04seal\x18\x06 \x01(\x04R\x04seal\x12\x1a\n" +
+	"\bcreation\x18\a \x01(\x04R\bcreation\"d\n" +
 	"\n" +
 	"TableEpoch\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12!\n" +
@@ -3020,7 +3600,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
-	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xe8\x02\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xc9\x03\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -3033,7 +3613,10 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x05clean\x18\t \x01(\bR\x05clean\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\n" +
-	" \x01(\tR\tclusterId\"\x96\x01\n" +
+	" \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04seen\x18\v \x01(\x04R\x04seen\x12\x18\n" +
+	"\aresigns\x18\f \x01(\bR\aresigns\x121\n" +
+	"\x14replaces_incarnation\x18\r \x01(\x04R\x13replacesIncarnation\"\x96\x01\n" +
 	"\x0eServerResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12(\n" +
@@ -3100,13 +3683,12 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x05Stall\x12\x15\n" +
 	"\x11STALL_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSTALL_FOLLOWERS\x10\x01\x12\x11\n" +
-	"\rSTALL_STORAGE\x10\x02*\xb3\x01\n" +
+	"\rSTALL_STORAGE\x10\x02*\x96\x01\n" +
 	"\x0eElectionReason\x12\x1f\n" +
 	"\x1bELECTION_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19ELECTION_REASON_PREFERRED\x10\x01\x12'\n" +
 	"#ELECTION_REASON_CONTROLLED_SHUTDOWN\x10\x02\x12\x1b\n" +
-	"\x17ELECTION_REASON_REPLICA\x10\x03\x12\x1b\n" +
-	"\x17ELECTION_REASON_BALANCE\x10\x04*\x84\x01\n" +
+	"\x17ELECTION_REASON_REPLICA\x10\x03*\x84\x01\n" +
 	"\tMovePhase\x12\x1a\n" +
 	"\x16MOVE_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12MOVE_PHASE_WAITING\x10\x01\x12\x16\n" +
@@ -3118,7 +3700,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x15BUCKET_HEALTH_HEALTHY\x10\x01\x12\"\n" +
 	"\x1eBUCKET_HEALTH_UNDER_REPLICATED\x10\x02\x12\x1f\n" +
 	"\x1bBUCKET_HEALTH_BELOW_MIN_ISR\x10\x03\x12\x1c\n" +
-	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xfc\x0e\n" +
+	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xd6\x14\n" +
 	"\tPlacement\x12o\n" +
 	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\x1a\x17/v1/servers/{server_id}\x12f\n" +
 	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/servers:keepalive\x12o\n" +
@@ -3131,7 +3713,13 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"TagServers\x12\x1b.stave.v1.TagServersRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/servers:tag\x12n\n" +
 	"\tAdjustISR\x12\x1a.stave.v1.AdjustISRRequest\x1a\x17.stave.v1.WriteResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/servers/{server_id}:adjustIsr\x12q\n" +
 	"\n" +
-	"ReportLogs\x12\x1b.stave.v1.ReportLogsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/servers/{server_id}:reportLogs\x12d\n" +
+	"ReportLogs\x12\x1b.stave.v1.ReportLogsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/servers/{server_id}:reportLogs\x12w\n" +
+	"\fReportDamage\x12\x1d.stave.v1.ReportDamageRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportDamage\x12w\n" +
+	"\fReportSealed\x12\x1d.stave.v1.ReportSealedRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportSealed\x12w\n" +
+	"\fReportServer\x12\x1d.stave.v1.ReportServerRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportServer\x12\x83\x01\n" +
+	"\x10ReportUnassigned\x12!.stave.v1.ReportUnassignedRequest\x1a\x17.stave.v1.WriteResponse\"3\x82\xd3\xe4\x93\x02-:\x01*\"(/v1/servers/{server_id}:reportUnassigned\x12h\n" +
+	"\aAckFeed\x12\x18.stave.v1.AckFeedRequest\x1a\x17.stave.v1.WriteResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/servers/{server_id}:ackFeed\x12}\n" +
+	"\x0eReportRollback\x12\x1f.stave.v1.ReportRollbackRequest\x1a\x17.stave.v1.WriteResponse\"1\x82\xd3\xe4\x93\x02+:\x01*\"&/v1/servers/{server_id}:reportRollback\x12d\n" +
 	"\fElectLeaders\x12\x1d.stave.v1.ElectLeadersRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/servers:elect\x12c\n" +
 	"\bReassign\x12\x19.stave.v1.ReassignRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/servers:reassign\x12l\n" +
 	"\rPlanRebalance\x12\x1e.stave.v1.PlanRebalanceRequest\x1a\x1f.stave.v1.PlanRebalanceResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/rebalance/plan\x12h\n" +
@@ -3154,7 +3742,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -3164,154 +3752,184 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*ISRChange)(nil),               // 5: stave.v1.ISRChange
 	(*LogReport)(nil),               // 6: stave.v1.LogReport
 	(*ReportLogsRequest)(nil),       // 7: stave.v1.ReportLogsRequest
-	(*AdjustISRRequest)(nil),        // 8: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 9: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 10: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 11: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 12: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 13: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 14: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 15: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 16: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 17: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 18: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 19: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 20: stave.v1.FeedRequest
-	(*Activation)(nil),              // 21: stave.v1.Activation
-	(*TableEpoch)(nil),              // 22: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 23: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 24: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 25: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 26: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 27: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 28: stave.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),       // 29: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 30: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 31: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 32: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 33: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 34: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 35: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 36: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 37: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 38: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 39: stave.v1.ClientRef
-	(ServerTag)(0),                  // 40: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 41: stave.v1.BucketRef
-	(*Move)(nil),                    // 42: stave.v1.Move
-	(*Consistency)(nil),             // 43: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 44: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 45: stave.v1.Result
-	(*Rebalance)(nil),               // 46: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 47: stave.v1.Incarnation
-	(*BucketState)(nil),             // 48: stave.v1.BucketState
-	(*PastPartition)(nil),           // 49: stave.v1.PastPartition
-	(ServerStorage)(0),              // 50: stave.v1.ServerStorage
-	(*Server)(nil),                  // 51: stave.v1.Server
-	(*WriteResponse)(nil),           // 52: stave.v1.WriteResponse
+	(*DamagedReplica)(nil),          // 8: stave.v1.DamagedReplica
+	(*ReportDamageRequest)(nil),     // 9: stave.v1.ReportDamageRequest
+	(*SealedEnd)(nil),               // 10: stave.v1.SealedEnd
+	(*ReportSealedRequest)(nil),     // 11: stave.v1.ReportSealedRequest
+	(*ReportServerRequest)(nil),     // 12: stave.v1.ReportServerRequest
+	(*ReportUnassignedRequest)(nil), // 13: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),          // 14: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),   // 15: stave.v1.ReportRollbackRequest
+	(*AdjustISRRequest)(nil),        // 16: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 17: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 18: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 19: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 20: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 21: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 22: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 23: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 24: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 25: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 26: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 27: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 28: stave.v1.FeedRequest
+	(*Activation)(nil),              // 29: stave.v1.Activation
+	(*TableEpoch)(nil),              // 30: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 31: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 32: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 33: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 34: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 35: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 36: stave.v1.KeepAliveRequest
+	(*KeepAliveResponse)(nil),       // 37: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 38: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 39: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 40: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 41: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 42: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 43: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 44: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 45: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 46: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 47: stave.v1.ClientRef
+	(ServerTag)(0),                  // 48: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 49: stave.v1.BucketRef
+	(*Move)(nil),                    // 50: stave.v1.Move
+	(*Consistency)(nil),             // 51: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 52: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 53: stave.v1.Result
+	(*Rebalance)(nil),               // 54: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 55: stave.v1.Incarnation
+	(*BucketState)(nil),             // 56: stave.v1.BucketState
+	(*PastPartition)(nil),           // 57: stave.v1.PastPartition
+	(ServerStorage)(0),              // 58: stave.v1.ServerStorage
+	(*Server)(nil),                  // 59: stave.v1.Server
+	(*WriteResponse)(nil),           // 60: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	39, // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	40, // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	41, // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	27, // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	47, // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	48, // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	49, // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	35, // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
 	0,  // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	41, // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	39, // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	49, // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	47, // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	6,  // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	41, // 8: stave.v1.ReportLogsRequest.unassigned:type_name -> stave.v1.BucketRef
-	39, // 9: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,  // 10: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	39, // 11: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,  // 12: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	41, // 13: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	39, // 14: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	42, // 15: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	43, // 16: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	44, // 17: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	42, // 18: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	12, // 19: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	41, // 20: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	39, // 21: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	42, // 22: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	43, // 23: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	39, // 24: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	44, // 25: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	45, // 26: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	46, // 27: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,  // 28: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	39, // 29: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	18, // 30: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	47, // 31: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	41, // 32: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	48, // 33: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	44, // 34: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	22, // 35: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	21, // 36: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	23, // 37: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	41, // 38: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	49, // 39: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	39, // 40: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	50, // 41: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	44, // 42: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	45, // 43: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	51, // 44: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	27, // 45: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	44, // 46: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	27, // 47: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	39, // 48: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	43, // 49: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	43, // 50: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	44, // 51: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	51, // 52: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	33, // 53: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	43, // 54: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,  // 55: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	48, // 56: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	44, // 57: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	36, // 58: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	39, // 59: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	25, // 60: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	28, // 61: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	30, // 62: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	31, // 63: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	32, // 64: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	35, // 65: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	38, // 66: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,  // 67: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	8,  // 68: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,  // 69: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,  // 70: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	10, // 71: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	11, // 72: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	14, // 73: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	15, // 74: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	16, // 75: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	19, // 76: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	20, // 77: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	26, // 78: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	29, // 79: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	52, // 80: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	26, // 81: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	34, // 82: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	37, // 83: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	52, // 84: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	52, // 85: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	52, // 86: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	52, // 87: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	52, // 88: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	17, // 89: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	13, // 90: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	17, // 91: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	17, // 92: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	17, // 93: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	52, // 94: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	24, // 95: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	78, // [78:96] is the sub-list for method output_type
-	60, // [60:78] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	49, // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	47, // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	8,  // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
+	49, // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	47, // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	10, // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
+	47, // 14: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	47, // 15: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	49, // 16: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	47, // 17: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	47, // 18: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	47, // 19: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,  // 20: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	47, // 21: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,  // 22: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	49, // 23: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	47, // 24: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	50, // 25: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	51, // 26: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	52, // 27: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	50, // 28: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	20, // 29: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	49, // 30: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	47, // 31: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	50, // 32: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	51, // 33: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	47, // 34: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	52, // 35: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	53, // 36: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	54, // 37: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,  // 38: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	47, // 39: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	26, // 40: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	55, // 41: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	49, // 42: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	56, // 43: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	52, // 44: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 45: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	29, // 46: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	31, // 47: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	49, // 48: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	57, // 49: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	47, // 50: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	58, // 51: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	52, // 52: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	53, // 53: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	59, // 54: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	35, // 55: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	52, // 56: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 57: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	47, // 58: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	51, // 59: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	51, // 60: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	52, // 61: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	59, // 62: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	41, // 63: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	51, // 64: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,  // 65: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	56, // 66: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	52, // 67: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	44, // 68: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	47, // 69: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	33, // 70: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	36, // 71: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	38, // 72: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	39, // 73: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	40, // 74: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	43, // 75: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	46, // 76: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,  // 77: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	16, // 78: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,  // 79: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,  // 80: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11, // 81: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12, // 82: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	13, // 83: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	14, // 84: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	15, // 85: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	17, // 86: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	18, // 87: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	19, // 88: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	22, // 89: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	23, // 90: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	24, // 91: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	27, // 92: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	28, // 93: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	34, // 94: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	37, // 95: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	60, // 96: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	34, // 97: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	42, // 98: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	45, // 99: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	60, // 100: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	60, // 101: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	60, // 102: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	60, // 103: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	60, // 104: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	60, // 105: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	60, // 106: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	60, // 107: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	60, // 108: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	60, // 109: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	60, // 110: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	25, // 111: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	21, // 112: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	25, // 113: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	25, // 114: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	25, // 115: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	60, // 116: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	32, // 117: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	94, // [94:118] is the sub-list for method output_type
+	70, // [70:94] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -3322,19 +3940,19 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
-	file_stave_v1_placement_proto_msgTypes[5].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[16].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[19].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[26].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[32].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[13].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[22].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[24].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[34].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   35,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

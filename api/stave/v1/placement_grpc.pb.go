@@ -29,6 +29,12 @@ const (
 	Placement_TagServers_FullMethodName       = "/stave.v1.Placement/TagServers"
 	Placement_AdjustISR_FullMethodName        = "/stave.v1.Placement/AdjustISR"
 	Placement_ReportLogs_FullMethodName       = "/stave.v1.Placement/ReportLogs"
+	Placement_ReportDamage_FullMethodName     = "/stave.v1.Placement/ReportDamage"
+	Placement_ReportSealed_FullMethodName     = "/stave.v1.Placement/ReportSealed"
+	Placement_ReportServer_FullMethodName     = "/stave.v1.Placement/ReportServer"
+	Placement_ReportUnassigned_FullMethodName = "/stave.v1.Placement/ReportUnassigned"
+	Placement_AckFeed_FullMethodName          = "/stave.v1.Placement/AckFeed"
+	Placement_ReportRollback_FullMethodName   = "/stave.v1.Placement/ReportRollback"
 	Placement_ElectLeaders_FullMethodName     = "/stave.v1.Placement/ElectLeaders"
 	Placement_Reassign_FullMethodName         = "/stave.v1.Placement/Reassign"
 	Placement_PlanRebalance_FullMethodName    = "/stave.v1.Placement/PlanRebalance"
@@ -51,7 +57,8 @@ type PlacementClient interface {
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy
-	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered).
+	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered),
+	// INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (as for AckFeed).
 	RegisterServer(ctx context.Context, in *RegisterServerRequest, opts ...grpc.CallOption) (*ServerResponse, error)
 	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
 	// renewed because the registration was deleted, has expired or has a different incarnation. Those
@@ -89,6 +96,25 @@ type PlacementClient interface {
 	// report that satisfies a bucket's recovery condition elects its leader. Each report is accepted
 	// or rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportLogs(ctx context.Context, in *ReportLogsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportDamage removes failed replicas of the calling server from their ISRs. Each replica is accepted or rejected
+	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportDamage(ctx context.Context, in *ReportDamageRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
+	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportSealed(ctx context.Context, in *ReportSealedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
+	ReportServer(ctx context.Context, in *ReportServerRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
+	// exist. Errors: as for AdjustISR.
+	ReportUnassigned(ctx context.Context, in *ReportUnassignedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
+	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
+	// cluster's state went back; call ReportRollback), INVALID_ARGUMENT (seen is a future revision), and as for AdjustISR.
+	AckFeed(ctx context.Context, in *AckFeedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportRollback sets ClusterState.rollback if seen exceeds Server.seen and cluster_id is this cluster's. Otherwise, it
+	// changes nothing. It needs no lease. Until a snapshot is restored, the cluster then renews no tablet server lease, and
+	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK.
+	ReportRollback(ctx context.Context, in *ReportRollbackRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
 	// bucket again. For a shutdown,
@@ -257,6 +283,66 @@ func (c *placementClient) ReportLogs(ctx context.Context, in *ReportLogsRequest,
 	return out, nil
 }
 
+func (c *placementClient) ReportDamage(ctx context.Context, in *ReportDamageRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportDamage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) ReportSealed(ctx context.Context, in *ReportSealedRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportSealed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) ReportServer(ctx context.Context, in *ReportServerRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportServer_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) ReportUnassigned(ctx context.Context, in *ReportUnassignedRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportUnassigned_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) AckFeed(ctx context.Context, in *AckFeedRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_AckFeed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) ReportRollback(ctx context.Context, in *ReportRollbackRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportRollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementClient) ElectLeaders(ctx context.Context, in *ElectLeadersRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
@@ -358,7 +444,8 @@ type PlacementServer interface {
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy
-	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered).
+	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered),
+	// INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (as for AckFeed).
 	RegisterServer(context.Context, *RegisterServerRequest) (*ServerResponse, error)
 	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
 	// renewed because the registration was deleted, has expired or has a different incarnation. Those
@@ -396,6 +483,25 @@ type PlacementServer interface {
 	// report that satisfies a bucket's recovery condition elects its leader. Each report is accepted
 	// or rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportLogs(context.Context, *ReportLogsRequest) (*WriteResponse, error)
+	// ReportDamage removes failed replicas of the calling server from their ISRs. Each replica is accepted or rejected
+	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportDamage(context.Context, *ReportDamageRequest) (*WriteResponse, error)
+	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
+	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error)
+	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
+	ReportServer(context.Context, *ReportServerRequest) (*WriteResponse, error)
+	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
+	// exist. Errors: as for AdjustISR.
+	ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error)
+	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
+	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
+	// cluster's state went back; call ReportRollback), INVALID_ARGUMENT (seen is a future revision), and as for AdjustISR.
+	AckFeed(context.Context, *AckFeedRequest) (*WriteResponse, error)
+	// ReportRollback sets ClusterState.rollback if seen exceeds Server.seen and cluster_id is this cluster's. Otherwise, it
+	// changes nothing. It needs no lease. Until a snapshot is restored, the cluster then renews no tablet server lease, and
+	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK.
+	ReportRollback(context.Context, *ReportRollbackRequest) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
 	// bucket again. For a shutdown,
@@ -475,6 +581,24 @@ func (UnimplementedPlacementServer) AdjustISR(context.Context, *AdjustISRRequest
 }
 func (UnimplementedPlacementServer) ReportLogs(context.Context, *ReportLogsRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportLogs not implemented")
+}
+func (UnimplementedPlacementServer) ReportDamage(context.Context, *ReportDamageRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportDamage not implemented")
+}
+func (UnimplementedPlacementServer) ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportSealed not implemented")
+}
+func (UnimplementedPlacementServer) ReportServer(context.Context, *ReportServerRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportServer not implemented")
+}
+func (UnimplementedPlacementServer) ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportUnassigned not implemented")
+}
+func (UnimplementedPlacementServer) AckFeed(context.Context, *AckFeedRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AckFeed not implemented")
+}
+func (UnimplementedPlacementServer) ReportRollback(context.Context, *ReportRollbackRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportRollback not implemented")
 }
 func (UnimplementedPlacementServer) ElectLeaders(context.Context, *ElectLeadersRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ElectLeaders not implemented")
@@ -687,6 +811,114 @@ func _Placement_ReportLogs_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Placement_ReportDamage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportDamageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportDamage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportDamage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportDamage(ctx, req.(*ReportDamageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_ReportSealed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportSealedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportSealed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportSealed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportSealed(ctx, req.(*ReportSealedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_ReportServer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportServerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportServer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportServer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportServer(ctx, req.(*ReportServerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_ReportUnassigned_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportUnassignedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportUnassigned(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportUnassigned_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportUnassigned(ctx, req.(*ReportUnassignedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_AckFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AckFeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).AckFeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_AckFeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).AckFeed(ctx, req.(*AckFeedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_ReportRollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportRollbackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportRollback(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportRollback_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportRollback(ctx, req.(*ReportRollbackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Placement_ElectLeaders_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ElectLeadersRequest)
 	if err := dec(in); err != nil {
@@ -862,6 +1094,30 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportLogs",
 			Handler:    _Placement_ReportLogs_Handler,
+		},
+		{
+			MethodName: "ReportDamage",
+			Handler:    _Placement_ReportDamage_Handler,
+		},
+		{
+			MethodName: "ReportSealed",
+			Handler:    _Placement_ReportSealed_Handler,
+		},
+		{
+			MethodName: "ReportServer",
+			Handler:    _Placement_ReportServer_Handler,
+		},
+		{
+			MethodName: "ReportUnassigned",
+			Handler:    _Placement_ReportUnassigned_Handler,
+		},
+		{
+			MethodName: "AckFeed",
+			Handler:    _Placement_AckFeed_Handler,
+		},
+		{
+			MethodName: "ReportRollback",
+			Handler:    _Placement_ReportRollback_Handler,
 		},
 		{
 			MethodName: "ElectLeaders",

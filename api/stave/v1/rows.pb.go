@@ -77,10 +77,9 @@ func (Recovery) EnumDescriptor() ([]byte, []int) {
 type ServerStorage int32
 
 const (
-	ServerStorage_SERVER_STORAGE_UNSPECIFIED  ServerStorage = 0 // a local disk on which acknowledged writes may not be synced yet
-	ServerStorage_SERVER_STORAGE_SYNCED       ServerStorage = 1 // a local disk on which writes are synced before they are acknowledged
-	ServerStorage_SERVER_STORAGE_SHARED       ServerStorage = 2 // storage that all servers access
-	ServerStorage_SERVER_STORAGE_UNREPLICATED ServerStorage = 3 // a local disk whose data is not copied to other servers
+	ServerStorage_SERVER_STORAGE_UNSPECIFIED ServerStorage = 0 // a local disk on which acknowledged writes may not be synced yet
+	ServerStorage_SERVER_STORAGE_SYNCED      ServerStorage = 1 // a local disk on which writes are synced before they are acknowledged
+	ServerStorage_SERVER_STORAGE_SHARED      ServerStorage = 2 // storage that all servers access
 )
 
 // Enum value maps for ServerStorage.
@@ -89,13 +88,11 @@ var (
 		0: "SERVER_STORAGE_UNSPECIFIED",
 		1: "SERVER_STORAGE_SYNCED",
 		2: "SERVER_STORAGE_SHARED",
-		3: "SERVER_STORAGE_UNREPLICATED",
 	}
 	ServerStorage_value = map[string]int32{
-		"SERVER_STORAGE_UNSPECIFIED":  0,
-		"SERVER_STORAGE_SYNCED":       1,
-		"SERVER_STORAGE_SHARED":       2,
-		"SERVER_STORAGE_UNREPLICATED": 3,
+		"SERVER_STORAGE_UNSPECIFIED": 0,
+		"SERVER_STORAGE_SYNCED":      1,
+		"SERVER_STORAGE_SHARED":      2,
 	}
 )
 
@@ -495,10 +492,15 @@ type ClusterState struct {
 	GroupId string `protobuf:"bytes,20,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
 	// awaits_restore is true while the cluster serves no application, because it was created to receive a snapshot.
 	AwaitsRestore bool `protobuf:"varint,21,opt,name=awaits_restore,json=awaitsRestore,proto3" json:"awaits_restore,omitempty"`
-	// takeover_time_ms is when this Raft group took cluster_id from a snapshot, or 0 if it created the ID.
-	TakeoverTimeMs int64 `protobuf:"varint,22,opt,name=takeover_time_ms,json=takeoverTimeMs,proto3" json:"takeover_time_ms,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// previous_group_id is the Raft group of the snapshot from which this group took cluster_id or was copied. It is
+	// empty if there is none.
+	PreviousGroupId string `protobuf:"bytes,22,opt,name=previous_group_id,json=previousGroupId,proto3" json:"previous_group_id,omitempty"`
+	// seen_floor stands in for Server.seen if a tablet server has no record.
+	SeenFloor uint64 `protobuf:"varint,23,opt,name=seen_floor,json=seenFloor,proto3" json:"seen_floor,omitempty"`
+	// rollback is set from an accepted Placement.ReportRollback until the next restore.
+	Rollback      *Rollback `protobuf:"bytes,24,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterState) Reset() {
@@ -678,9 +680,77 @@ func (x *ClusterState) GetAwaitsRestore() bool {
 	return false
 }
 
-func (x *ClusterState) GetTakeoverTimeMs() int64 {
+func (x *ClusterState) GetPreviousGroupId() string {
 	if x != nil {
-		return x.TakeoverTimeMs
+		return x.PreviousGroupId
+	}
+	return ""
+}
+
+func (x *ClusterState) GetSeenFloor() uint64 {
+	if x != nil {
+		return x.SeenFloor
+	}
+	return 0
+}
+
+func (x *ClusterState) GetRollback() *Rollback {
+	if x != nil {
+		return x.Rollback
+	}
+	return nil
+}
+
+// Rollback is the evidence that the cluster's state went back: a tablet server has stored a revision that the cluster
+// does not remember.
+type Rollback struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Seen          uint64                 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rollback) Reset() {
+	*x = Rollback{}
+	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rollback) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rollback) ProtoMessage() {}
+
+func (x *Rollback) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rollback.ProtoReflect.Descriptor instead.
+func (*Rollback) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Rollback) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *Rollback) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
 	}
 	return 0
 }
@@ -698,7 +768,7 @@ type GracePeriod struct {
 
 func (x *GracePeriod) Reset() {
 	*x = GracePeriod{}
-	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	mi := &file_stave_v1_rows_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +780,7 @@ func (x *GracePeriod) String() string {
 func (*GracePeriod) ProtoMessage() {}
 
 func (x *GracePeriod) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	mi := &file_stave_v1_rows_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +793,7 @@ func (x *GracePeriod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GracePeriod.ProtoReflect.Descriptor instead.
 func (*GracePeriod) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GracePeriod) GetExpireTimeMs() int64 {
@@ -760,7 +830,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_stave_v1_rows_proto_msgTypes[4]
+	mi := &file_stave_v1_rows_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +842,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[4]
+	mi := &file_stave_v1_rows_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +855,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Database) GetName() string {
@@ -858,7 +928,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_stave_v1_rows_proto_msgTypes[5]
+	mi := &file_stave_v1_rows_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +940,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[5]
+	mi := &file_stave_v1_rows_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +953,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Column) GetId() uint32 {
@@ -925,7 +995,7 @@ type Schema struct {
 
 func (x *Schema) Reset() {
 	*x = Schema{}
-	mi := &file_stave_v1_rows_proto_msgTypes[6]
+	mi := &file_stave_v1_rows_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1007,7 @@ func (x *Schema) String() string {
 func (*Schema) ProtoMessage() {}
 
 func (x *Schema) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[6]
+	mi := &file_stave_v1_rows_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1020,7 @@ func (x *Schema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schema.ProtoReflect.Descriptor instead.
 func (*Schema) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Schema) GetId() uint32 {
@@ -980,7 +1050,7 @@ type LayoutEntry struct {
 
 func (x *LayoutEntry) Reset() {
 	*x = LayoutEntry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[7]
+	mi := &file_stave_v1_rows_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1062,7 @@ func (x *LayoutEntry) String() string {
 func (*LayoutEntry) ProtoMessage() {}
 
 func (x *LayoutEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[7]
+	mi := &file_stave_v1_rows_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1075,7 @@ func (x *LayoutEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayoutEntry.ProtoReflect.Descriptor instead.
 func (*LayoutEntry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LayoutEntry) GetEpoch() uint64 {
@@ -1047,7 +1117,7 @@ type ImportID struct {
 
 func (x *ImportID) Reset() {
 	*x = ImportID{}
-	mi := &file_stave_v1_rows_proto_msgTypes[8]
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1059,7 +1129,7 @@ func (x *ImportID) String() string {
 func (*ImportID) ProtoMessage() {}
 
 func (x *ImportID) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[8]
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1072,7 +1142,7 @@ func (x *ImportID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportID.ProtoReflect.Descriptor instead.
 func (*ImportID) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ImportID) GetIncarnation() *Incarnation {
@@ -1102,15 +1172,14 @@ type BucketState struct {
 	// ready is false if all of the bucket's replicas were abandoned, until it has a live one.
 	Ready bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
 	// isr is empty while the bucket has no leader.
-	Isr     []int32 `protobuf:"varint,7,rep,packed,name=isr,proto3" json:"isr,omitempty"`
-	Standby []int32 `protobuf:"varint,8,rep,packed,name=standby,proto3" json:"standby,omitempty"`
+	Isr []int32 `protobuf:"varint,7,rep,packed,name=isr,proto3" json:"isr,omitempty"`
 	// min_isr is the smallest ISR with which the leader may commit records. A leader that commits
 	// with a smaller ISR can lose those records.
 	MinIsr int32 `protobuf:"varint,9,opt,name=min_isr,json=minIsr,proto3" json:"min_isr,omitempty"`
 	// assignment_epoch is the bucket epoch at which the replica list last changed, or 0.
 	AssignmentEpoch int32 `protobuf:"varint,10,opt,name=assignment_epoch,json=assignmentEpoch,proto3" json:"assignment_epoch,omitempty"`
 	// yield requests that the leader stop serving the bucket and then set ISRChange.resign. It is
-	// only used on shared storage.
+	// only set if the leader has Server.resigns.
 	Yield bool `protobuf:"varint,11,opt,name=yield,proto3" json:"yield,omitempty"`
 	// eligible lists the replicas outside the ISR that have every committed record. suspect lists the
 	// replicas that had every committed record until they restarted uncleanly. Both are empty unless
@@ -1131,7 +1200,7 @@ type BucketState struct {
 
 func (x *BucketState) Reset() {
 	*x = BucketState{}
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1212,7 @@ func (x *BucketState) String() string {
 func (*BucketState) ProtoMessage() {}
 
 func (x *BucketState) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1225,7 @@ func (x *BucketState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketState.ProtoReflect.Descriptor instead.
 func (*BucketState) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BucketState) GetReplicas() []int32 {
@@ -1204,13 +1273,6 @@ func (x *BucketState) GetReady() bool {
 func (x *BucketState) GetIsr() []int32 {
 	if x != nil {
 		return x.Isr
-	}
-	return nil
-}
-
-func (x *BucketState) GetStandby() []int32 {
-	if x != nil {
-		return x.Standby
 	}
 	return nil
 }
@@ -1292,7 +1354,7 @@ type LogEnd struct {
 
 func (x *LogEnd) Reset() {
 	*x = LogEnd{}
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1366,7 @@ func (x *LogEnd) String() string {
 func (*LogEnd) ProtoMessage() {}
 
 func (x *LogEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1379,7 @@ func (x *LogEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEnd.ProtoReflect.Descriptor instead.
 func (*LogEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LogEnd) GetServerId() int32 {
@@ -1351,7 +1413,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1425,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1438,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Assignment) GetBuckets() []*BucketState {
@@ -1438,7 +1500,7 @@ type Table struct {
 
 func (x *Table) Reset() {
 	*x = Table{}
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1450,7 +1512,7 @@ func (x *Table) String() string {
 func (*Table) ProtoMessage() {}
 
 func (x *Table) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1463,7 +1525,7 @@ func (x *Table) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Table.ProtoReflect.Descriptor instead.
 func (*Table) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Table) GetTableId() uint64 {
@@ -1649,7 +1711,7 @@ type PendingRescale struct {
 
 func (x *PendingRescale) Reset() {
 	*x = PendingRescale{}
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1661,7 +1723,7 @@ func (x *PendingRescale) String() string {
 func (*PendingRescale) ProtoMessage() {}
 
 func (x *PendingRescale) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1674,7 +1736,7 @@ func (x *PendingRescale) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRescale.ProtoReflect.Descriptor instead.
 func (*PendingRescale) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PendingRescale) GetBuckets() int32 {
@@ -1728,7 +1790,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +1802,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +1815,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Partition) GetPartitionId() uint64 {
@@ -1872,7 +1934,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1946,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +1959,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Expiry) GetSeal() uint64 {
@@ -1942,7 +2004,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2016,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2029,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -2024,15 +2086,20 @@ type Server struct {
 	Checkpoint uint64 `protobuf:"varint,18,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// stalls counts the recent periods in which the server could not commit, and stall_time_ms is the lease clock
 	// time of the last one. Each period doubles the time until leadership returns to the server.
-	Stalls        uint32 `protobuf:"varint,19,opt,name=stalls,proto3" json:"stalls,omitempty"`
-	StallTimeMs   int64  `protobuf:"varint,20,opt,name=stall_time_ms,json=stallTimeMs,proto3" json:"stall_time_ms,omitempty"`
+	Stalls      uint32 `protobuf:"varint,19,opt,name=stalls,proto3" json:"stalls,omitempty"`
+	StallTimeMs int64  `protobuf:"varint,20,opt,name=stall_time_ms,json=stallTimeMs,proto3" json:"stall_time_ms,omitempty"`
+	// seen is the highest revision that the server's storage may have recorded; see Placement.AckFeed. It changes
+	// without an event.
+	Seen uint64 `protobuf:"varint,21,opt,name=seen,proto3" json:"seen,omitempty"`
+	// resigns is as in RegisterServerRequest.
+	Resigns       bool `protobuf:"varint,22,opt,name=resigns,proto3" json:"resigns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2111,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2124,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -2200,6 +2267,20 @@ func (x *Server) GetStallTimeMs() int64 {
 	return 0
 }
 
+func (x *Server) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
+func (x *Server) GetResigns() bool {
+	if x != nil {
+		return x.Resigns
+	}
+	return false
+}
+
 // Member contains the information that a node most recently announced about itself.
 type Member struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2224,7 +2305,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2317,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2330,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Member) GetNodeId() string {
@@ -2346,7 +2427,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2358,7 +2439,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2371,7 +2452,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -2444,7 +2525,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2537,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2550,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Counter) GetName() string {
@@ -2504,7 +2585,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2597,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2610,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -2566,7 +2647,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2659,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2672,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -2676,7 +2757,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2769,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2782,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -2741,7 +2822,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2834,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2847,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -2814,7 +2895,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +2907,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +2920,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Rebalance) GetId() string {
@@ -2901,7 +2982,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2994,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3007,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -2997,7 +3078,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3090,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3103,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -3224,7 +3305,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"znodeBytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xa3\a\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xf4\a\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -3249,8 +3330,14 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fserver_grace\x18\x12 \x01(\v2\x15.stave.v1.GracePeriodR\vserverGrace\x121\n" +
 	"\x15restore_hold_until_ms\x18\x13 \x01(\x03R\x12restoreHoldUntilMs\x12\x19\n" +
 	"\bgroup_id\x18\x14 \x01(\tR\agroupId\x12%\n" +
-	"\x0eawaits_restore\x18\x15 \x01(\bR\rawaitsRestore\x12(\n" +
-	"\x10takeover_time_ms\x18\x16 \x01(\x03R\x0etakeoverTimeMs\"Y\n" +
+	"\x0eawaits_restore\x18\x15 \x01(\bR\rawaitsRestore\x12*\n" +
+	"\x11previous_group_id\x18\x16 \x01(\tR\x0fpreviousGroupId\x12\x1d\n" +
+	"\n" +
+	"seen_floor\x18\x17 \x01(\x04R\tseenFloor\x12.\n" +
+	"\brollback\x18\x18 \x01(\v2\x12.stave.v1.RollbackR\brollback\";\n" +
+	"\bRollback\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x12\n" +
+	"\x04seen\x18\x02 \x01(\x04R\x04seen\"Y\n" +
 	"\vGracePeriod\x12$\n" +
 	"\x0eexpire_time_ms\x18\x01 \x01(\x03R\fexpireTimeMs\x12$\n" +
 	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xfd\x02\n" +
@@ -3283,7 +3370,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\"_\n" +
 	"\bImportID\x127\n" +
 	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xa7\x04\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x8d\x04\n" +
 	"\vBucketState\x12\x1a\n" +
 	"\breplicas\x18\x01 \x03(\x05R\breplicas\x12\x1b\n" +
 	"\x06leader\x18\x02 \x01(\x05H\x00R\x06leader\x88\x01\x01\x12!\n" +
@@ -3291,8 +3378,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fbucket_epoch\x18\x04 \x01(\x05R\vbucketEpoch\x12+\n" +
 	"\x11coordinator_epoch\x18\x05 \x01(\x03R\x10coordinatorEpoch\x12\x14\n" +
 	"\x05ready\x18\x06 \x01(\bR\x05ready\x12\x10\n" +
-	"\x03isr\x18\a \x03(\x05R\x03isr\x12\x18\n" +
-	"\astandby\x18\b \x03(\x05R\astandby\x12\x17\n" +
+	"\x03isr\x18\a \x03(\x05R\x03isr\x12\x17\n" +
 	"\amin_isr\x18\t \x01(\x05R\x06minIsr\x12)\n" +
 	"\x10assignment_epoch\x18\n" +
 	" \x01(\x05R\x0fassignmentEpoch\x12\x14\n" +
@@ -3386,7 +3472,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\x9b\x05\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xc9\x05\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -3410,7 +3496,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"checkpoint\x18\x12 \x01(\x04R\n" +
 	"checkpoint\x12\x16\n" +
 	"\x06stalls\x18\x13 \x01(\rR\x06stalls\x12\"\n" +
-	"\rstall_time_ms\x18\x14 \x01(\x03R\vstallTimeMs\"\xd7\x02\n" +
+	"\rstall_time_ms\x18\x14 \x01(\x03R\vstallTimeMs\x12\x12\n" +
+	"\x04seen\x18\x15 \x01(\x04R\x04seen\x12\x18\n" +
+	"\aresigns\x18\x16 \x01(\bR\aresigns\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -3500,12 +3588,11 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\bRecovery\x12\x18\n" +
 	"\x14RECOVERY_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fRECOVERY_ALL\x10\x01\x12\x15\n" +
-	"\x11RECOVERY_RESTORED\x10\x02*\x86\x01\n" +
+	"\x11RECOVERY_RESTORED\x10\x02*e\n" +
 	"\rServerStorage\x12\x1e\n" +
 	"\x1aSERVER_STORAGE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15SERVER_STORAGE_SYNCED\x10\x01\x12\x19\n" +
-	"\x15SERVER_STORAGE_SHARED\x10\x02\x12\x1f\n" +
-	"\x1bSERVER_STORAGE_UNREPLICATED\x10\x03*k\n" +
+	"\x15SERVER_STORAGE_SHARED\x10\x02*k\n" +
 	"\tServerTag\x12\x1a\n" +
 	"\x16SERVER_TAG_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x1cSERVER_TAG_PERMANENT_OFFLINE\x10\x01\x12 \n" +
@@ -3546,7 +3633,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
@@ -3556,84 +3643,86 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Limits)(nil),          // 5: stave.v1.Limits
 	(*MemberSettings)(nil),  // 6: stave.v1.MemberSettings
 	(*ClusterState)(nil),    // 7: stave.v1.ClusterState
-	(*GracePeriod)(nil),     // 8: stave.v1.GracePeriod
-	(*Database)(nil),        // 9: stave.v1.Database
-	(*Column)(nil),          // 10: stave.v1.Column
-	(*Schema)(nil),          // 11: stave.v1.Schema
-	(*LayoutEntry)(nil),     // 12: stave.v1.LayoutEntry
-	(*ImportID)(nil),        // 13: stave.v1.ImportID
-	(*BucketState)(nil),     // 14: stave.v1.BucketState
-	(*LogEnd)(nil),          // 15: stave.v1.LogEnd
-	(*Assignment)(nil),      // 16: stave.v1.Assignment
-	(*Table)(nil),           // 17: stave.v1.Table
-	(*PendingRescale)(nil),  // 18: stave.v1.PendingRescale
-	(*Partition)(nil),       // 19: stave.v1.Partition
-	(*Expiry)(nil),          // 20: stave.v1.Expiry
-	(*PastPartition)(nil),   // 21: stave.v1.PastPartition
-	(*Server)(nil),          // 22: stave.v1.Server
-	(*Member)(nil),          // 23: stave.v1.Member
-	(*KeyValue)(nil),        // 24: stave.v1.KeyValue
-	(*Counter)(nil),         // 25: stave.v1.Counter
-	(*PendingDeletion)(nil), // 26: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 27: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 28: stave.v1.BucketRef
-	(*Move)(nil),            // 29: stave.v1.Move
-	(*Rebalance)(nil),       // 30: stave.v1.Rebalance
-	(*Import)(nil),          // 31: stave.v1.Import
-	(*Object)(nil),          // 32: stave.v1.Object
-	nil,                     // 33: stave.v1.Database.PropertiesEntry
-	nil,                     // 34: stave.v1.Table.PropertiesEntry
-	nil,                     // 35: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 36: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 37: stave.v1.Incarnation
+	(*Rollback)(nil),        // 8: stave.v1.Rollback
+	(*GracePeriod)(nil),     // 9: stave.v1.GracePeriod
+	(*Database)(nil),        // 10: stave.v1.Database
+	(*Column)(nil),          // 11: stave.v1.Column
+	(*Schema)(nil),          // 12: stave.v1.Schema
+	(*LayoutEntry)(nil),     // 13: stave.v1.LayoutEntry
+	(*ImportID)(nil),        // 14: stave.v1.ImportID
+	(*BucketState)(nil),     // 15: stave.v1.BucketState
+	(*LogEnd)(nil),          // 16: stave.v1.LogEnd
+	(*Assignment)(nil),      // 17: stave.v1.Assignment
+	(*Table)(nil),           // 18: stave.v1.Table
+	(*PendingRescale)(nil),  // 19: stave.v1.PendingRescale
+	(*Partition)(nil),       // 20: stave.v1.Partition
+	(*Expiry)(nil),          // 21: stave.v1.Expiry
+	(*PastPartition)(nil),   // 22: stave.v1.PastPartition
+	(*Server)(nil),          // 23: stave.v1.Server
+	(*Member)(nil),          // 24: stave.v1.Member
+	(*KeyValue)(nil),        // 25: stave.v1.KeyValue
+	(*Counter)(nil),         // 26: stave.v1.Counter
+	(*PendingDeletion)(nil), // 27: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 28: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 29: stave.v1.BucketRef
+	(*Move)(nil),            // 30: stave.v1.Move
+	(*Rebalance)(nil),       // 31: stave.v1.Rebalance
+	(*Import)(nil),          // 32: stave.v1.Import
+	(*Object)(nil),          // 33: stave.v1.Object
+	nil,                     // 34: stave.v1.Database.PropertiesEntry
+	nil,                     // 35: stave.v1.Table.PropertiesEntry
+	nil,                     // 36: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 37: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 38: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	37, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	38, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	5,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	6,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
-	8,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
-	8,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	33, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
-	5,  // 6: stave.v1.Database.limits:type_name -> stave.v1.Limits
-	10, // 7: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	37, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
-	0,  // 9: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
-	15, // 10: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
-	14, // 11: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	11, // 12: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	12, // 13: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	34, // 14: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	35, // 15: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	13, // 16: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	16, // 17: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	18, // 18: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
-	16, // 19: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	36, // 20: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	20, // 21: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
-	2,  // 22: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 23: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	28, // 24: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	26, // 25: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	28, // 26: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	3,  // 27: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	29, // 28: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	13, // 29: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	7,  // 30: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	9,  // 31: stave.v1.Object.database:type_name -> stave.v1.Database
-	17, // 32: stave.v1.Object.table:type_name -> stave.v1.Table
-	19, // 33: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	22, // 34: stave.v1.Object.server:type_name -> stave.v1.Server
-	23, // 35: stave.v1.Object.member:type_name -> stave.v1.Member
-	24, // 36: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	25, // 37: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	27, // 38: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	30, // 39: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	31, // 40: stave.v1.Object.import:type_name -> stave.v1.Import
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	9,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
+	9,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
+	8,  // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
+	34, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	5,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
+	11, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
+	38, // 9: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	0,  // 10: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
+	16, // 11: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
+	15, // 12: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	12, // 13: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	13, // 14: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	35, // 15: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	36, // 16: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	14, // 17: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	17, // 18: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	19, // 19: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	17, // 20: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	37, // 21: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	21, // 22: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	2,  // 23: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 24: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	29, // 25: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	27, // 26: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	29, // 27: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	3,  // 28: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	30, // 29: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	14, // 30: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	7,  // 31: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	10, // 32: stave.v1.Object.database:type_name -> stave.v1.Database
+	18, // 33: stave.v1.Object.table:type_name -> stave.v1.Table
+	20, // 34: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	23, // 35: stave.v1.Object.server:type_name -> stave.v1.Server
+	24, // 36: stave.v1.Object.member:type_name -> stave.v1.Member
+	25, // 37: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	26, // 38: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	28, // 39: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	31, // 40: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	32, // 41: stave.v1.Object.import:type_name -> stave.v1.Import
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -3642,13 +3731,13 @@ func file_stave_v1_rows_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
-	file_stave_v1_rows_proto_msgTypes[9].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[12].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[19].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[22].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[10].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[13].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[15].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[20].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[23].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[27].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[24].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -3667,7 +3756,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -19,8 +19,11 @@
 package feed
 
 import (
+	"encoding/binary"
 	"iter"
 	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
@@ -38,6 +41,25 @@ type Activation struct {
 	Replicas []catalog.ServerID
 	// Seal is not 0 if the partition is sealed; see catalog.Expiry.
 	Seal catalog.Revision
+	// Creation is an opaque fingerprint that distinguishes two tables or partitions with the same ID, which a cluster can
+	// issue after its state went back. It is never 0, and a restore does not change it. Compare it only for equality.
+	Creation uint64
+}
+
+// creationOf returns the Activation.Creation of partition p, or of table t if p is nil. Tablet servers store the result,
+// so the formula must never change.
+func creationOf(t *catalog.Table, p *catalog.Partition) uint64 {
+	revision := t.CreateRevision
+	created := t.CreateTime
+	if p != nil {
+		revision = p.CreateRevision
+		created = p.CreateTime
+	}
+
+	var data [16]byte
+	binary.BigEndian.PutUint64(data[:8], uint64(revision))
+	binary.BigEndian.PutUint64(data[8:], uint64(created))
+	return max(xxhash.Sum64(data[:]), 1)
 }
 
 // TableEpoch is the layout epoch of a table.
@@ -312,7 +334,7 @@ func (f *Feed) addObject(
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
-				Seal: p.Seal(),
+				Seal: p.Seal(), Creation: creationOf(t, p),
 			})
 		}
 	}

@@ -106,13 +106,15 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.ImportRequest:
 		return importFromProto(r), nil
 	case *pb.RegisterServerRequest:
-		if r.GetStorage() < 0 || r.GetStorage() > pb.ServerStorage_SERVER_STORAGE_UNREPLICATED {
+		if r.GetStorage() < 0 || r.GetStorage() > pb.ServerStorage_SERVER_STORAGE_SHARED {
 			return nil, invalid("storage", r.GetStorage().String(), "a known kind of storage")
 		}
 		return catalog.RegisterServer{
 			ID: catalog.ServerID(r.GetServerId()), DirectoryID: r.GetDirectoryId(), Listeners: r.GetListeners(),
 			Rack: r.GetRack(), TTL: catalog.Millis(r.GetTtlMs()), Storage: catalog.Storage(r.GetStorage()),
 			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
+			Seen: catalog.Revision(r.GetSeen()), Resigns: r.GetResigns(),
+			Replaces: catalog.ServerIncarnation(r.GetReplacesIncarnation()),
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
@@ -136,17 +138,45 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.ReportLogsRequest:
 		return catalog.ReportLogs{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Logs:      convertEach(r.GetLogs(), logReportFromProto),
-			Inventory: r.GetInventory(), Unassigned: convertEach(r.GetUnassigned(), BucketRefFromProto),
-			Status: r.GetStatus(), Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(),
+			Logs: convertEach(r.GetLogs(), logReportFromProto),
+		}, nil
+	case *pb.ReportDamageRequest:
+		return catalog.ReportDamage{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Replicas: convertEach(r.GetReplicas(), damagedReplicaFromProto),
+		}, nil
+	case *pb.ReportSealedRequest:
+		return catalog.ReportSealed{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Buckets: convertEach(r.GetBuckets(), sealedEndFromProto),
+		}, nil
+	case *pb.ReportServerRequest:
+		return catalog.ReportServer{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(),
+		}, nil
+	case *pb.ReportUnassignedRequest:
+		return catalog.ReportUnassigned{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Replicas: convertEach(r.GetReplicas(), BucketRefFromProto),
+		}, nil
+	case *pb.AckFeedRequest:
+		return catalog.AckFeed{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Previous: catalog.Revision(r.GetPrevious()), Seen: catalog.Revision(r.GetSeen()),
+		}, nil
+	case *pb.ReportRollbackRequest:
+		return catalog.ReportRollback{
+			Server: catalog.ServerID(r.GetServerId()), ClusterID: r.GetClusterId(), Seen: catalog.Revision(r.GetSeen()),
 		}, nil
 	case *pb.ElectLeadersRequest:
-		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_BALANCE {
+		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_REPLICA {
 			return nil, invalid("reason", r.GetReason().String(), "a known reason")
 		}
 		return catalog.ElectLeaders{
 			Reason: catalog.ElectionReason(r.GetReason()), Buckets: convertEach(r.GetBuckets(), BucketRefFromProto),
 			Server: optFromProto[catalog.ServerID](r.ServerId), AcceptDataLoss: r.GetAcceptDataLoss(),
+			Stopped: catalog.ServerIncarnation(r.GetStoppedIncarnation()),
 		}, nil
 	case *pb.ReassignRequest:
 		return catalog.Reassign{Moves: convertEach(r.GetMoves(), moveFromProto)}, nil
@@ -280,7 +310,7 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.RegisterServerRequest{
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
-			ClusterId: c.ClusterID,
+			ClusterId: c.ClusterID, Seen: uint64(c.Seen), Resigns: c.Resigns, ReplacesIncarnation: uint64(c.Replaces),
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{
@@ -297,15 +327,40 @@ func commandToProto(cmd catalog.Command) Request {
 	case catalog.ReportLogs:
 		return &pb.ReportLogsRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: convertEach(c.Logs, logReportToProto),
-			Inventory: c.Inventory, Unassigned: convertEach(c.Unassigned, BucketRefToProto),
-			Status: c.Status, Warnings: c.Warnings, Checkpoint: c.Checkpoint,
 		}
+	case catalog.ReportDamage:
+		return &pb.ReportDamageRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Replicas: convertEach(c.Replicas, damagedReplicaToProto),
+		}
+	case catalog.ReportSealed:
+		return &pb.ReportSealedRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Buckets: convertEach(c.Buckets, sealedEndToProto),
+		}
+	case catalog.ReportServer:
+		return &pb.ReportServerRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Warnings: c.Warnings, Checkpoint: c.Checkpoint,
+		}
+	case catalog.ReportUnassigned:
+		return &pb.ReportUnassignedRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Replicas: convertEach(c.Replicas, BucketRefToProto),
+		}
+	case catalog.AckFeed:
+		return &pb.AckFeedRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Previous: uint64(c.Previous), Seen: uint64(c.Seen),
+		}
+	case catalog.ReportRollback:
+		return &pb.ReportRollbackRequest{ServerId: int32(c.Server), ClusterId: c.ClusterID, Seen: uint64(c.Seen)}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{
-			Reason:         pb.ElectionReason(c.Reason),
-			Buckets:        convertEach(c.Buckets, BucketRefToProto),
-			ServerId:       optToProto[int32](c.Server),
-			AcceptDataLoss: c.AcceptDataLoss,
+			Reason:             pb.ElectionReason(c.Reason),
+			Buckets:            convertEach(c.Buckets, BucketRefToProto),
+			ServerId:           optToProto[int32](c.Server),
+			AcceptDataLoss:     c.AcceptDataLoss,
+			StoppedIncarnation: uint64(c.Stopped),
 		}
 	case catalog.Reassign:
 		return &pb.ReassignRequest{Moves: convertEach(c.Moves, moveToProto)}

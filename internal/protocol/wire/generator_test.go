@@ -22,6 +22,7 @@ var same = cmp.Options{
 		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{}),
 	// These fields belong to the ZooKeeper listener, and the API does not expose them.
 	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset", "Import"),
+	cmpopts.IgnoreFields(catalog.Cluster{}, "Reserved"), // only old snapshots set it
 	cmpopts.IgnoreFields(catalog.Result{}, "Znodes", "FailedOp", "Coordinator", "NextSequence"),
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.
@@ -65,8 +66,8 @@ func (f *filler) text() string {
 
 var ranges = map[reflect.Type]int64{
 	reflect.TypeFor[catalog.ServerTag]():       int64(catalog.TemporaryOffline),
-	reflect.TypeFor[catalog.ElectionReason]():  int64(catalog.ElectBalance),
-	reflect.TypeFor[catalog.Storage]():         int64(catalog.StorageUnreplicated),
+	reflect.TypeFor[catalog.ElectionReason]():  int64(catalog.ElectReplica),
+	reflect.TypeFor[catalog.Storage]():         int64(catalog.StorageShared),
 	reflect.TypeFor[catalog.Role]():            int64(catalog.Operator),
 	reflect.TypeFor[catalog.RebalanceStatus](): int64(catalog.RebalanceTimedOut),
 }

@@ -12,7 +12,7 @@ func isrChangeFromProto(c *pb.ISRChange) catalog.ISRChange {
 		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()),
 		BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
 		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: convertInts[catalog.ServerID](c.GetIsr()),
-		Standby: convertInts[catalog.ServerID](c.GetStandby()), Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
+		Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
 		Stall: catalog.Stall(min(uint32(c.GetStall()), math.MaxUint8)), // the catalog rejects unknown values
 	}
 }
@@ -20,7 +20,7 @@ func isrChangeFromProto(c *pb.ISRChange) catalog.ISRChange {
 func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
 	return &pb.ISRChange{
 		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), BucketEpoch: int32(c.BucketEpoch),
-		CoordinatorEpoch: int64(c.Coordinator), Isr: convertInts[int32](c.ISR), Standby: convertInts[int32](c.Standby),
+		CoordinatorEpoch: int64(c.Coordinator), Isr: convertInts[int32](c.ISR),
 		Added: LeasesToProto(c.Added), Resign: c.Resign, Stall: pb.Stall(c.Stall),
 	}
 }
@@ -33,8 +33,6 @@ func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 		End:             catalog.LogOffset(l.GetEndOffset()),
 		AssignmentEpoch: catalog.BucketEpoch(l.GetAssignmentEpoch()),
 		Replicas:        convertInts[catalog.ServerID](l.GetReplicas()),
-		Damaged:         l.GetDamaged(),
-		Seal:            catalog.Revision(l.GetSeal()),
 	}
 }
 
@@ -42,7 +40,34 @@ func logReportToProto(l catalog.LogReport) *pb.LogReport {
 	return &pb.LogReport{
 		Bucket: BucketRefToProto(l.Bucket), LeaderEpoch: int32(l.LeaderEpoch), LastEpoch: int32(l.LastEpoch),
 		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: convertInts[int32](l.Replicas),
-		Damaged: l.Damaged, Seal: uint64(l.Seal),
+	}
+}
+
+func damagedReplicaFromProto(d *pb.DamagedReplica) catalog.DamagedReplica {
+	return catalog.DamagedReplica{
+		Bucket: BucketRefFromProto(d.GetBucket()), AssignmentEpoch: catalog.BucketEpoch(d.GetAssignmentEpoch()),
+	}
+}
+
+func damagedReplicaToProto(d catalog.DamagedReplica) *pb.DamagedReplica {
+	return &pb.DamagedReplica{Bucket: BucketRefToProto(d.Bucket), AssignmentEpoch: int32(d.AssignmentEpoch)}
+}
+
+func sealedEndFromProto(e *pb.SealedEnd) catalog.SealedEnd {
+	return catalog.SealedEnd{
+		Bucket:      BucketRefFromProto(e.GetBucket()),
+		LeaderEpoch: catalog.LeaderEpoch(e.GetLeaderEpoch()),
+		Seal:        catalog.Revision(e.GetSeal()),
+		End: catalog.LogPosition{
+			Offset: catalog.LogOffset(e.GetEndOffset()), Epoch: catalog.LeaderEpoch(e.GetEndEpoch()),
+		},
+	}
+}
+
+func sealedEndToProto(e catalog.SealedEnd) *pb.SealedEnd {
+	return &pb.SealedEnd{
+		Bucket: BucketRefToProto(e.Bucket), LeaderEpoch: int32(e.LeaderEpoch), Seal: uint64(e.Seal),
+		EndOffset: int64(e.End.Offset), EndEpoch: int32(e.End.Epoch),
 	}
 }
 

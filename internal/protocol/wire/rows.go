@@ -137,7 +137,7 @@ func BucketStateToProto(s catalog.Bucket) *pb.BucketState {
 	b := &pb.BucketState{
 		Replicas: convertInts[int32](s.Replicas), LeaderEpoch: int32(s.LeaderEpoch), BucketEpoch: int32(s.BucketEpoch),
 		CoordinatorEpoch: int64(s.CoordinatorEpoch), Ready: s.Ready,
-		Isr: convertInts[int32](s.ISR), Standby: convertInts[int32](s.Standby),
+		Isr:    convertInts[int32](s.ISR),
 		MinIsr: s.MinISR, AssignmentEpoch: int32(s.AssignmentEpoch), Yield: s.Yield,
 		Degraded: s.Degraded, LossEpoch: int32(s.LossEpoch),
 		Eligible: convertInts[int32](s.Eligible), Suspect: convertInts[int32](s.Suspect), Recovery: pb.Recovery(s.Recovery),
@@ -157,7 +157,7 @@ func BucketStateFromProto(b *pb.BucketState) catalog.Bucket {
 		Leader: catalog.NoServer, LeaderEpoch: catalog.LeaderEpoch(b.GetLeaderEpoch()),
 		BucketEpoch:      catalog.BucketEpoch(b.GetBucketEpoch()),
 		CoordinatorEpoch: catalog.CoordinatorEpoch(b.GetCoordinatorEpoch()), Ready: b.GetReady(),
-		ISR: convertInts[catalog.ServerID](b.GetIsr()), Standby: convertInts[catalog.ServerID](b.GetStandby()),
+		ISR:    convertInts[catalog.ServerID](b.GetIsr()),
 		MinISR: b.GetMinIsr(), AssignmentEpoch: catalog.BucketEpoch(b.GetAssignmentEpoch()), Yield: b.GetYield(),
 		Degraded: b.GetDegraded(), LossEpoch: catalog.LeaderEpoch(b.GetLossEpoch()),
 		Eligible: convertInts[catalog.ServerID](b.GetEligible()), Suspect: convertInts[catalog.ServerID](b.GetSuspect()),
@@ -284,10 +284,17 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.RenewTime), RenewRevision: uint64(v.RenewRevision), Live: v.Live,
 		ShuttingDown: v.ShuttingDown,
 		Tag:          pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner,
-		ModRevision: uint64(v.Revision), Storage: pb.ServerStorage(v.Storage),
+		ModRevision: uint64(v.Revision), Storage: storageToProto(v.Storage),
 		Orphans: convertEach(v.Orphans, BucketRefToProto), Warnings: v.Warnings, Checkpoint: v.Checkpoint,
-		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime),
+		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime), Seen: uint64(v.Seen), Resigns: v.Resigns,
 	}
+}
+
+func storageToProto(s catalog.Storage) pb.ServerStorage {
+	if s > catalog.StorageShared { // the record is from an old snapshot
+		return pb.ServerStorage(catalog.StorageLocal)
+	}
+	return pb.ServerStorage(s)
 }
 
 // ServerFromProto validates and converts a tablet server record.
@@ -307,6 +314,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Revision: catalog.Revision(p.GetModRevision()), Storage: catalog.Storage(p.GetStorage()),
 		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto), Warnings: p.GetWarnings(), Checkpoint: p.GetCheckpoint(),
 		Stalls: p.GetStalls(), StallTime: catalog.Millis(p.GetStallTimeMs()),
+		Seen: catalog.Revision(p.GetSeen()), Resigns: p.GetResigns(),
 	}, nil
 }
 

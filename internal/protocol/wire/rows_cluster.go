@@ -16,7 +16,8 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
 		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace),
 		ServerGrace: graceToProto(c.ServerGrace), RestoreHoldUntilMs: int64(c.RestoreHold),
-		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore, TakeoverTimeMs: int64(c.TakeoverTime),
+		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore, PreviousGroupId: c.PreviousGroup,
+		SeenFloor: uint64(c.SeenFloor), Rollback: rollbackToProto(c.Rollback),
 		MemberSettings: &pb.MemberSettings{
 			Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter),
 		},
@@ -40,8 +41,18 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 		RestoreHold: catalog.Millis(p.GetRestoreHoldUntilMs()), Group: p.GetGroupId(), AwaitsRestore: p.GetAwaitsRestore(),
-		TakeoverTime: catalog.Millis(p.GetTakeoverTimeMs()),
+		PreviousGroup: p.GetPreviousGroupId(), SeenFloor: catalog.Revision(p.GetSeenFloor()),
+		Rollback: catalog.RollbackEvidence{
+			Server: catalog.ServerID(p.GetRollback().GetServerId()), Seen: catalog.Revision(p.GetRollback().GetSeen()),
+		},
 	}
+}
+
+func rollbackToProto(r catalog.RollbackEvidence) *pb.Rollback {
+	if r == (catalog.RollbackEvidence{}) {
+		return nil
+	}
+	return &pb.Rollback{ServerId: int32(r.Server), Seen: uint64(r.Seen)}
 }
 
 func graceToProto(g catalog.Grace) *pb.GracePeriod {

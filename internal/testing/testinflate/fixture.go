@@ -92,7 +92,8 @@ func Requests(s *state.State) (out []wire.Request) {
 // Commands returns at least one command for every command type in the Command message. The state s
 // must be the result of applying Setup.
 //
-// Each command is valid on its own in that state, with four exceptions: CancelWrite always fails,
+// Each command is valid on its own in that state, with six exceptions: CancelWrite always fails,
+// ReportSealed names a partition that is not sealed, ReportRollback names another cluster,
 // CancelRebalance must follow StartRebalance, AddToken must follow Grant, and ReportLogs is only
 // valid if all servers have registered again in s. List fields have two elements where that is
 // valid, which Variants can extend into a series.
@@ -204,6 +205,20 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.AckDeletion{Server: leader.ID, Incarnation: leader.Incarnation, Objects: []catalog.DeletionAck{
 			{Table: long.ID, Partition: catalog.Some(p0.ID)}, {Table: long.ID, Partition: catalog.Some(p0.ID + 1)},
 		}},
+		catalog.ReportDamage{
+			Server: leader.ID, Incarnation: leader.Incarnation,
+			Replicas: []catalog.DamagedReplica{{Bucket: ref(4)}, {Bucket: ref(5)}},
+		},
+		catalog.ReportSealed{
+			Server: leader.ID, Incarnation: leader.Incarnation,
+			Buckets: []catalog.SealedEnd{{Bucket: ref(0), Seal: 1}, {Bucket: ref(Servers), Seal: 1}},
+		},
+		catalog.ReportServer{Server: leader.ID, Incarnation: leader.Incarnation, Warnings: []string{"a", "b"}, Checkpoint: 1},
+		catalog.ReportUnassigned{
+			Server: leader.ID, Incarnation: leader.Incarnation, Replicas: []catalog.BucketRef{{Table: 998}, {Table: 999}},
+		},
+		catalog.AckFeed{Server: leader.ID, Incarnation: leader.Incarnation, Seen: s.Revision()},
+		catalog.ReportRollback{Server: leader.ID, ClusterID: "other", Seen: 1},
 		catalog.CancelWrite{},
 		catalog.PutKV{Key: "new", Value: []byte("v")},
 		catalog.DeleteKV{Key: Key},

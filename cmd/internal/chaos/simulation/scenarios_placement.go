@@ -120,6 +120,14 @@ func usePlacementRPCs(u *user) {
 		&pb.AssignPendingRequest{},
 		&pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED, Buckets: []*pb.BucketRef{bucket}},
 		&pb.ReportLogsRequest{Incarnation: leader.GetIncarnation(), Logs: []*pb.LogReport{{Bucket: bucket}}},
+		&pb.ReportDamageRequest{
+			Incarnation: leader.GetIncarnation(), Replicas: []*pb.DamagedReplica{{Bucket: bucket, AssignmentEpoch: -1}},
+		},
+		&pb.ReportSealedRequest{Incarnation: leader.GetIncarnation(), Buckets: []*pb.SealedEnd{{Bucket: bucket, Seal: 1}}},
+		&pb.ReportServerRequest{Incarnation: leader.GetIncarnation()},
+		&pb.ReportUnassignedRequest{Incarnation: leader.GetIncarnation(), Replicas: []*pb.BucketRef{bucket}},
+		&pb.AckFeedRequest{Incarnation: leader.GetIncarnation(), Seen: 1},
+		&pb.ReportRollbackRequest{ClusterId: "other", Seen: 1},
 		&pb.AdjustISRRequest{Incarnation: leader.GetIncarnation(), Changes: []*pb.ISRChange{{
 			Bucket: bucket, LeaderEpoch: epoch, BucketEpoch: buckets[0].GetBucketEpoch(),
 			CoordinatorEpoch: buckets[0].GetCoordinatorEpoch(), Isr: []int32{0},

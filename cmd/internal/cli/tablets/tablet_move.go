@@ -170,7 +170,7 @@ is lost.`,
 		r, err := conn.Placement.AdjustISR(ctx, &pb.AdjustISRRequest{
 			ServerId: b.GetLeader(), Incarnation: leader.GetIncarnation(), Changes: []*pb.ISRChange{{
 				Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(),
-				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Standby: b.GetStandby(), Added: added,
+				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Added: added,
 			}},
 		})
 		if err != nil {

@@ -1,0 +1,114 @@
+package state
+
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/opcode"
+)
+
+// Tablet servers are witnesses of the cluster's history. The invariant is that a server's storage never records a
+// higher revision than Server.Seen, because the server acknowledges a revision before it stores it.
+//
+// Only that server raises the number. A higher one on its storage therefore proves that the state went back, however
+// far the cluster has advanced since. A restore that does not rely on the replaced state starts the numbers again.
+
+// maxSeen keeps the amounts that a restore derives from a reported revision from overflowing.
+const maxSeen = 1<<53 - 1
+
+// seenBy returns the highest revision that a server's storage may have recorded.
+func (s *State) seenBy(id catalog.ServerID) catalog.Revision {
+	if v, ok := tree.Get(&s.servers, id); ok {
+		return v.Seen
+	}
+	return s.cluster.SeenFloor
+}
+
+// checkSeen rejects a stored revision that violates the invariant.
+func (s *State) checkSeen(id catalog.ServerID, stored catalog.Revision) *catalog.Error {
+	if stored > s.seenBy(id) {
+		return rolledBack(catalog.RollbackEvidence{Server: id, Seen: stored})
+	}
+	return nil
+}
+
+// retireWitness keeps the invariant for a server whose record is deleted.
+func (tx *Txn) retireWitness(v *catalog.Server) {
+	cl := &tx.state.cluster
+	cl.SeenFloor = max(cl.SeenFloor, v.Seen)
+}
+
+func (tx *Txn) ackFeed(c catalog.AckFeed) (catalog.Result, *catalog.Error) {
+	// A state that went back may not know the caller's incarnation either, so the evidence comes first.
+	if err := tx.state.checkSeen(c.Server, c.Previous); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return catalog.Result{}, err
+	}
+	if c.Seen > tx.state.revision {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, uint64(tx.state.revision), uint64(c.Seen),
+			"tablet server %d acknowledges revision %d, but the cluster is at revision %d; register again",
+			c.Server, c.Seen, tx.state.revision)
+	}
+
+	old, _ := tree.Get(&tx.state.servers, c.Server)
+	if c.Seen <= old.Seen {
+		return catalog.Result{}, nil
+	}
+
+	v := *old
+	v.Seen = c.Seen
+	known := tx.poolKnown
+	tx.putServer(old, &v, true)
+	tx.poolKnown = known // as for a renewal
+	return catalog.Result{Changed: true}, nil
+}
+
+func (tx *Txn) reportRollback(c catalog.ReportRollback) (catalog.Result, *catalog.Error) {
+	if c.Server < 0 {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.Server)
+	}
+	if c.Seen > maxSeen {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxSeen, uint64(c.Seen),
+			"tablet server %d has seen revision %d, want at most %d; check its storage", c.Server, c.Seen, uint64(maxSeen))
+	}
+
+	cl := &tx.state.cluster
+	isEvidence := c.ClusterID == cl.ID && c.Seen > tx.state.seenBy(c.Server)
+	if !isEvidence || c.Seen <= cl.Rollback.Seen {
+		return catalog.Result{}, nil
+	}
+
+	before := tx.clusterRow()
+	cl.Rollback = catalog.RollbackEvidence{Server: c.Server, Seen: c.Seen}
+	tx.recordChange(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}
+
+// IsRolledBack reports whether a tablet server has proved that the state went back; see [catalog.RollbackEvidence].
+func (s *State) IsRolledBack() bool { return s.cluster.Rollback.Seen != 0 }
+
+// RollbackError describes the reported rollback and the next step. It returns nil if there is none.
+func (s *State) RollbackError() *catalog.Error {
+	if !s.IsRolledBack() {
+		return nil
+	}
+	return rolledBack(s.cluster.Rollback)
+}
+
+// CheckNotRolledBack returns the RollbackError if cmd could issue an ID or an epoch that the lost state has issued too,
+// or act on outdated placements.
+func (s *State) CheckNotRolledBack(cmd catalog.Command) *catalog.Error {
+	kind := cmd.Kind()
+	if hasFlag(kind, waitsForRestore) && kind != opcode.ReportRollback {
+		return s.RollbackError()
+	}
+	return nil
+}
+
+func rolledBack(r catalog.RollbackEvidence) *catalog.Error {
+	return withReason(reject(catalog.ErrInvalidCoordinator,
+		"the cluster's state went back: tablet server %d has seen revision %d, which the cluster does not remember; "+
+			"run stave snapshot save FILE, then stave snapshot restore FILE (or restore a newer backup); "+
+			"tablet servers then resume by themselves", r.Server, r.Seen), catalog.ReasonRolledBack)
+}
