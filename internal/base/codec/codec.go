@@ -24,11 +24,14 @@
 //	hash:"-"      Hash ignores the field. It cannot hash pointer fields.
 //	limit:"N"     The string or slice has at most N bytes or elements.
 //	presence:""   This last, boolean field reports whether the struct is set.
+//	qualifier:""  This second integer field qualifies the first one, and is -1 if it is unknown.
 //	since:"N"     The field was added in version N. It follows all older fields.
 //
 // A value is encoded in the oldest version that can represent it: trailing "since" fields are
 // omitted while they are zero. A new binary therefore reads old records, and produces the same bytes
-// and hashes as an old binary until a new field is used.
+// and hashes as an old binary until a new field is used. For the same reason, a struct with a
+// qualifier is encoded and hashed as its first field alone if it is zero, or if it has an unknown
+// qualifier for a nonzero value. It can therefore replace an integer.
 //
 // All functions are safe for concurrent use.
 package codec
@@ -141,6 +144,14 @@ func DecodeCounting(data []byte, v any) (rest []byte, values int, err error) {
 	value := data[:len(data)-len(c.in)]
 	if !bytes.Equal(value, c.out) {
 		return nil, 0, errors.New("encoding is not canonical")
+	}
+
+	if c.hasBareValues { // the library needs both fields
+		c.normalizer = normalizer{out: c.out[:0], addsQualifiers: true}
+		if err := c.normalize(s, data); err != nil {
+			return nil, 0, err
+		}
+		value = c.out
 	}
 
 	c.dec.ResetBytes(value)

@@ -51,6 +51,12 @@ func (s *schema) hash(v reflect.Value) (h uint64) {
 		if s.optional && !s.field(v, len(s.fields)-1).Bool() {
 			return 0
 		}
+		if s.qualified {
+			value := s.field(v, 0).Int()
+			if s.field(v, 1).Int() == int64(impliedQualifier(value == 0)) {
+				return uint64(value)
+			}
+		}
 		for i := range s.fields {
 			if f := &s.fields[i]; !f.unhashed {
 				if x := f.hash(s.field(v, i)); x != 0 {

@@ -51,6 +51,9 @@ type normalizer struct {
 	// version is the highest "since" tag among the fields that have been written to the output.
 	version uint32
 	values  int // the number of values that have been read, including nested ones
+	// hasBareValues is true if the input had a value without its qualifier. If addsQualifiers is set, the output
+	// gets the implied ones, and is then not canonical.
+	hasBareValues, addsQualifiers bool
 }
 
 // normalize appends the first value of data to n.out, and leaves the remaining bytes in n.in.
@@ -64,6 +67,10 @@ func (n *normalizer) normalize(s *schema, data []byte) error {
 func (n *normalizer) copyValue(s *schema) (zero bool, err error) {
 	if len(n.in) == 0 {
 		return false, io.ErrUnexpectedEOF
+	}
+
+	if s.qualified {
+		return n.copyQualified(s)
 	}
 
 	n.values++
@@ -240,6 +247,47 @@ func (n *normalizer) copyRecord(s *schema, count int) (zero bool, err error) {
 		n.out = slices.Replace(n.out[:end], start, body, appendArrayHeader(nil, kept)...)
 	}
 	return zero, nil
+}
+
+// copyQualified copies a value and its qualifier, unless that is implied.
+func (n *normalizer) copyQualified(s *schema) (zero bool, err error) {
+	const pair = fixArray | 2
+	if n.in[0] != pair {
+		return n.copyBare(s)
+	}
+
+	n.values++
+	n.in = n.in[1:]
+	start := len(n.out)
+	n.out = append(n.out, pair)
+	zero, err = n.copyValue(&s.fields[0])
+	if err != nil {
+		return false, err
+	}
+
+	qualifier := len(n.out)
+	if _, err := n.copyValue(&s.fields[1]); err != nil {
+		return false, err
+	}
+	if n.out[qualifier] != byte(impliedQualifier(zero)) { // both implied values are fixints
+		return false, nil
+	}
+
+	n.out = slices.Delete(n.out[:qualifier], start, start+1)
+	return zero, nil
+}
+
+// copyBare copies a value that has no qualifier.
+func (n *normalizer) copyBare(s *schema) (zero bool, err error) {
+	n.hasBareValues = true
+	if !n.addsQualifiers {
+		return n.copyValue(&s.fields[0])
+	}
+
+	n.out = appendArrayHeader(n.out, len(s.fields))
+	zero, err = n.copyValue(&s.fields[0])
+	n.out = append(n.out, byte(impliedQualifier(zero)))
+	return zero, err
 }
 
 func appendArrayHeader(buf []byte, count int) []byte {

@@ -39,6 +39,8 @@ type schema struct {
 	required int
 	// optional is true if the record's last field has the "presence" tag.
 	optional bool
+	// qualified is true if the record's last field has the "qualifier" tag.
+	qualified bool
 	// versioned is true if any field, including a nested field, has a "since" tag above 1.
 	versioned bool
 }
@@ -46,6 +48,14 @@ type schema struct {
 // isNullable reports whether the type's zero value is encoded as nil.
 func (s *schema) isNullable() bool {
 	return s.shape == shapeBytes || s.shape == shapeList || s.optional
+}
+
+// impliedQualifier returns the qualifier of a value that is encoded without one.
+func impliedQualifier(valueIsZero bool) int8 {
+	if valueIsZero {
+		return 0
+	}
+	return -1
 }
 
 var schemas sync.Map // maps reflect.Type to *schema
@@ -149,6 +159,15 @@ func (s *schema) addField(f reflect.StructField) error {
 	}
 
 	_, s.optional = f.Tag.Lookup("presence")
+	if s.qualified {
+		return errors.New("field follows a qualifier")
+	}
+	_, s.qualified = f.Tag.Lookup("qualifier")
+	isIntegerPair := len(s.fields) == 1 && s.fields[0].shape == shapeInt && field.shape == shapeInt
+	if s.qualified && !isIntegerPair {
+		return errors.New("a qualifier must be the second of two signed integers")
+	}
+
 	s.versioned = s.versioned || field.versioned || since > 1
 	s.fields = append(s.fields, field)
 	return nil
