@@ -19,6 +19,8 @@ type DroppedObject struct {
 	Revision Revision
 	// Pending lists the servers that have not acknowledged the deletion, sorted by ID.
 	Pending []PendingDeletion
+	// LastRescaleToken is that of a dropped table. The next table with its path inherits it.
+	LastRescaleToken Revision `since:"1"`
 	hashed
 }
 

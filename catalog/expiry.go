@@ -4,7 +4,8 @@ package catalog
 // in stages:
 //
 //  1. It is sealed. Its tablet servers reject writes, and report the end of each bucket.
-//  2. If the table is tiered, it is kept until the lake offsets have reached those ends.
+//  2. If the table is tiered, it is kept until the lake's position in each bucket that has records equals that
+//     end, and has a known leader epoch.
 //  3. It is kept for the grace period, which is the table property PropAutoGrace and defaults to 24 hours.
 //  4. It is dropped.
 //
@@ -15,8 +16,9 @@ type Expiry struct {
 	SealTime Millis
 	// GraceTime is the Unix time at which the grace period started. It is 0 while the partition waits for the lake.
 	GraceTime Millis
-	// Ends has the end offset of each bucket, or -1 if its leader has not reported it. It is nil before the first report.
-	Ends []LogOffset
+	// Ends has the end of each bucket. Its offset is -1 if the leader has not reported it. Ends is nil before the first
+	// report.
+	Ends []LogPosition
 }
 
 // Seal returns Expiry.Seal, or 0 if the partition is not sealed or p is nil.

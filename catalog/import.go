@@ -52,6 +52,9 @@ type ImportBatch struct {
 type ImportCounters struct {
 	NextTable     TableID
 	NextPartition PartitionID
+	// NextLeaderEpoch is the lowest leader epoch that an imported bucket may get. It is well above all epochs of the
+	// source cluster, whose log positions a lake or a reader may still hold.
+	NextLeaderEpoch LeaderEpoch `since:"1"`
 }
 
 // ImportTable is a table from an export. Finished is true if the export contains no further

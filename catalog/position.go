@@ -10,7 +10,7 @@ type LogPosition struct {
 	// Offset is the offset of the next record.
 	Offset LogOffset
 	// Epoch is the leader epoch in which the record before Offset was appended, or UnknownEpoch. It is 0 if Offset is 0.
-	Epoch LeaderEpoch
+	Epoch LeaderEpoch `qualifier:""`
 }
 
 // UnknownEpoch is the epoch of a LogPosition that is only an offset. A read from such a position cannot detect that the

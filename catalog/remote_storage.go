@@ -11,9 +11,9 @@ type RemoteStorage struct {
 	Partition Opt[PartitionID]
 	// Lake is the latest lake snapshot. It is set only if the row describes a table.
 	Lake LakeSnapshot
-	// Offsets[b] is the first log offset in bucket b that has not been tiered to the lake. Readers
-	// continue from that offset.
-	Offsets []LogOffset
+	// Offsets[b] is the position up to which bucket b has been tiered to the lake. Readers continue
+	// from that position.
+	Offsets []LogPosition
 	// Snapshots[b] holds the retained snapshots of bucket b, in ascending order.
 	Snapshots [][]BucketSnapshot `hash:"-"`
 }
@@ -29,8 +29,8 @@ type LakeSnapshot struct {
 // BucketSnapshot describes a copy of a bucket in remote storage.
 type BucketSnapshot struct {
 	ID SnapshotID
-	// Offset is the first log offset that the snapshot does not include.
-	Offset LogOffset
+	// Position is the end of the records that the snapshot includes.
+	Position LogPosition
 	// Location is where the snapshot is stored. Stave does not interpret it.
 	Location string
 }
@@ -57,10 +57,11 @@ type SnapshotCommit struct {
 }
 
 // CommitLakeSnapshot atomically records a table's latest lake snapshot and the log offsets that the
-// snapshot covers. Buckets that are not listed keep their previous offsets. The command fails with
+// snapshot covers. Buckets that are not listed keep their previous positions. A position may move
+// back, because a log can. The command fails with
 // ErrVersionConflict if ID is not higher than the latest snapshot ID, or if the Expected field is
 // set to a different ID. Error.Current is then the latest snapshot ID. It fails with ErrTooLarge if
-// the listed partitions have more than about a million buckets in total, or number more than 30,000.
+// the listed partitions have more than about 500,000 buckets in total, or number more than 30,000.
 type CommitLakeSnapshot struct {
 	Table   string
 	TableID Opt[TableID]
@@ -73,7 +74,7 @@ type CommitLakeSnapshot struct {
 	Offsets []LakeOffsets
 }
 
-// LakeOffsets holds the log offset up to which each bucket has been tiered to the lake. It
+// LakeOffsets holds the log position up to which each bucket has been tiered to the lake. It
 // describes one partition or one unpartitioned table.
 type LakeOffsets struct {
 	Partition Opt[PartitionID]
@@ -81,8 +82,8 @@ type LakeOffsets struct {
 	Buckets []BucketOffset
 }
 
-// BucketOffset holds the first log offset in a bucket that has not been tiered to the lake.
+// BucketOffset holds the position up to which a bucket has been tiered to the lake.
 type BucketOffset struct {
-	Bucket BucketID
-	Offset LogOffset
+	Bucket   BucketID
+	Position LogPosition
 }

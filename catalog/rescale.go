@@ -40,6 +40,10 @@ func EffectiveCount(t *Table, p *Partition) (int32, error) {
 //
 // Any caller can finish a rescale by starting at step 2 with Table.PendingRescale, or cancel it by preparing the
 // table's current count. client.Client.Rescale and its related methods run these steps.
+//
+// A lake table belongs to a path, and outlives a table that is dropped. Step 3 therefore counts against the table that
+// has the path now, even if TableID is outdated. It then confirms nothing, and Result.Table differs from TableID. A table
+// also starts with a pending rescale if a dropped table with its path has issued a token.
 type RescaleTable struct {
 	Table   string
 	TableID Opt[TableID]

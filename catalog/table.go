@@ -65,8 +65,8 @@ type Table struct {
 	Placement *Placement `hash:"-"`
 	// PendingRescale is set while the lake table may have another bucket count; see [RescaleTable].
 	PendingRescale PendingRescale `since:"1"`
-	// LastRescaleToken is the highest PendingRescale.Token so far. An import continues from it, because the lake table
-	// would skip a lower one.
+	// LastRescaleToken is the highest PendingRescale.Token so far. An import, and the next table with this path,
+	// continue from it, because the lake table would skip a lower one.
 	LastRescaleToken Revision `since:"1"`
 	hashed
 }

@@ -166,7 +166,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 			id := r.Partitions[0].First
 			o := catalog.LakeOffsets{Partition: catalog.Some(catalog.PartitionID(id))}
 			for b := range catalog.BucketID(4096) {
-				o.Buckets = append(o.Buckets, catalog.BucketOffset{Bucket: b, Offset: 1 << 30})
+				o.Buckets = append(o.Buckets, catalog.BucketOffset{Bucket: b, Position: catalog.LogPosition{Offset: 1 << 30}})
 			}
 			commit.Offsets = append(commit.Offsets, o)
 		}

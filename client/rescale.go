@@ -19,7 +19,8 @@ const reportTimeout = 5 * time.Second
 var ErrLakeFenced = errors.New("the lake table has a higher rescale token")
 
 // PropagateFunc writes pending.Buckets to the lake table of t, which it must not modify. It may be called several
-// times, and with another caller's count, and the lake table may have the count already.
+// times, with another caller's count, and for a table that has replaced the original one. The lake table may have the
+// count already.
 //
 // It must store pending.Token atomically with the count. If the lake table has a higher token, it must write nothing and
 // return ErrLakeFenced. Otherwise, a write that arrives late can overwrite the count of a later rescale. Stave detects
@@ -57,8 +58,9 @@ type RescaleResult struct {
 // [Client.FinishRescale] or [Client.CancelRescale].
 //
 // Of concurrent rescales to different counts, the last one to start wins, and the others return
-// catalog.ErrVersionConflict, as a wrong ExpectedEpoch does. Rescale also returns the errors of r.Propagate, and those of
-// [Client.Do] for catalog.RescaleTable.
+// catalog.ErrVersionConflict, as a wrong ExpectedEpoch does. If the table is dropped meanwhile, Rescale returns
+// catalog.ErrTableNotExist, after it has repaired the lake table for any new table with the same path. It also returns
+// the errors of r.Propagate, and those of [Client.Do] for catalog.RescaleTable.
 func (c *Client) Rescale(ctx context.Context, r Rescale) (RescaleResult, error) {
 	cmd := catalog.RescaleTable{Table: r.Table, Buckets: r.Buckets, ExpectedEpoch: r.ExpectedEpoch}
 	if r.Propagate != nil {
@@ -110,6 +112,7 @@ func (c *Client) tableToRescale(ctx context.Context, table string, propagate Pro
 
 // rescaleProgress is the outcome of one step of a rescale.
 type rescaleProgress struct {
+	tableID catalog.TableID
 	table   *catalog.Table // set if a rescale is pending
 	pending catalog.PendingRescale
 	layout  RescaleResult
@@ -117,7 +120,7 @@ type rescaleProgress struct {
 
 func progressOf(t *catalog.Table) rescaleProgress {
 	layout := RescaleResult{BucketCount: t.Buckets, LayoutEpoch: t.Epoch}
-	return rescaleProgress{table: t, pending: t.PendingRescale, layout: layout}
+	return rescaleProgress{tableID: t.ID, table: t, pending: t.PendingRescale, layout: layout}
 }
 
 // rescale sends the first step of a rescale, and completes it.
@@ -153,6 +156,7 @@ func (c *Client) rescale(
 func (c *Client) propagatePending(
 	ctx context.Context, progress rescaleProgress, propagate PropagateFunc,
 ) (RescaleResult, error) {
+	original := progress
 	for !progress.pending.IsZero() {
 		next, err := c.propagateOnce(ctx, progress, propagate)
 		if err != nil {
@@ -160,6 +164,10 @@ func (c *Client) propagatePending(
 				progress.table.Path, progress.pending.Buckets, err)
 		}
 		progress = next
+	}
+
+	if progress.tableID != original.tableID {
+		return RescaleResult{}, droppedDuringRescale(original.table.Path)
 	}
 	return progress.layout, nil
 }
@@ -230,7 +238,7 @@ func (c *Client) sendRescaleStep(ctx context.Context, cmd catalog.RescaleTable) 
 	}
 
 	res := wire.ResultFromProto(resp.GetResult())
-	progress := rescaleProgress{pending: res.PendingRescale, layout: RescaleResult{
+	progress := rescaleProgress{tableID: res.Table.V, pending: res.PendingRescale, layout: RescaleResult{
 		BucketCount: res.BucketCount, LayoutEpoch: res.LayoutEpoch, FirstPartition: resp.GetFirstPartition(),
 	}}
 	if progress.pending.IsZero() {

@@ -93,6 +93,20 @@ func TestRescale_LakeOutlastsTimeout(t *testing.T) {
 	})
 }
 
+func TestRescale_WriteLandsAfterTableIsCreatedAgain(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(4)
+		lake := &lakeTable{buckets: 4}
+		lake.beforeWrite = func(ctx context.Context) error {
+			f.must(catalog.DropTable{Table: orders})
+			_, err := f.tiered(4).client().FinishRescale(ctx, orders, lake.write)
+			return err
+		}
+		wantCode(t, "rescale", lake.rescale(t.Context(), f.client(), 8), catalog.ErrTableNotExist)
+		f.wantAgreement(lake, 4)
+	})
+}
+
 // Another client finishes or cancels a rescale that was interrupted at any step.
 func TestRescale_Interrupted(t *testing.T) {
 	errLake := errors.New("the lake is down")

@@ -14,9 +14,9 @@ type LakeSnapshot struct {
 	Table     catalog.TableID
 	ID        catalog.SnapshotID
 	Committed catalog.Millis // wall-clock time of the commit
-	// Offsets contains the log offset of every bucket, ordered by partition ID. It only covers
-	// partitions that have data in the lake. Readers resume at these offsets. They read any
-	// partition that is not listed from the beginning.
+	// Offsets contains the log position of every bucket, ordered by partition ID. It only covers
+	// partitions that have data in the lake. Readers resume at these positions. They read
+	// any partition that is not listed from the beginning.
 	Offsets []catalog.LakeOffsets
 }
 

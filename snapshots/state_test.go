@@ -105,6 +105,8 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	moved.Table = orders.ID
 	moved.Partition.V = 9
 	moved.Bucket = catalog.Some[catalog.BucketID](2)
+	part.LastRescaleToken = 0 // only a table has one
+	moved.LastRescaleToken = 0
 	plan := testfill.New[catalog.Rebalance](19, false)
 	slices.SortFunc(plan.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	return cl, append(rows, table, part, moved, plan)
@@ -181,8 +183,12 @@ func silentRows() []catalog.Object {
 		},
 		&catalog.RemoteStorage{Table: 0, Lake: catalog.LakeSnapshot{ID: 7, CommitTime: 99, Revision: 4000}},
 		&catalog.RemoteStorage{
-			Table: 0, Partition: catalog.Some[catalog.PartitionID](9), Offsets: []catalog.LogOffset{1, 0, 1 << 40},
-			Snapshots: [][]catalog.BucketSnapshot{nil, {{ID: 1, Offset: 5, Location: "a"}, {ID: 2, Offset: 6}}, nil},
+			Table: 0, Partition: catalog.Some[catalog.PartitionID](9),
+			Offsets: []catalog.LogPosition{{Offset: 1, Epoch: catalog.UnknownEpoch}, {}, {Offset: 1 << 40, Epoch: 3}},
+			Snapshots: [][]catalog.BucketSnapshot{nil, {
+				{ID: 1, Position: catalog.LogPosition{Offset: 5, Epoch: catalog.UnknownEpoch}, Location: "a"},
+				{ID: 2, Position: catalog.LogPosition{Offset: 6, Epoch: 3}},
+			}, nil},
 		},
 	}
 }

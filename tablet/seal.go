@@ -100,13 +100,12 @@ func (s *Server) sealStore(
 	if err != nil {
 		return catalog.LogPosition{}, fmt.Errorf("seal %s: %w", r.Bucket, err)
 	}
-	if end < 0 {
-		return catalog.LogPosition{}, fmt.Errorf("seal %s: the end offset is %d, want at least 0", r.Bucket, end)
+	if end.Offset < 0 || end.Epoch < catalog.UnknownEpoch || end.Epoch > report.LeaderEpoch {
+		return catalog.LogPosition{}, fmt.Errorf(
+			"seal %s: the end has offset %d and leader epoch %d, want at least 0 and -1..%d",
+			r.Bucket, end.Offset, end.Epoch, report.LeaderEpoch)
 	}
-	if end == 0 {
-		return catalog.LogPosition{}, nil
-	}
-	return catalog.LogPosition{Offset: end, Epoch: catalog.UnknownEpoch}, nil
+	return end, nil
 }
 
 // servingReplica returns the bucket of a report if the store leads it in the report's epoch.

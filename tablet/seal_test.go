@@ -51,12 +51,14 @@ func (f *fixture) setRetention(days string) {
 	time.Sleep(2 * time.Second)
 }
 
+// tier commits a lake position in the first leader epoch, in which these tests write their rows.
 func (f *fixture) tier(end catalog.LogOffset) {
 	bucket := f.requests[0].Bucket
+	tiered := catalog.BucketOffset{Position: catalog.LogPosition{Offset: end}}
 	f.do(catalog.CommitLakeSnapshot{
 		Table: tieredTable, ID: f.catalog().LakeSnapshot(bucket.Table).ID + 1,
 		Offsets: []catalog.LakeOffsets{
-			{Partition: catalog.Some(bucket.Partition), Buckets: []catalog.BucketOffset{{Offset: end}}},
+			{Partition: catalog.Some(bucket.Partition), Buckets: []catalog.BucketOffset{tiered}},
 		},
 	})
 }
@@ -127,6 +129,8 @@ func TestSeal_WaitsForServersThatAreDown(t *testing.T) {
 
 		g.boot(0, 1, 2)
 		g.tier(1000)
+		g.wantKept()
+		g.tier(100)
 		g.wantDropped()
 	})
 }
@@ -176,11 +180,11 @@ type sealingStore struct {
 	end atomic.Int64
 }
 
-func (s *sealingStore) Seal(context.Context, tablet.Replica) (catalog.LogOffset, error) {
+func (s *sealingStore) Seal(context.Context, tablet.Replica) (catalog.LogPosition, error) {
 	if s.end.Load() < 0 {
-		return 0, errors.New("the storage is down")
+		return catalog.LogPosition{}, errors.New("the storage is down")
 	}
-	return catalog.LogOffset(s.end.Load()), nil
+	return catalog.LogPosition{Offset: catalog.LogOffset(s.end.Load())}, nil
 }
 
 func TestSeal_Store(t *testing.T) {

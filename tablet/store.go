@@ -46,17 +46,18 @@ type Store interface {
 	Delete(ctx context.Context, d Deletion) error
 }
 
-// Sealer is a Store whose rows are tiered to a lake. An expired partition of a tiered table is only dropped once the lake
-// offsets have reached the end of each bucket; see catalog.Expiry. If a Store is not a Sealer, such a partition is kept,
+// Sealer is a Store whose rows are tiered to a lake. An expired partition of a tiered table is only dropped once the lake's
+// position equals the end of each bucket; see catalog.Expiry. If a Store is not a Sealer, such a partition is kept,
 // and "stave health" reports it. With Config.Logs, the Server finds the ends itself.
 type Sealer interface {
-	// Seal returns the end of a bucket's rows, in the unit of its lake offsets. It is called after Lead has succeeded,
-	// and while Server.Check fails with ErrSealed. It must first wait for the writes that passed Check earlier, or make
-	// them fail. It must not reject later writes, because the partition can be unsealed.
+	// Seal returns the end of a bucket's rows: the next offset, and the leader epoch in which the last row was written.
+	// It must be the position that a tiering service commits after it has read all rows. It is called after Lead has
+	// succeeded, and while Server.Check fails with ErrSealed. It must first wait for the writes that passed Check
+	// earlier, or make them fail. It must not reject later writes, because the partition can be unsealed.
 	//
 	// Seal may be called again, and may overlap the other methods. A call that fails, or exceeds its context of
 	// Config.TTL, is retried.
-	Seal(ctx context.Context, r Replica) (catalog.LogOffset, error)
+	Seal(ctx context.Context, r Replica) (catalog.LogPosition, error)
 }
 
 // SharedStore is a Store that declares that all servers access the same data, for example in a

@@ -28,8 +28,8 @@ func (r *recordingStore) Follow(_ context.Context, replica Replica) error {
 
 func (r *recordingStore) Delete(ctx context.Context, d Deletion) error { return r.log.Delete(ctx, d) }
 
-func (r *recordingStore) Seal(context.Context, Replica) (catalog.LogOffset, error) {
-	return r.log.End(), r.log.do("seal", func() {})
+func (r *recordingStore) Seal(context.Context, Replica) (catalog.LogPosition, error) {
+	return catalog.LogPosition{Offset: r.log.End()}, r.log.do("seal", func() {})
 }
 
 // isolateStore is like isolate, for the only replica of a bucket in a Store.

@@ -313,20 +313,20 @@ func TestCommitLakeSnapshot_CostFollowsRequest(t *testing.T) {
 	h.quickly(partitions, func(i int) catalog.Command {
 		commit.Offsets = append(commit.Offsets, catalog.LakeOffsets{
 			Partition: catalog.Some(catalog.PartitionID(i)),
-			Buckets:   []catalog.BucketOffset{{Bucket: catalog.BucketID(i), Offset: 7}},
+			Buckets:   []catalog.BucketOffset{{Bucket: catalog.BucketID(i), Position: atOffset(7)}},
 		})
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
 	})
 
 	res, allocated := h.allocatedBy(commit)
-	if res.Rejection.Code != catalog.ErrTooLarge || allocated > buckets*offsetBytes {
+	if res.Rejection.Code != catalog.ErrTooLarge || allocated > buckets*positionBytes {
 		t.Errorf("got %v after allocating %d bytes, want TOO_LARGE for less than one list", res.Err(), allocated)
 	}
 
 	commit.Offsets = commit.Offsets[:res.Rejection.Limit]
 	for ; commit.ID <= 2; commit.ID++ {
 		res, allocated = h.allocatedBy(commit)
-		if res.Err() != nil || allocated > partitions*buckets*offsetBytes/4 {
+		if res.Err() != nil || allocated > partitions*buckets*positionBytes/4 {
 			t.Errorf("got %v after allocating %d bytes, want a fraction of the lists", res.Err(), allocated)
 		}
 	}

@@ -145,6 +145,7 @@ func (c *checker) importRecord(i *catalog.Import) {
 func (c *checker) dropped() {
 	s := c.state
 	c.movedRecords()
+	c.droppedTokens()
 	for id, d := range tree.All(&s.droppedTables) {
 		scan(c, d.Path, d)
 		if d.Partition.Set || d.Bucket.Set || d.Table != id {

@@ -148,7 +148,7 @@ func TestCheck_DetectsEachViolation(t *testing.T) {
 		{"its index of sealed partitions", partition(func(p *catalog.Partition) { p.Expiry = &catalog.Expiry{Seal: 1} })},
 		{
 			"end offsets for",
-			partition(func(p *catalog.Partition) { p.Expiry = &catalog.Expiry{Ends: []catalog.LogOffset{1}} }),
+			partition(func(p *catalog.Partition) { p.Expiry = &catalog.Expiry{Ends: []catalog.LogPosition{atOffset(1)}} }),
 		},
 		{"its index of unassigned partitions", index(unplacedSets, orders.ID)},
 		{"the index has", index(unplacedSets, 99)},

@@ -31,7 +31,7 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 	holders, size := tx.surveyTable(t)
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.state.cluster.Wall, Revision: tx.rev,
-		Pending: pendingOf(holders),
+		Pending: pendingOf(holders), LastRescaleToken: t.LastRescaleToken,
 	})
 
 	step := tx.startStep(stepBytes.Get())

@@ -145,18 +145,43 @@ func (s *State) awaitsLake(t *catalog.Table, p *catalog.Partition) bool {
 		return true
 	}
 
-	stored, _ := s.stored(t.ID, catalog.Some(p.ID))
-	tiered := stored.offsets()
-	var space [stackServers]catalog.ServerID
-	for b, end := range p.Expiry.Ends {
-		offset := tiered.at(catalog.BucketID(b))
-		if end == unknownEnd || offset < end {
+	for end, lake := range s.lakeProgress(p) {
+		if !isTiered(end, lake) {
 			return true
 		}
+	}
+	return false
+}
 
-		// An offset beyond the end may be from before a data loss, after which other rows reused the offsets.
-		isBeyondRows := offset > end && end > 0
-		if isBeyondRows && p.Placement.Unpack(b, space[:0]).LossEpoch != 0 {
+// lakeProgress returns an iterator over the end of each bucket of a sealed partition, and the lake's position in it.
+func (s *State) lakeProgress(p *catalog.Partition) iter.Seq2[catalog.LogPosition, catalog.LogPosition] {
+	return func(yield func(end, lake catalog.LogPosition) bool) {
+		stored, _ := s.stored(p.Table, catalog.Some(p.ID))
+		tiered := stored.offsets()
+		for b, end := range p.Expiry.Ends {
+			if !yield(end, tiered.at(catalog.BucketID(b))) {
+				return
+			}
+		}
+	}
+}
+
+// isTiered reports whether a lake has all records of a log. Any position but the end may be from before the log went
+// back, and so may an offset without its epoch.
+func isTiered(end, lake catalog.LogPosition) bool {
+	isEmpty := end.Offset == 0
+	return isEmpty || (lake == end && lake.Epoch != catalog.UnknownEpoch)
+}
+
+// lakeHasDiverged reports whether a sealed partition waits for a lake whose position cannot be before the end of the log.
+func (s *State) lakeHasDiverged(p *catalog.Partition) bool {
+	for end, lake := range s.lakeProgress(p) {
+		if end.Offset == unknownEnd || isTiered(end, lake) {
+			continue
+		}
+
+		hasLaterEpoch := end.Epoch != catalog.UnknownEpoch && lake.Epoch > end.Epoch
+		if lake.Offset >= end.Offset || hasLaterEpoch {
 			return true
 		}
 	}
@@ -170,7 +195,7 @@ func (tx *Txn) unseal(p *catalog.Partition) {
 }
 
 // unsealRestored unseals the partitions of a restored table. They may have been unsealed and written since the
-// snapshot, so their ends prove nothing.
+// snapshot. An end is then still a position of its log, and may equal the lake's, but is no longer the last one.
 func (tx *Txn) unsealRestored(snapshot *State, table catalog.TableID) {
 	for sealed := range snapshot.SealedPartitions(table) {
 		p, _ := tree.Get(&tx.state.partIDs, sealed.ID)
@@ -188,7 +213,7 @@ func (tx *Txn) putExpiry(p *catalog.Partition, expiry *catalog.Expiry) {
 }
 
 // sealedEnds collects the changed end offsets of one command, so that each partition is written once.
-type sealedEnds map[catalog.PartitionID][]catalog.LogOffset
+type sealedEnds map[catalog.PartitionID][]catalog.LogPosition
 
 // recordEnd accepts or rejects the end that a leader reports for a bucket of a sealed partition. A later report
 // replaces an earlier one, because a new leader may commit records that its predecessor did not have.
@@ -208,19 +233,19 @@ func (tx *Txn) recordEnd(
 	if !isEdited {
 		list = slices.Clone(p.Expiry.Ends)
 		if list == nil {
-			list = slices.Repeat([]catalog.LogOffset{unknownEnd}, p.Placement.Len())
+			list = slices.Repeat([]catalog.LogPosition{{Offset: unknownEnd, Epoch: catalog.UnknownEpoch}}, p.Placement.Len())
 		}
 		ends[p.ID] = list
 		edits.reserveWrite(l.Bucket)
 	}
-	list[l.Bucket.Bucket] = l.End.Offset
+	list[l.Bucket.Bucket] = canonicalPosition(l.End)
 	return catalog.Done
 }
 
 func (tx *Txn) putEnds(ends sealedEnds) {
 	for _, id := range slices.Sorted(maps.Keys(ends)) {
 		p, _ := tree.Get(&tx.state.partIDs, id)
-		tx.addWork(offsetBytes * int64(len(ends[id])))
+		tx.addWork(positionBytes * int64(len(ends[id])))
 		if slices.Equal(p.Expiry.Ends, ends[id]) {
 			continue
 		}
@@ -284,6 +309,8 @@ type LakeBacklog struct {
 	Overdue int
 	// OverdueTables lists the tables of the overdue partitions.
 	OverdueTables []*catalog.Table
+	// Diverged is the number of overdue partitions in which the lake's position is not known to be in the log.
+	Diverged int
 }
 
 // LakeBacklog returns the backlog at the given Unix time. It visits every table and every sealed partition.
@@ -303,8 +330,13 @@ func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 				continue
 			}
 			backlog.Untiered++
-			if duration(now-p.Expiry.SealTime)/2 > freshness {
-				overdue++
+			if duration(now-p.Expiry.SealTime)/2 <= freshness {
+				continue
+			}
+
+			overdue++
+			if s.lakeHasDiverged(p) {
+				backlog.Diverged++
 			}
 		}
 

@@ -1,60 +1,62 @@
 package state
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
 )
 
-// After a data loss, new rows reuse offsets that the lake has already passed.
-func TestExpiry_LakeOffsetFromBeforeDataLoss(t *testing.T) {
+// After a log has gone back, new rows reuse offsets that the lake has already passed.
+func TestExpiry_LakePositionMustEqualEnd(t *testing.T) {
+	in := func(epoch catalog.LeaderEpoch, offset catalog.LogOffset) catalog.LogPosition {
+		return catalog.LogPosition{Offset: offset, Epoch: epoch}
+	}
 	for name, c := range map[string]struct {
-		loses       bool
-		end, tiered catalog.LogOffset
-		kept        bool
+		end, lake          catalog.LogPosition
+		untiered, diverged int
 	}{
-		"rows below the lake offset": {loses: true, end: 80, tiered: 100, kept: true},
-		"tiered again":               {loses: true, end: 80, tiered: 80},
-		"no rows":                    {loses: true, end: 0, tiered: 100},
-		"no loss":                    {end: 80, tiered: 81},
+		"all rows":                   {end: in(7, 60), lake: in(7, 60)},
+		"no rows":                    {end: in(catalog.UnknownEpoch, 0), lake: in(2, 100)},
+		"lake is behind":             {end: in(7, 60), lake: in(7, 59), untiered: 1},
+		"fewer rows than before":     {end: in(7, 60), lake: in(2, 100), untiered: 1, diverged: 1},
+		"as many rows as before":     {end: in(7, 100), lake: in(2, 100), untiered: 1, diverged: 1},
+		"more rows than before":      {end: in(7, 160), lake: in(2, 100), untiered: 1},
+		"beyond the end":             {end: in(7, 60), lake: in(7, 61), untiered: 1, diverged: 1},
+		"epoch that the log lacks":   {end: in(7, 60), lake: in(8, 50), untiered: 1, diverged: 1},
+		"offsets of an old snapshot": {in(catalog.UnknownEpoch, 60), in(catalog.UnknownEpoch, 60), 1, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := syncedServers(t, 2)
-			h.must(partitionedTable(minISRProperty(1),
-				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"},
-				catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"},
-				catalog.Property{Key: catalog.PropAutoGrace, Value: "0"}))
-			h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0, 1}}})
-			ref := partitionRef(h, "p", 0)
-			h.must(catalog.CommitLakeSnapshot{Table: "d.t", ID: 1, Offsets: []catalog.LakeOffsets{
-				{Partition: ref.Partition, Buckets: []catalog.BucketOffset{{Offset: c.tiered}}},
+			h := sealedHistory(t)
+			last := h.endReport(3, c.end.Offset)
+			last.End.Epoch = c.end.Epoch
+			h.reportEnds(h.endReport(0, 0), h.endReport(1, 0), h.endReport(2, 0), last)
+
+			h.tier(1000) // the next commit moves the position back
+			h.must(catalog.CommitLakeSnapshot{Table: "d.t", ID: 2, Offsets: []catalog.LakeOffsets{
+				{Partition: last.Bucket.Partition, Buckets: []catalog.BucketOffset{{Bucket: 3, Position: c.lake}}},
 			}})
+			h.must(h.expiry())
 
-			if c.loses {
-				h.inSync(ref, 0)
-				h.expireNow(0)
-				h.must(catalog.ElectLeaders{
-					Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref},
-					Server: catalog.Some[catalog.ServerID](1), AcceptDataLoss: true,
-				})
-			}
-
-			expire := ExpirePartitions{
-				Table: ref.Table, Revision: h.table("d.t").Revision, Expired: []catalog.PartitionID{ref.Partition.V},
-			}
-			h.must(expire)
-			b, _ := h.bucket(ref)
-			end := catalog.SealedEnd{
-				Bucket: ref, LeaderEpoch: b.LeaderEpoch, Seal: h.partition("d.t", "p").Seal(),
-				End: catalog.LogPosition{Offset: c.end},
-			}
-			lease := h.incarnation(b.Leader)
-			h.must(catalog.ReportSealed{Server: b.Leader, Incarnation: lease, Buckets: []catalog.SealedEnd{end}})
-			h.must(expire)
-
-			if kept := h.last.LakeBacklog(0).Untiered == 1; kept != c.kept {
-				t.Errorf("kept = %t, want %t", kept, c.kept)
-			}
+			backlog := h.last.LakeBacklog(h.env.Wall + math.MaxInt32)
+			wantEqual(t, "untiered partitions", backlog.Untiered, c.untiered)
+			wantEqual(t, "diverged partitions", backlog.Diverged, c.diverged)
 		})
 	}
+}
+
+func TestImport_SkipsLeaderEpochsOfSource(t *testing.T) {
+	source := sealedHistory(t)
+	source.restoreInto(source.last) // raises the epochs
+	_, exported := source.partition("d.t", "p").Placement.Leader(0)
+
+	h := importInto(t, source)
+	h.servers(1)
+	h.assignAll()
+	if _, epoch := h.partition("d.t", "p").Placement.Leader(0); epoch < exported+epochGap {
+		t.Errorf("the imported bucket has leader epoch %d, want at least %d above %d", epoch, epochGap, exported)
+	}
+
+	counters := catalog.ImportCounters{NextLeaderEpoch: maxImportedEpoch + 1}
+	h.mustReject(catalog.ErrTooLarge, catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}, "leader epoch")
 }

@@ -17,7 +17,7 @@ func (h *history) sleep(d catalog.Millis) {
 func (h *history) tier(offset catalog.LogOffset) {
 	offsets := catalog.LakeOffsets{Partition: catalog.Some(h.partition("d.t", "p").ID)}
 	for b := range catalog.BucketID(4) {
-		offsets.Buckets = append(offsets.Buckets, catalog.BucketOffset{Bucket: b, Offset: offset})
+		offsets.Buckets = append(offsets.Buckets, catalog.BucketOffset{Bucket: b, Position: atOffset(offset)})
 	}
 	next := h.last.LakeSnapshot(h.table("d.t").ID).ID + 1
 	h.must(catalog.CommitLakeSnapshot{Table: "d.t", ID: next, Offsets: []catalog.LakeOffsets{offsets}})
@@ -110,7 +110,7 @@ func TestLakeOffsets_ListsTieredPartitions(t *testing.T) {
 
 	p := h.partition("d.t", "p")
 	want := []*catalog.RemoteStorage{
-		{Table: p.Table, Partition: catalog.Some(p.ID), Offsets: []catalog.LogOffset{3, 3, 3, 3}},
+		{Table: p.Table, Partition: catalog.Some(p.ID), Offsets: slices.Repeat([]catalog.LogPosition{atOffset(3)}, 4)},
 	}
 	wantEqual(t, "offsets", slices.Collect(h.last.LakeOffsets(p.Table, 0)), want)
 	wantEqual(t, "offsets of later partitions", slices.Collect(h.last.LakeOffsets(p.Table, p.ID+1)), nil)

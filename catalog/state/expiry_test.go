@@ -91,7 +91,7 @@ func TestExpiry_RejectsStaleDecisions(t *testing.T) {
 
 	codes := h.reportEnds(otherSeal, otherEpoch, h.endReport(2, 5))
 	want := []catalog.Code{catalog.ErrInvalidUpdateVersion, catalog.ErrFencedLeaderEpoch, catalog.Done}
-	if ends := h.partition("d.t", "p").Expiry.Ends; !slices.Equal(codes, want) || slices.Index(ends, 5) != 2 {
+	if ends := h.partition("d.t", "p").Expiry.Ends; !slices.Equal(codes, want) || slices.Index(ends, atOffset(5)) != 2 {
 		t.Errorf("got codes %v and ends %v, want %v and only the end of bucket 2", codes, ends, want)
 	}
 

@@ -135,13 +135,19 @@ func (h *hasher) remoteStorage(r *storedRow) uint64 {
 
 // offset returns the hash of one bucket's lake offset, or 0 if the offset is 0 or is in the row's head.
 func (h *hasher) offset(r *storedRow, bucket catalog.BucketID) uint64 {
-	offset := r.offsets().at(bucket)
-	if offset == 0 || bucket < pageBuckets {
+	position := r.offsets().at(bucket)
+	if position.Offset == 0 || bucket < pageBuckets {
 		return 0
 	}
-	return hashNumbers([]uint64{
-		uint64(catalog.ObjectRemoteStorage), uint64(r.head.Table), uint64(r.head.Partition.V), uint64(bucket), uint64(offset),
-	})
+
+	fields := [...]uint64{
+		uint64(catalog.ObjectRemoteStorage), uint64(r.head.Table), uint64(r.head.Partition.V), uint64(bucket),
+		uint64(position.Offset), uint64(position.Epoch),
+	}
+	if position.Epoch == catalog.UnknownEpoch { // as in snapshots that have only offsets
+		return hashNumbers(fields[:len(fields)-1])
+	}
+	return hashNumbers(fields[:])
 }
 
 // snapshots returns the hash of one bucket's snapshots, or 0 if there are none.

@@ -146,6 +146,7 @@ func (im *importer) importTable(row catalog.ImportTable) *catalog.Error {
 		return err
 	}
 
+	im.tx.inheritLake(n)
 	im.tx.putTable(nil, n)
 	im.tx.state.cluster.NextTable = max(im.tx.state.cluster.NextTable, n.ID+1)
 	im.row.Tables = append(im.row.Tables, n.ID)

@@ -13,6 +13,7 @@ func importInto(t *testing.T, source *history) *history {
 	batch := catalog.ImportBatch{
 		Import:    importID,
 		Last:      true,
+		Counters:  catalog.Some(catalog.ImportCounters{NextLeaderEpoch: source.last.NextLeaderEpoch()}),
 		Databases: []catalog.Database{{Name: "d"}},
 		Tables:    []catalog.ImportTable{{Table: *table}},
 	}

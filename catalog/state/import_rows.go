@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"math"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -203,6 +204,15 @@ func (im *importer) importIDCounters() *catalog.Error {
 	return nil
 }
 
+// maxImportedEpoch leaves half of the 32-bit range for the leader epochs of the importing cluster.
+const maxImportedEpoch = 1 << 30
+
+// NextLeaderEpoch returns catalog.ImportCounters.NextLeaderEpoch for an export. Like a restore, it skips the epochs that
+// this cluster may issue afterward. It visits every bucket.
+func (s *State) NextLeaderEpoch() catalog.LeaderEpoch {
+	return catalog.LeaderEpoch(min(s.highestEpoch()+epochGap, math.MaxInt32))
+}
+
 // raiseCounters raises this cluster's ID counters to the source cluster's values.
 func (im *importer) raiseCounters() *catalog.Error {
 	if !im.batch.Counters.Set {
@@ -217,7 +227,13 @@ func (im *importer) raiseCounters() *catalog.Error {
 			"imported ID counters exceed the limit of %d", uint64(highest))
 	}
 
+	if v.NextLeaderEpoch > maxImportedEpoch {
+		return rejectLimit(catalog.ErrTooLarge, maxImportedEpoch, uint64(v.NextLeaderEpoch),
+			"imported leader epoch %d exceeds the limit of %d", v.NextLeaderEpoch, maxImportedEpoch)
+	}
+
 	before := im.tx.clusterRow()
+	cl.EpochFloor = max(cl.EpochFloor, int32(v.NextLeaderEpoch))
 	cl.NextTable = max(cl.NextTable, v.NextTable)
 	cl.NextPartition = max(cl.NextPartition, v.NextPartition)
 	if *before != *cl {

@@ -72,7 +72,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 			if s.offsets == nil {
 				s.offsets = make([]int64, count)
 			}
-			s.offsets[b.Bucket] = int64(b.Offset)
+			s.offsets[b.Bucket] = int64(b.Position.Offset)
 		}
 	}
 
@@ -152,7 +152,7 @@ func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 				c.Offsets,
 				catalog.LakeOffsets{
 					Partition: ref.Partition,
-					Buckets:   []catalog.BucketOffset{{Bucket: ref.Bucket, Offset: catalog.LogOffset(r.between(0, 99))}},
+					Buckets:   []catalog.BucketOffset{{Bucket: ref.Bucket, Position: atOffset(catalog.LogOffset(r.between(0, 99)))}},
 				},
 			)
 		}
@@ -193,7 +193,7 @@ func dumpStored(s *State, t catalog.TableID, p catalog.Opt[catalog.PartitionID])
 	var m modelStored
 	if r, ok := s.RemoteStorage(t, p); ok {
 		for _, o := range r.Offsets {
-			m.offsets = append(m.offsets, int64(o))
+			m.offsets = append(m.offsets, int64(o.Offset))
 		}
 		for _, list := range r.Snapshots {
 			var ids []uint64

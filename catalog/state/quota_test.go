@@ -182,7 +182,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	for i := range 2000 {
 		id := apply(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).Partitions[0].First
 		commit.Offsets = append(commit.Offsets, catalog.LakeOffsets{
-			Partition: catalog.Some(catalog.PartitionID(id)), Buckets: []catalog.BucketOffset{{Offset: 1}},
+			Partition: catalog.Some(catalog.PartitionID(id)), Buckets: []catalog.BucketOffset{{Position: atOffset(1)}},
 		})
 	}
 

@@ -97,6 +97,26 @@ func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID
 	}
 }
 
+// checkPosition validates a position in the log of a bucket. The name says what the position is for.
+func checkPosition(name string, ref catalog.BucketRef, p catalog.LogPosition) *catalog.Error {
+	if p.Offset < 0 {
+		return reject(catalog.ErrInvalidArgument, "%s offset %d of %s must not be negative", name, p.Offset, ref)
+	}
+	if p.Epoch < catalog.UnknownEpoch {
+		return reject(catalog.ErrInvalidArgument,
+			"%s position of %s has leader epoch %d, want at least 0, or -1 if it is unknown", name, ref, p.Epoch)
+	}
+	return nil
+}
+
+// canonicalPosition removes the epoch from the start of a log, so that equal positions compare as equal.
+func canonicalPosition(p catalog.LogPosition) catalog.LogPosition {
+	if p.Offset == 0 {
+		return catalog.LogPosition{}
+	}
+	return p
+}
+
 // commitSnapshots rejects the whole command if any part of it is malformed. Otherwise, it accepts
 // or rejects each snapshot separately.
 func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *catalog.Error) {
@@ -107,9 +127,8 @@ func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *cata
 
 	for i := range c.Snapshots {
 		s := &c.Snapshots[i]
-		if s.Snapshot.Offset < 0 {
-			return catalog.Result{}, reject(catalog.ErrInvalidArgument,
-				"snapshot offset %d of %s must not be negative", s.Snapshot.Offset, s.Bucket)
+		if err := checkPosition("snapshot", s.Bucket, s.Snapshot.Position); err != nil {
+			return catalog.Result{}, err
 		}
 		if err := checkString("snapshot location", s.Snapshot.Location, maxLocationBytes); err != nil {
 			return catalog.Result{}, err
@@ -198,6 +217,9 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 		return catalog.ErrFencedLeaderEpoch
 	}
 
+	snapshot := c.Snapshot
+	snapshot.Position = canonicalPosition(snapshot.Position)
+
 	list, edited := edits[c.Bucket]
 	if !edited {
 		row, _ := tx.state.stored(c.Bucket.Table, c.Bucket.Partition)
@@ -205,17 +227,17 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	}
 	if len(list) > 0 {
 		newest := list[len(list)-1]
-		if c.Snapshot == newest {
+		if snapshot == newest {
 			return catalog.Done
 		}
-		if c.Snapshot.ID <= newest.ID {
+		if snapshot.ID <= newest.ID {
 			return catalog.ErrInvalidUpdateVersion
 		}
 	}
 
 	t, _ := tree.Get(&tx.state.tableIDs, c.Bucket.Table)
 	first := max(0, len(list)+1-snapshotsKept(t))
-	edits[c.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
+	edits[c.Bucket] = append(slices.Clone(list[first:]), snapshot)
 	return catalog.Done
 }
 
@@ -287,8 +309,9 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 			case j > 0 && b.Bucket <= o.Buckets[j-1].Bucket:
 				return nil, reject(catalog.ErrInvalidArgument,
 					"%s is listed after bucket %d, want ascending IDs", ref, o.Buckets[j-1].Bucket)
-			case b.Offset < 0:
-				return nil, reject(catalog.ErrInvalidArgument, "lake offset %d of %s must not be negative", b.Offset, ref)
+			}
+			if err := checkPosition("lake", ref, b.Position); err != nil {
+				return nil, err
 			}
 		}
 	}
@@ -362,15 +385,17 @@ func (tx *Txn) putLakeOffsets(t *catalog.Table, o *catalog.LakeOffsets, count in
 	old, _ := tx.state.stored(t.ID, o.Partition)
 	offsets := old.offsets()
 	if offsets.len() == 0 {
-		offsets = newBucketList[catalog.LogOffset](int(count))
+		offsets = newBucketList[catalog.LogPosition](int(count))
 	}
 	buckets := make([]catalog.BucketID, len(o.Buckets))
 	for i, b := range o.Buckets {
 		buckets[i] = b.Bucket
 	}
 
-	offsets, copied := offsets.with(buckets, func(i int) catalog.LogOffset { return o.Buckets[i].Offset })
-	tx.addWork(offsetBytes * copied)
+	offsets, copied := offsets.with(buckets, func(i int) catalog.LogPosition {
+		return canonicalPosition(o.Buckets[i].Position)
+	})
+	tx.addWork(positionBytes * copied)
 	row := old.withLists(offsets, old.snapshots())
 	for _, b := range buckets {
 		tx.state.hash += tx.hash.offset(row, b) - tx.hash.offset(&old, b)

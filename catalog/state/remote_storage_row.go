@@ -97,7 +97,7 @@ type storedRow struct {
 }
 
 type laterPages struct {
-	offsets   [][]catalog.LogOffset
+	offsets   [][]catalog.LogPosition
 	snapshots [][][]catalog.BucketSnapshot
 }
 
@@ -108,7 +108,7 @@ func newStoredRow(r *catalog.RemoteStorage) *storedRow {
 
 // withLists returns a copy of the row that has the given lists.
 func (r *storedRow) withLists(
-	offsets bucketList[catalog.LogOffset], snapshots bucketList[[]catalog.BucketSnapshot],
+	offsets bucketList[catalog.LogPosition], snapshots bucketList[[]catalog.BucketSnapshot],
 ) *storedRow {
 	out := &storedRow{head: r.head}
 	out.head.Offsets = offsets.first
@@ -119,7 +119,7 @@ func (r *storedRow) withLists(
 	return out
 }
 
-func (r *storedRow) offsets() (l bucketList[catalog.LogOffset]) {
+func (r *storedRow) offsets() (l bucketList[catalog.LogPosition]) {
 	l.first = r.head.Offsets
 	if r.later != nil {
 		l.later = r.later.offsets

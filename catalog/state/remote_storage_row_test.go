@@ -15,13 +15,15 @@ func TestCommitLakeSnapshot_PagesAgreeWithSlice(t *testing.T) {
 		h := newPlacedHistory(t, 0, "1", 1)
 		table := h.must(plainTable("d.wide", count)).Table.V
 		otherRows := h.last.hash
-		want := make([]catalog.LogOffset, count)
+		want := make([]catalog.LogPosition, count)
 
 		for id := range catalog.SnapshotID(20) {
 			var offsets catalog.LakeOffsets
 			for b := r.Int32N(count); b < count; b += 1 + r.Int32N(pageBuckets) {
-				want[b] = catalog.LogOffset(r.IntN(3))
-				offsets.Buckets = append(offsets.Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(b), Offset: want[b]})
+				want[b] = canonicalPosition(catalog.LogPosition{
+					Offset: catalog.LogOffset(r.IntN(3)), Epoch: catalog.LeaderEpoch(r.IntN(3) - 1),
+				})
+				offsets.Buckets = append(offsets.Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(b), Position: want[b]})
 			}
 			h.must(catalog.CommitLakeSnapshot{Table: "d.wide", ID: id + 1, Offsets: []catalog.LakeOffsets{offsets}})
 

@@ -51,13 +51,15 @@ func TestSnapshots_NewestKept(t *testing.T) {
 	h, p1, p2 := historyWithLeaders(t)
 	for id := range catalog.SnapshotID(4) {
 		if r := h.must(h.commit(p1, 1, catalog.BucketSnapshot{
-			ID: id, Offset: catalog.LogOffset(id) * 10, Location: "s" + utoa(uint64(id)),
+			ID: id, Position: atOffset(catalog.LogOffset(id) * 10), Location: "s" + utoa(uint64(id)),
 		})); r.Buckets[0] != catalog.Done || !r.Changed {
 			t.Fatalf("committing snapshot %d returned %+v, want success", id, r)
 		}
 	}
 
-	want := [][]catalog.BucketSnapshot{nil, {{ID: 2, Offset: 20, Location: "s2"}, {ID: 3, Offset: 30, Location: "s3"}}}
+	want := [][]catalog.BucketSnapshot{
+		nil, {{ID: 2, Position: atOffset(20), Location: "s2"}, {ID: 3, Position: atOffset(30), Location: "s3"}},
+	}
 	if d := cmp.Diff(want, h.snapshots(p1)); d != "" || h.snapshots(p2) != nil {
 		t.Errorf("p2 has snapshots %v, want none; snapshots of p1 (-want +got):\n%s", h.snapshots(p2), d)
 	}
@@ -139,7 +141,9 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	h.mustReject(catalog.ErrSessionExpired, catalog.CommitSnapshots{Server: 9, Snapshots: one})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
 	h.mustReject(catalog.ErrInvalidArgument,
-		catalog.CommitSnapshots{Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Offset: -1}}}}, "-1")
+		catalog.CommitSnapshots{
+			Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Position: atOffset(-1)}}},
+		}, "-1")
 	r := h.mustReject(catalog.ErrTooLarge, catalog.CommitSnapshots{
 		Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Location: strings.Repeat("x", 513)}}},
 	}, "513", "512")
@@ -149,11 +153,16 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	}
 }
 
+// atOffset returns a position in leader epoch 0.
+func atOffset(offset catalog.LogOffset) catalog.LogPosition {
+	return catalog.LogPosition{Offset: offset}
+}
+
 func offsets(p *catalog.Partition, pairs ...int64) catalog.LakeOffsets {
 	o := catalog.LakeOffsets{Partition: catalog.Some(p.ID)}
 	for i := 0; i < len(pairs); i += 2 {
 		o.Buckets = append(o.Buckets,
-			catalog.BucketOffset{Bucket: catalog.BucketID(pairs[i]), Offset: catalog.LogOffset(pairs[i+1])})
+			catalog.BucketOffset{Bucket: catalog.BucketID(pairs[i]), Position: atOffset(catalog.LogOffset(pairs[i+1]))})
 	}
 	return o
 }
@@ -165,7 +174,7 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	commit := func(id catalog.SnapshotID, o ...catalog.LakeOffsets) catalog.CommitLakeSnapshot {
 		return catalog.CommitLakeSnapshot{Table: "shop.orders", ID: id, Offsets: o}
 	}
-	lake := func(p *catalog.Partition) []catalog.LogOffset {
+	lake := func(p *catalog.Partition) []catalog.LogPosition {
 		r, _ := h.last.RemoteStorage(p.Table, catalog.Some(p.ID))
 		if r == nil {
 			return nil
@@ -175,7 +184,8 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 
 	h.must(commit(3, offsets(p1, 0, 10, 1, 11), offsets(p2, 3, 7)))
 	h.must(commit(4, offsets(p2, 0, 5)))
-	if d := cmp.Diff([][]catalog.LogOffset{{10, 11}, {5, 0, 0, 7}}, [][]catalog.LogOffset{lake(p1), lake(p2)}); d != "" {
+	want := [][]catalog.LogPosition{{atOffset(10), atOffset(11)}, {atOffset(5), {}, {}, atOffset(7)}}
+	if d := cmp.Diff(want, [][]catalog.LogPosition{lake(p1), lake(p2)}); d != "" {
 		t.Errorf("unexpected result (-want +got):\n%s", d)
 	}
 
@@ -239,7 +249,7 @@ func TestStored_Dropped(t *testing.T) {
 // RemoteStorage rows survive reloading a state from its rows.
 func TestStored_Reload(t *testing.T) {
 	h, p1, p2 := historyWithLeaders(t)
-	h.must(h.commit(p1, 0, catalog.BucketSnapshot{ID: 1, Offset: 2, Location: "x"}))
+	h.must(h.commit(p1, 0, catalog.BucketSnapshot{ID: 1, Position: atOffset(2), Location: "x"}))
 	h.must(catalog.CommitLakeSnapshot{Table: "shop.orders", ID: 1, Offsets: []catalog.LakeOffsets{offsets(p2, 3, 1)}})
 	reload(t, h.last)
 }

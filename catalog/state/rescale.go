@@ -12,7 +12,11 @@ import (
 const maxHistory = 1024
 
 func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Error) {
-	t, err := tx.findTable(c.Table, c.TableID)
+	id := c.TableID
+	if c.Step == catalog.RescaleConfirm || c.Step == catalog.RescaleFail {
+		id = catalog.Opt[catalog.TableID]{} // the write went to the lake table of the path
+	}
+	t, err := tx.findTable(c.Table, id)
 	if err != nil {
 		return catalog.Result{}, err
 	}
@@ -30,7 +34,8 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 		return catalog.Result{}, err
 	}
 
-	changed := next.Epoch != t.Epoch || next.PendingRescale != t.PendingRescale
+	changed := next.Epoch != t.Epoch || next.PendingRescale != t.PendingRescale ||
+		next.LastRescaleToken != t.LastRescaleToken
 	if changed {
 		next.Revision = tx.rev
 		tx.putTable(t, &next)
@@ -94,14 +99,18 @@ func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalo
 	if c.Buckets < 1 {
 		return reject(catalog.ErrInvalidAlterTable, "bucket count %d must be at least 1", c.Buckets)
 	}
+	if c.TableID.Set && c.TableID.V != t.ID {
+		tx.recordForeignWrite(t, c.Buckets)
+		return nil
+	}
 	if err := checkMutable(t); err != nil {
 		return err
 	}
-	if !t.Partitioned() || !t.PropagatesRescale() {
+	if !t.PropagatesRescale() || !canHaveLakeWrites(t) {
 		return reject(catalog.ErrInvalidAlterTable, "table %s has no lake table that can be rescaled", t.Path)
 	}
 
-	wanted := cmp.Or(t.PendingRescale.Buckets, t.Buckets)
+	wanted := wantedCount(t)
 	confirmsPending := c.Step == catalog.RescaleConfirm && c.Token == t.PendingRescale.Token
 	switch {
 	case c.Buckets != wanted:
@@ -113,6 +122,13 @@ func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalo
 	}
 	return nil
 }
+
+// wantedCount returns the bucket count that the lake table of t should have.
+func wantedCount(t *catalog.Table) int32 { return cmp.Or(t.PendingRescale.Buckets, t.Buckets) }
+
+// canHaveLakeWrites reports whether a rescale can write to the lake table of t. An unpartitioned table is never rescaled,
+// but repairs the lake table that it has inherited.
+func canHaveLakeWrites(t *catalog.Table) bool { return t.Partitioned() || t.LastRescaleToken != 0 }
 
 // changeLayout starts a new layout epoch of t, unless t has the count already.
 func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
@@ -135,7 +151,15 @@ func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
 // new layout.
 func checkCommitsRescale(cmd catalog.Command, r *catalog.Result) *catalog.Error {
 	c, isRescale := cmd.(catalog.RescaleTable)
-	if !isRescale || r.PendingRescale.IsZero() {
+	if !isRescale {
+		return nil
+	}
+	if c.TableID.Set && c.TableID != r.Table {
+		return reject(catalog.ErrTableNotExist,
+			"table %s with ID %d does not exist; send this step outside of a transaction to report its write to the lake",
+			c.Table, c.TableID.V)
+	}
+	if r.PendingRescale.IsZero() {
 		return nil
 	}
 	return conflict(uint64(r.LayoutEpoch),
@@ -150,9 +174,8 @@ func (tx *Txn) alterLake(old, t *catalog.Table) *catalog.Error {
 			t.Path, t.PendingRescale.Buckets, catalog.PropLakeEnabled)
 	}
 
-	// Rescales were not propagated while tiering was disabled.
-	if t.PropagatesRescale() && !old.PropagatesRescale() && t.Epoch > 0 {
-		tx.setPending(t, t.Buckets)
+	if !old.PropagatesRescale() {
+		tx.startPropagating(t)
 	}
 	return nil
 }
@@ -161,7 +184,7 @@ func (tx *Txn) alterLake(old, t *catalog.Table) *catalog.Error {
 // snapshot. Only a later state of the same cluster can show that it was not.
 func (tx *Txn) restoreRescale(id catalog.TableID, later *State) {
 	t, _ := tree.Get(&tx.state.tableIDs, id)
-	if t.Dropped || !t.Partitioned() || !t.PropagatesRescale() {
+	if t.Dropped || !t.PropagatesRescale() || !canHaveLakeWrites(t) {
 		return
 	}
 
@@ -173,7 +196,7 @@ func (tx *Txn) restoreRescale(id catalog.TableID, later *State) {
 	}
 
 	next := *t
-	tx.renewPending(&next, cmp.Or(t.PendingRescale.Buckets, t.Buckets))
+	tx.renewPending(&next, wantedCount(t))
 	next.Revision = tx.rev
 	tx.putTable(t, &next)
 }
@@ -206,7 +229,9 @@ func importRescale(t, exported *catalog.Table) *catalog.Error {
 	if pending.Buckets == 0 {
 		return nil
 	}
-	if !t.PropagatesRescale() || t.CheckRescale(pending.Buckets, catalog.MaxLimits().Buckets) != nil {
+
+	isValidCount := pending.Buckets == t.Buckets || t.CheckRescale(pending.Buckets, catalog.MaxLimits().Buckets) == nil
+	if !t.PropagatesRescale() || !isValidCount {
 		return reject(catalog.ErrInvalidTable,
 			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)
 	}

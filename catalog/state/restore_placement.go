@@ -39,6 +39,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		tx.unsealRestored(snapshot, t.ID)
 	}
 	r.restoreMoves()
+	tx.keepRescaleTokens(current)
 }
 
 // restoreServers replaces the records of the snapshot with the best known ones, none of which has a lease.
@@ -191,16 +192,16 @@ func (r *placementRestorer) restorePlacement(
 		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) serverStatus { return absent })
 		b.Yield = false
 		b.CoordinatorEpoch = cl.Coordinator
-		if from == r.current {
-			b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
-			b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
-		} else {
+		if from != r.current {
 			b.LeaderEpoch += catalog.LeaderEpoch(r.epochBump)
 			b.BucketEpoch += catalog.BucketEpoch(r.epochBump)
 			if !e.shared {
 				r.distrust(&b)
 			}
 		}
+		// A bucket of the snapshot can be below its floor too, because an import raises that.
+		b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
+		b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
 		if e.shared {
 			clearRecovery(&b.BucketState)
 		}

@@ -351,6 +351,9 @@ func (tx *Txn) putDropped(old, d *catalog.DroppedObject) {
 	default:
 		tree.Set(&tx.state.droppedTables, tx.state.gen, d.Table, d)
 	}
+	if d.LastRescaleToken != 0 {
+		tree.Set(&tx.state.droppedTokens, tx.state.gen, tokenKey(d), d)
+	}
 }
 
 func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
@@ -362,5 +365,8 @@ func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
 		tree.Delete(&tx.state.droppedParts, tx.state.gen, d.Partition.V)
 	default:
 		tree.Delete(&tx.state.droppedTables, tx.state.gen, d.Table)
+	}
+	if d.LastRescaleToken != 0 {
+		tree.Delete(&tx.state.droppedTokens, tx.state.gen, tokenKey(d))
 	}
 }

@@ -20,7 +20,7 @@ const (
 	// memory and CPU time.
 	bucketBytes      = 100
 	replicaBytes     = 6
-	offsetBytes      = 8
+	positionBytes    = 16
 	layoutEntryBytes = 32
 	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
 	resultBytes      = 288
@@ -102,11 +102,15 @@ func expirySize(e *catalog.Expiry) int64 {
 	if e == nil {
 		return 0
 	}
-	return int64(64 + offsetBytes*len(e.Ends))
+	return int64(64 + positionBytes*len(e.Ends))
 }
 
 func droppedSize(r *catalog.DroppedObject) int64 {
-	return int64(176 + len(r.Path) + len(r.Name) + 8*len(r.Pending))
+	n := 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
+	if r.LastRescaleToken != 0 {
+		n += 64 + len(r.Path) // its entry in State.droppedTokens
+	}
+	return int64(n)
 }
 
 func clientSize(r *Client) int64 {
@@ -187,7 +191,7 @@ func tableSize(t *catalog.Table) int64 {
 // snapshotsSize returns the size of the snapshots of one bucket.
 func snapshotsSize(list []catalog.BucketSnapshot) (n int64) {
 	for _, s := range list {
-		n += int64(40 + len(s.Location))
+		n += int64(48 + len(s.Location))
 	}
 	return n
 }
@@ -195,7 +199,7 @@ func snapshotsSize(list []catalog.BucketSnapshot) (n int64) {
 // storedListsSize returns the size of a RemoteStorage row whose lists have the given lengths, excluding
 // its snapshots.
 func storedListsSize(offsets, snapshots int) int64 {
-	return int64(176 + offsetBytes*offsets + sliceBytes*snapshots)
+	return int64(176 + positionBytes*offsets + sliceBytes*snapshots)
 }
 
 func storedSize(r *catalog.RemoteStorage) int64 {

@@ -65,7 +65,7 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 		}
 	case t == reflect.TypeFor[*catalog.Expiry]():
 		add("", func(v reflect.Value) {
-			v.Set(reflect.ValueOf(&catalog.Expiry{Seal: 1, Ends: make([]catalog.LogOffset, many)}))
+			v.Set(reflect.ValueOf(&catalog.Expiry{Seal: 1, Ends: make([]catalog.LogPosition, many)}))
 		})
 	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):
 		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", maxMessage)) })

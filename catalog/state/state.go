@@ -47,15 +47,16 @@ type State struct {
 	znodes znodeTree
 
 	// The following indexes are derived from the rows, and verified by Check.
-	unplacedTables tree.Map[catalog.TableID, struct{}]    // unpartitioned tables that have no placement
-	unplacedSets   tree.Map[catalog.TableID, struct{}]    // tables that have partitions without a placement
-	provisional    provisionalTables                      // tables whose automatic replication factor can rise
-	unplacedParts  int                                    // number of partitions without a placement
-	purging        tree.Map[catalog.TableID, struct{}]    // dropped tables that still have partitions
-	unhealthy      UnhealthyBuckets                       // bucket counts of all tables that are not dropped
-	expiredServers int                                    // number of tablet servers whose lease has expired
-	hosts          tree.Map[catalog.ServerID, *hostIndex] // replicas of each tablet server
-	failing        tree.Map[catalog.ServerID, uint8]      // remaining passes of each failover in progress
+	unplacedTables tree.Map[catalog.TableID, struct{}]      // unpartitioned tables that have no placement
+	unplacedSets   tree.Map[catalog.TableID, struct{}]      // tables that have partitions without a placement
+	provisional    provisionalTables                        // tables whose automatic replication factor can rise
+	unplacedParts  int                                      // number of partitions without a placement
+	purging        tree.Map[catalog.TableID, struct{}]      // dropped tables that still have partitions
+	unhealthy      UnhealthyBuckets                         // bucket counts of all tables that are not dropped
+	expiredServers int                                      // number of tablet servers whose lease has expired
+	hosts          tree.Map[catalog.ServerID, *hostIndex]   // replicas of each tablet server
+	droppedTokens  tree.Map[string, *catalog.DroppedObject] // drop records that have a rescale token, keyed by tokenKey
+	failing        tree.Map[catalog.ServerID, uint8]        // remaining passes of each failover in progress
 }
 
 // partitionSet holds the partitions of one table.

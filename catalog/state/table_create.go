@@ -69,9 +69,12 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	}
 
 	cl.NextTable++
+	tx.inheritLake(t)
 	tx.putTable(nil, t)
 	tx.createHistorical(historical)
-	return catalog.Result{Changed: true, Table: catalog.Some(t.ID), BucketCount: t.Buckets}, nil
+	return catalog.Result{
+		Changed: true, Table: catalog.Some(t.ID), BucketCount: t.Buckets, PendingRescale: t.PendingRescale,
+	}, nil
 }
 
 // maxColumns is the maximum number of columns in a table.

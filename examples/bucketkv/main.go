@@ -63,6 +63,7 @@ func run(ctx context.Context, args []string) error {
 	})
 	flags.StringVar(&cfg.Dir, "dir", "", "bucket directory, shared by all servers")
 	flags.StringVar(&cfg.Address, "advertise", "", "address to advertise to clients (default: the listen address)")
+	flags.StringVar(&cfg.AdoptFrom, "adopt-from", "", "ID of the lost Raft group that last used --dir, after a recovery")
 	flags.DurationVar(&cfg.TTL, "ttl", 10*time.Second, "TTL of the server's lease")
 	flags.DurationVar(&cfg.Snapshots, "snapshots", 0,
 		"interval between snapshots of buckets with new rows (0 disables snapshots)")

@@ -15,16 +15,16 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
-	"github.com/stavedb/stave/routing/sink"
+	"github.com/stavedb/stave/routing"
 )
 
 // lake is a directory of Parquet files. Each snapshot adds these files:
 //
 //	TABLE ID/SNAPSHOT ID/PARTITION/BUCKET.parquet
-//	TABLE ID/SNAPSHOT ID/round.json                log offset of each bucket
+//	TABLE ID/SNAPSHOT ID/round.json                log position of each bucket
 //
 // A snapshot is staged in a directory whose name ends in .tmp. Once the snapshot is fully on disk,
-// renaming the directory commits its rows and offsets atomically. A file lock ensures that only one
+// renaming the directory commits its rows and positions atomically. A file lock ensures that only one
 // process has the lake open at a time. The operating system releases the lock when that process
 // exits.
 type lake struct {
@@ -42,7 +42,22 @@ type row struct {
 // snapshot identifies a lake snapshot of a table. An ID of 0 means that there is no snapshot.
 type snapshot struct {
 	ID    catalog.SnapshotID
-	Round sink.Round
+	Round round
+}
+
+// round records how far a table has been copied. It is like sink.Round, but has positions instead of
+// offsets, which stay meaningful when a log goes back.
+type round struct {
+	Incarnation catalog.Incarnation
+	Revision    catalog.Revision
+	// TableCreateTime distinguishes the table from one with the same ID in an unrelated cluster.
+	TableCreateTime catalog.Millis
+	Buckets         []bucketPosition
+}
+
+type bucketPosition struct {
+	Bucket   routing.TableBucket
+	Position catalog.LogPosition
 }
 
 const (
@@ -112,7 +127,7 @@ func (l *lake) stage(t catalog.TableID, id catalog.SnapshotID) (string, error) {
 }
 
 // commit commits a staged snapshot, making it the newest.
-func (l *lake) commit(dir string, r sink.Round) error {
+func (l *lake) commit(dir string, r round) error {
 	raw, err := json.Marshal(r)
 	if err != nil {
 		return err
@@ -168,6 +183,7 @@ type file struct {
 	path   string
 	out    *os.File
 	writer *parquet.GenericWriter[row]
+	rows   int
 	err    error // the first error
 }
 
@@ -193,6 +209,7 @@ func (f *file) write(offset int64, r *pb.Row) error {
 		}
 	}
 	_, f.err = f.writer.Write([]row{{Offset: offset, Key: r.GetKey(), Value: r.GetValue()}})
+	f.rows++
 	return f.err
 }
 

@@ -231,11 +231,11 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 	for _, p := range known.Offsets {
 		at, _ := l.PartitionByID(p.Partition.V)
 		for _, b := range p.Buckets {
-			rows += int(b.Offset)
-			end, err := w.table.ReadLog(t.Context(), known.Table, at, int32(b.Bucket), int64(b.Offset), nil)
-			if err != nil || end != int64(b.Offset) || end == 0 {
-				t.Errorf("%s bucket %d: announced offset is %d, but the log ends at %d (error %v)", at.Name,
-					b.Bucket, b.Offset, end, err)
+			rows += int(b.Position.Offset)
+			end, err := w.table.ReadLog(t.Context(), known.Table, at, int32(b.Bucket), b.Position, nil)
+			if err != nil || end != b.Position || end.Offset == 0 {
+				t.Errorf("%s bucket %d: announced %s, but the log ends at %s (error %v)", at.Name,
+					b.Bucket, b.Position, end, err)
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // service copies a table to a lake. The lake is the source of truth for how much has been copied.
-// Each snapshot is first committed in the lake, together with the log offsets that it covers. It is
+// Each snapshot is first committed in the lake, together with the log positions that it covers. It is
 // then announced in Stave, where readers look it up. If the process is killed between the two
 // steps, the next process announces the snapshot.
 type service struct {
@@ -40,7 +40,7 @@ func (s *service) runRound(ctx context.Context) (int, error) {
 		return 0, err
 	}
 
-	next, ended, err := sink.NextRound(l, last.Round)
+	next, ended, err := planRound(l, last.Round)
 	if err != nil {
 		return 0, err
 	}
@@ -56,7 +56,7 @@ func (s *service) runRound(ctx context.Context) (int, error) {
 
 	s.step("staged")
 	done, err := s.copy(ctx, l, &next, dir)
-	if err != nil || done.rows == 0 {
+	if err != nil || done.buckets == 0 {
 		return 0, errors.Join(err, done.unread)
 	}
 	if err := s.lake.commit(dir, next); err != nil {
@@ -64,7 +64,7 @@ func (s *service) runRound(ctx context.Context) (int, error) {
 	}
 
 	s.step("snapshot committed")
-	fmt.Printf("snapshot %d: %d rows from %d of %d buckets\n", last.ID+1, done.rows, done.buckets, len(next.Offsets))
+	fmt.Printf("snapshot %d: %d rows from %d of %d buckets\n", last.ID+1, done.rows, done.buckets, len(next.Buckets))
 	for _, o := range ended {
 		fmt.Printf("%s was dropped; the lake has it up to offset %d\n", o.Bucket, o.Offset)
 	}
@@ -74,34 +74,62 @@ func (s *service) runRound(ctx context.Context) (int, error) {
 	return done.rows, errors.Join(done.unread, err)
 }
 
+// planRound returns the position at which to resume in each bucket, and the buckets that were dropped.
+func planRound(l *routing.Layout, last round) (next round, ended []sink.BucketOffset, err error) {
+	previous := sink.Round{Incarnation: last.Incarnation, Revision: last.Revision}
+	reached := map[routing.TableBucket]catalog.LogPosition{}
+	for _, b := range last.Buckets {
+		previous.Offsets = append(previous.Offsets, sink.BucketOffset{Bucket: b.Bucket, Offset: b.Position.Offset})
+		reached[b.Bucket] = b.Position
+	}
+
+	// A restored or imported table keeps its IDs, and its servers detect the positions that their logs have lost.
+	isRestored := last.Incarnation != l.Incarnation() && last.TableCreateTime == l.Table().CreateTime
+	if isRestored {
+		previous.Incarnation = l.Incarnation()
+		previous.Revision = 0
+	}
+
+	planned, ended, err := sink.NextRound(l, previous)
+	if err != nil {
+		return round{}, nil, err
+	}
+
+	next = round{Incarnation: planned.Incarnation, Revision: planned.Revision, TableCreateTime: l.Table().CreateTime}
+	for _, o := range planned.Offsets {
+		next.Buckets = append(next.Buckets, bucketPosition{Bucket: o.Bucket, Position: reached[o.Bucket]})
+	}
+	return next, ended, nil
+}
+
 // copyResult summarizes what one round has read.
 type copyResult struct {
-	rows    int
+	rows int
+	// buckets counts the positions that have changed. One that moves back needs no new row.
 	buckets int
 	// unread joins the errors for all buckets that could not be read to the end.
 	unread error
 }
 
-// copy writes the new rows of each bucket to a separate file and advances the offsets. It returns
+// copy writes the new rows of each bucket to a separate file and updates the positions. It returns
 // an error only if writing to the lake fails.
-func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round, dir string) (copyResult, error) {
+func (s *service) copy(ctx context.Context, l *routing.Layout, next *round, dir string) (copyResult, error) {
 	var done copyResult
-	for i := range next.Offsets {
-		o := &next.Offsets[i]
+	for i := range next.Buckets {
+		o := &next.Buckets[i]
 		p, _ := l.PartitionByID(o.Bucket.Partition)
 		f := file{path: filepath.Join(dir, partitionDir(p), fmt.Sprintf("%d.parquet", o.Bucket.Bucket))}
-		from := int64(o.Offset)
-		reached, err := s.table.ReadLog(ctx, l.Table().ID, p, o.Bucket.Bucket, from, f.write)
+		reached, err := s.table.ReadLog(ctx, l.Table().ID, p, o.Bucket.Bucket, o.Position, f.write)
 		if err := f.close(); err != nil {
 			return done, err
 		}
 		if err != nil && !errors.Is(err, catalog.ErrPartitionNotExists) { // a dropped partition has nothing more to read
-			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at offset %d: %w", o.Bucket, reached, err))
+			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at %s: %w", o.Bucket, reached, err))
 		}
-		if reached > from {
-			done.rows += int(reached - from)
+		if reached != o.Position {
+			done.rows += f.rows
 			done.buckets++
-			o.Offset = catalog.LogOffset(reached)
+			o.Position = reached
 			s.step("bucket copied")
 		}
 	}
@@ -130,15 +158,15 @@ func partitionDir(p *routing.LayoutPartition) string {
 }
 
 // announce records a lake snapshot in Stave as the table's newest snapshot. It only includes the
-// offsets of partitions that still exist. If a partition was dropped after the layout was read, the
+// positions of partitions that still exist. If a partition was dropped after the layout was read, the
 // next round announces the snapshot instead.
 func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot) error {
-	if len(snap.Round.Offsets) == 0 {
+	if len(snap.Round.Buckets) == 0 {
 		return nil
 	}
 
 	c := catalog.CommitLakeSnapshot{Table: s.path, TableID: catalog.Some(l.Table().ID), ID: snap.ID}
-	for _, o := range snap.Round.Offsets {
+	for _, o := range snap.Round.Buckets {
 		if _, live := l.PartitionByID(o.Bucket.Partition); !live {
 			continue
 		}
@@ -153,7 +181,7 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 
 		at := &c.Offsets[len(c.Offsets)-1]
 		at.Buckets = append(at.Buckets, catalog.BucketOffset{
-			Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: o.Offset,
+			Bucket: catalog.BucketID(o.Bucket.Bucket), Position: o.Position,
 		})
 	}
 

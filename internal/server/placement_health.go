@@ -35,8 +35,13 @@ func lakeProblems(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Con
 	}
 	if backlog.Overdue > 0 {
 		partitions := countOf(backlog.Overdue, "expired partition") + " of " + nameTables(ctx, backlog.OverdueTables)
-		out = append(out, &pb.Condition{Code: "UNTIERED_PARTITIONS", Message: partitions +
-			" cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'"})
+		message := partitions +
+			" cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'"
+		if backlog.Diverged > 0 {
+			message += "; in " + countOf(backlog.Diverged, "partition") + ", the lake's position is not in the log or has no " +
+				"leader epoch: tier those buckets again from the start of the log, and commit the end with its leader epoch"
+		}
+		out = append(out, &pb.Condition{Code: "UNTIERED_PARTITIONS", Message: message})
 	}
 	return out
 }

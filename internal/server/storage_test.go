@@ -32,7 +32,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		for _, bucket := range []int32{3, 4} {
 			commit.Snapshots = append(commit.Snapshots, &pb.SnapshotCommit{
 				Bucket:   &pb.BucketRef{TableId: p2.GetTableId(), PartitionId: &p2.PartitionId, Bucket: bucket},
-				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Location: "seven"},
+				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, RecordEpoch: new(int32(0)), Location: "seven"},
 			})
 		}
 
@@ -53,8 +53,8 @@ func TestStorage_OwnCounts(t *testing.T) {
 		}
 
 		lake := &pb.CommitLakeSnapshotRequest{Table: "shop.orders", SnapshotId: 1, Offsets: []*pb.LakeOffsets{
-			{PartitionId: &p1.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 1, LogOffset: 10}}},
-			{PartitionId: &p2.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 4, LogOffset: 10}}},
+			{PartitionId: &p1.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 1, LogOffset: 10, RecordEpoch: new(int32(0))}}},
+			{PartitionId: &p2.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 4, LogOffset: 10, RecordEpoch: new(int32(0))}}},
 		}}
 		_, err = storage.CommitLakeSnapshot(s.Ctx(), lake)
 		wantCode(t, err, catalog.ErrUnknownTableOrBucket)

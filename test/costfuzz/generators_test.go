@@ -229,7 +229,7 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.CommitLakeSnapshot: func(g *gen) Command {
 		t := g.table()
 		offsets := list(g, min(int(t.Buckets), g.n("perRow", 1, 4096)), func(i int) BucketOffset {
-			return BucketOffset{Bucket: BucketID(i), Offset: 1}
+			return BucketOffset{Bucket: BucketID(i), Position: LogPosition{Offset: 1}}
 		})
 		c := CommitLakeSnapshot{Table: t.Path, ID: SnapshotID(g.s.Revision())}
 		c.Offsets = each(g, g.partitions(t, g.count(100_000)), func(p *Partition) LakeOffsets {

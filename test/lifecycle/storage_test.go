@@ -32,11 +32,20 @@ type storedPartition struct {
 	bucketOf  map[int64]int32
 	// ends and tiered are the offsets of each bucket in the storage and in the lake.
 	ends, tiered []catalog.LogOffset
-	lastTiered   day
-	isDeleted    bool
+	// epochs has the leader epoch of each row of each bucket.
+	epochs     [][]catalog.LeaderEpoch
+	lastTiered day
+	isDeleted  bool
 }
 
 func (p *storedPartition) awaitsLake() bool { return p.needsLake && !slices.Equal(p.ends, p.tiered) }
+
+func (p *storedPartition) position(bucket int, offset catalog.LogOffset) catalog.LogPosition {
+	if offset == 0 {
+		return catalog.LogPosition{}
+	}
+	return catalog.LogPosition{Offset: offset, Epoch: p.epochs[bucket][offset-1]}
+}
 
 func (s *storage) Claim(_ context.Context, record string, replace bool) (string, error) {
 	s.mu.Lock()
@@ -67,6 +76,7 @@ func (s *storage) write(server *tablet.Server, req routing.Request, r row) error
 			table: id.Table, name: replica.Table + "/" + replica.Partition, needsLake: r.table.lake != nil,
 			bucketOf: map[int64]int32{},
 			ends:     make([]catalog.LogOffset, replica.Count), tiered: make([]catalog.LogOffset, replica.Count),
+			epochs: make([][]catalog.LeaderEpoch, replica.Count),
 		}
 		s.partitions[id.Partition] = p
 	}
@@ -79,16 +89,17 @@ func (s *storage) write(server *tablet.Server, req routing.Request, r row) error
 
 	p.bucketOf[r.key] = id.Bucket
 	p.ends[id.Bucket]++
+	p.epochs[id.Bucket] = append(p.epochs[id.Bucket], replica.LeaderEpoch)
 	return nil
 }
 
-func (s *storage) Seal(_ context.Context, r tablet.Replica) (catalog.LogOffset, error) {
+func (s *storage) Seal(_ context.Context, r tablet.Replica) (catalog.LogPosition, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.partitions[r.Bucket.Partition]; p != nil {
-		return p.ends[r.Bucket.Bucket], nil
+		return p.position(int(r.Bucket.Bucket), p.ends[r.Bucket.Bucket]), nil
 	}
-	return 0, nil
+	return catalog.LogPosition{}, nil
 }
 
 func (s *storage) Delete(_ context.Context, d tablet.Deletion) error {
@@ -128,7 +139,9 @@ func (s *storage) tier(table catalog.TableID, today day, count func(remaining in
 		p.lastTiered = today
 		for b, end := range p.ends {
 			p.tiered[b] += catalog.LogOffset(count(int(end - p.tiered[b])))
-			out[i].Buckets = append(out[i].Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(b), Offset: p.tiered[b]})
+			out[i].Buckets = append(out[i].Buckets, catalog.BucketOffset{
+				Bucket: catalog.BucketID(b), Position: p.position(b, p.tiered[b]),
+			})
 		}
 	}
 	return out

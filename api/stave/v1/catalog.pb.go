@@ -26,6 +26,9 @@ const (
 // RescaleStep selects what a RescaleTableRequest does. A table that has a bucket key and is tiered to Paimon is
 // rescaled in steps. Prepare the rescale. Then, for as long as Result.pending_rescale is set, write its count to the
 // lake table, and confirm that count and token. To cancel a rescale, prepare the table's current count.
+//
+// A lake table belongs to a path, so CONFIRM and FAIL count against the table that has the path now, even if table_id
+// is outdated. They then confirm nothing, and Result.table_id differs from table_id.
 type RescaleStep int32
 
 const (
@@ -2955,6 +2958,9 @@ type ImportCounters struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	NextTableId     uint64                 `protobuf:"varint,1,opt,name=next_table_id,json=nextTableId,proto3" json:"next_table_id,omitempty"`
 	NextPartitionId uint64                 `protobuf:"varint,2,opt,name=next_partition_id,json=nextPartitionId,proto3" json:"next_partition_id,omitempty"`
+	// next_leader_epoch is the lowest leader epoch that an imported bucket may get. It is well above
+	// all epochs of the exported cluster, so that its log positions are not issued again.
+	NextLeaderEpoch int32 `protobuf:"varint,3,opt,name=next_leader_epoch,json=nextLeaderEpoch,proto3" json:"next_leader_epoch,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2999,6 +3005,13 @@ func (x *ImportCounters) GetNextTableId() uint64 {
 func (x *ImportCounters) GetNextPartitionId() uint64 {
 	if x != nil {
 		return x.NextPartitionId
+	}
+	return 0
+}
+
+func (x *ImportCounters) GetNextLeaderEpoch() int32 {
+	if x != nil {
+		return x.NextLeaderEpoch
 	}
 	return 0
 }
@@ -4102,10 +4115,11 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\fbucket_count\x18\x05 \x01(\x05R\vbucketCount\x12!\n" +
 	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12\x1a\n" +
 	"\bchannels\x18\a \x03(\x05R\bchannelsB\x0f\n" +
-	"\r_partition_id\"`\n" +
+	"\r_partition_id\"\x8c\x01\n" +
 	"\x0eImportCounters\x12\"\n" +
 	"\rnext_table_id\x18\x01 \x01(\x04R\vnextTableId\x12*\n" +
-	"\x11next_partition_id\x18\x02 \x01(\x04R\x0fnextPartitionId\"P\n" +
+	"\x11next_partition_id\x18\x02 \x01(\x04R\x0fnextPartitionId\x12*\n" +
+	"\x11next_leader_epoch\x18\x03 \x01(\x05R\x0fnextLeaderEpoch\"P\n" +
 	"\vImportTable\x12%\n" +
 	"\x05table\x18\x01 \x01(\v2\x0f.stave.v1.TableR\x05table\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\bR\bfinished\"\xfb\x01\n" +

@@ -1927,7 +1927,9 @@ type Expiry struct {
 	GraceTimeMs int64 `protobuf:"varint,3,opt,name=grace_time_ms,json=graceTimeMs,proto3" json:"grace_time_ms,omitempty"`
 	// end_offsets has the end of each bucket, or -1 if its leader has not reported it. It is empty before the first
 	// report.
-	EndOffsets    []int64 `protobuf:"varint,4,rep,packed,name=end_offsets,json=endOffsets,proto3" json:"end_offsets,omitempty"`
+	EndOffsets []int64 `protobuf:"varint,4,rep,packed,name=end_offsets,json=endOffsets,proto3" json:"end_offsets,omitempty"`
+	// end_epochs has the leader epoch of the record before each end offset, or -1 if it is unknown.
+	EndEpochs     []int32 `protobuf:"varint,5,rep,packed,name=end_epochs,json=endEpochs,proto3" json:"end_epochs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1986,6 +1988,13 @@ func (x *Expiry) GetGraceTimeMs() int64 {
 func (x *Expiry) GetEndOffsets() []int64 {
 	if x != nil {
 		return x.EndOffsets
+	}
+	return nil
+}
+
+func (x *Expiry) GetEndEpochs() []int32 {
+	if x != nil {
+		return x.EndEpochs
 	}
 	return nil
 }
@@ -2630,19 +2639,22 @@ func (x *PendingDeletion) GetAttempts() uint32 {
 // DroppedObject is the record of a dropped table or partition. If the bucket field is set, the
 // record instead describes that bucket's replicas that were moved to other servers.
 type DroppedObject struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	PartitionId   *uint64                `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
-	Path          string                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
-	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	BucketCount   int32                  `protobuf:"varint,5,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	LayoutEpoch   uint64                 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	DropTimeMs    int64                  `protobuf:"varint,7,opt,name=drop_time_ms,json=dropTimeMs,proto3" json:"drop_time_ms,omitempty"`
-	DropRevision  uint64                 `protobuf:"varint,8,opt,name=drop_revision,json=dropRevision,proto3" json:"drop_revision,omitempty"`
-	Pending       []*PendingDeletion     `protobuf:"bytes,9,rep,name=pending,proto3" json:"pending,omitempty"`
-	Bucket        *int32                 `protobuf:"varint,10,opt,name=bucket,proto3,oneof" json:"bucket,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	TableId      uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	PartitionId  *uint64                `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	Path         string                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	Name         string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	BucketCount  int32                  `protobuf:"varint,5,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	LayoutEpoch  uint64                 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
+	DropTimeMs   int64                  `protobuf:"varint,7,opt,name=drop_time_ms,json=dropTimeMs,proto3" json:"drop_time_ms,omitempty"`
+	DropRevision uint64                 `protobuf:"varint,8,opt,name=drop_revision,json=dropRevision,proto3" json:"drop_revision,omitempty"`
+	Pending      []*PendingDeletion     `protobuf:"bytes,9,rep,name=pending,proto3" json:"pending,omitempty"`
+	Bucket       *int32                 `protobuf:"varint,10,opt,name=bucket,proto3,oneof" json:"bucket,omitempty"`
+	// last_rescale_token is the highest rescale token of a dropped table. The next table with its path
+	// inherits it.
+	LastRescaleToken uint64 `protobuf:"varint,11,opt,name=last_rescale_token,json=lastRescaleToken,proto3" json:"last_rescale_token,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DroppedObject) Reset() {
@@ -2741,6 +2753,13 @@ func (x *DroppedObject) GetPending() []*PendingDeletion {
 func (x *DroppedObject) GetBucket() int32 {
 	if x != nil && x.Bucket != nil {
 		return *x.Bucket
+	}
+	return 0
+}
+
+func (x *DroppedObject) GetLastRescaleToken() uint64 {
+	if x != nil {
+		return x.LastRescaleToken
 	}
 	return 0
 }
@@ -3461,14 +3480,16 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tSpecEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_bucket_count\"\x83\x01\n" +
+	"\r_bucket_count\"\xa2\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04seal\x18\x01 \x01(\x04R\x04seal\x12 \n" +
 	"\fseal_time_ms\x18\x02 \x01(\x03R\n" +
 	"sealTimeMs\x12\"\n" +
 	"\rgrace_time_ms\x18\x03 \x01(\x03R\vgraceTimeMs\x12\x1f\n" +
 	"\vend_offsets\x18\x04 \x03(\x03R\n" +
-	"endOffsets\"a\n" +
+	"endOffsets\x12\x1d\n" +
+	"\n" +
+	"end_epochs\x18\x05 \x03(\x05R\tendEpochs\"a\n" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
@@ -3529,7 +3550,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\x03 \x01(\x04R\vmodRevision\"J\n" +
 	"\x0fPendingDeletion\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1a\n" +
-	"\battempts\x18\x02 \x01(\rR\battempts\"\xf5\x02\n" +
+	"\battempts\x18\x02 \x01(\rR\battempts\"\xa3\x03\n" +
 	"\rDroppedObject\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x12\n" +
@@ -3542,7 +3563,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rdrop_revision\x18\b \x01(\x04R\fdropRevision\x123\n" +
 	"\apending\x18\t \x03(\v2\x19.stave.v1.PendingDeletionR\apending\x12\x1b\n" +
 	"\x06bucket\x18\n" +
-	" \x01(\x05H\x01R\x06bucket\x88\x01\x01B\x0f\n" +
+	" \x01(\x05H\x01R\x06bucket\x88\x01\x01\x12,\n" +
+	"\x12last_rescale_token\x18\v \x01(\x04R\x10lastRescaleTokenB\x0f\n" +
 	"\r_partition_idB\t\n" +
 	"\a_bucket\"w\n" +
 	"\tBucketRef\x12\x19\n" +

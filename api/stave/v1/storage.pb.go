@@ -31,7 +31,9 @@ type BucketSnapshot struct {
 	LogOffset int64 `protobuf:"varint,2,opt,name=log_offset,json=logOffset,proto3" json:"log_offset,omitempty"`
 	// location is where the snapshot is stored. It is limited to 512 bytes, and Stave does not
 	// interpret it.
-	Location      string `protobuf:"bytes,3,opt,name=location,proto3" json:"location,omitempty"`
+	Location string `protobuf:"bytes,3,opt,name=location,proto3" json:"location,omitempty"`
+	// record_epoch is the leader epoch of the record before log_offset, as in BucketOffset.
+	RecordEpoch   *int32 `protobuf:"varint,4,opt,name=record_epoch,json=recordEpoch,proto3,oneof" json:"record_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,6 +87,13 @@ func (x *BucketSnapshot) GetLocation() string {
 		return x.Location
 	}
 	return ""
+}
+
+func (x *BucketSnapshot) GetRecordEpoch() int32 {
+	if x != nil && x.RecordEpoch != nil {
+		return *x.RecordEpoch
+	}
+	return 0
 }
 
 // SnapshotCommit pairs a bucket snapshot with the leader epoch under which the snapshot was taken.
@@ -484,11 +493,17 @@ func (x *ListSnapshotsResponse) GetNext() string {
 	return ""
 }
 
-// BucketOffset is the log end offset (exclusive) of a bucket in the lake.
+// BucketOffset is the position up to which a bucket's log is in the lake. A log can go back and
+// reuse its offsets, but never a leader epoch, so only both together identify a position.
 type BucketOffset struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bucket        int32                  `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	LogOffset     int64                  `protobuf:"varint,2,opt,name=log_offset,json=logOffset,proto3" json:"log_offset,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bucket int32                  `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// log_offset is the first log offset that the lake does not have.
+	LogOffset int64 `protobuf:"varint,2,opt,name=log_offset,json=logOffset,proto3" json:"log_offset,omitempty"`
+	// record_epoch is the leader epoch in which the record before log_offset was appended. It is
+	// required if log_offset is above 0. -1 means that it is unknown; an expired partition is then
+	// kept, because nothing shows that the lake has its rows.
+	RecordEpoch   *int32 `protobuf:"varint,3,opt,name=record_epoch,json=recordEpoch,proto3,oneof" json:"record_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,6 +548,13 @@ func (x *BucketOffset) GetBucket() int32 {
 func (x *BucketOffset) GetLogOffset() int64 {
 	if x != nil {
 		return x.LogOffset
+	}
+	return 0
+}
+
+func (x *BucketOffset) GetRecordEpoch() int32 {
+	if x != nil && x.RecordEpoch != nil {
+		return *x.RecordEpoch
 	}
 	return 0
 }
@@ -853,13 +875,15 @@ var File_stave_v1_storage_proto protoreflect.FileDescriptor
 
 const file_stave_v1_storage_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"l\n" +
+	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\xa5\x01\n" +
 	"\x0eBucketSnapshot\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\x04R\n" +
 	"snapshotId\x12\x1d\n" +
 	"\n" +
 	"log_offset\x18\x02 \x01(\x03R\tlogOffset\x12\x1a\n" +
-	"\blocation\x18\x03 \x01(\tR\blocation\"\x96\x01\n" +
+	"\blocation\x18\x03 \x01(\tR\blocation\x12&\n" +
+	"\frecord_epoch\x18\x04 \x01(\x05H\x00R\vrecordEpoch\x88\x01\x01B\x0f\n" +
+	"\r_record_epoch\"\x96\x01\n" +
 	"\x0eSnapshotCommit\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x124\n" +
@@ -890,11 +914,13 @@ const file_stave_v1_storage_proto_rawDesc = "" +
 	"\n" +
 	"partitions\x18\x03 \x03(\v2\x1c.stave.v1.PartitionSnapshotsR\n" +
 	"partitions\x12\x12\n" +
-	"\x04next\x18\x04 \x01(\tR\x04next\"E\n" +
+	"\x04next\x18\x04 \x01(\tR\x04next\"~\n" +
 	"\fBucketOffset\x12\x16\n" +
 	"\x06bucket\x18\x01 \x01(\x05R\x06bucket\x12\x1d\n" +
 	"\n" +
-	"log_offset\x18\x02 \x01(\x03R\tlogOffset\"x\n" +
+	"log_offset\x18\x02 \x01(\x03R\tlogOffset\x12&\n" +
+	"\frecord_epoch\x18\x03 \x01(\x05H\x00R\vrecordEpoch\x88\x01\x01B\x0f\n" +
+	"\r_record_epoch\"x\n" +
 	"\vLakeOffsets\x12&\n" +
 	"\fpartition_id\x18\x01 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x120\n" +
 	"\abuckets\x18\x02 \x03(\v2\x16.stave.v1.BucketOffsetR\abucketsB\x0f\n" +
@@ -1002,8 +1028,10 @@ func file_stave_v1_storage_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
+	file_stave_v1_storage_proto_msgTypes[0].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[3].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[5].OneofWrappers = []any{}
+	file_stave_v1_storage_proto_msgTypes[7].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[8].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[9].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[10].OneofWrappers = []any{}

@@ -49,11 +49,12 @@ type StorageClient interface {
 	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListSnapshotsResponse], error)
 	// CommitLakeSnapshot atomically records the latest lake snapshot of a table and its log offsets.
-	// Buckets that are not specified keep their offsets. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
+	// Buckets that are not specified keep their offsets. An offset may be lower than the previous
+	// one, because a log can go back. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
 	// (snapshot_id is not greater than the latest ID, or expected_id differs from the latest ID; the
 	// error includes the latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
-	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 100,000
-	// buckets, or it lists over 30,000 partitions, or they have over a million buckets in total; split
+	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 80,000
+	// buckets, or it lists over 30,000 partitions, or they have over 500,000 buckets in total; split
 	// it into several snapshots).
 	CommitLakeSnapshot(ctx context.Context, in *CommitLakeSnapshotRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes
@@ -152,11 +153,12 @@ type StorageServer interface {
 	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
 	ListSnapshots(*ListSnapshotsRequest, grpc.ServerStreamingServer[ListSnapshotsResponse]) error
 	// CommitLakeSnapshot atomically records the latest lake snapshot of a table and its log offsets.
-	// Buckets that are not specified keep their offsets. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
+	// Buckets that are not specified keep their offsets. An offset may be lower than the previous
+	// one, because a log can go back. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
 	// (snapshot_id is not greater than the latest ID, or expected_id differs from the latest ID; the
 	// error includes the latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
-	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 100,000
-	// buckets, or it lists over 30,000 partitions, or they have over a million buckets in total; split
+	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 80,000
+	// buckets, or it lists over 30,000 partitions, or they have over 500,000 buckets in total; split
 	// it into several snapshots).
 	CommitLakeSnapshot(context.Context, *CommitLakeSnapshotRequest) (*WriteResponse, error)
 	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes

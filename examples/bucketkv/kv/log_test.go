@@ -60,3 +60,23 @@ func TestStore_Log(t *testing.T) {
 		}
 	}
 }
+
+func TestStore_ResumesAtSharedPosition(t *testing.T) {
+	b := &bucketFile{epochs: []catalog.LeaderEpoch{2, 2, 2, 7, 7}}
+	for _, tt := range []struct {
+		name       string
+		from, want catalog.LogPosition
+	}{
+		{name: "start"},
+		{"in the log", catalog.LogPosition{Offset: 2, Epoch: 2}, catalog.LogPosition{Offset: 2, Epoch: 2}},
+		{"end", catalog.LogPosition{Offset: 5, Epoch: 7}, catalog.LogPosition{Offset: 5, Epoch: 7}},
+		{"lost tail", catalog.LogPosition{Offset: 4, Epoch: 2}, catalog.LogPosition{Offset: 3, Epoch: 2}},
+		{name: "lost epoch", from: catalog.LogPosition{Offset: 4, Epoch: 3}},
+		{name: "unknown epoch", from: catalog.LogPosition{Offset: 4, Epoch: catalog.UnknownEpoch}},
+		{name: "before its epoch", from: catalog.LogPosition{Offset: 3, Epoch: 7}},
+	} {
+		if got := b.resumeAt(tt.from); got != tt.want {
+			t.Errorf("%s: resumeAt(%s) = %s, want %s", tt.name, tt.from, got, tt.want)
+		}
+	}
+}

@@ -44,6 +44,8 @@ type Config struct {
 	// Snapshots is the interval between bucket snapshots. Only buckets that have new rows get a
 	// snapshot. Zero disables snapshots.
 	Snapshots time.Duration
+	// AdoptFrom is tablet.Config.AdoptFrom.
+	AdoptFrom string
 
 	Client *client.Client
 	Logger *slog.Logger // by default, nothing is logged
@@ -72,7 +74,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	var err error
 	s.tablet, err = tablet.Start(ctx, s.cfg.Client, tablet.Config{
 		ID: s.cfg.ID, Addr: cmp.Or(s.cfg.Address, l.Addr().String()), Store: s.files,
-		TTL: s.cfg.TTL, Logger: s.cfg.Logger,
+		TTL: s.cfg.TTL, AdoptFrom: s.cfg.AdoptFrom, Logger: s.cfg.Logger,
 	})
 	if errors.Is(err, context.Canceled) {
 		return nil
@@ -120,7 +122,8 @@ func (s *Server) checkedFile(
 	return s.files.get(req.Bucket, epoch)
 }
 
-// files implements tablet.Store. It holds the open files of the buckets that the server leads.
+// files implements tablet.Store and tablet.Sealer. It holds the open files of the buckets that the
+// server leads.
 type files struct {
 	tablet.SharedStore // all servers have the same files
 	dir                string
@@ -158,6 +161,20 @@ func (fs *files) Follow(_ context.Context, r tablet.Replica) error {
 		return nil
 	}
 	return f.close()
+}
+
+// Seal waits for the puts in flight, and returns the end of the bucket's log.
+func (fs *files) Seal(_ context.Context, r tablet.Replica) (catalog.LogPosition, error) {
+	f, err := fs.get(r.Bucket, r.LeaderEpoch)
+	if err != nil {
+		return catalog.LogPosition{}, err
+	}
+
+	f.putting.Lock()
+	defer f.putting.Unlock()
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.logEnd(), f.err
 }
 
 // Delete removes the files of a dropped table or partition. It keeps the file of a moved bucket,

@@ -82,6 +82,12 @@ func (s *Server) put(req routing.Request, rows []*pb.Row) error {
 		keys[i] = row.GetKey()
 		values[i] = row.GetValue()
 	}
+
+	f.putting.RLock()
+	defer f.putting.RUnlock()
+	if err := s.tablet.Check(req); err != nil { // the partition may have been sealed since the first check
+		return err
+	}
 	return f.put(keys, values, s.cfg.ID, f.epoch)
 }
 

@@ -72,7 +72,7 @@ func (s *Server) takeSnapshots(ctx context.Context) error {
 	for i, code := range r.Buckets {
 		switch code {
 		case catalog.Done, catalog.ErrInvalidUpdateVersion: // on a version error, an existing snapshot already has all rows
-			led[i].file.setSnapshotEnd(commit.Snapshots[i].Snapshot.Offset)
+			led[i].file.setSnapshotEnd(commit.Snapshots[i].Snapshot.Position.Offset)
 			tables[led[i].Table] = true
 		default:
 			err = errors.Join(err, fmt.Errorf("%s: %w", led[i].Bucket, code))
@@ -178,22 +178,24 @@ func (b *bucketFile) setSnapshotEnd(end catalog.LogOffset) {
 }
 
 // copyTo writes a snapshot of the bucket. Existing records never change, so puts can continue
-// meanwhile. The snapshot ID is the log end offset, which only increases.
+// meanwhile. The snapshot ID combines the epoch and the offset of the log's end, so it increases even
+// after the log has gone back.
 func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSnapshot, error) {
 	b.mu.RLock()
 	size := b.size
-	end := len(b.positions)
+	end := b.logEnd()
 	b.mu.RUnlock()
 
+	id := catalog.SnapshotID(end.Epoch)<<32 + catalog.SnapshotID(end.Offset)
 	location := filepath.Join(snapshotsDir,
-		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
+		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, id, b.epoch))
 	if err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755); err != nil {
 		return catalog.BucketSnapshot{}, err
 	}
 	if err := writeAtomic(filepath.Join(dir, location), io.NewSectionReader(b.file, 0, size)); err != nil {
 		return catalog.BucketSnapshot{}, err
 	}
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Location: location}, nil
+	return catalog.BucketSnapshot{ID: id, Position: end, Location: location}, nil
 }
 
 // writeAtomic writes a file atomically.

@@ -67,7 +67,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 				t.Fatal(err)
 			}
 			kept = list[0].Buckets[bucket]
-			if len(list[0].Buckets) == 4 && len(kept) > 0 && kept[len(kept)-1].Offset == end {
+			if len(list[0].Buckets) == 4 && len(kept) > 0 && kept[len(kept)-1].Position.Offset == end {
 				return kept
 			}
 			time.Sleep(20 * time.Millisecond) // leave CPU time for the servers
@@ -91,7 +91,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	stop[leader.Server]()
 	delete(stop, leader.Server)
 	kept := put(2, 6)
-	if len(kept) != 2 || kept[0].Offset < 4 {
+	if len(kept) != 2 || kept[0].Position.Offset < 4 {
 		t.Errorf("snapshots after the leader failed = %+v, want 2 with offsets of at least 4", kept)
 	}
 

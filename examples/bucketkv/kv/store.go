@@ -51,11 +51,16 @@ type bucketFile struct {
 	// epoch is the leader epoch in which the file was opened. It is set once, before the first put.
 	epoch catalog.LeaderEpoch
 
+	// putting is held for reading from a put's last check until its rows are stored, so that Seal can wait for it.
+	putting sync.RWMutex
+
 	mu   sync.RWMutex
 	file *os.File
 	size int64 // size of the complete records
 	// positions maps each log offset to the file position of its record.
 	positions []int64
+	// epochs maps each log offset to the leader epoch of its record. They never decrease.
+	epochs []catalog.LeaderEpoch
 	// snapshotEnd is the log end offset of the bucket's last known snapshot.
 	snapshotEnd catalog.LogOffset
 	rows        btree.Map[string, row]
@@ -111,6 +116,7 @@ func (b *bucketFile) load() error {
 		}
 		b.rows.Set(key, r)
 		b.positions = append(b.positions, b.size)
+		b.epochs = append(b.epochs, r.epoch)
 		b.size += int64(n)
 		rest = rest[n:]
 	}
@@ -193,6 +199,7 @@ func (b *bucketFile) put(keys, values [][]byte, server catalog.ServerID, epoch c
 
 	for i := range keys {
 		b.positions = append(b.positions, b.size+starts[i])
+		b.epochs = append(b.epochs, epoch)
 		b.rows.Set(string(keys[i]), row{value: values[i], server: server, epoch: epoch})
 	}
 

@@ -21,11 +21,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ReadLogRequest specifies the first offset to read.
+// ReadLogRequest specifies the position at which to start reading.
 type ReadLogRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bucket        *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	Offset        int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bucket *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	Offset int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	// record_epoch is the leader epoch of the row before offset, or -1 if it is unknown.
+	RecordEpoch   int32 `protobuf:"varint,3,opt,name=record_epoch,json=recordEpoch,proto3" json:"record_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,12 +76,22 @@ func (x *ReadLogRequest) GetOffset() int64 {
 	return 0
 }
 
+func (x *ReadLogRequest) GetRecordEpoch() int32 {
+	if x != nil {
+		return x.RecordEpoch
+	}
+	return 0
+}
+
 // ReadLogResponse contains rows with consecutive offsets, or none at the end of the log.
 type ReadLogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Rows  []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
 	// end is the offset of the next row to be written.
-	End           int64 `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	End int64 `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	// offset and record_epoch are the position before the first row.
+	Offset        int64 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
+	RecordEpoch   int32 `protobuf:"varint,4,opt,name=record_epoch,json=recordEpoch,proto3" json:"record_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,17 +140,34 @@ func (x *ReadLogResponse) GetEnd() int64 {
 	return 0
 }
 
+func (x *ReadLogResponse) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *ReadLogResponse) GetRecordEpoch() int32 {
+	if x != nil {
+		return x.RecordEpoch
+	}
+	return 0
+}
+
 var File_bucketkv_v1_log_proto protoreflect.FileDescriptor
 
 const file_bucketkv_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x15bucketkv/v1/log.proto\x12\vbucketkv.v1\x1a\x1abucketkv/v1/bucketkv.proto\"U\n" +
+	"\x15bucketkv/v1/log.proto\x12\vbucketkv.v1\x1a\x1abucketkv/v1/bucketkv.proto\"x\n" +
 	"\x0eReadLogRequest\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.bucketkv.v1.BucketR\x06bucket\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x03R\x06offset\"I\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12!\n" +
+	"\frecord_epoch\x18\x03 \x01(\x05R\vrecordEpoch\"\x84\x01\n" +
 	"\x0fReadLogResponse\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.bucketkv.v1.RowR\x04rows\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\x03R\x03end2Q\n" +
+	"\x03end\x18\x02 \x01(\x03R\x03end\x12\x16\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12!\n" +
+	"\frecord_epoch\x18\x04 \x01(\x05R\vrecordEpoch2Q\n" +
 	"\tBucketLog\x12D\n" +
 	"\aReadLog\x12\x1b.bucketkv.v1.ReadLogRequest\x1a\x1c.bucketkv.v1.ReadLogResponseB:Z8github.com/stavedb/stave/examples/bucketkv/v1;bucketkvv1b\x06proto3"
 

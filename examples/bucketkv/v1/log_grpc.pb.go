@@ -28,9 +28,9 @@ const (
 //
 // BucketLog reads the rows of a bucket in write order. It rejects buckets as BucketKV does.
 type BucketLogClient interface {
-	// ReadLog returns about 1 MiB of rows, starting at an offset. A bucket's offsets start at 0 and
-	// continue across leader changes. An offset beyond the end of the log fails with
-	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION.
+	// ReadLog returns about 1 MiB of rows, starting at a position. A bucket's offsets start at 0 and
+	// continue across leader changes. If the log has gone back and no longer has the position, the
+	// rows start at an earlier one, so a row may be returned twice but is never skipped.
 	ReadLog(ctx context.Context, in *ReadLogRequest, opts ...grpc.CallOption) (*ReadLogResponse, error)
 }
 
@@ -58,9 +58,9 @@ func (c *bucketLogClient) ReadLog(ctx context.Context, in *ReadLogRequest, opts 
 //
 // BucketLog reads the rows of a bucket in write order. It rejects buckets as BucketKV does.
 type BucketLogServer interface {
-	// ReadLog returns about 1 MiB of rows, starting at an offset. A bucket's offsets start at 0 and
-	// continue across leader changes. An offset beyond the end of the log fails with
-	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION.
+	// ReadLog returns about 1 MiB of rows, starting at a position. A bucket's offsets start at 0 and
+	// continue across leader changes. If the log has gone back and no longer has the position, the
+	// rows start at an earlier one, so a row may be returned twice but is never skipped.
 	ReadLog(context.Context, *ReadLogRequest) (*ReadLogResponse, error)
 	mustEmbedUnimplementedBucketLogServer()
 }

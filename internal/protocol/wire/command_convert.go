@@ -194,11 +194,17 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Objects: convertEach(r.GetObjects(), deletionAckFromProto),
 		}, nil
 	case *pb.CommitSnapshotsRequest:
+		if err := checkSnapshotEpochs(r.GetSnapshots()); err != nil {
+			return nil, err
+		}
 		return catalog.CommitSnapshots{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Snapshots: convertEach(r.GetSnapshots(), snapshotCommitFromProto),
 		}, nil
 	case *pb.CommitLakeSnapshotRequest:
+		if err := checkLakeEpochs(r.GetOffsets()); err != nil {
+			return nil, err
+		}
 		return catalog.CommitLakeSnapshot{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), ID: catalog.SnapshotID(r.GetSnapshotId()),
 			Expected: optFromProto[catalog.SnapshotID](r.ExpectedId), Offsets: convertEach(r.GetOffsets(), LakeOffsetsFromProto),

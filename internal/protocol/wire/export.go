@@ -16,6 +16,7 @@ const ExportFormat = 1
 type Exported interface {
 	Cluster() catalog.Cluster
 	Revision() catalog.Revision
+	NextLeaderEpoch() catalog.LeaderEpoch
 	Databases() iter.Seq[*catalog.Database]
 	Tables(database string) iter.Seq[*catalog.Table]
 	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
@@ -33,7 +34,9 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 		c := st.Cluster()
 		cluster := &pb.ExportCluster{
 			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
-			Counters: importCountersToProto(catalog.ImportCounters{NextTable: c.NextTable, NextPartition: c.NextPartition}),
+			Counters: importCountersToProto(catalog.ImportCounters{
+				NextTable: c.NextTable, NextPartition: c.NextPartition, NextLeaderEpoch: st.NextLeaderEpoch(),
+			}),
 		}
 		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: cluster}}) {
 			return

@@ -40,11 +40,14 @@ func importToProto(c catalog.ImportBatch) *pb.ImportRequest {
 func importCountersFromProto(p *pb.ImportCounters) catalog.ImportCounters {
 	return catalog.ImportCounters{
 		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
+		NextLeaderEpoch: catalog.LeaderEpoch(p.GetNextLeaderEpoch()),
 	}
 }
 
 func importCountersToProto(c catalog.ImportCounters) *pb.ImportCounters {
-	return &pb.ImportCounters{NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition)}
+	return &pb.ImportCounters{
+		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextLeaderEpoch: int32(c.NextLeaderEpoch),
+	}
 }
 
 func importTableToProto(t catalog.ImportTable) *pb.ImportTable {

@@ -252,7 +252,8 @@ func expiryToProto(e *catalog.Expiry) *pb.Expiry {
 	}
 	return &pb.Expiry{
 		Seal: uint64(e.Seal), SealTimeMs: int64(e.SealTime), GraceTimeMs: int64(e.GraceTime),
-		EndOffsets: convertInts[int64](e.Ends),
+		EndOffsets: convertEach(e.Ends, func(end catalog.LogPosition) int64 { return int64(end.Offset) }),
+		EndEpochs:  convertEach(e.Ends, func(end catalog.LogPosition) int32 { return int32(end.Epoch) }),
 	}
 }
 
@@ -260,9 +261,18 @@ func expiryFromProto(p *pb.Expiry) *catalog.Expiry {
 	if p == nil {
 		return nil
 	}
+
+	var ends []catalog.LogPosition
+	for i, offset := range p.GetEndOffsets() {
+		var epoch *int32
+		if i < len(p.GetEndEpochs()) {
+			epoch = &p.EndEpochs[i]
+		}
+		ends = append(ends, positionFromProto(offset, epoch))
+	}
 	return &catalog.Expiry{
 		Seal: catalog.Revision(p.GetSeal()), SealTime: catalog.Millis(p.GetSealTimeMs()),
-		GraceTime: catalog.Millis(p.GetGraceTimeMs()), Ends: convertInts[catalog.LogOffset](p.GetEndOffsets()),
+		GraceTime: catalog.Millis(p.GetGraceTimeMs()), Ends: ends,
 	}
 }
 

@@ -83,15 +83,16 @@ func memberFromProto(p *pb.Member) *catalog.Member {
 
 func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 	return &pb.DroppedObject{
-		TableId:      uint64(d.Table),
-		PartitionId:  optToProto[uint64](d.Partition),
-		Path:         d.Path,
-		Name:         d.Name,
-		BucketCount:  d.Buckets,
-		LayoutEpoch:  uint64(d.Epoch),
-		DropTimeMs:   int64(d.DropTime),
-		DropRevision: uint64(d.Revision),
-		Bucket:       optToProto[int32](d.Bucket),
+		TableId:          uint64(d.Table),
+		PartitionId:      optToProto[uint64](d.Partition),
+		Path:             d.Path,
+		Name:             d.Name,
+		BucketCount:      d.Buckets,
+		LayoutEpoch:      uint64(d.Epoch),
+		DropTimeMs:       int64(d.DropTime),
+		DropRevision:     uint64(d.Revision),
+		Bucket:           optToProto[int32](d.Bucket),
+		LastRescaleToken: uint64(d.LastRescaleToken),
 		Pending: convertEach(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
@@ -112,7 +113,7 @@ func droppedFromProto(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 		Table: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Name: p.GetName(), Buckets: p.GetBucketCount(),
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()),
 		Revision: catalog.Revision(p.GetDropRevision()),
-		Pending:  pending,
+		Pending:  pending, LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
 	}
 	if p != nil {
 		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)

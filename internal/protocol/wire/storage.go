@@ -1,9 +1,58 @@
 package wire
 
 import (
+	"fmt"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
+
+// positionFromProto converts an offset and its optional epoch.
+func positionFromProto(offset int64, epoch *int32) catalog.LogPosition {
+	p := catalog.LogPosition{Offset: catalog.LogOffset(offset)}
+	switch {
+	case epoch != nil:
+		p.Epoch = catalog.LeaderEpoch(*epoch)
+	case offset != 0:
+		p.Epoch = catalog.UnknownEpoch
+	}
+	return p
+}
+
+// recordEpochToProto returns nil for the start of a log, which follows no record.
+func recordEpochToProto(p catalog.LogPosition) *int32 {
+	if p == (catalog.LogPosition{}) {
+		return nil
+	}
+	return new(int32(p.Epoch))
+}
+
+// missingRecordEpoch returns the error for an offset without an epoch. The format arguments name their message.
+func missingRecordEpoch(offset int64, format string, args ...any) error {
+	return invalid(fmt.Sprintf(format, args...)+".record_epoch", "not set",
+		fmt.Sprintf("the leader epoch of the record before offset %d, or -1 if it is unknown", offset))
+}
+
+func checkSnapshotEpochs(commits []*pb.SnapshotCommit) error {
+	for i, c := range commits {
+		s := c.GetSnapshot()
+		if s.GetLogOffset() > 0 && s.RecordEpoch == nil {
+			return missingRecordEpoch(s.GetLogOffset(), "snapshots[%d].snapshot", i)
+		}
+	}
+	return nil
+}
+
+func checkLakeEpochs(offsets []*pb.LakeOffsets) error {
+	for i, o := range offsets {
+		for j, b := range o.GetBuckets() {
+			if b.GetLogOffset() > 0 && b.RecordEpoch == nil {
+				return missingRecordEpoch(b.GetLogOffset(), "offsets[%d].buckets[%d]", i, j)
+			}
+		}
+	}
+	return nil
+}
 
 func snapshotCommitFromProto(p *pb.SnapshotCommit) catalog.SnapshotCommit {
 	return catalog.SnapshotCommit{
@@ -19,20 +68,34 @@ func snapshotCommitToProto(c catalog.SnapshotCommit) *pb.SnapshotCommit {
 }
 
 func bucketSnapshotFromProto(p *pb.BucketSnapshot) catalog.BucketSnapshot {
+	if p == nil {
+		return catalog.BucketSnapshot{}
+	}
 	return catalog.BucketSnapshot{
-		ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Location: p.GetLocation(),
+		ID: catalog.SnapshotID(p.GetSnapshotId()), Position: positionFromProto(p.GetLogOffset(), p.RecordEpoch),
+		Location: p.GetLocation(),
 	}
 }
 
 func bucketSnapshotToProto(s catalog.BucketSnapshot) *pb.BucketSnapshot {
-	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Location}
+	return &pb.BucketSnapshot{
+		SnapshotId: uint64(s.ID), LogOffset: int64(s.Position.Offset), RecordEpoch: recordEpochToProto(s.Position),
+		Location: s.Location,
+	}
+}
+
+func bucketOffsetFromProto(p *pb.BucketOffset) catalog.BucketOffset {
+	if p == nil {
+		return catalog.BucketOffset{}
+	}
+	return catalog.BucketOffset{
+		Bucket: catalog.BucketID(p.GetBucket()), Position: positionFromProto(p.GetLogOffset(), p.RecordEpoch),
+	}
 }
 
 // LakeOffsetsFromProto converts the offsets of one partition.
 func LakeOffsetsFromProto(p *pb.LakeOffsets) catalog.LakeOffsets {
-	out := catalog.LakeOffsets{Buckets: convertEach(p.GetBuckets(), func(b *pb.BucketOffset) catalog.BucketOffset {
-		return catalog.BucketOffset{Bucket: catalog.BucketID(b.GetBucket()), Offset: catalog.LogOffset(b.GetLogOffset())}
-	})}
+	out := catalog.LakeOffsets{Buckets: convertEach(p.GetBuckets(), bucketOffsetFromProto)}
 	if p != nil {
 		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)
 	}
@@ -43,7 +106,9 @@ func lakeOffsetsToProto(o catalog.LakeOffsets) *pb.LakeOffsets {
 	return &pb.LakeOffsets{
 		PartitionId: optToProto[uint64](o.Partition),
 		Buckets: convertEach(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
-			return &pb.BucketOffset{Bucket: int32(b.Bucket), LogOffset: int64(b.Offset)}
+			return &pb.BucketOffset{
+				Bucket: int32(b.Bucket), LogOffset: int64(b.Position.Offset), RecordEpoch: recordEpochToProto(b.Position),
+			}
 		}),
 	}
 }
@@ -54,7 +119,8 @@ func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	rows := make([]pb.BucketOffset, len(r.Offsets))
 	for i, o := range r.Offsets {
 		rows[i].Bucket = int32(i)
-		rows[i].LogOffset = int64(o)
+		rows[i].LogOffset = int64(o.Offset)
+		rows[i].RecordEpoch = recordEpochToProto(o)
 		out.Buckets[i] = &rows[i]
 	}
 	return out

@@ -138,7 +138,8 @@ func Commands(s *state.State) []catalog.Command {
 	}
 
 	offsets := func(id catalog.PartitionID) catalog.LakeOffsets {
-		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{{Offset: 1}}}
+		tiered := catalog.BucketOffset{Position: catalog.LogPosition{Offset: 1}}
+		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{tiered}}
 	}
 	imported := func(i uint64) catalog.ImportTable {
 		t := *long

@@ -86,7 +86,9 @@ func useTableRPCs(u *user) {
 	list := u.rpc(&pb.ListPartitionsRequest{Table: table}).(*pb.ListPartitionsResponse)
 	u.expect(len(list.GetPartitions()) == 2, "listed %d of 2 partitions", len(list.GetPartitions()))
 
-	offsets := &pb.LakeOffsets{PartitionId: new(old.GetPartitionId()), Buckets: []*pb.BucketOffset{{LogOffset: 7}}}
+	offsets := &pb.LakeOffsets{
+		PartitionId: new(old.GetPartitionId()), Buckets: []*pb.BucketOffset{{LogOffset: 7, RecordEpoch: new(int32(0))}},
+	}
 	commit := &pb.CommitLakeSnapshotRequest{Table: table, SnapshotId: 1, Offsets: []*pb.LakeOffsets{offsets}}
 	u.rpc(commit)
 	u.rpcRejected(commit, catalog.ErrVersionConflict)

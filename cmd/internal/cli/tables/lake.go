@@ -30,17 +30,19 @@ func lakeGet(inv *command.Invocation) *cobra.Command {
 			return err
 		}
 
-		g := command.NewGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS")
+		g := command.NewGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS", "RECORD EPOCHS")
 		for _, p := range v.GetOffsets() {
 			var offsets []int64
+			var epochs []int32
 			for _, b := range p.GetBuckets() {
 				offsets = append(offsets, b.GetLogOffset())
+				epochs = append(epochs, b.GetRecordEpoch())
 			}
-			g.Add(v.GetSnapshotId(), command.OrDash(p.PartitionId), offsets)
+			g.Add(v.GetSnapshotId(), command.OrDash(p.PartitionId), offsets, epochs)
 		}
 
 		if len(v.GetOffsets()) == 0 {
-			g.Add(v.GetSnapshotId(), "", "")
+			g.Add(v.GetSnapshotId(), "", "", "")
 		}
 		return inv.Show(v, g)
 	})
@@ -50,11 +52,13 @@ func lakeCommit(inv *command.Invocation) *cobra.Command {
 	var r pb.CommitLakeSnapshotRequest
 	var offsets []string
 	c := inv.Subcommand(&cobra.Command{
-		Use: "commit DB.T SNAPSHOT --offset [PARTITION:]BUCKET=OFFSET", Short: "Commit a lake snapshot of a table",
+		Use:   "commit DB.T SNAPSHOT --offset [PARTITION:]BUCKET=OFFSET@EPOCH",
+		Short: "Commit a lake snapshot of a table",
 		Long: `Atomically record a snapshot as the latest lake snapshot of a table, along with the log
-offset that it covers for each bucket. Buckets that are not specified keep their offsets.
+offset that it covers for each bucket. EPOCH is the leader epoch of the record before OFFSET,
+or -1 if it is unknown. Buckets that are not specified keep their offsets.
 Tiering services do this through the API. Use this command for repairs and testing.`,
-		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
+		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200@3 --offset 2026-11-30:1=1180@3",
 	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
 		r.Table = args[0]
 		r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64)
@@ -90,13 +94,13 @@ Tiering services do this through the API. Use this command for repairs and testi
 	})
 
 	c.Flags().StringArrayVar(&offsets, "offset", nil,
-		"log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
+		"log position of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET@EPOCH` (can be repeated)")
 	command.OptionalFlag(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0,
 		"fail unless this is the latest snapshot (0 means that there must be none)")
 	return c
 }
 
-// parseOffsets parses [PARTITION:]BUCKET=OFFSET, and returns the offsets by partition name.
+// parseOffsets parses [PARTITION:]BUCKET=OFFSET@EPOCH, and returns the offsets by partition name.
 func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
 	out := map[string][]*pb.BucketOffset{}
 	for _, arg := range args {
@@ -105,13 +109,16 @@ func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
 			name = ""
 			rest = arg
 		}
-		bucket, offset, _ := strings.Cut(rest, "=")
-		b, err1 := strconv.ParseInt(bucket, 10, 32)
-		o, err2 := strconv.ParseInt(offset, 10, 64)
-		if err1 != nil || err2 != nil {
-			return nil, command.Usagef("invalid --offset %q: expected [PARTITION:]BUCKET=OFFSET, such as 2026-11-30:0=1200", arg)
+		bucket, position, _ := strings.Cut(rest, "=")
+		offset, epoch, _ := strings.Cut(position, "@")
+		b, bucketErr := strconv.ParseInt(bucket, 10, 32)
+		o, offsetErr := strconv.ParseInt(offset, 10, 64)
+		e, epochErr := strconv.ParseInt(epoch, 10, 32)
+		if bucketErr != nil || offsetErr != nil || epochErr != nil {
+			return nil, command.Usagef(
+				"invalid --offset %q: expected [PARTITION:]BUCKET=OFFSET@EPOCH, such as 2026-11-30:0=1200@3", arg)
 		}
-		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o})
+		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o, RecordEpoch: new(int32(e))})
 	}
 
 	for _, list := range out {

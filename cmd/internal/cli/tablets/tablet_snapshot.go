@@ -38,14 +38,14 @@ Each partition is listed with the bucket count that it was created with.`,
 			return err
 		}
 
-		g := command.NewGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "LOCATION")
+		g := command.NewGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "RECORD EPOCH", "LOCATION")
 		for _, p := range v.GetPartitions() {
 			for i, b := range p.GetBuckets() {
 				for _, x := range b.GetSnapshots() {
-					g.Add(p.GetPartition(), i, x.GetSnapshotId(), x.GetLogOffset(), x.GetLocation())
+					g.Add(p.GetPartition(), i, x.GetSnapshotId(), x.GetLogOffset(), command.OrDash(x.RecordEpoch), x.GetLocation())
 				}
 				if len(b.GetSnapshots()) == 0 {
-					g.Add(p.GetPartition(), i, "", "", "")
+					g.Add(p.GetPartition(), i, "", "", "", "")
 				}
 			}
 		}
@@ -64,8 +64,8 @@ func tabletCommitSnapshot(inv *command.Invocation) *cobra.Command {
 the API. Use this command for testing, or for servers that cannot use the API.
 
 Warning: a replica that recovers from a missing or incomplete snapshot loses data.`,
-		Example: "  stave tablet commit-snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --location " +
-			"s3://backup/orders/7",
+		Example: "  stave tablet commit-snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 " +
+			"--record-epoch 0 --location s3://backup/orders/7",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		if bucket == nil || id == nil {
 			return command.Usagef("--bucket and --id are required")
@@ -97,6 +97,8 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 	command.OptionalFlag(c.Flags(), c.Flags().Uint64Var, &id, "id", 0,
 		"snapshot ID; must be greater than the existing IDs")
 	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log end offset (exclusive) that the snapshot covers")
+	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &x.RecordEpoch, "record-epoch", 0,
+		"leader epoch of the record before --log-offset, or -1 if it is unknown")
 	c.Flags().StringVar(&x.Location, "location", "", "storage location of the snapshot")
 	return c
 }

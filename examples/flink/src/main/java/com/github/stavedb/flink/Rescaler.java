@@ -108,7 +108,13 @@ public final class Rescaler {
     }
 
     private Layout send(Map<String, ?> request) throws IOException, InterruptedException {
-        return Layout.parse(stave.post("/v1/tables/" + path + ":rescale", request).required("result"));
+        JsonNode result = stave.post("/v1/tables/" + path + ":rescale", request).required("result");
+        if (result.path("table_id").asLong() != tableId) {
+            // The report has counted against the new table.
+            throw new IOException("table %s was replaced during its rescale; finish the new table's pending rescale"
+                    .formatted(path));
+        }
+        return Layout.parse(result);
     }
 
     /** A table's layout in Stave. The last two fields are 0 unless a rescale is pending. */
