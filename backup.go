@@ -254,6 +254,9 @@ func backupRank(s raftnode.Status) int {
 type DirectoryBackup struct {
 	Revision          catalog.Revision
 	LogTerm, LogIndex uint64
+	// GroupID is the ID of the directory's Raft group. After a recovery into a new group, it is the value for
+	// tablet.Config.AdoptFrom and client.Recovery.LostGroup.
+	GroupID string
 }
 
 // BackupDirectory writes a snapshot of a stopped node's data directory to w, for client.Admin.Recover. It has every
@@ -272,5 +275,7 @@ func BackupDirectory(ctx context.Context, dir string, w io.Writer) (DirectoryBac
 	if err := snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()}); err != nil {
 		return DirectoryBackup{}, fmt.Errorf("write snapshot: %w", err)
 	}
-	return DirectoryBackup{Revision: st.Revision(), LogTerm: log.Term, LogIndex: log.Last}, nil
+
+	cluster := st.Cluster()
+	return DirectoryBackup{Revision: st.Revision(), LogTerm: log.Term, LogIndex: log.Last, GroupID: cluster.GroupID()}, nil
 }

@@ -63,7 +63,7 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 			last = err
 		}
 		if cause := last.Error(); cause != reported && !time.Now().Before(nextReport) {
-			a.reportf("waiting to %s: %s", what, cause)
+			a.reportf("waiting to %s: %s%s", what, cause, quorumHint(last))
 			reported = cause
 			nextReport = time.Now().Add(reportInterval)
 		}
@@ -72,6 +72,15 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 			return fmt.Errorf("%s: %w", what, last)
 		}
 	}
+}
+
+// quorumHint returns the next step after a call that may have failed for lack of a quorum, or "".
+func quorumHint(err error) string {
+	wasRejected := errors.Is(err, catalog.ErrBusy) || errors.Is(err, catalog.ErrGracePeriod)
+	if wasRejected || !errors.As(err, new(*CallError)) {
+		return ""
+	}
+	return "; if a majority of the nodes is down, run 'stave recover plan'"
 }
 
 // retryValue is Admin.retry for a step with a result.

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/health"
 )
 
 // maxConcurrentElections lets the client batch the elections of a recovery, each of which is one command.
@@ -24,6 +25,9 @@ type Recovery struct {
 	// options in Restore. It is nil if the nodes have kept their quorum.
 	Snapshot io.ReadSeeker
 	Restore  RestoreOptions
+	// LostGroup is the ID of the snapshot's Raft group, from stave.DirectoryBackup.GroupID. It is optional, and only
+	// completes the messages that say how to start the tablet servers.
+	LostGroup string
 	// Lost lists the tablet servers whose disks are gone. Listing a server accepts the loss of the rows that no
 	// other server has. Its replacement may have the same ID. If there is no snapshot and the lost server had the only
 	// copy of a bucket, tablet.Start fails with that ID until Recover has abandoned the server.
@@ -43,8 +47,8 @@ type RecoveryResult struct {
 // Recover brings the rows back after machines were lost for good, and returns when every bucket has all of its
 // replicas again. If a majority of the nodes was lost, first stop the survivors, save the most recent node directory
 // with stave.BackupDirectory, and start all machines with empty node directories and Config.AwaitRestore. The
-// surviving tablet servers keep their directories. With TLS, a new cluster only accepts the snapshot from a node's
-// embedded client or certificate.
+// surviving tablet servers keep their directories, and need tablet.Config.AdoptFrom set to the ID of the lost Raft
+// group. With TLS, a new cluster only accepts the snapshot from a node's embedded client or certificate.
 //
 // Recover restores the snapshot, and waits for the grace period and for every server that is not listed as lost. It
 // then elects the most recent log of each bucket that has no leader, abandons the lost servers that have not come
@@ -57,6 +61,7 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 		if err := a.restoreOnce(ctx, r.Snapshot, r.Restore); err != nil {
 			return RecoveryResult{}, err
 		}
+		a.reportf("%s", health.AdoptStep(r.LostGroup))
 	}
 
 	before, err := retryValue(ctx, a, "read the tablet servers", a.servers)
@@ -69,7 +74,7 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 		}
 	}
 	plan, err := retryValue(ctx, a, "compare the logs", func(ctx context.Context) (recoveryPlan, error) {
-		return a.planRecovery(ctx, r.Lost, before)
+		return a.planRecovery(ctx, r, before)
 	})
 	if err != nil {
 		return RecoveryResult{}, err
@@ -131,13 +136,13 @@ type recoveryPlan struct {
 // planRecovery returns a transient error until every log that may still exist has been reported. The records in
 // before are from the start of the recovery.
 func (a *Admin) planRecovery(
-	ctx context.Context, lost []catalog.ServerID, before map[catalog.ServerID]*catalog.Server,
+	ctx context.Context, r Recovery, before map[catalog.ServerID]*catalog.Server,
 ) (recoveryPlan, error) {
 	servers, err := a.servers(ctx)
 	if err != nil {
 		return recoveryPlan{}, err
 	}
-	if err := checkAccountedFor(lost, before, servers); err != nil {
+	if err := checkAccountedFor(r, before, servers); err != nil {
 		return recoveryPlan{}, err
 	}
 	buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
@@ -150,7 +155,7 @@ func (a *Admin) planRecovery(
 		if s := servers[catalog.ServerID(id)]; s != nil {
 			return s.Live
 		}
-		return slices.Contains(state.GetSuspect(), id) && !slices.Contains(lost, catalog.ServerID(id))
+		return slices.Contains(state.GetSuspect(), id) && !slices.Contains(r.Lost, catalog.ServerID(id))
 	}
 
 	var plan recoveryPlan
@@ -171,10 +176,15 @@ func (a *Admin) planRecovery(
 }
 
 // checkAccountedFor returns a transient error until each server is known to be running, or is both lost and expired.
-func checkAccountedFor(lost []catalog.ServerID, before, now map[catalog.ServerID]*catalog.Server) error {
+func checkAccountedFor(r Recovery, before, now map[catalog.ServerID]*catalog.Server) error {
+	adoption := ""
+	if r.Snapshot != nil || r.LostGroup != "" {
+		adoption = "; " + health.AdoptStep(r.LostGroup)
+	}
+
 	anyRunning := false
 	for _, id := range slices.Sorted(maps.Keys(now)) {
-		isLost := slices.Contains(lost, id)
+		isLost := slices.Contains(r.Lost, id)
 		switch {
 		case hasRenewed(before[id], now[id]):
 			anyRunning = true
@@ -182,12 +192,12 @@ func checkAccountedFor(lost []catalog.ServerID, before, now map[catalog.ServerID
 			return notYet("tablet server %d has not renewed its lease yet", id)
 		case !isLost:
 			return notYet("tablet server %d has not registered; if it is running, it does so after the grace period; "+
-				"otherwise start it, or list it as lost if its disk is gone", id)
+				"otherwise start it, or list it as lost if its disk is gone%s", id, adoption)
 		}
 	}
 
 	if len(now) > 0 && !anyRunning {
-		return notYet("no tablet server is running")
+		return notYet("no tablet server is running%s", adoption)
 	}
 	return nil
 }

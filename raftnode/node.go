@@ -222,7 +222,7 @@ func (n *Node) handleStop(e *fsm.StopError) {
 		n.replica.Fail(fmt.Errorf("%w: %w", ErrOldBuild, e))
 		return
 	}
-	n.replica.Fail(e)
+	n.replica.FailToApply(e)
 }
 
 // Done returns a channel that is closed when the node has stopped, either on its own or because of

@@ -194,7 +194,7 @@ touch "$dir/stop"
 wait "${writers[@]}"
 cli recover plan | tee "$dir/plan"
 stop n1
-save=$(sed -n 's/.*: stave \(snapshot save left.stave --data-dir\) DIR$/\1/p' "$dir/plan")
+save=$(sed -n 's/.* stave \(snapshot save left.stave --data-dir\) DIR$/\1/p' "$dir/plan")
 # The plan may prefer a backup from the last moment, but the checks below are about the survivor.
 restore=$(sed -n 's/.* stave \(snapshot restore\) .* --yes$/\1 left.stave --yes/p' "$dir/plan")
 cd "$dir"

@@ -28,9 +28,10 @@ const (
 // cluster runs this program on simulated hosts. Host n1 has tablet server 1, and so on.
 type cluster struct {
 	*stavetest.Cluster
-	t            *testing.T
-	certsDir     string
-	awaitRestore atomic.Bool
+	t        *testing.T
+	certsDir string
+	// lostGroup is set once the cluster must be replaced.
+	lostGroup atomic.Pointer[string]
 }
 
 func must[T any](value T, err error) T {
@@ -70,7 +71,10 @@ func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
 	}
 	cfg.node.TLS = c.credentials(h.Name())
 	cfg.node.InitialOperators = []string{"admin"}
-	cfg.node.AwaitRestore = c.awaitRestore.Load()
+	if group := c.lostGroup.Load(); group != nil {
+		cfg.node.AwaitRestore = true
+		cfg.adoptFrom = *group
+	}
 	return run(ctx, cfg)
 }
 

@@ -68,6 +68,7 @@ func parseFlags(args []string) (config, error) {
 	join := f.String("join", "", "comma-separated API `addresses` of a running cluster, instead of -peers")
 	operator := f.String("operator", "admin", "`name` in the certificate of a new cluster's operator")
 	f.BoolVar(&cfg.node.AwaitRestore, "await-restore", false, "create a cluster that replaces a lost one")
+	f.StringVar(&cfg.adoptFrom, "adopt-from", "", "`ID` of the lost Raft group that last used this machine's rows")
 	f.DurationVar(&cfg.ttl, "ttl", 5*time.Second, "how long the buckets of a failed machine wait for another leader")
 	f.Uint64Var(&cfg.node.SnapshotThreshold, "snapshot-threshold", 0, "`commands` between the node's snapshots")
 	f.DurationVar(&cfg.node.SnapshotInterval, "snapshot-interval", 0, "how often the node checks that threshold")

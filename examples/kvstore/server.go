@@ -34,6 +34,7 @@ type config struct {
 	serverID  catalog.ServerID
 	addr      string
 	tabletDir string
+	adoptFrom string
 	ttl       time.Duration
 	// retainedRecords is how far a follower can fall behind before it has to copy all rows of a bucket.
 	retainedRecords catalog.LogOffset
@@ -73,6 +74,7 @@ func run(ctx context.Context, cfg config) (err error) {
 	// This waits for a quorum, for a restore, or for an operator to add the node.
 	store := newStore(cfg.tabletDir, peers)
 	settings := tablet.Config{ID: cfg.serverID, Addr: cfg.addr, Dir: cfg.tabletDir, TTL: cfg.ttl, Logger: cfg.logger}
+	settings.AdoptFrom = cfg.adoptFrom
 	buckets, err := replog.Start(ctx, node.Client(), settings, store)
 	if err != nil {
 		return err

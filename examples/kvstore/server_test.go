@@ -95,10 +95,10 @@ func TestRecoverFromTwoLostMachines(t *testing.T) {
 
 		var snapshot bytes.Buffer
 		nodeDir := filepath.Join(c.Dir("n1"), "node")
-		must(stave.BackupDirectory(c.context(), nodeDir, &snapshot))
+		saved := must(stave.BackupDirectory(c.context(), nodeDir, &snapshot))
 		c.check(os.Rename(nodeDir, nodeDir+".old"))
 
-		c.awaitRestore.Store(true)
+		c.lostGroup.Store(&saved.GroupID)
 		for _, id := range c.IDs() {
 			c.Restart(id)
 		}

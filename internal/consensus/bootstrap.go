@@ -268,16 +268,6 @@ func describeMissing(missing []string) string {
 	return "the initial members " + strings.Join(missing, ", ")
 }
 
-// replaceCommands returns instructions for giving this node a new data directory.
-func (r *Replica) replaceCommands() string {
-	if r.startsAlone() {
-		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the "+
-			"cluster instead of starting one", r.cfg.ID)
-	}
-	return fmt.Sprintf("run 'stave cluster replace %s=%s', and start this node with an empty directory "+
-		"while that command waits", r.cfg.ID, r.cfg.Advertise)
-}
-
 // bootstrap writes the initial configuration as the first entry of an empty log. Every initial
 // member writes an identical entry. A member that does not know the initial directory IDs receives
 // the entry from the leader instead. The function is safe to retry.

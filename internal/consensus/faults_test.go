@@ -184,8 +184,9 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
 		for range 3 {
-			if err := New(c.config(old, old)).Open(t.Context()); !errors.Is(err, ErrForgotten) {
-				t.Errorf("second Open() = %v, want ErrForgotten", err)
+			err := New(c.config(old, old)).Open(t.Context())
+			if !errors.Is(err, ErrForgotten) || strings.Count(err.Error(), "stave recover plan") != 1 {
+				t.Errorf("second Open() = %v, want ErrForgotten with one mention of 'stave recover plan'", err)
 			}
 		}
 	})

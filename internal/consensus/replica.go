@@ -77,9 +77,9 @@ func (r *Replica) Open(ctx context.Context) error {
 	if err := r.open(ctx); err != nil {
 		_ = r.Close() // the original error is more useful
 		if errors.Is(err, ErrCorrupt) {
-			return fmt.Errorf("%w. If the directory cannot be recovered, %s", err, r.replaceCommands())
+			err = fmt.Errorf("%w. If the directory cannot be recovered, %s", err, r.replaceCommands())
 		}
-		return err
+		return withQuorumAdvice(err)
 	}
 	return nil
 }
@@ -171,6 +171,7 @@ func (r *Replica) DirectoryID() string { return r.dir.identity().Directory }
 // Close. Only the first call has an effect.
 func (r *Replica) Fail(err error) {
 	r.failOnce.Do(func() {
+		err := withQuorumAdvice(err)
 		if !errors.Is(err, ErrClosed) {
 			r.log.Error("node stopped", "error", err)
 		}

@@ -274,16 +274,17 @@ func (c *cluster) loseTwoMachines() client.Recovery {
 
 	var snapshot bytes.Buffer
 	nodeDir := filepath.Join(c.Dir("n1"), "node")
-	_, err := stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot)
+	saved, err := stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot)
 	c.check(err)
 	c.check(os.RemoveAll(nodeDir))
 
 	c.awaitRestore.Store(true)
+	c.adoptFrom.Store(&saved.GroupID)
 	for _, id := range c.IDs() {
 		c.Restart(id)
 	}
 	return client.Recovery{
-		Snapshot: bytes.NewReader(snapshot.Bytes()), Lost: []catalog.ServerID{2, 3},
+		Snapshot: bytes.NewReader(snapshot.Bytes()), LostGroup: saved.GroupID, Lost: []catalog.ServerID{2, 3},
 		Restore: client.RestoreOptions{GracePeriod: catalog.Some(ttl)},
 	}
 }

@@ -35,6 +35,7 @@ type cluster struct {
 	t *testing.T
 	// These settings apply to the next start of a host, or to the next request.
 	awaitRestore, dropsWrites, skipsLeaseCheck atomic.Bool
+	adoptFrom                                  atomic.Pointer[string]
 }
 
 func startCluster(t *testing.T, size int) *cluster {
@@ -110,6 +111,9 @@ func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
 	s := &server{cluster: c, client: node.Client(), peers: peers}
 	addr := fmt.Sprintf("%s:%d", h.Name(), port)
 	settings := tablet.Config{ID: catalog.ServerID(h.Index() + 1), Addr: addr, Dir: dir, TTL: ttl}
+	if group := c.adoptFrom.Load(); group != nil {
+		settings.AdoptFrom = *group
+	}
 	s.tablet, err = store.Start(ctx, s.client, settings)
 	if err != nil {
 		return err

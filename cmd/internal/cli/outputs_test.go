@@ -90,6 +90,7 @@ type restoreResult struct {
 
 // savedDirectory is the JSON output of 'stave snapshot save --data-dir'.
 type savedDirectory struct {
+	GroupID        string `json:"group_id"`
 	LogTerm        uint64 `json:"log_term,string"`
 	LogIndex       uint64 `json:"log_index,string"`
 	CommittedIndex uint64 `json:"committed_index,string"`

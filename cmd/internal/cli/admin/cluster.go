@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
@@ -280,6 +282,9 @@ func clusterRemove(inv *command.Invocation) *cobra.Command {
 		Example: "  stave cluster remove n3",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		resp, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]})
+		if call, ok := errors.AsType[*client.CallError](err); ok {
+			return command.WithQuorumHint(call)
+		}
 		if err != nil {
 			return err
 		}

@@ -238,7 +238,7 @@ func awaitStatus(
 ) (r *pb.StatusResponse, err error) {
 	err = retryStep(ctx, inv, "read the members", func(ctx context.Context) (err error) {
 		r, err = memberStatus(ctx, conn)
-		return err
+		return command.WithQuorumHint(err)
 	})
 	return r, err
 }

@@ -10,8 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // machineWait is longer than memberWait, because rows are copied.
@@ -121,8 +123,9 @@ func machineRecover(inv *command.Invocation) *cobra.Command {
 		Long: `Recover from the permanent loss of more machines than the cluster tolerates. If a majority of
 the nodes is among them, first stop the survivors, run 'stave snapshot save SNAPSHOT --data-dir
 DIR' on the most recent node directory, and start all machines with empty node directories and
---await-restore. The surviving tablet servers keep their directories. With TLS, use the
-certificate of a node.
+--await-restore. The surviving tablet servers keep their directories, and need
+tablet.Config.AdoptFrom set to the ID that this command prints. With TLS, use the certificate
+of a node.
 
 The command restores SNAPSHOT, waits for every tablet server that is not listed in --lost, elects
 the most recent surviving log of each bucket without a leader, and waits until the replacements
@@ -156,6 +159,13 @@ to repeat the command.`,
 			}
 			defer file.Close() //nolint:errcheck // the file is read-only
 
+			snapshot, err := snapshots.ReadUnverified(file, state.CurrentLevel) // the leader verifies it
+			if err != nil {
+				return command.Localf("read snapshot %s: %w", args[0], err)
+			}
+
+			lostCluster := snapshot.State.Cluster()
+			r.LostGroup = lostCluster.GroupID()
 			r.Snapshot = file
 			_, err = inv.Admin(conn).Recover(ctx, r)
 			return err

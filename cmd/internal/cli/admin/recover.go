@@ -43,10 +43,14 @@ func recoverPlan(inv *command.Invocation) *cobra.Command {
 		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
 		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
 be missing, whether a backup is newer, and the commands to recover the cluster. This command makes no changes.
-It contacts one node, which queries the others and lists its backup destination, so set --endpoints to a surviving node.`,
+It contacts one node, which queries the others and lists its backup destination, so set --endpoints to a surviving node.
+If no node responds, it prints how to recover from the data directories, and fails.`,
 		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true, QueryBackups: true})
+		if err != nil && command.ExitCode(command.APIError(err)) == command.ExitUnavailable {
+			return showPlanWithoutNodes(inv, err)
+		}
 		if err != nil {
 			return err
 		}
@@ -74,6 +78,53 @@ It contacts one node, which queries the others and lists its backup destination,
 		}
 		return inv.Print("\n" + strings.Join(p.Steps, "\n") + "\n")
 	})
+}
+
+// showPlanWithoutNodes prints the steps for a cluster that did not respond, and returns the error of the query.
+func showPlanWithoutNodes(inv *command.Invocation, queryErr error) error {
+	if inv.WantsJSON() {
+		return queryErr
+	}
+
+	steps := []string{
+		"No node responded. Check --endpoints, and start the nodes that have their data directories.",
+		"If no majority starts, recover from the data directories, or from a backup if 'stave snapshot list' shows a " +
+			"higher revision or no directory can be read:",
+	}
+	steps = append(steps, rebuildSteps("each node", "left.stave")...)
+	steps = append(steps, tabletSteps("")...)
+	if err := inv.Print(strings.Join(steps, "\n") + "\n"); err != nil {
+		return err
+	}
+	return queryErr
+}
+
+// rebuildSteps returns the steps that replace a cluster. They compare all directories, because the log of a node that
+// does not respond or no longer starts can be the most recent one.
+func rebuildSteps(nodes, source string) []string {
+	return []string{
+		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
+		"  2. On the host of " + nodes + " that still has its data directory DIR, even if it no longer starts, run:",
+		"     stave snapshot save left.stave --data-dir DIR",
+		"     Keep the file with the highest LOG TERM, and among those, the highest LOG INDEX.",
+		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
+		"     With --require-existing, also run on one of its nodes: stave cluster create DIR",
+		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore " + source + " --yes",
+	}
+}
+
+// groupOf returns the Raft group ID in a status, or "" if the node has no state yet.
+func groupOf(st *pb.StatusResponse) string {
+	return cmp.Or(st.GetCluster().GetGroupId(), st.GetCluster().GetClusterId())
+}
+
+// tabletSteps returns the steps that bring the rows of a lost Raft group back. Its ID is empty if it is unknown.
+func tabletSteps(group string) []string {
+	return []string{
+		"If the cluster has tablet servers, keep their directories, and " +
+			health.AdoptStep(cmp.Or(group, "the ID that step 4 prints")) + ".",
+		"If tablet servers were lost too, start their replacements, and then run: stave machine recover --lost ID,...",
+	}
 }
 
 // planRecovery derives recovery steps from a status response. The request must have set
@@ -146,21 +197,13 @@ func planRecovery(st *pb.StatusResponse) recovery {
 		source += " --or-newer left.stave"
 	}
 	p.Steps = append(p.Steps, advice...)
-	p.Steps = append(p.Steps,
-		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
-		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: "+
-			"stave snapshot save left.stave --data-dir DIR", p.Best),
-		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
-		"     With --require-existing, also run on one of its nodes: stave cluster create DIR",
-		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore "+source+" --yes")
+	p.Steps = append(p.Steps, rebuildSteps(p.Best+", and of each other node", source)...)
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
 		p.Steps = append(p.Steps,
 			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
 	}
-	if hasTabletServers {
-		p.Steps = append(p.Steps, "If tablet servers were lost too, start their replacements, and then run: "+
-			"stave machine recover --lost ID,...")
-	}
+	// A node that has started without a quorum may not have applied the entries that register the tablet servers.
+	p.Steps = append(p.Steps, tabletSteps(groupOf(st))...)
 	return p
 }
 
@@ -170,7 +213,8 @@ func (p *recovery) chooseSource(st *pb.StatusResponse, best *pb.MemberStatus) (f
 	backup := st.GetBackup()
 	if backup.GetRevision() <= best.GetAppliedRevision() {
 		return "left.stave", []string{
-			fmt.Sprintf("%s %s, which has the most up-to-date log. It may be missing %s.", lead, p.Best, p.Missing),
+			fmt.Sprintf("%s %s, which has the most up-to-date log of the reachable members. It may be missing %s.",
+				lead, p.Best, p.Missing),
 			explainUnusedBackup(st),
 		}
 	}

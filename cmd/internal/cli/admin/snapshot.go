@@ -113,6 +113,8 @@ type savedDirectory struct {
 	LogIndex    uint64              `json:"log_index,string"`
 	// CommittedIndex is the last log index that is known to be committed.
 	CommittedIndex uint64 `json:"committed_index,string"`
+	// GroupID is the ID of the directory's Raft group.
+	GroupID string `json:"group_id"`
 }
 
 // saveDirectory writes the state of a stopped node to a file.
@@ -154,7 +156,13 @@ func saveDirectory(
 			"the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
 	}
 
+	cluster := st.Cluster()
+	if st.Counts().Servers > 0 {
+		inv.Notice("after a restore into a new cluster, %s", health.AdoptStep(cluster.GroupID()))
+	}
+
 	v := savedDirectory{
+		GroupID:        cluster.GroupID(),
 		Incarnation:    command.Incarnation(st.Incarnation()),
 		Revision:       uint64(st.Revision()),
 		LogTerm:        log.Term,

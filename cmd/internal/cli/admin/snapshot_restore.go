@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -26,6 +27,8 @@ type restoreResult struct {
 	SourceRevision    uint64              `json:"source_revision,string"`
 	SessionGraceMs    int64               `json:"session_grace_ms,string"`
 	ServerGraceMs     int64               `json:"server_grace_ms,string"`
+	// AdoptFrom is the value for tablet.Config.AdoptFrom, if tablet servers need it.
+	AdoptFrom string `json:"adopt_from,omitempty"`
 	// Tokens lists the unexpired tokens that were restored from the snapshot.
 	Tokens []restoredToken `json:"restored_tokens,omitempty"`
 }
@@ -64,6 +67,21 @@ func hasAccessList(ctx context.Context, conn *command.Connection) bool {
 		return false
 	}
 	return list.GetPrincipals()[0].GetModRevision() > 0
+}
+
+// groupToAdoptFrom returns the Raft group of a snapshot that has tablet servers, unless the cluster is known to be that
+// group.
+func groupToAdoptFrom(ctx context.Context, conn *command.Connection, snapshot *state.State) string {
+	if snapshot.Counts().Servers == 0 {
+		return ""
+	}
+
+	source := snapshot.Cluster()
+	status, err := conn.Cluster.Status(ctx, &pb.StatusRequest{})
+	if err == nil && groupOf(status) == source.GroupID() {
+		return ""
+	}
+	return source.GroupID()
 }
 
 func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
@@ -229,6 +247,11 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		defer cancel()
 
 		restoresAccess := hasPrincipals && !hasAccessList(queryCtx, conn)
+		lostGroup := ""
+		if !opts.AsCopy {
+			lostGroup = groupToAdoptFrom(queryCtx, conn, snapshot)
+		}
+
 		r, err := restoreSnapshot(ctx, conn, path, opts.RestoreOptions)
 		if err != nil {
 			return err
@@ -238,12 +261,16 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 			Incarnation: command.Incarnation(r.Incarnation), Revision: uint64(r.Revision),
 			SourceIncarnation: command.Incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
 			SessionGraceMs: r.SessionGrace.Milliseconds(), ServerGraceMs: r.ServerGrace.Milliseconds(),
+			AdoptFrom: lostGroup,
 		}
 		if restoresAccess {
 			v.Tokens = tokens
 			if !inv.WantsJSON() {
 				warnRestoredAccess(inv, tokens)
 			}
+		}
+		if lostGroup != "" && !inv.WantsJSON() {
+			inv.Notice("%s", health.AdoptStep(lostGroup))
 		}
 		if v.SessionGraceMs+v.ServerGraceMs > 0 && !inv.WantsJSON() {
 			inv.Notice("grace period: new locks are delayed by %s, and tablet server leases by %s",

@@ -82,6 +82,9 @@ func (inv *Invocation) withEndpointHint(err error) error {
 		return Advise(plain, "if the node is still starting, its log and /readyz say what it is waiting for")
 	}
 
+	if given, ok := errors.AsType[*advice](err); ok {
+		return Advise(plain, "tried %s (%s): check the endpoints, or %s", strings.Join(endpoints, ","), from, given.text)
+	}
 	return Advise(plain,
 		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, "+
 			"or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
@@ -89,6 +92,15 @@ func (inv *Invocation) withEndpointHint(err error) error {
 
 // RecoverAdvice is the hint for errors caused by a missing leader.
 const RecoverAdvice = "run 'stave recover plan' to see which nodes are reachable and how to recover"
+
+// WithQuorumHint adds RecoverAdvice to any error that a lost quorum can cause. It is for the commands that the error of
+// a stopped node names, because that node may not be the only one.
+func WithQuorumHint(err error) error {
+	if err == nil || ExitCode(APIError(err)) != ExitUnavailable {
+		return err
+	}
+	return Advise(err, RecoverAdvice)
+}
 
 // withRecoverHint adds RecoverAdvice to err if the responding nodes do not know a leader.
 func withRecoverHint(err error) error {
