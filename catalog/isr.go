@@ -15,10 +15,11 @@ type ISRChange struct {
 	// ISR. The change is rejected if one of these servers has registered again, because it may have
 	// lost its data (Kafka's KIP-903).
 	Added []Lease
-	// Resign passes leadership to the preferred replica, which must be in ISR. The leader must have
-	// stopped serving the bucket.
+	// Resign passes leadership to the first live replica in ISR, which may be the leader itself, and clears
+	// BucketState.Yield. The leader must have stopped serving the bucket, until it learns of a later bucket epoch.
 	Resign bool
 	// Stall, if set, passes leadership to another complete replica. If there is none, ISR is applied instead.
+	// The leader must have stopped serving, as for Resign.
 	Stall Stall `since:"1"`
 }
 

@@ -14,8 +14,16 @@ type LogPosition struct {
 }
 
 // UnknownEpoch is the epoch of a LogPosition that is only an offset. A read from such a position cannot detect that the
-// log has gone back, and the position is never evidence that rows may be deleted.
+// log has gone back, and the cluster never takes it as evidence that rows may be deleted.
 const UnknownEpoch LeaderEpoch = -1
+
+// AtOffset returns the position that is only an offset; see UnknownEpoch.
+func AtOffset(offset LogOffset) LogPosition {
+	if offset == 0 {
+		return LogPosition{}
+	}
+	return LogPosition{Offset: offset, Epoch: UnknownEpoch}
+}
 
 // String returns "offset 7 (leader epoch 2)", or "offset 7" if there is no epoch.
 func (p LogPosition) String() string {

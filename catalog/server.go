@@ -42,7 +42,7 @@ type Server struct {
 	// registrations, also with another directory. Changes to it produce no event.
 	Seen Revision `since:"1"`
 	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
-	// while its lease is valid.
+	// while its lease is valid. It is cleared once the server has confirmed that it stopped; see ElectLeaders.Stopped.
 	Resigns bool `since:"1"`
 	hashed
 }
@@ -129,9 +129,11 @@ type RegisterServer struct {
 	// Seen is the revision that the server's storage has recorded, or 0. It is checked like AckFeed.Previous.
 	Seen Revision `since:"1"`
 	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
-	// while its lease is valid.
+	// while its lease is valid. Without it, a planned change of leaders takes effect at once, and the server itself must
+	// keep the old leader from serving stale reads. Package tablet always sets it.
 	Resigns bool `since:"1"`
-	// Replaces is the earlier incarnation that the caller knows to have stopped serving.
+	// Replaces is the earlier incarnation that the caller knows to have stopped serving. If both registrations have
+	// Resigns, and another incarnation has a valid lease, the command fails with ErrFenced.
 	Replaces ServerIncarnation `since:"1"`
 }
 

@@ -55,7 +55,7 @@ func (r *soleReplica) program(ctx context.Context, h *stavetest.Host) error {
 	defer c.Close()
 
 	cfg := tablet.Config{Addr: host + ":80", Dir: h.Dir(), NoSync: r.noSync}
-	s, err := replog.Start(ctx, c, cfg, fileStore{dir: h.Dir()})
+	s, err := replog.Start(ctx, c, replog.Config{Tablet: cfg, Store: fileStore{dir: h.Dir()}})
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (r *soleReplica) rows() (rows []string) {
 	r.t.Helper()
 	testkit.Poller{Timeout: time.Minute, Interval: 100 * time.Millisecond}.Await(r.t, "a leader", func() bool {
 		rows = nil
-		_, err := r.server.Read(r.t.Context(), r.request, 0, func(_ catalog.LogOffset, row []byte) bool {
+		_, err := r.server.Read(r.t.Context(), r.request, catalog.LogPosition{}, func(_ catalog.LogOffset, row []byte) bool {
 			rows = append(rows, string(row))
 			return true
 		})

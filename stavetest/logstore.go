@@ -37,16 +37,24 @@ type LogStoreAccess struct {
 //
 // It covers appends, markers, truncation, trimming and deletion, a crash after Sync, a record that a crash has left
 // incomplete, and a flipped bit in a row. The last two only apply to files that grow at their end, except that a bit
-// is also flipped wherever a row is stored verbatim.
+// is also flipped wherever a row is stored verbatim. TakeIOError must return nil after each access that succeeds, and
+// the error of a read that fails because of such a bit.
 //
 // Use the race detector for the calls that overlap with Sync. It cannot tell whether Sync
 // reaches the disk, and does not call Reset, which needs a leader.
 func TestLogStore(dir string, access LogStoreAccess) error {
+	return checkLogRules(dir, access, logRule{"I/O errors", (*logTester).checkIOError})
+}
+
+type logRule struct {
+	name  string
+	check func(*logTester)
+}
+
+// checkLogRules checks the rules for all logs, and one that depends on the interface.
+func checkLogRules(dir string, access LogStoreAccess, specific logRule) error {
 	var errs []error
-	for _, rule := range []struct {
-		name  string
-		check func(*logTester)
-	}{
+	for _, rule := range []logRule{
 		{"append and reopen", (*logTester).checkAppend},
 		{"truncate", (*logTester).checkTruncate},
 		{"trim", (*logTester).checkTrim},
@@ -55,6 +63,7 @@ func TestLogStore(dir string, access LogStoreAccess) error {
 		{"crash after Sync", (*logTester).checkCrash},
 		{"incomplete record", (*logTester).checkTornWrite},
 		{"flipped bit", (*logTester).checkFlippedBit},
+		specific,
 	} {
 		x := &logTester{access: access, parent: dir, logs: map[routing.TableBucket]tablet.Log{}}
 		if err := x.run(rule.check); err != nil {
@@ -171,6 +180,7 @@ func (x *logTester) appendTo(log tablet.Log, records []testRecord) {
 			must("AppendMarker", log.AppendMarker(r.epoch))
 		} else {
 			must("append", x.access.Append(log, r.epoch, []byte(r.row)))
+			must("TakeIOError after a successful append", log.TakeIOError())
 		}
 	}
 }
@@ -203,6 +213,9 @@ func (x *logTester) compare(log tablet.Log, want []testRecord) error {
 			row, err := x.access.Read(log, offset)
 			if err != nil {
 				return fmt.Errorf("read offset %d: %w", offset, err)
+			}
+			if err := log.TakeIOError(); err != nil {
+				return fmt.Errorf("TakeIOError after a successful read: %w", err)
 			}
 			got.row = string(row)
 		}
@@ -408,14 +421,12 @@ func (x *logTester) checkFlippedBit() {
 	must("Close", x.closeAll())
 
 	row := []byte(records[1].row)
-	damaged := bytes.Clone(row)
-	damaged[0] ^= 1
 	isVerbatim := false
 	x.expectDamageReported(records, func(_ string, data []byte) []byte {
 		if bytes.Contains(data, row) {
 			isVerbatim = true
 		}
-		return bytes.ReplaceAll(data, row, damaged)
+		return flipBit(data, row)
 	})
 	if isVerbatim {
 		return
@@ -429,6 +440,35 @@ func (x *logTester) checkFlippedBit() {
 			}
 			return data
 		})
+	}
+}
+
+// flipBit returns the contents of a file with a flipped bit in each copy of a row.
+func flipBit(data, row []byte) []byte {
+	damaged := bytes.Clone(row)
+	damaged[0] ^= 1
+	return bytes.ReplaceAll(data, row, damaged)
+}
+
+// checkIOError damages a log while it is open, because Open may verify all records.
+func (x *logTester) checkIOError() {
+	records := testRecords("a", 0, 25)
+	x.write(testBucket, records)
+	x.openStore(x.dir)
+	log := x.log(testBucket)
+	defer x.closeAll() //nolint:errcheck // it may report the damage
+
+	editFiles(x.dir, func(_ string, data []byte) []byte { return flipBit(data, []byte(records[1].row)) })
+	_, readErr := x.access.Read(log, 1)
+	if readErr == nil {
+		return // the row is encoded or cached
+	}
+
+	if log.TakeIOError() == nil {
+		failf("TakeIOError returned nil after a read failed with %q; record that error", readErr)
+	}
+	if err := log.TakeIOError(); err != nil {
+		failf("TakeIOError returned %q twice, want nil the second time", err)
 	}
 }
 

@@ -31,6 +31,9 @@ const (
 	deletesByPrefix
 	forgetsTruncation
 	syncsOnClose
+	skipsMarkers
+	forgetsIOError
+	keepsIOError
 )
 
 // fileStore keeps each log in memory and in a file with one line for each record.
@@ -92,6 +95,7 @@ type fileLog struct {
 	path    string
 	bug     storeBug
 	records []replog.Record
+	applied catalog.LogOffset
 }
 
 func (l *fileLog) End() catalog.LogOffset { return catalog.LogOffset(len(l.records)) }
@@ -107,6 +111,15 @@ func (l *fileLog) Append(records []replog.Record) error {
 		return nil
 	}
 	return l.write(os.O_APPEND, records)
+}
+
+func (l *fileLog) Applied() catalog.LogOffset { return l.applied }
+
+func (l *fileLog) Apply(r replog.Record) error {
+	if len(r.Data) > 0 || l.bug != skipsMarkers {
+		l.applied++
+	}
+	return nil
 }
 
 func (l *fileLog) Truncate(end catalog.LogOffset) error {
@@ -141,7 +154,7 @@ func (l *fileLog) write(flag int, records []replog.Record) error {
 	return errors.Join(err, file.Close())
 }
 
-func TestLogStore_FindsBugs(t *testing.T) {
+func TestReplogStore_FindsBugs(t *testing.T) {
 	for bug, want := range map[storeBug]string{
 		noBug:             "",
 		ignoresChecksums:  "flipped bit: wrong data",
@@ -150,35 +163,74 @@ func TestLogStore_FindsBugs(t *testing.T) {
 		deletesByPrefix:   "delete: after Delete",
 		forgetsTruncation: "truncate: ",
 		syncsOnClose:      "crash after Sync: ",
+		skipsMarkers:      "derived state: Applied is 10 after the record at offset 10",
 	} {
-		err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
-			Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(fileStore{dir: dir, bug: bug}), nil },
-			Append: func(log tablet.Log, epoch catalog.LeaderEpoch, row []byte) error {
-				return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: row}})
-			},
-			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
-				records, err := replog.Unwrap(log).Read(offset, 1)
-				return records[0].Data, err
-			},
+		err := stavetest.TestReplogStore(t.TempDir(), stavetest.ReplogStoreAccess{
+			Open: func(dir string) (replog.Store, error) { return fileStore{dir: dir, bug: bug}, nil },
 		})
 		expectError(t, err, want)
 	}
 }
 
-func TestLogStore_FlipsBitsInEncodedRows(t *testing.T) {
+func TestReplogStore_FlipsBitsInEncodedRows(t *testing.T) {
 	for bug, want := range map[storeBug]string{noBug: "", ignoresChecksums: "flipped bit: wrong data"} {
+		err := stavetest.TestReplogStore(t.TempDir(), stavetest.ReplogStoreAccess{
+			Open:   func(dir string) (replog.Store, error) { return fileStore{dir: dir, bug: bug}, nil },
+			Encode: func(text []byte) []byte { return hex.AppendEncode(nil, text) },
+		})
+		expectError(t, err, want)
+	}
+}
+
+// uncachedStore implements tablet.LogStore. Its logs verify each row in the file.
+type uncachedStore struct{ fileStore }
+
+func (s uncachedStore) Open(id routing.TableBucket) (tablet.Log, error) {
+	log, err := replog.Adapt(s.fileStore).Open(id)
+	if err != nil {
+		return nil, err
+	}
+	return &uncachedLog{Log: log, file: replog.Unwrap(log).(*fileLog)}, nil
+}
+
+type uncachedLog struct {
+	tablet.Log
+	file  *fileLog
+	ioErr error
+}
+
+func (l *uncachedLog) read(offset catalog.LogOffset) ([]byte, error) {
+	row := l.file.records[offset].Data
+	data, err := os.ReadFile(l.file.path)
+	if err == nil && !bytes.Contains(data, row) {
+		err = fmt.Errorf("record %d is damaged", offset)
+	}
+	if err != nil && l.file.bug != forgetsIOError {
+		l.ioErr = err
+	}
+	return row, err
+}
+
+func (l *uncachedLog) TakeIOError() error {
+	err := l.ioErr
+	if l.file.bug != keepsIOError {
+		l.ioErr = nil
+	}
+	return err
+}
+
+func TestLogStore_ChecksIOErrors(t *testing.T) {
+	for bug, want := range map[storeBug]string{
+		noBug:          "",
+		forgetsIOError: "I/O errors: TakeIOError returned nil",
+		keepsIOError:   "want nil the second time",
+	} {
 		err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
-			Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(fileStore{dir: dir, bug: bug}), nil },
+			Open: func(dir string) (tablet.LogStore, error) { return uncachedStore{fileStore{dir: dir, bug: bug}}, nil },
 			Append: func(log tablet.Log, epoch catalog.LeaderEpoch, row []byte) error {
-				return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: hex.AppendEncode(nil, row)}})
+				return log.(*uncachedLog).file.Append([]replog.Record{{Epoch: epoch, Data: row}})
 			},
-			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
-				records, err := replog.Unwrap(log).Read(offset, 1)
-				if err != nil {
-					return nil, err
-				}
-				return hex.AppendDecode(nil, records[0].Data)
-			},
+			Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) { return log.(*uncachedLog).read(offset) },
 		})
 		expectError(t, err, want)
 	}
@@ -195,13 +247,20 @@ func expectError(t *testing.T, err error, want string) {
 // claimingStore is a store on shared storage.
 type claimingStore struct {
 	tablet.SharedStore
-	dir            string
-	alwaysReplaces bool
+	tablet.ClaimDirectory
 }
 
-func (s claimingStore) Claim(_ context.Context, record string, replace bool) (string, error) {
-	return tablet.ClaimDirectory(s.dir, record, replace || s.alwaysReplaces)
+// replacingStore lets every claim win.
+type replacingStore struct{ claimingStore }
+
+func (s replacingStore) Claim(ctx context.Context, name, record string, _ bool) (string, error) {
+	return s.claimingStore.Claim(ctx, name, record, true)
 }
+
+// hoardingStore releases nothing.
+type hoardingStore struct{ claimingStore }
+
+func (hoardingStore) Release(context.Context, string) error { return nil }
 
 // strictStore cannot delete data that it does not have.
 type strictStore struct{ claimingStore }
@@ -209,7 +268,9 @@ type strictStore struct{ claimingStore }
 func (strictStore) Delete(context.Context, tablet.Deletion) error { return fs.ErrNotExist }
 
 func TestStore_FindsBugs(t *testing.T) {
-	expectError(t, stavetest.TestStore(claimingStore{dir: t.TempDir()}), "")
-	expectError(t, stavetest.TestStore(claimingStore{dir: t.TempDir(), alwaysReplaces: true}), "Claim")
-	expectError(t, stavetest.TestStore(strictStore{claimingStore{dir: t.TempDir()}}), "Delete without data")
+	newStore := func() claimingStore { return claimingStore{ClaimDirectory: tablet.ClaimDirectory(t.TempDir())} }
+	expectError(t, stavetest.TestStore(newStore()), "")
+	expectError(t, stavetest.TestStore(hoardingStore{newStore()}), "after the Release")
+	expectError(t, stavetest.TestStore(strictStore{newStore()}), "Delete without data")
+	expectError(t, stavetest.TestStore(replacingStore{newStore()}), "Claim")
 }

@@ -95,7 +95,7 @@ func (c *Cluster) StartRows(opts RowOptions) *Rows {
 // hosts that have rows first. It logs what was checked and what was not.
 //
 // It fails the test for lost rows, stale reads, keys in two buckets and a lack of progress, each with the calls that
-// show it. A read may be stale for up to one TTL after a planned handover of its bucket, as package tablet documents.
+// show it. No stale read is excused, so the test must not force a leader change with catalog.ElectReplica.
 func (r *Rows) Check() {
 	r.cluster.t.Helper()
 	if err := r.Violations(); err != nil {

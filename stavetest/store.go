@@ -16,8 +16,8 @@ import (
 )
 
 // TestStore checks that an empty tablet.Store accepts each sequence of calls that a tablet server can make. If it is a
-// tablet.Claimer, TestStore also checks that exactly one of several concurrent claims wins. It cannot see the store's
-// rows; see [Cluster.StartRows].
+// tablet.Claimer, TestStore also checks that exactly one of several concurrent claims wins, and what Release
+// deletes. It cannot see the store's rows; see [Cluster.StartRows].
 func TestStore(store tablet.Store) error {
 	ctx := context.Background()
 	if claimer, ok := store.(tablet.Claimer); ok {
@@ -58,12 +58,13 @@ func TestStore(store tablet.Store) error {
 }
 
 func testClaimer(ctx context.Context, c tablet.Claimer) error {
+	const name = "tables/1/creation"
 	const claims = 8
 	stored := make([]string, claims)
 	errs := make([]error, claims)
 	var claiming sync.WaitGroup
 	for i := range claims {
-		claiming.Go(func() { stored[i], errs[i] = c.Claim(ctx, fmt.Sprint("record ", i), false) })
+		claiming.Go(func() { stored[i], errs[i] = c.Claim(ctx, name, fmt.Sprint("record ", i), false) })
 	}
 	claiming.Wait()
 	if err := errors.Join(errs...); err != nil {
@@ -76,11 +77,37 @@ func testClaimer(ctx context.Context, c tablet.Claimer) error {
 	}
 
 	const want = "replacement"
-	if got, err := c.Claim(ctx, want, true); got != want || err != nil {
+	if got, err := c.Claim(ctx, name, want, true); got != want || err != nil {
 		return errors.Join(fmt.Errorf("a replacing Claim returned %q, want %q", got, want), err)
 	}
-	if got, err := c.Claim(ctx, "another", false); got != want || err != nil {
+	if got, err := c.Claim(ctx, name, "another", false); got != want || err != nil {
 		return errors.Join(fmt.Errorf("a later Claim returned %q, want %q", got, want), err)
+	}
+	return testRelease(ctx, c)
+}
+
+func testRelease(ctx context.Context, c tablet.Claimer) error {
+	isReleased := map[string]bool{"tables/1/2/creation": true, "tables/11/creation": false, "servers/1": false}
+	for name := range isReleased {
+		if got, err := c.Claim(ctx, name, name, false); got != name || err != nil {
+			return errors.Join(fmt.Errorf("the first Claim of %s returned %q, want its own record", name, got), err)
+		}
+	}
+
+	for range 2 {
+		if err := c.Release(ctx, "tables/1"); err != nil {
+			return fmt.Errorf("call Release: %w", err)
+		}
+	}
+
+	for name, released := range isReleased {
+		want := name
+		if released {
+			want = "next"
+		}
+		if got, err := c.Claim(ctx, name, "next", false); got != want || err != nil {
+			return errors.Join(fmt.Errorf("after the Release of tables/1, Claim of %s returned %q, want %q", name, got, want), err)
+		}
 	}
 	return nil
 }

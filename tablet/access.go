@@ -2,14 +2,9 @@ package tablet
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"sort"
-	"sync"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 )
 
 // access is a way to use a log. A sync can overlap with a read, and nothing else overlaps.
@@ -17,6 +12,7 @@ type access uint8
 
 const (
 	readAccess      access = iota // holds replicaLog.reading
+	scanAccess                    // read access for an application's read, which may take long
 	syncAccess                    // holds replicaLog.writing
 	exclusiveAccess               // holds writing, and then reading
 	writeAccess                   // exclusive access for an operation that is quick on a healthy disk
@@ -25,14 +21,14 @@ const (
 // withLog calls f with access to an online log. The check, which runs with l.mu held, must pass before, during and
 // after the wait, so that no caller stays queued behind a hung disk once its bucket has moved on.
 func (l *replicaLog) withLog(ctx context.Context, mode access, check, f func() error) error {
-	if mode != readAccess {
-		if err := l.acquire(ctx, l.writing, check); err != nil {
+	if mode != readAccess && mode != scanAccess {
+		if err := l.acquire(ctx, l.writing, mode, check); err != nil {
 			return err
 		}
 		defer func() { <-l.writing }()
 	}
 	if mode != syncAccess {
-		if err := l.acquire(ctx, l.reading, check); err != nil {
+		if err := l.acquire(ctx, l.reading, mode, check); err != nil {
 			return err
 		}
 		defer func() { <-l.reading }()
@@ -41,7 +37,7 @@ func (l *replicaLog) withLog(ctx context.Context, mode access, check, f func() e
 		return err
 	}
 
-	finish := l.server.disk.begin(l.id, mode)
+	finish := l.begin(mode)
 	defer finish()
 	return f()
 }
@@ -57,7 +53,12 @@ func (l *replicaLog) checkResponsive() error {
 	return nil
 }
 
-func (l *replicaLog) acquire(ctx context.Context, semaphore chan struct{}, check func() error) error {
+func (l *replicaLog) acquire(ctx context.Context, semaphore chan struct{}, mode access, check func() error) error {
+	if mode != scanAccess {
+		l.waiters.Add(1)
+		defer l.waiters.Add(-1)
+	}
+
 	for ctx.Err() == nil {
 		interrupted, err := l.admit(check)
 		if err != nil {
@@ -88,6 +89,9 @@ func (l *replicaLog) admit(check func() error) (<-chan struct{}, error) {
 
 // lockExclusive waits for exclusive access, in any phase.
 func (l *replicaLog) lockExclusive() (unlock func()) {
+	l.waiters.Add(1)
+	defer l.waiters.Add(-1)
+
 	l.writing <- struct{}{}
 	l.reading <- struct{}{}
 	return func() {
@@ -125,12 +129,14 @@ func (l *replicaLog) reload() (err error) {
 }
 
 // read calls a ReadFunc. The caller must have read access.
-func (l *replicaLog) read(ctx context.Context, f ReadFunc, from, end catalog.LogOffset) error {
-	err := f(l.original, from, end)
-	if err == nil || errors.Is(err, ctx.Err()) {
-		return err
-	}
-	return l.failRead(err)
+func (l *replicaLog) read(f ReadFunc, from, end catalog.LogOffset) (err error) {
+	defer func() { // also after a panic, so that the next callback does not get this one's I/O error
+		if ioErr := l.log.TakeIOError(); ioErr != nil {
+			err = l.failRead(ioErr)
+		}
+	}()
+
+	return f(l.original, from, end)
 }
 
 // epochAt returns the epoch of a record. The caller must have read access.
@@ -163,48 +169,6 @@ func (l *replicaLog) endOfEpoch(
 		return e > limit
 	})
 	return epoch, l.start + catalog.LogOffset(n), err
-}
-
-var errNoRecord error = &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "the callback appended no record"}
-
-// write appends records with f. They must have the given epoch. The caller must have exclusive access.
-func (l *replicaLog) write(f func(Log) error, want catalog.LeaderEpoch) error {
-	// Records that the Server does not know of would shift the offsets of the new ones.
-	if end := l.log.End(); end != l.end {
-		return l.fail("append to", fmt.Errorf(
-			"Log.End is %d, want %d; a callback has panicked, or the log was written outside of one", end, l.end))
-	}
-	if err := f(l.original); err != nil {
-		return l.fail("append to", err)
-	}
-
-	end := l.log.End()
-	if end == l.end {
-		return errNoRecord
-	}
-	if end < l.end {
-		return l.fail("append to", fmt.Errorf("Log.End went from %d to %d", l.end, end))
-	}
-	epoch, err := l.log.EpochAt(end - 1)
-	if err != nil {
-		return l.fail("append to", err)
-	}
-	if epoch != want {
-		return l.fail("append to", fmt.Errorf("the application stored epoch %d, want %d", epoch, want))
-	}
-
-	l.update(func() {
-		l.end = end
-		l.lastEpoch = epoch
-		l.advance()
-	})
-	return nil
-}
-
-// appendInEpoch appends a leader's own records. The caller must have exclusive access.
-func (l *replicaLog) appendInEpoch(epoch catalog.LeaderEpoch, f func(Log, catalog.LeaderEpoch) error) error {
-	defer l.publish()
-	return l.write(func(log Log) error { return f(log, epoch) }, epoch)
 }
 
 // sync syncs the log if it has unsynced records. The caller must hold l.writing.
@@ -254,90 +218,8 @@ func (l *replicaLog) queueSync() {
 			return
 		}
 
-		finish := l.server.disk.begin(l.id, syncAccess)
+		finish := l.begin(syncAccess)
 		defer finish()
 		_ = l.sync() // a failure changes the phase, which the appends observe
 	})
-}
-
-// diskMonitor finds operations that do not return. Its lock is acquired after all others.
-type diskMonitor struct {
-	mu       sync.Mutex
-	running  map[*diskOperation]bool
-	syncTime time.Time // when a sync last succeeded
-
-	// These fields are the result of the last inspection.
-	hungBuckets map[routing.TableBucket]bool
-	isDiskHung  bool
-}
-
-type diskOperation struct {
-	bucket    routing.TableBucket
-	mode      access
-	startTime time.Time
-}
-
-const (
-	// maxHungBuckets is the number of hung logs from which the cause is taken to be the disk.
-	maxHungBuckets = 8
-	// singleHangLimits is how long a single hung write is blamed on the disk, as a multiple of its time limit. The
-	// other logs then get a chance to show that they work.
-	singleHangLimits = 16
-)
-
-func (m *diskMonitor) begin(id routing.TableBucket, mode access) (finish func()) {
-	op := &diskOperation{bucket: id, mode: mode, startTime: time.Now()}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.running[op] = true
-
-	return func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.running, op)
-	}
-}
-
-func (m *diskMonitor) recordSync() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.syncTime = time.Now()
-}
-
-// inspect returns the buckets with an operation that has exceeded the limit, and whether the whole disk is hung.
-// A disk that still completes syncs is only busy.
-func (m *diskMonitor) inspect(limit time.Duration) (buckets map[routing.TableBucket]bool, isDiskHung bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	m.hungBuckets = map[routing.TableBucket]bool{}
-	hungWrites := 0
-	hasNewHungWrite := false
-	for op := range m.running {
-		age := time.Since(op.startTime)
-		if age < limit {
-			continue
-		}
-		m.hungBuckets[op.bucket] = true
-		if op.mode == writeAccess || op.mode == syncAccess {
-			hungWrites++
-			hasNewHungWrite = age < singleHangLimits*limit
-		}
-	}
-
-	isWidespread := hasNewHungWrite || hungWrites > 1 || len(m.hungBuckets) >= maxHungBuckets
-	m.isDiskHung = isWidespread && time.Since(m.syncTime) >= limit
-	return m.hungBuckets, m.isDiskHung
-}
-
-func (m *diskMonitor) isHung(id routing.TableBucket) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.isDiskHung || m.hungBuckets[id]
-}
-
-func (m *diskMonitor) countHung() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return len(m.hungBuckets)
 }

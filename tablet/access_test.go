@@ -14,7 +14,7 @@ func TestAccess_OnlySyncAndReadOverlap(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.follow(0)
 		l := s.replica()
-		modes := []access{readAccess, syncAccess, exclusiveAccess, writeAccess}
+		modes := []access{readAccess, scanAccess, syncAccess, exclusiveAccess, writeAccess}
 		for _, first := range modes {
 			for _, second := range modes {
 				release := make(chan error)
@@ -61,9 +61,9 @@ func TestDiskMonitor_TellsHungLogFromHungDisk(t *testing.T) {
 				time.AfterFunc(long-c.lastSyncAge, m.recordSync)
 				pass(long - c.age)
 				for i, mode := range c.running {
-					m.begin(routing.TableBucket{Bucket: int32(i)}, mode)
+					m.begin(&diskOperation{bucket: routing.TableBucket{Bucket: int32(i)}, mode: mode})
 				}
-				finish := m.begin(testBucket, writeAccess)
+				finish := m.begin(&diskOperation{bucket: testBucket, mode: writeAccess})
 				finish()
 				pass(c.age)
 

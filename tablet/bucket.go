@@ -104,7 +104,7 @@ func (s *Server) assign(step *feed.Step) {
 	if step.Snapshot {
 		s.reconcileAll()
 	}
-	s.startDeletions(s.withholdInherited(step))
+	s.startDeletions(step.Deletions)
 }
 
 // forgetAssignments stops all buckets and cancels all deletions. They resume when the feed delivers
@@ -160,8 +160,8 @@ func (s *Server) roleFor(b *bucket) role {
 		return role{kind: stopped}
 	case state.Leader != s.cfg.ID:
 		return role{kind: following, epoch: state.LeaderEpoch}
-	case state.Yield:
-		return role{kind: stopped} // a leader must stop serving before it resigns
+	case state.Yield && s.cfg.Logs == nil:
+		return role{kind: stopped} // a leader must stop serving before it resigns; a log first finishes its appends
 	default:
 		return role{kind: leading, epoch: state.LeaderEpoch}
 	}
@@ -174,6 +174,7 @@ func (s *Server) converge(b *bucket) {
 
 	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
 		next := b.want
+		latest := b.latest
 		r := b.replica()
 		if next.kind == leading && b.needsFollow {
 			next = role{kind: stopped} // Store promises a Follow call between two Lead calls
@@ -183,10 +184,10 @@ func (s *Server) converge(b *bucket) {
 		}
 
 		method := "Follow"
-		call := s.store.Follow
+		call := s.cfg.Store.Follow
 		if next.kind == leading {
 			method = "Lead"
-			call = s.store.Lead
+			call = func(ctx context.Context, r Replica) error { return s.lead(ctx, &latest, r) }
 		}
 
 		ctx, cancel := context.WithCancel(s.ctx)

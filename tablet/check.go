@@ -137,7 +137,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if b == nil || !b.isServing() {
 		return 0, errNotReady
 	}
-	if l := s.mu.logs.get(req.Bucket); l != nil && !l.holds(l.isLeading) {
+	if l := s.mu.logs.get(req.Bucket); l != nil && !l.holds(l.isServing) {
 		return 0, errNotReady
 	}
 	return b.have.epoch, nil

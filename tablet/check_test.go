@@ -95,13 +95,13 @@ func TestCheck_PausedProcess(t *testing.T) {
 	})
 }
 
-// Lease renewals succeed, but the server is not notified that leadership has moved.
+// Lease renewals succeed, but the server is not notified that an operator has forced an election.
 func TestCheck_StalledFeed(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)
 		old := f.leader()
 		old.conn.feedStalled.Store(true)
-		f.do(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(old.id)})
+		f.elect(1-old.id, false)
 		time.Sleep(ttl)
 		if f.leader() == old {
 			t.Error("the old leader still accepts requests, want it to stop serving")

@@ -2,11 +2,12 @@ package tablet
 
 import (
 	"context"
+	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -14,129 +15,142 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// memoryClaimer is shared storage that only has its claim.
+// memoryClaimer is shared storage that only has its claims.
 type memoryClaimer struct {
 	SharedStore
 
-	mu     sync.Mutex
-	record string
-	writes int
-	err    error
+	mu      sync.Mutex
+	records map[string]string
+	err     error
 }
 
-func (c *memoryClaimer) Claim(_ context.Context, record string, replace bool) (string, error) {
+func newMemoryClaimer() *memoryClaimer { return &memoryClaimer{records: map[string]string{}} }
+
+func (c *memoryClaimer) Claim(_ context.Context, name, record string, replace bool) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return "", c.err
 	}
-	if replace || c.record == "" {
-		c.record = record
-		c.writes++
+	if replace || c.records[name] == "" {
+		c.records[name] = record
 	}
-	return c.record, nil
+	return c.records[name], nil
 }
 
-func TestOrigin_AcceptsOnlyOwnerOrSuccessor(t *testing.T) {
-	const takeover = 1_000_000
-	tolerance := originTolerance.Milliseconds()
+func (c *memoryClaimer) Release(_ context.Context, directory string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.records, func(name, _ string) bool { return strings.HasPrefix(name, directory+"/") })
+	return nil
+}
+
+func TestOrigin_AcceptsOnlyOwnOrAdoptingGroup(t *testing.T) {
 	cluster := &pb.ClusterState{ClusterId: "c", GroupId: "new"}
 	cases := map[string]struct {
-		data                    origin
-		adoptFrom               string
-		isAccepted, isInherited bool
+		data       origin
+		adoptFrom  string
+		isAccepted bool
 	}{
-		"unused":        {origin{}, "", true, false},
-		"own":           {origin{Cluster: "c", Group: "new", RenewTime: 2 * takeover}, "", true, false},
-		"predecessor":   {origin{Cluster: "c", Group: "old", RenewTime: takeover + tolerance}, "", true, true},
-		"adopted":       {origin{Cluster: "c", Group: "old", RenewTime: 2 * takeover}, "old", true, false},
-		"other cluster": {origin{Cluster: "x", Group: "old"}, "", false, true},
+		"unused":                {origin{}, "", true},
+		"own":                   {origin{Cluster: "c", Group: "new"}, "", true},
+		"same cluster ID":       {origin{Cluster: "c", Group: "old"}, "", false},
+		"adopted":               {origin{Cluster: "c", Group: "old"}, "old", true},
+		"other group adopted":   {origin{Cluster: "c", Group: "old"}, "older", false},
+		"other cluster":         {origin{Cluster: "x", Group: "old"}, "", false},
+		"other cluster adopted": {origin{Cluster: "x", Group: "old"}, "old", true},
 	}
 	for name, c := range cases {
-		wantEqual(t, name+": accepted", c.data.check(cluster, c.adoptFrom) == nil, c.isAccepted)
-
-		want := origin{Cluster: "c", Group: "new", RenewTime: 7}
-		if c.isInherited {
-			want.InheritTime = 7
+		err := c.data.check(cluster, c.adoptFrom)
+		wantEqual(t, name, err == nil, c.isAccepted)
+		if err != nil && !strings.Contains(err.Error(), `Config.AdoptFrom to "old"`) {
+			t.Errorf("%s: check() = %v, want the next step", name, err)
 		}
-		next := c.data.handTo(cluster, c.adoptFrom, time.UnixMilli(7))
-		wantEqual(t, name+": origin", next, want)
-
-		want.RenewTime = 8
-		wantEqual(t, name+": origin after a restart", next.handTo(cluster, "", time.UnixMilli(8)), want)
 	}
-}
-
-func TestOrigin_WithholdsDeletionsOnlyOnArrival(t *testing.T) {
-	type arrival struct {
-		origin                 origin
-		isSnapshot, isWithheld bool
-	}
-	limit := probation.Milliseconds()
-	cases := map[string]arrival{
-		"on probation":    {origin{InheritTime: 1, RenewTime: limit}, true, true},
-		"after probation": {origin{InheritTime: 1, RenewTime: limit + 1}, true, false},
-		"later deletion":  {origin{InheritTime: 1, RenewTime: 1}, false, false},
-		"own data":        {origin{RenewTime: 1}, true, false},
-	}
-	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c arrival) {
-		s.mu.origin = c.origin
-		s.send(feed.Step{Snapshot: true})
-		s.wantWarnings(0)
-
-		s.send(feed.Step{Snapshot: c.isSnapshot, Deletions: movedAway.Deletions})
-		pass(time.Second)
-		wantEqual(t, "withheld", len(s.stored.takeCalls()) == 0, c.isWithheld)
-		wantEqual(t, "acknowledgments", s.pendingAcks(), 1)
-	})
 }
 
 func TestClaim_FailureOrInvalidRecordPreventsUse(t *testing.T) {
-	claimer := &memoryClaimer{err: errInjected}
-	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
-		_, _, err := s.checkCluster(t.Context())
-		wantError(t, err, errInjected)
+	for _, name := range []string{originClaim, "servers/1"} {
+		claimer := newMemoryClaimer()
+		isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
+			claimer.err = errInjected
+			_, err := s.checkCluster(t.Context())
+			wantError(t, err, errInjected)
 
-		claimer.err = nil
-		claimer.record = "garbage"
-		_, _, err = s.checkCluster(t.Context())
-		wantError(t, err, catalog.ErrInvalidArgument)
+			claimer.err = nil
+			claimer.records[name] = "garbage"
+			_, err = s.checkCluster(t.Context())
+			wantError(t, err, catalog.ErrInvalidArgument)
+		})
+	}
+}
+
+func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
+	claimer := newMemoryClaimer()
+	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
+		record := func(steps ...feed.Step) error { return s.recordSteps(t.Context(), s.reg, steps) }
+
+		testkit.NoError(t, record(feed.Step{Revision: 3}))
+		wantEqual(t, "commands for an empty update", s.script.takeCommands(), nil)
+
+		changes := []feed.Step{
+			{Snapshot: true},
+			{Activations: []feed.Activation{s.activation}},
+			{Removed: []catalog.BucketRef{testRef}},
+			{Deletions: movedAway.Deletions},
+		}
+		for i, step := range changes {
+			previous := catalog.Revision(10 * i)
+			testkit.NoError(t, record(step, feed.Step{Revision: previous + 10}))
+			want := catalog.AckFeed{Server: 1, Incarnation: 1, Previous: previous, Seen: previous + 10}
+			wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{want})
+		}
+		wantEqual(t, "stored revision", claimer.records["servers/1"], "40")
+
+		testkit.NoError(t, record(feed.Step{Snapshot: true, Revision: 39}))
+		wantEqual(t, "stored revision after an older update", claimer.records["servers/1"], "40")
+
+		next := feed.Step{Snapshot: true, Revision: 50}
+		s.script.reject(errInjected)
+		wantError(t, record(next), errInjected)
+		wantEqual(t, "stored revision without an acknowledgment", claimer.records["servers/1"], "40")
+
+		claimer.err = errInjected
+		wantEqual(t, "failed write ends the registration", endsRegistration(record(next)), true)
+		wantEqual(t, "revision after a failed write", s.witness.seen, 40)
 	})
 }
 
-func TestClaim_IsRewrittenOnlyAfterRenewal(t *testing.T) {
-	claimer := &memoryClaimer{}
+func TestClaim_IsReleasedOnlyByDrop(t *testing.T) {
+	claimer := newMemoryClaimer()
 	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
-		writesAfterMinute := func(err error) int {
-			claimer.mu.Lock()
-			claimer.err = err
-			claimer.mu.Unlock()
-
-			pass(originTolerance)
-			claimer.mu.Lock()
-			defer claimer.mu.Unlock()
-			return claimer.writes
+		lead := func(creation uint64) error {
+			s.activation.Creation = creation
+			return s.lead(t.Context(), &s.activation, Replica{Bucket: testBucket})
 		}
-		s.wg.Go(s.keepOriginSaved)
-		pass(0)
-
-		s.recordRenewal(s.reg, renewal{sendTime: time.Now()})
-		wantEqual(t, "writes during a failure", writesAfterMinute(errInjected), 0)
+		testkit.NoError(t, lead(1))
+		testkit.NoError(t, s.deleteShared(t.Context(), bucketDeletion(testBucket)))
+		wantError(t, lead(2), errOffline)
 		s.wantWarnings(1)
-		wantEqual(t, "writes", writesAfterMinute(nil), 1)
+
+		testkit.NoError(t, s.deleteShared(t.Context(), tableDeletion(testBucket)))
 		s.wantWarnings(0)
-		wantEqual(t, "writes without a renewal", writesAfterMinute(nil), 1)
+		testkit.NoError(t, lead(2))
 	})
 }
 
 func TestClaimDirectory_KeepsFirstRecordUnlessReplaced(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "new")
-	wantEqual(t, "first claim", testkit.Must(ClaimDirectory(dir, "a", false))(t), "a")
-	testkit.NoError(t, createOnce(filepath.Join(dir, "cluster-id"), "concurrent"))
-	wantEqual(t, "second claim", testkit.Must(ClaimDirectory(dir, "b", false))(t), "a")
-	wantEqual(t, "replacement", testkit.Must(ClaimDirectory(dir, "c", true))(t), "c")
-	wantEqual(t, "later claim", testkit.Must(ClaimDirectory(dir, "d", false))(t), "c")
-	wantEqual(t, "files", len(testkit.Must(os.ReadDir(dir))(t)), 1)
+	dir := ClaimDirectory(filepath.Join(t.TempDir(), "new"))
+	claim := func(record string, replace bool) string {
+		return testkit.Must(dir.Claim(t.Context(), "servers/1", record, replace))(t)
+	}
+
+	wantEqual(t, "first claim", claim("a", false), "a")
+	testkit.NoError(t, createOnce(dir.path("servers/1"), "concurrent"))
+	wantEqual(t, "second claim", claim("b", false), "a")
+	wantEqual(t, "replacement", claim("c", true), "c")
+	wantEqual(t, "later claim", claim("d", false), "c")
+	wantEqual(t, "files", len(testkit.Must(os.ReadDir(dir.path("servers")))(t)), 1)
 }
 
 func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
@@ -145,20 +159,7 @@ func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
 		wantEqual(t, "new directory", s.claimedCluster(cluster), "c")
 		testkit.NoError(t, s.setIncarnation(1))
 		wantEqual(t, "used directory of unknown origin", s.claimedCluster(cluster), "")
-		s.mu.origin.Cluster = "c"
+		s.witness.origin.Cluster = "c"
 		wantEqual(t, "own directory", s.claimedCluster(cluster), "c")
-	})
-}
-
-func TestRegister_RejectsSuccessorThatHasUsedOtherDirectory(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		cluster := &pb.ClusterState{GroupId: "new"}
-		check := func(record *catalog.Server) error {
-			s.registeredAs(record)
-			return s.checkInheritance(t.Context(), cluster, origin{Group: "old"})
-		}
-		wantError(t, check(&catalog.Server{DirectoryID: "other", RegisterTime: 100}), catalog.ErrInvalidArgument)
-		wantError(t, check(&catalog.Server{DirectoryID: s.dir.DirectoryID, RegisterTime: 100}), nil)
-		wantError(t, check(nil), errInjected)
 	})
 }

@@ -43,9 +43,10 @@ type Config struct {
 	// records in it that the server has stopped. If the cluster could not be notified, the next Start then need not
 	// wait for the lease to expire. Set it if the process also runs a node.
 	ShutdownFile string
-	// AdoptFrom hands the data in Dir or on shared storage to a copy of its cluster, which may then change and delete
-	// it. Use it on a copy of the data. The value is the ID of the Raft group that last used the data, which the error
-	// of Start names.
+	// AdoptFrom hands the data in Dir or on shared storage to another Raft group, which may then change and delete it.
+	// That group must have restored a snapshot of the data's cluster: either it replaces a lost group, or it is a copy
+	// that gets a copy of the data. The value is the ID of the group that last used the data, which the error of Start
+	// names. It is not needed again once the server has registered.
 	AdoptFrom string
 
 	// NoSync commits rows before Log.Sync is called, as Kafka does by default. Rows are then lost if
@@ -100,8 +101,8 @@ func (c Config) Validate() error {
 	}
 
 	if c.isShared() && !c.protectsSharedData() {
-		errs = append(errs, fmt.Errorf("tablet: Config.Store is a %T, which embeds SharedStore but has no Claim method; "+
-			"implement Claimer, for example with ClaimDirectory", c.Store))
+		errs = append(errs, fmt.Errorf("tablet: Config.Store is a %T, which embeds SharedStore but is not a Claimer; "+
+			"implement that, for example by embedding ClaimDirectory", c.Store))
 	}
 	if c.MaxLag != 0 && (c.MaxLag < minMaxLag || c.MaxLag > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxLag is %s, want %s to %s", c.MaxLag, minMaxLag, maxTTL))

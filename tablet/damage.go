@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // A log that returns an error goes offline alone. Once the cluster has removed the replica from the ISR, the server
@@ -79,6 +80,15 @@ func (l *replicaLog) failRead(cause error) error {
 		}
 	}
 	return fmt.Errorf("read the log of %s: %w: %w", l.id, catalog.ErrStorage, cause)
+}
+
+// ReportDamage reports that the state which the application derives from a replica is unreadable. The Server treats
+// that like an unreadable record: it hands the bucket over, and rebuilds the replica once enough others are in sync.
+// It has no effect if the server has no such replica.
+func (s *Server) ReportDamage(id routing.TableBucket, cause error) {
+	if l, err := s.findLog(id); err == nil {
+		_ = l.failRead(cause) // the caller knows the cause
+	}
 }
 
 // markFailed enters the failed phase. The caller must hold l.mu.

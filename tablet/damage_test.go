@@ -35,7 +35,7 @@ func (g *group) isCorrupt(id catalog.ServerID) bool { return len(g.logOf(id).Cor
 func (g *group) corrupt(id catalog.ServerID) {
 	g.t.Helper()
 	g.edit(id, corruptFirst)
-	_, err := g.server(id).ReadReplica(g.t.Context(), g.requests[0].Bucket, 0, nil)
+	_, err := g.server(id).ReadReplica(g.t.Context(), g.requests[0].Bucket, catalog.LogPosition{}, nil)
 	if !errors.Is(err, catalog.ErrStorage) || !errors.Is(err, tabletserver.ErrCorrupt) {
 		g.t.Fatalf("ReadReplica() = %v, want the storage error", err)
 	}
@@ -163,7 +163,7 @@ func TestDamage_LeadershipStaysAwayFromUnreadableReplica(t *testing.T) {
 		g.corrupt(0)
 		stop := g.repeat(time.Second, func() {
 			if ts := g.leading(); ts != nil {
-				_, _ = ts.Read(t.Context(), g.requests[0], 0, func(catalog.LogOffset, []byte) bool { return false })
+				_, _, _ = g.readRows(ts, catalog.LogPosition{})
 			}
 		})
 		defer stop()

@@ -119,7 +119,7 @@ func (s *Server) commitToDeletion(id Deletion, d *deletion) {
 // deleteData deletes data under a tombstone, which makes a restarted server finish the deletion.
 func (s *Server) deleteData(ctx context.Context, d Deletion) error {
 	if s.dir == nil {
-		return s.store.Delete(ctx, d)
+		return s.deleteShared(ctx, d)
 	}
 
 	if err := s.dir.putTombstone(d); err != nil {

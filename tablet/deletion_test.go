@@ -69,7 +69,7 @@ func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
 			runGroup(t, tablet.Config{MaxTrimDelay: tt.maxTrimDelay}, func(t *testing.T, g *group) {
 				writeAndTrim := func() {
 					g.write(5)
-					testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+					testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
 				}
 				g.stop(2)
 				writeAndTrim()
@@ -112,7 +112,7 @@ func TestTrim_WaitsForQueuedCopies(t *testing.T) {
 			for _, req := range g.requests {
 				g.appendTo(req, ttl, []byte("row"))
 				for id := range catalog.ServerID(2) {
-					testkit.NoError(t, g.server(id).Trim(t.Context(), req.Bucket, math.MaxInt64))
+					testkit.NoError(t, g.server(id).Trim(t.Context(), req.Bucket, catalog.AtOffset(math.MaxInt64)))
 				}
 			}
 		}
@@ -168,7 +168,7 @@ func TestTrim_SlowSyncDoesNotRestartCopy(t *testing.T) {
 	runBuckets(t, 2, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.write(5)
-		testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+		testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
 
 		var copies atomic.Int64
 		g.machine(2).intercept(func(op string, bucket routing.TableBucket) error {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -24,15 +23,23 @@ import (
 // directoryFile is the name of the package's file in Config.Dir.
 const directoryFile = "tablet.db"
 
-// The file's tables. Offsets and assignments are keyed by bucketKey.
+// The file's tables. Creations, offsets and assignments are keyed by bucketKey.
 var (
 	tombstonesTable  = []byte("tombstones") // its keys are the deletions that have started
-	identityTable    = []byte("identity")   // one identity with the same key, one origin, and the checkpoint number
+	identityTable    = []byte("identity")   // one identity with the same key, the witness, and the checkpoint number
+	creationsTable   = []byte("creations")  // the feed.Activation.Creation that each log belongs to
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
 )
 
-var originKey = []byte("origin")
+// The keys of the witness in identityTable.
+var (
+	originKey = []byte("group")
+	seenKey   = []byte("seen")
+)
+
+// batchDelay is how long a write to the file waits for those of other logs.
+const batchDelay = time.Millisecond
 
 // identity tells the cluster whether a directory still has the data that the cluster expects.
 type identity struct {
@@ -85,9 +92,9 @@ func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
 	return wasClosed || heldThisLock
 }
 
-// openDirectory locks a directory, creating it if necessary, and reads its origin into from.
+// openDirectory locks a directory, creating it if necessary, and reads its witness into w.
 // It does not modify an existing directory.
-func openDirectory(path string, server catalog.ServerID, from *origin) (*directory, error) {
+func openDirectory(path string, server catalog.ServerID, w *witness) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
@@ -102,6 +109,7 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 		return nil, err
 	}
 
+	db.MaxBatchDelay = batchDelay
 	d := &directory{db: db, identity: identity{DirectoryID: rand.Text(), Server: server}}
 	d.lock = platform.LockID(db.Path())
 	err = db.View(func(tx *bolt.Tx) error {
@@ -120,7 +128,10 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 		if err := d.readTombstones(tx); err != nil {
 			return err
 		}
-		return get(tx, identityTable, originKey, from)
+		if err := get(tx, identityTable, seenKey, &w.seen); err != nil {
+			return err
+		}
+		return get(tx, identityTable, originKey, &w.origin)
 	})
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
@@ -131,7 +142,7 @@ func openDirectory(path string, server catalog.ServerID, from *origin) (*directo
 // markRunning initializes a new directory, and removes the clean-shutdown marker.
 func (d *directory) markRunning() error {
 	err := d.db.Update(func(tx *bolt.Tx) error {
-		for _, name := range [][]byte{identityTable, offsetsTable, assignmentsTable, tombstonesTable} {
+		for _, name := range [][]byte{identityTable, creationsTable, offsetsTable, assignmentsTable, tombstonesTable} {
 			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return err
 			}
@@ -201,7 +212,7 @@ func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
 		if err := table.SetSequence(max(table.Sequence(), s.lastCheckpoint.Load())); err != nil {
 			return err
 		}
-		if err := s.putOrigin(tx); err != nil {
+		if err := put(tx, identityTable, originKey, &s.witness.origin); err != nil {
 			return err
 		}
 		return d.putIdentity(tx, false)
@@ -248,28 +259,62 @@ func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) 
 	return a, err
 }
 
-// saveAssignments stores the replica lists that are newer than the stored ones.
-func (d *directory) saveAssignments(list []feed.Activation) error {
-	if d == nil {
-		return nil
-	}
-
-	list = slices.DeleteFunc(list, func(a feed.Activation) bool {
-		old, err := d.assignment(feed.TableBucket(a.Bucket))
-		return err == nil && old.Epoch >= a.State.AssignmentEpoch
-	})
-	if len(list) == 0 {
-		return nil
-	}
-
-	return d.db.Update(func(tx *bolt.Tx) (err error) {
-		for _, a := range list {
-			key := bucketKey(feed.TableBucket(a.Bucket))
-			value := assignment{Epoch: a.State.AssignmentEpoch, Replicas: a.Replicas}
-			err = errors.Join(err, put(tx, assignmentsTable, key, &value))
+// saveSeen stores a revision, and the replica lists of the buckets that have been moved. After a restore, only those
+// lead to a replica that a move has added.
+func (d *directory) saveSeen(seen catalog.Revision, steps []feed.Step) error {
+	return d.db.Update(func(tx *bolt.Tx) error {
+		for i := range steps {
+			if err := putAssignments(tx, steps[i].Activations); err != nil {
+				return err
+			}
 		}
-		return err
+		return put(tx, identityTable, seenKey, &seen)
 	})
+}
+
+// putAssignments stores the replica lists that are newer than the stored ones.
+func putAssignments(tx *bolt.Tx, list []feed.Activation) error {
+	for i := range list {
+		a := &list[i]
+		if a.State.AssignmentEpoch == 0 {
+			continue
+		}
+
+		key := bucketKey(feed.TableBucket(a.Bucket))
+		var old assignment
+		if err := get(tx, assignmentsTable, key, &old); err == nil && old.Epoch >= a.State.AssignmentEpoch {
+			continue
+		}
+		if err := put(tx, assignmentsTable, key, &assignment{Epoch: a.State.AssignmentEpoch, Replicas: a.Replicas}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// claim reports whether a log belongs to the table or partition with the given feed.Activation.Creation. A log that is
+// empty or has no owner yet gets that one.
+func (d *directory) claim(b routing.TableBucket, creation uint64, isEmpty bool) (isOwn bool, err error) {
+	key := bucketKey(b)
+	var owner uint64
+	if err := d.db.View(func(tx *bolt.Tx) error { return get(tx, creationsTable, key, &owner) }); err != nil {
+		return false, err
+	}
+
+	hasOtherOwner := owner != 0 && owner != creation
+	if owner == creation || (hasOtherOwner && !isEmpty) {
+		return owner == creation, nil
+	}
+
+	err = d.db.Batch(func(tx *bolt.Tx) error {
+		if hasOtherOwner {
+			if err := tx.Bucket(assignmentsTable).Delete(key); err != nil {
+				return err
+			}
+		}
+		return put(tx, creationsTable, key, &creation)
+	})
+	return err == nil, err
 }
 
 // putTombstone records that a deletion has started, and removes the entries that it covers. It keeps the assignment
@@ -282,10 +327,10 @@ func (d *directory) putTombstone(del Deletion) error {
 	prefix := bucketKey(routing.TableBucket{
 		Table: del.Table, Partition: del.Partition.Or(routing.NoPartition), Bucket: int32(del.Bucket.V),
 	})
-	tables := [][]byte{offsetsTable, assignmentsTable}
+	tables := [][]byte{creationsTable, offsetsTable, assignmentsTable}
 	switch {
 	case del.Moved():
-		tables = [][]byte{offsetsTable}
+		tables = [][]byte{creationsTable, offsetsTable}
 	case del.Partition.Set:
 		prefix = prefix[:partitionKeyBytes]
 	default:

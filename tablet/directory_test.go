@@ -206,7 +206,7 @@ func TestDirectory_TombstoneRemovesOnlyCoveredEntries(t *testing.T) {
 			testkit.NoError(t, s.dir.db.Update(checkpoint))
 			for _, epoch := range []catalog.BucketEpoch{4, 3} {
 				a := feed.Activation{Bucket: refOf(id), State: catalog.BucketState{AssignmentEpoch: epoch}}
-				testkit.NoError(t, s.dir.saveAssignments([]feed.Activation{a}))
+				testkit.NoError(t, s.dir.saveSeen(1, []feed.Step{{Activations: []feed.Activation{a}}}))
 			}
 			s.mu.Lock()
 			s.ensureLog(id)
@@ -237,6 +237,7 @@ func TestDirectory_CorruptFilePreventsStart(t *testing.T) {
 	cases := map[string]entry{
 		"identity":       {identityTable, identityTable, garbage},
 		"origin":         {identityTable, originKey, garbage},
+		"revision":       {identityTable, seenKey, garbage},
 		"tombstone":      {tombstonesTable, garbage, nil},
 		"checkpoint":     {offsetsTable, bucketKey(testBucket), garbage},
 		"checkpoint key": {offsetsTable, garbage, valid},
@@ -260,7 +261,7 @@ func TestDirectory_UnusablePathPreventsStart(t *testing.T) {
 	file := filepath.Join(dir, directoryFile)
 	testkit.NoError(t, os.WriteFile(file, []byte("not a database"), 0o600))
 	for _, path := range []string{dir, file} {
-		if _, err := openDirectory(path, 1, &origin{}); err == nil {
+		if _, err := openDirectory(path, 1, &witness{}); err == nil {
 			t.Errorf("openDirectory(%q) succeeded", path)
 		}
 	}

@@ -6,8 +6,22 @@
 //
 // # Replicated logs on local disks
 //
-// The Server decides, and the application stores and ships the bytes, in its own formats. Implement [LogStore] and
-// [Log], which expose only offsets and leader epochs, and write and read in callbacks:
+// Use package [github.com/stavedb/stave/tablet/replog], which starts a Server and replicates its logs. The application
+// only stores records, and carries messages.
+//
+// The Server syncs the logs, truncates records that were not committed, maintains the in-sync replica set (ISR), and
+// tracks which rows are committed. A bucket is only led by a replica that has every committed row, unless an operator
+// accepts a loss. By default, that holds through any number of crashes and power failures, and a row survives as
+// long as one of the disks that stored it does. docs/guides/placement.md has the exact conditions.
+//
+// A server whose disk hangs or whose peers cannot reach it loses its buckets after about Config.MaxLag, although it
+// keeps its lease. A log that returns an error goes offline alone, and is opened again or rebuilt. [Server.Metrics]
+// and "stave health" report both.
+//
+// # Your own replication
+//
+// A server that ships records in its own formats implements [LogStore] and [Log] instead, which expose only offsets and
+// leader epochs. It writes and reads in callbacks:
 //
 //	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: addr, Dir: dir, Logs: myLogs})
 //	defer ts.Close()
@@ -24,20 +38,7 @@
 //
 // The leader may push or the follower may pull, and one message may carry many buckets. A slow follower or bucket
 // must not delay the others, and each message needs a time limit below Config.MaxLag. Start replicating when Start has
-// returned, and continue until Close has. Package [github.com/stavedb/stave/tablet/replog] is a complete
-// implementation.
-//
-// The Server syncs the logs, truncates records that were not committed, maintains the in-sync replica set (ISR), and
-// tracks which rows are committed. To build other state, such as a key-value map, apply the rows that
-// [Server.Read] and [Server.ReadReplica] return.
-//
-// A bucket is only led by a replica that has every committed row, unless an operator accepts a loss.
-// By default, that holds through any number of crashes and power failures, and a row survives as
-// long as one of the disks that stored it does. docs/guides/placement.md has the exact conditions.
-//
-// A server whose disk hangs or whose peers cannot reach it loses its buckets after about Config.MaxLag, although it
-// keeps its lease. A log that returns an error goes offline alone, and is opened again or rebuilt. [Server.Metrics]
-// and "stave health" report both.
+// returned, and continue until Close has. The methods and types of this exchange are unstable.
 //
 // # Shared storage
 //
@@ -56,40 +57,32 @@
 //
 // At most one server ever passes Check for a given bucket and leader epoch.
 //
-// When leadership moves for one of these reasons, Check fails on the old leader before it passes on
-// the new one:
+// When leadership moves, Check fails on the old leader before it passes on the new one. The cluster only replaces a
+// leader that has confirmed that it stopped, or whose lease has expired. A balancer, a move or a drain therefore
+// requests that the leader resign, and waits. A process with the same ID waits too, unless the earlier one was closed
+// or has provably exited. After a restore, that holds within the limits in docs/guides/recover.md.
 //
-//   - The lease expired, after a crash, a network partition or a process pause.
-//   - The old leader was closed.
-//   - On shared storage, leadership returned automatically to the preferred replica.
-//   - The old leader was replaced by a process with the same ID. Start waits until the earlier
-//     lease has expired, unless the earlier process was closed or drained, or has provably exited.
-//   - The cluster was restored from a snapshot, within the limits in docs/guides/recover.md.
+// A server never serves a state of the cluster that is older than one it has acted on, unless an operator has restored
+// that state. If the cluster has gone back in another way, the server stops it, and "stave health" reports ROLLED_BACK.
+// A Store must be a [Claimer] for this to outlast a restart.
 //
 // # Fencing with the leader epoch
 //
-// In the following cases, the cluster moves leadership without waiting for the old leader to stop:
-//
-//   - An operator requests a preferred leader election, a reassignment, a rebalance or a drain.
-//   - With replicated logs, leadership returns automatically to the preferred replica, or leaves a
-//     server that cannot commit.
-//   - The server ID is registered again before the earlier lease has expired. This can happen if
-//     another tool registers the ID, or if two processes start at the same moment.
-//
-// Both servers then pass Check, with different leader epochs, until the old leader is notified. The
-// overlap normally lasts milliseconds, and never longer than the old leader's TTL. This holds even
-// if the old leader can renew its lease but does not receive the replica feed, because a renewal
-// only counts once the server has received all changes that precede it.
+// An operator can force a change without that wait, by electing a named replica, or by registering the server's ID
+// with another tool. Both servers then pass Check, with different leader epochs, until the old leader is notified. The
+// overlap normally lasts milliseconds, and never longer than the old leader's TTL. This holds even if the old leader
+// can renew its lease but does not receive the replica feed, because a renewal only counts once the server has
+// received all changes that precede it.
 //
 // A successful Check is only valid at the moment of the call. A process may be paused between Check
 // and its write, and a request that passed may still be running when [Store.Follow] is called.
 // Leases are measured with the monotonic clock, which must not run more than 1% slower than the
 // cluster's clocks. On some systems, that clock stops while the machine is suspended.
 //
-// [Server.Append] is safe in all of these cases, although [Server.Read] on the old leader can miss
-// the new leader's rows. With a Store, call [Server.CheckEpoch] and store the epoch with each write.
+// [Server.Append] is safe in all of these cases, although after a forced change, [Server.Read] on the old leader
+// can miss the new leader's rows. With a Store, call [Server.CheckEpoch] and store the epoch with each write.
 // The storage must reject a write whose epoch is lower than the highest one seen for the bucket.
 // [Store.Lead] should record each new epoch in the storage.
 //
-// This package is stable.
+// This package is stable, except where it says otherwise.
 package tablet

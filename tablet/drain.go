@@ -95,13 +95,11 @@ func (s *Server) handOver(ctx context.Context) error {
 	if reg == nil {
 		return nil
 	}
-	if !valid { // the drain command has no incarnation, so it could affect a newer process with the same ID
+	if !valid {
 		return ErrLeaseExpired
 	}
 
-	_, err := s.client.Do(ctx, catalog.ElectLeaders{
-		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID),
-	})
+	err := s.resignAll(ctx, reg.lease)
 	if err != nil || s.dir == nil {
 		return err
 	}
@@ -111,6 +109,14 @@ func (s *Server) handOver(ctx context.Context) error {
 		return err
 	}
 	_, err = s.client.Do(ctx, s.status(reg))
+	return err
+}
+
+// resignAll notifies the cluster that an incarnation has stopped serving for good.
+func (s *Server) resignAll(ctx context.Context, lease catalog.Lease) error {
+	_, err := s.client.Do(ctx, catalog.ElectLeaders{
+		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(lease.ID), Stopped: lease.Incarnation,
+	})
 	return err
 }
 

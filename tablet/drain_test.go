@@ -38,7 +38,7 @@ func TestDrain_WaitsOnlyForSuccessorsThatAreNeeded(t *testing.T) {
 		wantEqual(t, "duration", time.Since(start), c.want)
 		wantError(t, s.Check(testRequest), errClosing)
 		wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{
-			catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)},
+			catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1), Stopped: 1},
 			catalog.ReportServer{Server: 1, Incarnation: 1, Checkpoint: 1},
 		})
 	})
@@ -98,7 +98,10 @@ func TestDrain_ShutdownFileNamesIncarnation(t *testing.T) {
 		wantEqual(t, "next incarnation has stopped", s.hasRecordedShutdown(2), false)
 
 		s.registeredAs(&catalog.Server{Incarnation: 1, Live: true})
-		inBackground(t, func() error { return s.awaitPredecessor(t.Context(), new(error)) }).wantResult(nil)
+		inBackground(t, func() error {
+			_, err := s.awaitPredecessor(t.Context(), new(error))
+			return err
+		}).wantResult(nil)
 	})
 }
 

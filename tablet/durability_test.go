@@ -11,7 +11,7 @@ import (
 // read returns the end of the range that Read passes to its callback, or from if there is no call.
 func (s *isolated) read(from catalog.LogOffset) (end catalog.LogOffset, err error) {
 	end = from
-	err = s.Read(s.t.Context(), testRequest, from, func(_ Log, _, until catalog.LogOffset) error {
+	err = s.Read(s.t.Context(), testRequest, catalog.AtOffset(from), func(_ Log, _, until catalog.LogOffset) error {
 		end = until
 		return nil
 	})
@@ -275,8 +275,8 @@ func TestRead_StopsAtHighWatermark(t *testing.T) {
 		wantEqual(t, "end of the read", testkit.Must(s.read(0))(t), 2)
 
 		failIfCalled := func(Log, catalog.LogOffset, catalog.LogOffset) error { return errInjected }
-		testkit.NoError(t, s.Read(t.Context(), testRequest, 2, failIfCalled))
-		testkit.NoError(t, s.ReadReplica(t.Context(), testBucket, 3, failIfCalled))
+		testkit.NoError(t, s.Read(t.Context(), testRequest, catalog.AtOffset(2), failIfCalled))
+		testkit.NoError(t, s.ReadReplica(t.Context(), testBucket, catalog.AtOffset(3), failIfCalled))
 		_, err := s.read(3)
 		wantError(t, err, catalog.ErrLogOffsetOutOfRange)
 	})

@@ -12,6 +12,8 @@ import (
 
 // Instruction tells a follower what to do with its log. It comes from [Server.Prepare] on the leader, and goes to
 // [Server.Apply] on the follower. Send all fields, in any encoding. It may be lost, repeated or delayed.
+//
+// Unstable: this type may change until a production server replicates with it.
 type Instruction struct {
 	Bucket routing.TableBucket
 	// Epoch is the sender's leader epoch.
@@ -33,6 +35,8 @@ type Instruction struct {
 }
 
 // Action is the kind of an [Instruction]. Only ActionAppend comes with records.
+//
+// Unstable: this type may change until a production server replicates with it.
 type Action uint8
 
 // The actions.
@@ -48,6 +52,8 @@ const (
 // Position says how far a follower has durably stored a log. It comes from [Server.Apply] or [Server.Position] on the
 // follower, and goes to [Server.Acknowledge] on the leader. Send all fields, in any encoding. It may be lost, repeated
 // or delayed.
+//
+// Unstable: this type may change until a production server replicates with it.
 type Position struct {
 	Bucket routing.TableBucket
 	// Epoch is the leader epoch that the sender follows.
@@ -65,6 +71,8 @@ type Position struct {
 }
 
 // Change is the current state of a replica that needs the application's attention.
+//
+// Unstable: this type may change until a production server replicates with it.
 type Change struct {
 	Bucket routing.TableBucket
 	// Leader is this server, the server that it follows, or catalog.NoServer if the replica is stopped or deleted.
@@ -88,6 +96,8 @@ type Change struct {
 // A bucket may be returned while its exchange is in flight. Remember that, and start another exchange afterward.
 //
 // It fails only if ctx is done, or with the result of [Server.Err] once the server has stopped.
+//
+// Unstable: this method may change until a production server replicates with it.
 func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 	for {
 		var changes []Change

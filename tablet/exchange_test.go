@@ -26,10 +26,10 @@ func TestExchange_LostCommitIsRepeated(t *testing.T) {
 		g.machine(1).cut.Store(false)
 		time.Sleep(6 * ttl)
 
-		next, err := g.server(1).ReadReplica(t.Context(), g.requests[0].Bucket, 0,
+		next, err := g.server(1).ReadReplica(t.Context(), g.requests[0].Bucket, catalog.LogPosition{},
 			func(catalog.LogOffset, []byte) bool { return true })
-		if want := g.logOf(0).End(); err != nil || next != want {
-			t.Errorf("ReadReplica() = %d, %v; want %d", next, err, want)
+		if want := g.logOf(0).End(); err != nil || next.Offset != want {
+			t.Errorf("ReadReplica() = %s, %v; want %d", next, err, want)
 		}
 	})
 }
@@ -170,7 +170,8 @@ func (g *group) disturb(random *rand.Rand) {
 // wantOutcomes checks that each acknowledged row is stored once, and that no rejected row is stored.
 func (g *group) wantOutcomes(outcomes *sync.Map) {
 	stored := map[any]int{}
-	_, err := g.leading().Read(g.t.Context(), g.requests[0], 0, func(_ catalog.LogOffset, row []byte) bool {
+	var start catalog.LogPosition
+	_, err := g.leading().Read(g.t.Context(), g.requests[0], start, func(_ catalog.LogOffset, row []byte) bool {
 		stored[string(row)]++
 		return true
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -26,7 +27,7 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 		// The timeout grows after each failure, because a busy node may take a long time to build a
 		// snapshot.
 		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
-		if isLeaseLost(err) {
+		if endsRegistration(err) {
 			return fmt.Errorf("follow the feed: %w", err)
 		}
 		if applied {
@@ -38,6 +39,13 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// endsRegistration reports whether another stream cannot fix an error of the feed. A guard rejects an older revision if
+// the cluster has gone back without undoing anything that this server has acted on.
+func endsRegistration(err error) bool {
+	hasGoneBack := isRolledBack(err) || errors.Is(err, guard.ErrOrder)
+	return isLeaseLost(err) || hasGoneBack || errors.Is(err, errCannotRecord)
 }
 
 // streamFeed applies the updates from one feed stream, starting with a snapshot. It returns when
@@ -60,36 +68,75 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 	})
 
 	applied, err = s.applyStream(ctx, reg)
-	if ctx.Err() != nil {
+	if ctx.Err() != nil && !endsRegistration(err) {
 		return applied, context.Cause(ctx)
 	}
 	return applied, err
 }
 
+// maxQueuedSteps limits the feed updates that wait while earlier ones are being recorded.
+const maxQueuedSteps = 64
+
 // applyStream opens a feed stream, and applies its updates until an error occurs. It reports whether it
 // applied any update.
 func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bool, err error) {
+	var receiver sync.WaitGroup
+	defer receiver.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	queue := make(chan feed.Step, maxQueuedSteps)
+	var receiveErr error // must only be read after queue is closed
+	receiver.Go(func() {
+		defer close(queue)
+		receiveErr = s.receiveSteps(ctx, reg, queue)
+	})
+
+	for first := range queue {
+		steps := []feed.Step{first}
+		for range len(queue) { // one record covers them all
+			steps = append(steps, <-queue)
+		}
+
+		if err := s.recordSteps(ctx, reg, steps); err != nil {
+			return applied, err
+		}
+		for i := range steps {
+			if err := s.apply(reg, &steps[i]); err != nil {
+				return applied, err
+			}
+			applied = true
+		}
+	}
+	return applied, receiveErr
+}
+
+// receiveSteps opens a feed stream, and queues its updates until an error occurs.
+func (s *Server) receiveSteps(ctx context.Context, reg *registration, queue chan<- feed.Step) error {
 	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
 		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
 	})
 	if err != nil {
-		return false, err
+		return err
 	}
 
-	recordMessage := func() {
+	recordPart := func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		reg.lastFeed = time.Now()
 	}
+
 	for {
-		step, err := receiveStep(stream, recordMessage)
+		step, err := receiveStep(stream, recordPart)
 		if err != nil {
-			return applied, err
+			return err
 		}
-		if err := s.apply(reg, &step); err != nil {
-			return applied, err
+
+		select {
+		case queue <- step:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		applied = true
 	}
 }
 
@@ -111,12 +158,13 @@ func (s *Server) apply(reg *registration, step *feed.Step) error {
 
 	s.assign(step)
 	reg.revision = step.Revision
+	reg.lastFeed = time.Now()
 	s.confirm(reg)
 	return nil
 }
 
 // receiveStep assembles the next feed update from one or more stream messages. It calls the
-// callback after each message.
+// callback after each message but the last.
 func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received func()) (feed.Step, error) {
 	var step feed.Step
 	for {
@@ -125,7 +173,6 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			return feed.Step{}, err
 		}
 
-		received()
 		step.Incarnation = api.IncarnationFromProto(m.GetHeader().GetIncarnation())
 		step.Revision = catalog.Revision(m.GetRevision())
 		if m.GetSnapshot() {
@@ -157,6 +204,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 		if !m.GetMore() {
 			return step, nil
 		}
+		received()
 	}
 }
 

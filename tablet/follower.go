@@ -18,11 +18,14 @@ var errNotFollowing error = &catalog.Error{
 // Apply executes a leader's instruction on this follower, syncs the log, and returns the position to send back.
 //
 // If the action is ActionAppend and the instruction is not outdated, Apply calls write, which must append the records
-// that came with the instruction, with its RecordEpoch. Decode them first, because an error from write takes
-// the replica offline. Apply handles all other actions itself, and runs [Trimmer.Reset] in the background.
+// that came with the instruction, with its RecordEpoch. If write fails, panics or appends anything else, Apply removes
+// what it has added, and returns the error. It handles all other actions itself, and runs [Trimmer.Reset] in the
+// background.
 //
 // Errors are normal while leadership changes, and need no handling beyond not responding. The sender can change the
 // log, so the transport must admit only the cluster's tablet servers.
+//
+// Unstable: this method may change until a production server replicates with it.
 func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) error) (Position, error) {
 	l, err := s.findLog(in.Bucket)
 	if err != nil {
@@ -45,6 +48,8 @@ func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) erro
 
 // Position returns how far this follower has stored a bucket's log. It does no I/O. It returns an error if the
 // server does not follow the bucket, or is opening, writing or syncing its log.
+//
+// Unstable: this method may change until a production server replicates with it.
 func (s *Server) Position(id routing.TableBucket) (Position, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -109,14 +114,16 @@ func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
 
 // copyRecords appends the records of an instruction. The caller must have exclusive access.
 func (l *replicaLog) copyRecords(in *Instruction, write func(Log) error) error {
-	err := l.write(write, in.RecordEpoch)
-	if errors.Is(err, errNoRecord) {
-		return l.fail("append to", fmt.Errorf("the application did not copy record %d, which may be a marker", in.From))
+	rejection, failure := l.write(write, expectation{epoch: in.RecordEpoch, maxEnd: in.Until})
+	if failure != nil {
+		return failure
 	}
-	if err == nil && l.end > in.Until {
-		return l.fail("append to", fmt.Errorf("the application copied up to offset %d, want at most %d", l.end, in.Until))
+
+	// The application ignores the errors of Apply, and the replica would fall behind without an explanation.
+	if rejection != nil {
+		l.warn(fmt.Sprintf("the callback of Apply has failed to copy records, which may include markers: %s", rejection))
 	}
-	return err
+	return rejection
 }
 
 // commit adopts the leader's high watermark. The caller must have exclusive access.
@@ -247,7 +254,10 @@ func (l *replicaLog) reloadSynced(end catalog.LogOffset) error {
 	if err := l.reload(); err != nil {
 		return err
 	}
-	l.update(func() { l.synced = l.end })
+	l.update(func() {
+		l.synced = l.end
+		l.advance()
+	})
 	return l.lowerCheckpoint()
 }
 

@@ -42,16 +42,9 @@ func TestApply_IgnoresOrRejectsInvalidInstruction(t *testing.T) {
 	})
 }
 
-func TestApply_DetectsFaultyCopy(t *testing.T) {
+func TestApply_DetectsFaultyLog(t *testing.T) {
 	cases := map[string]func(*epochLog) error{
-		"no record":        func(*epochLog) error { return nil },
-		"too many records": func(l *epochLog) error { return l.add("append", 5, 5, 5) },
-		"wrong epoch":      func(l *epochLog) error { return l.add("append", 4) },
-		"shorter log":      func(l *epochLog) error { return l.Truncate(1) },
-		"error": func(l *epochLog) error {
-			_ = l.add("append", 5)
-			return errInjected
-		},
+		"shorter log": func(l *epochLog) error { return l.Truncate(1) },
 		"unreadable record": func(l *epochLog) error {
 			l.fail("epoch", errInjected)
 			return l.add("append", 5)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/tablet"
 )
@@ -29,10 +30,10 @@ func TestRestart_CopyDoesNotReplaceRunningServer(t *testing.T) {
 	})
 }
 
-func (g *group) elect(id catalog.ServerID, acceptDataLoss bool) {
-	g.t.Helper()
-	g.do(catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: g.table().ID}}, Server: catalog.Some(id),
+func (f *fixture) elect(id catalog.ServerID, acceptDataLoss bool) {
+	f.t.Helper()
+	f.do(catalog.ElectLeaders{
+		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: f.table().ID}}, Server: catalog.Some(id),
 		AcceptDataLoss: acceptDataLoss,
 	})
 }
@@ -128,6 +129,124 @@ func TestHandover_DecidesSlowAppend(t *testing.T) {
 			})
 		})
 	}
+}
+
+func (f *fixture) electPreferred() {
+	f.t.Helper()
+	f.do(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{{Table: f.table().ID}}})
+}
+
+// plannedChanges take the first bucket from its leader, while server 0 is its preferred leader.
+func plannedChanges(leader catalog.ServerID) map[string]func(*fixture) {
+	return map[string]func(*fixture){
+		"preferred": (*fixture).electPreferred,
+		"move":      func(f *fixture) { f.move(0, 2) },
+		"drain": func(f *fixture) {
+			f.do(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(leader)})
+		},
+	}
+}
+
+// wantNoStaleReads writes to other leaders for a while, and checks that the old one never misses an acknowledged row.
+func (g *group) wantNoStaleReads(old *tabletserver.Server) {
+	g.t.Helper()
+	before := len(g.acked)
+	for start := time.Now(); time.Since(start) < 2*ttl; time.Sleep(100 * time.Millisecond) {
+		for id := range catalog.ServerID(3) {
+			ts := g.server(id)
+			if ts == old || ts.Check(g.requests[0]) != nil {
+				continue
+			}
+			if _, err := old.CheckRead(g.requests[0]); err == nil {
+				g.t.Fatalf("after %s, server %d and the old leader both serve the bucket", time.Since(start), id)
+			}
+
+			row := fmt.Sprint("row", len(g.acked))
+			if _, err := ts.Append(g.t.Context(), g.requests[0], []byte(row)); err == nil {
+				g.acked = append(g.acked, row)
+			}
+		}
+
+		rows, _, err := g.readRows(old, catalog.LogPosition{})
+		if err == nil && !slices.Contains(rows, g.acked[len(g.acked)-1]) {
+			g.t.Fatalf("the old leader returned %v, want %v", rows, g.acked)
+		}
+	}
+
+	if len(g.acked) == before {
+		g.t.Fatal("no successor has acknowledged a row")
+	}
+}
+
+// The old leader keeps a valid lease for a while, but never learns of the change.
+func TestHandover_WaitsForLeaderThatLostCluster(t *testing.T) {
+	for name, change := range plannedChanges(1) {
+		for _, maxLag := range []time.Duration{ttl / 2, 200 * time.Millisecond} {
+			t.Run(fmt.Sprint(name, " with MaxLag ", maxLag), func(t *testing.T) {
+				runGroup(t, tablet.Config{MaxLag: maxLag}, func(_ *testing.T, g *group) {
+					g.changeLeader()
+					g.IsolateClient(g.machine(1).conn.Client)
+					change(g.fixture)
+					g.wantNoStaleReads(g.server(1))
+					g.Heal()
+				})
+			})
+		}
+
+		t.Run(name+" on shared storage", func(t *testing.T) {
+			run(t, 1, func(_ *testing.T, f *fixture) {
+				servers := f.setUp(3, 1, 3)
+				f.elect(1, false)
+				time.Sleep(time.Second)
+				f.requireExclusive()
+
+				f.IsolateClient(servers[1].conn.Client)
+				change(f)
+				f.await(2*ttl, "server 0 leads", func() bool { return servers[0].Check(f.requests[0]) == nil })
+				time.Sleep(ttl)
+				f.Heal()
+			})
+		})
+	}
+
+	// The cluster gets the report of the stall, but the leader does not get the result.
+	t.Run("stall", func(t *testing.T) {
+		runGroup(t, tablet.Config{MaxLag: 200 * time.Millisecond}, func(t *testing.T, g *group) {
+			old := g.server(0)
+			g.machine(0).conn.feedStalled.Store(true)
+			g.machine(0).cut.Store(true)
+
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			if _, err := old.Append(ctx, g.requests[0], []byte("stuck")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
+				t.Fatalf("Append() = %v, want OUTCOME_UNKNOWN", err)
+			}
+
+			g.await(time.Second, "another server is elected", func() bool { return g.state().Leader > 0 })
+			g.wantNoStaleReads(old)
+		})
+	})
+
+	// The bucket returns to its restarted server, just after the stand-in has lost the cluster.
+	t.Run("stand-in", func(t *testing.T) {
+		run(t, 1, func(t *testing.T, f *fixture) {
+			f.setUp(2, 1, 1)
+			owner := f.leader()
+			testkit.NoError(t, owner.Close())
+			f.awaitServed(ttl)
+			standIn := f.leader()
+			f.requireExclusive()
+
+			restarted := f.start(owner.id)
+			time.Sleep(time.Second)
+			testkit.NoError(t, standIn.Check(f.requests[0]))
+			f.IsolateClient(standIn.conn.Client)
+			f.electPreferred()
+			f.await(2*ttl, "the owner leads", func() bool { return restarted.Check(f.requests[0]) == nil })
+			time.Sleep(ttl)
+			f.Heal()
+		})
+	})
 }
 
 func TestRestart_RepeatedKillsCauseNoWait(t *testing.T) {

@@ -56,7 +56,8 @@ func run(t *testing.T, nodes int, test func(*testing.T, *fixture)) {
 }
 
 func (f *fixture) newProcess(id catalog.ServerID) *process {
-	return &process{id: id, conn: &conn{Client: f.Client()}, store: &store{t: f.t, id: id, dir: f.sharedDir}}
+	shared := &store{ClaimDirectory: tablet.ClaimDirectory(f.sharedDir), t: f.t, id: id}
+	return &process{id: id, conn: &conn{Client: f.Client()}, store: shared}
 }
 
 func (f *fixture) logger() *slog.Logger { return slog.New(slog.NewTextHandler(f.t.Output(), nil)) }
@@ -238,7 +239,7 @@ func (s feedStream) RecvMsg(m any) error {
 // store records its calls, and checks the ordering rules of tablet.Store.
 type store struct {
 	tablet.SharedStore
-	dir    string
+	tablet.ClaimDirectory
 	t      *testing.T
 	id     catalog.ServerID
 	server atomic.Pointer[tablet.Server]
@@ -305,10 +306,6 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 		s.led[r.Bucket] = call == "lead"
 	}
 	return err
-}
-
-func (s *store) Claim(_ context.Context, record string, replace bool) (string, error) {
-	return tablet.ClaimDirectory(s.dir, record, replace)
 }
 
 func (s *store) Lead(ctx context.Context, r tablet.Replica) error { return s.change(ctx, "lead", r) }

@@ -368,7 +368,7 @@ func TestPowerFailure_HungLogDelaysNoOtherReport(t *testing.T) {
 	})
 }
 
-// No follower may join until the leader has stored the new replica list. No append reaches its disk until one has.
+// A server cannot follow the feed without its directory, although its logs work and its lease is valid.
 func TestHealth_LeaderThatCannotStoreMoveStepsDown(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.boot(3)

@@ -94,7 +94,7 @@ func (s *isolated) open(cfg Config) {
 
 	s.reg = &registration{
 		lease: catalog.Lease{ID: 1, Incarnation: 1}, guard: guard.New(), deadline: time.Now().Add(1000 * time.Hour),
-		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
+		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), end: func(error) {},
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -163,7 +163,8 @@ func (s *isolated) wantPhase(want phase) {
 func (s *isolated) wantCommitted(want catalog.LogOffset) {
 	s.t.Helper()
 	got := s.stored.Start()
-	err := s.ReadReplica(s.t.Context(), testBucket, got, func(_ Log, _, end catalog.LogOffset) error {
+	from := catalog.AtOffset(FirstOffset)
+	err := s.ReadReplica(s.t.Context(), testBucket, from, func(_ Log, _, end catalog.LogOffset) error {
 		got = end
 		return nil
 	})
@@ -312,6 +313,8 @@ type epochLog struct {
 	calls []string
 	// hooks delay or fail operations.
 	hooks map[string]func() error
+	// ioErr is the result of TakeIOError.
+	ioErr error
 }
 
 func (l *epochLog) intercept(operation string, hook func() error) {
@@ -377,8 +380,24 @@ func (l *epochLog) wantCalls(want ...string) {
 	wantEqual(l.t, "log operations", l.takeCalls(), want)
 }
 
+// add is for use in a callback.
 func (l *epochLog) add(operation string, records ...catalog.LeaderEpoch) error {
-	return l.do(operation, func() { l.records = append(l.records, records...) })
+	return l.recordIOError(l.do(operation, func() { l.records = append(l.records, records...) }))
+}
+
+func (l *epochLog) recordIOError(err error) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.ioErr = err
+	return err
+}
+
+func (l *epochLog) TakeIOError() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	err := l.ioErr
+	l.ioErr = nil
+	return err
 }
 
 func (l *epochLog) epochBefore(end catalog.LogOffset) catalog.LeaderEpoch {

@@ -21,9 +21,6 @@ type term struct {
 	needsMarker bool
 	// hasMarker is set if the record at start is a marker. Its writer has exclusive access to the log.
 	hasMarker bool
-	// awaitingFeed is set while the feed has not delivered an ISR change that the cluster accepted.
-	// Another change would have an outdated bucket epoch.
-	awaitingFeed bool
 	// queued is set while the bucket is queued for Server.maintain.
 	queued bool
 }
@@ -75,8 +72,6 @@ type progress struct {
 	// proposed is set from the first request to add the follower until the bucket epoch advances.
 	// Commits wait for it, because it may enter the ISR at any moment.
 	proposed bool
-	// nextJoinTime is the earliest time at which the follower may start joining again.
-	nextJoinTime time.Time
 }
 
 // startCatchUp holds back trimming for the follower, and starts the time limit for that unless it is running.
@@ -113,6 +108,9 @@ func (l *replicaLog) leads(epoch catalog.LeaderEpoch) bool {
 // isLeading is like leads, for the current epoch. The caller must hold l.mu.
 func (l *replicaLog) isLeading() bool { return l.leads(l.role.epoch) }
 
+// isServing reports whether the server leads the bucket, and has not stopped to resign. The caller must hold l.mu.
+func (l *replicaLog) isServing() bool { return l.isLeading() && !l.isResigning }
+
 // checkLeads is like leads, but returns an error. The caller must hold l.mu.
 func (l *replicaLog) checkLeads(epoch catalog.LeaderEpoch) error {
 	if !l.leads(epoch) {
@@ -140,7 +138,7 @@ func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
 		return ErrSealed
 	case l.server.isDraining.Load():
 		return errClosing
-	case l.isEndingMove():
+	case l.latest.State.Yield || l.isResigning:
 		return errPaused
 	}
 	return nil
@@ -171,7 +169,6 @@ func (t *term) resolveProposals(old *catalog.BucketState, a *feed.Activation, co
 		return
 	}
 
-	t.awaitingFeed = false
 	for id, p := range t.followers {
 		p.proposed = false
 		if p.last.Assignment != a.State.AssignmentEpoch {

@@ -15,6 +15,8 @@ import (
 //
 // One instruction in flight for each bucket and follower is enough: until the follower's response is acknowledged,
 // Prepare returns the same records again. Errors are normal while leadership changes, and need no handling.
+//
+// Unstable: this method may change until a production server replicates with it.
 func (s *Server) Prepare(
 	ctx context.Context, id routing.TableBucket, follower catalog.ServerID, read ReadFunc,
 ) (Instruction, error) {
@@ -46,7 +48,7 @@ func (s *Server) Prepare(
 		if err := l.limitRange(&in); err != nil {
 			return err
 		}
-		return l.read(ctx, read, in.From, in.Until)
+		return l.read(read, in.From, in.Until)
 	})
 	if err != nil {
 		return Instruction{}, err
@@ -207,6 +209,8 @@ func (l *replicaLog) isKnownPrefix(end catalog.LogOffset, lastEpoch catalog.Lead
 //
 // Errors are normal while leadership changes, and need no handling. A false position can lose rows, so the
 // transport must admit only the cluster's tablet servers.
+//
+// Unstable: this method may change until a production server replicates with it.
 func (s *Server) Acknowledge(ctx context.Context, pos Position) error {
 	if pos.Follower.Incarnation == 0 {
 		return &catalog.Error{

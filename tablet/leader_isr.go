@@ -21,7 +21,7 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.role.kind == leading && !l.hasMinISR() {
-		needs.records = true // for maybeReportStall
+		needs.records = true // for hasPossibleSuccessor
 	}
 	if l.term == nil {
 		return
@@ -60,129 +60,154 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 	}
 }
 
-// proposeISR returns the ISR change that the leader should request, if any. The change removes followers that hold up
-// commits, adds joining followers that have caught up, or passes on the leadership.
-//
-// The servers map is used to leave out followers that the cluster would reject. If it is nil, joining
-// followers wait for the next round.
+// proposeISR returns the ISR change that the leader should request, if any; see decideISR. If the servers map is nil,
+// joining followers wait for the next round.
 func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change catalog.ISRChange, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.role.kind != leading || l.phase == failed || l.phase == fenced {
+	isDamaged := l.phase == failed || l.phase == fenced // tendDamage reports that
+	if l.role.kind != leading || isDamaged || l.awaitingFeed {
 		return catalog.ISRChange{}, false
+	}
+
+	facts := l.gatherFacts(servers)
+	decision := decideISR(&facts)
+	l.enact(&decision)
+
+	// Neither a log that hangs nor a commit causes another round.
+	if facts.state.Yield && !l.isResigning {
+		l.server.pending.addUrgent(l.id)
+	} else if facts.condition != logWorks {
+		l.server.pending.add(l.id)
 	}
 
 	change = newISRChange(l.latest)
-	isQueuedBehindHang := !l.isLeading() && l.server.disk.countHung() >= maxConcurrentSteps
-	if l.isOffline() || !l.isLeading() {
-		l.server.pending.add(l.id)
+	change.ISR = decision.isr
+	change.Added = decision.added
+	change.Stall = decision.stall
+	change.Resign = decision.resign
+	return change, decision.isNeeded
+}
+
+// gatherFacts returns the input of decideISR. The caller must hold l.mu.
+func (l *replicaLog) gatherFacts(servers map[catalog.ServerID]*catalog.Server) leaderFacts {
+	facts := leaderFacts{
+		state:               l.latest.State,
+		condition:           l.condition(),
+		isResigning:         l.isResigning,
+		mayRequestSuccessor: l.hasPossibleSuccessor() && (l.isResigning || !l.hasJustStalled()),
 	}
-	if l.isOffline() || isQueuedBehindHang || l.isBlockedByDirectory() {
-		l.maybeReportStall(&change, catalog.StallStorage)
-		return change, change.Stall != catalog.NoStall
-	}
-	if !l.isLeading() || l.term.awaitingFeed {
-		return catalog.ISRChange{}, false
+	if facts.condition != logWorks {
+		return facts
 	}
 
-	needed = l.committed < l.end && l.mustDeclareDegraded()
-	unresponsive := 0
+	hasUncommitted := l.committed < l.end
+	isWriting := len(l.writing) > 0
+	facts.hasUndecidedAppends = hasUncommitted || isWriting
+	facts.mustDeclareDegraded = hasUncommitted && l.mustDeclareDegraded()
 	for _, id := range l.latest.Replicas {
-		p := l.term.followers[id]
-		if p == nil {
-			continue // the leader has no entry
-		}
-
-		isStalled := l.isStalled(id, p)
-		if isStalled {
-			unresponsive++
-		}
-		holdsUpCommits := isStalled || p.state == followerOffline
-		switch {
-		case l.isInISR(id) && holdsUpCommits:
-			if p.lagsMoreThan(l.server.cfg.MaxLag / 2) {
-				l.server.peers.recordEviction(&p.last, l.server.cfg.MaxLag)
-			}
-			removeFollower(&change, id)
-			needed = true
-		case p.joining && holdsUpCommits:
-			l.stopJoining(p)
-		case p.joining:
-			l.maybeAddFollower(&change, id, servers)
-		}
-
-		// A change is needed even if a proposed follower can no longer join. The unchanged ISR advances the
-		// bucket epoch, which fences the earlier request, and lets commits stop waiting for the follower.
-		if p.proposed {
-			needed = true
+		if p := l.term.followers[id]; p != nil { // the leader has no entry
+			facts.followers = append(facts.followers, l.describeFollower(id, p, servers))
 		}
 	}
-
-	// If most followers seem to be at fault, the leader probably is (KIP-501).
-	cannotCommit := len(change.ISR) < int(l.latest.State.MinISR)
-	if cannotCommit && 2*unresponsive > len(l.term.followers) {
-		l.maybeReportStall(&change, catalog.StallFollowers)
-	}
-	return change, needed || change.Stall != catalog.NoStall
+	return facts
 }
 
-// isBlockedByDirectory reports whether the bucket needs followers that may not join, because this leader fails to
-// store the assignment. No append reaches the disk then, so nothing else reveals that it hangs. The caller must hold
-// l.mu.
-func (l *replicaLog) isBlockedByDirectory() bool {
-	isUnsaved := l.savedAssignment < l.latest.State.AssignmentEpoch
-	isOverdue := time.Since(l.assignmentTime) > l.server.cfg.MaxLag
-	return isUnsaved && isOverdue && !l.hasMinISR()
+// condition returns the state of a leader's log. The caller must hold l.mu.
+func (l *replicaLog) condition() leaderCondition {
+	switch {
+	case l.isOffline():
+		return logIsHung
+	case l.isLeading():
+		return logWorks
+	case l.server.disk.countHung() >= maxConcurrentSteps: // no worker is left to open it
+		return logIsHung
+	}
+	return logIsOpening
 }
 
-// isStalled reports whether a follower makes no progress at all, or too little for this bucket. The caller must
-// hold l.mu.
-func (l *replicaLog) isStalled(id catalog.ServerID, p *progress) bool {
-	if l.server.peers.isStalled(id) {
-		return true
+// describeFollower returns the facts about a follower. The caller must hold l.mu.
+func (l *replicaLog) describeFollower(
+	id catalog.ServerID, p *progress, servers map[catalog.ServerID]*catalog.Server,
+) followerFacts {
+	f := followerFacts{
+		lease:      catalog.Lease{ID: id, Incarnation: p.last.Follower.Incarnation},
+		isProposed: p.proposed,
+		isOffline:  p.state == followerOffline,
+		isComplete: l.isComplete(p),
 	}
+
 	// A server with many new buckets may take a while to open an idle one.
 	isHarmless := p.state == followerUnknown && l.committed == l.end
-	return l.commitsWaitFor(id, p) && p.lagsMoreThan(l.server.cfg.MaxLag) && !isHarmless
+	isLagging := l.commitsWaitFor(id, p) && p.lagsMoreThan(l.server.cfg.MaxLag) && !isHarmless
+	f.isUnresponsive = isLagging || l.server.peers.verdictOn(id, &p.last) == stalled
+
+	if l.isInISR(id) {
+		f.membership = member
+	} else if p.joining {
+		f.membership = joining
+	}
+
+	if record := servers[id]; isAlive(record) && record.Incarnation == f.lease.Incarnation {
+		f.registration = registrationCurrent
+	} else if servers != nil {
+		f.registration = registrationEnded
+	}
+	return f
 }
 
-// maybeReportStall makes a change ask for a successor, if there may be one. The caller must hold l.mu.
-func (l *replicaLog) maybeReportStall(change *catalog.ISRChange, stall catalog.Stall) {
+// hasPossibleSuccessor reports whether another replica may be able to lead. The caller must hold l.mu.
+func (l *replicaLog) hasPossibleSuccessor() bool {
 	state := &l.latest.State
 	hasLiveHolder := slices.ContainsFunc(slices.Concat(state.Eligible, state.Suspect), l.server.peers.mayBeAlive)
-	hasCandidate := len(state.ISR) > 1 || hasLiveHolder
-	if hasCandidate && !time.Now().Before(l.nextStallTime) {
-		change.Stall = stall
-		l.abstainTime = time.Now().Add(l.server.cfg.MaxLag)
-	}
+	return len(state.ISR) > 1 || hasLiveHolder
 }
 
-// removeFollower removes a follower from the ISR of a change.
-func removeFollower(change *catalog.ISRChange, id catalog.ServerID) {
-	isFollower := func(other catalog.ServerID) bool { return other == id }
-	change.ISR = slices.DeleteFunc(change.ISR, isFollower)
+// hasJustStalled reports whether this server has requested a successor within Config.MaxLag. For that long, it neither
+// repeats the request nor reports its log, which would win the election again. The caller must hold l.mu.
+func (l *replicaLog) hasJustStalled() bool { return time.Since(l.stallTime) < l.server.cfg.MaxLag }
+
+// enact does what must precede the request of a decision. The caller must hold l.mu.
+func (l *replicaLog) enact(d *isrDecision) {
+	if d.stall != catalog.NoStall {
+		l.stallTime = time.Now()
+	}
+	if d.stall != catalog.NoStall || d.resign {
+		l.isResigning = true
+	}
+
+	for _, lease := range d.added {
+		l.term.followers[lease.ID].proposed = true
+	}
+
+	maxLag := l.server.cfg.MaxLag
+	for _, id := range d.dismissed {
+		p := l.term.followers[id]
+		if p.lagsMoreThan(maxLag / 2) {
+			l.server.peers.recordEviction(&p.last, maxLag)
+		}
+
+		p.joining = false
+		l.advance()
+		l.notify()
+	}
 }
 
 // maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up. The caller must
 // hold l.mu.
 func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
-	if p.proposed || l.server.peers.isStalled(id) {
-		return
-	}
-	if l.hasMinISR() && l.server.peers.isBarred(p.last.Follower) {
+	verdict := l.server.peers.verdictOn(id, &p.last)
+	isWelcome := verdict == reliable || (verdict == onProbation && !l.hasMinISR())
+	if p.proposed || !isWelcome {
 		return
 	}
 	if p.last.Assignment != l.latest.State.AssignmentEpoch {
 		return // a move may still delete the records that the follower has reported
 	}
-	if l.savedAssignment < l.latest.State.AssignmentEpoch {
-		return // after a restore, only the stored assignments lead to a replica that a move has added
-	}
 
 	nearlyCaughtUp := l.isComplete(p) || p.reachedTargetWithin(l.server.maintenanceInterval())
-	backingOff := time.Now().Before(p.nextJoinTime)
-	if !p.joining && nearlyCaughtUp && !backingOff {
+	if !p.joining && nearlyCaughtUp {
 		p.joining = true
 		p.behindSince = time.Time{}
 		l.queueMaintenance()
@@ -197,63 +222,11 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 // committed. The caller must hold l.mu.
 func (l *replicaLog) isComplete(p *progress) bool { return p.offset >= max(l.committed, l.term.start) }
 
-// maybeAddFollower adds a joining follower to a change if it has caught up, and gives up on it if its server has
-// failed. The caller must hold l.mu.
-func (l *replicaLog) maybeAddFollower(
-	change *catalog.ISRChange, id catalog.ServerID, servers map[catalog.ServerID]*catalog.Server,
-) {
-	p := l.term.followers[id]
-	if servers == nil || !l.isComplete(p) {
-		return // a later round decides
-	}
-
-	// The cluster only accepts the incarnation that stored the records (KIP-903).
-	server := servers[id]
-	if !isAlive(server) || server.Incarnation != p.last.Follower.Incarnation {
-		l.stopJoining(p)
-		return
-	}
-	if l.isEndingMove() && l.hasMinISR() && l.committed < l.end {
-		l.server.pending.addUrgent(l.id)
-		return
-	}
-
-	p.proposed = true
-	change.ISR = append(change.ISR, id)
-	change.Added = append(change.Added, p.last.Follower)
-}
-
-// isEndingMove reports whether the next ISR change may complete a move that removes this leader. It could then not
-// learn the outcome of its appends, so it finishes them first, and lets new ones wait. The caller must hold l.mu.
-func (l *replicaLog) isEndingMove() bool {
-	if l.latest.State.AssignmentEpoch == 0 || l.latest.Replicas[0] == l.server.cfg.ID {
-		return false
-	}
-	for _, p := range l.term.followers {
-		if p.joining || p.proposed {
-			return true
-		}
-	}
-	return false
-}
-
-// stopJoining gives up on a joining follower for a while, and commits the records that no longer have to
-// wait for it. The caller must hold l.mu.
-func (l *replicaLog) stopJoining(p *progress) {
-	p.joining = false
-	p.nextJoinTime = time.Now().Add(l.server.maintenanceInterval())
-	l.advance()
-	l.notify()
-}
-
 // recordAcceptedChange records that the cluster has accepted an ISR change.
 func (l *replicaLog) recordAcceptedChange(c *catalog.ISRChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c.Stall != catalog.NoStall {
-		l.nextStallTime = time.Now().Add(l.server.cfg.MaxLag)
-	}
-	if l.term != nil && l.latest.State.BucketEpoch == c.BucketEpoch {
-		l.term.awaitingFeed = true
+	if l.latest.State.BucketEpoch == c.BucketEpoch {
+		l.awaitingFeed = true
 	}
 }

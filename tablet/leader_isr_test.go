@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -25,7 +26,7 @@ func TestISR_LaggingFollowerIsRemovedAfterMaxLag(t *testing.T) {
 
 		pass(time.Nanosecond)
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
-		wantEqual(t, "server is stalled", s.peers.isStalled(3), !hasOtherProgress)
+		wantEqual(t, "server is stalled", s.isStalled(3), !hasOtherProgress)
 		wantEqual(t, "commands before the feed delivers the change", s.runISRRounds(), nil)
 
 		s.activation.State.ISR = serverIDs{1, 2}
@@ -111,6 +112,7 @@ func TestISR_LeaderWithoutFollowersRequestsSuccessor(t *testing.T) {
 		pass(defaultMaxLag + time.Nanosecond)
 		want := catalog.ISRChange{ISR: serverIDs{1}, Stall: catalog.StallFollowers}
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
+		wantError(t, s.Check(testRequest), errNotReady)
 		s.wantWarnings(1)
 
 		// The request is repeated once per MaxLag while a complete replica is alive.
@@ -174,12 +176,6 @@ func TestISR_UnfitFollowerIsNeitherAddedNorAwaited(t *testing.T) {
 		"earlier assignment": func(s *isolated, _ *Position) {
 			s.activation.State.AssignmentEpoch++
 			s.deliver()
-			s.runRound(s.pendingWrites, false, s.maintainStored)
-		},
-		"assignment is not stored": func(s *isolated, pos *Position) {
-			s.activation.State.AssignmentEpoch++
-			s.deliver()
-			pos.Assignment++
 		},
 	}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, change func(*isolated, *Position)) {
@@ -230,43 +226,85 @@ func TestISR_CommitsWaitForJoiningFollower(t *testing.T) {
 	})
 }
 
-func TestISR_RejectedFollowerPausesBeforeJoiningAgain(t *testing.T) {
+func TestISR_DepartedFollowerJoinsOnlyAfterItHasRegistered(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadWithoutServer3()
 		s.script.servers[2].Live = false
 		s.acknowledgeUpTo(3, 2)
 		s.runISRRounds()
 
+		pass(defaultMaxLag)
+		s.acknowledgeUpTo(3, 2)
+		appending := s.startAppend(1)
+		s.acknowledgeUpTo(2, 3)
+		appending.wantResult(nil)
+
 		s.script.servers[2].Live = true
-		pass(roundInterval - time.Nanosecond)
-		s.acknowledgeUpTo(3, 2)
-		wantEqual(t, "commands during the pause", s.runISRRounds(), nil)
-		pass(time.Nanosecond)
-		s.acknowledgeUpTo(3, 2)
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(addServer3))
+		s.script.servers[2].Incarnation = 2
+		pos := s.positionAt(3, 3)
+		pos.Follower.Incarnation = 2
+		s.acknowledge(pos)
+		want := catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Added: []catalog.Lease{pos.Follower}}
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
 	})
 }
 
-func TestISR_MoveFinishesAppendsBeforeItRemovesLeader(t *testing.T) {
+func TestISR_FollowerOnProbationJoinsBelowMinISR(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.activation.Replicas = serverIDs{3, 2, 1}
-		s.activation.State.AssignmentEpoch = 1
-		s.leadWithoutServer3()
-		s.runRound(s.pendingWrites, false, s.maintainStored)
+		s.activation.State.ISR = serverIDs{1}
+		s.leadInSync()
+		pos := s.positionAt(3, 0)
+		s.peers.recordEviction(&Position{Follower: pos.Follower, Offline: true}, defaultMaxLag)
+		s.acknowledge(pos)
 
+		want := catalog.ISRChange{ISR: serverIDs{1, 3}, Added: []catalog.Lease{pos.Follower}}
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
+	})
+}
+
+var resignation = catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Resign: true}
+
+func TestISR_LeaderFinishesAppendsAndStopsBeforeItResigns(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
 		inFlight := s.startAppend(1)
-		s.acknowledgeUpTo(3, 3)
+		s.activation.State.Yield = true
+		s.deliver()
+		s.acknowledgeUpTo(3, 1)
 		paused := s.startAppend(1)
 		wantEqual(t, "commands with an append in flight", s.runISRRounds(), nil)
+		testkit.Must(s.read(0))(t)
 
-		s.acknowledgeUpTo(2, 3)
+		s.acknowledgeUpTo(2, 1)
 		inFlight.wantResult(nil)
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(addServer3))
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(resignation))
 		paused.wantBlocked()
+		_, err := s.read(0)
+		wantError(t, err, errNotReady)
 
 		s.elect(3, 6)
 		paused.wantResult(errDeposed)
-		wantEqual(t, "end", s.stored.End(), 3)
+		wantEqual(t, "end", s.stored.End(), 1)
+	})
+}
+
+// The request may take effect at any time until the bucket epoch advances.
+func TestISR_LeaderStaysStoppedWhileResignationIsOpen(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.activation.State.Yield = true
+		s.deliver()
+		list := testkit.Must(s.collectAssigned(s.reg, s.pending.take(true)))(t)
+		s.script.reject(errInjected)
+		wantError(t, s.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
+
+		pass(defaultTTL)
+		s.send(feed.Step{Activations: []feed.Activation{s.activation}})
+		wantError(t, s.Check(testRequest), errNotReady)
+
+		s.activation.State.Yield = false
+		s.deliver()
+		testkit.NoError(t, s.Check(testRequest))
 	})
 }
 
@@ -306,20 +344,5 @@ func TestISR_BusyFollowerGetsTimeToOpenIdleBucket(t *testing.T) {
 		s.startAppend(1)
 		s.acknowledgeUpTo(2, 1)
 		wantEqual(t, "commands after an append", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
-	})
-}
-
-func TestISR_UnsavedAssignmentIsStallOnlyBelowMinISR(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.activation.State.AssignmentEpoch = 1
-		s.leadInSync()
-		pass(2 * defaultMaxLag)
-		s.deliver()
-		wantEqual(t, "commands", s.runISRRounds(), nil)
-
-		s.activation.State.MinISR = 4
-		s.deliver()
-		want := catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Stall: catalog.StallStorage}
-		wantEqual(t, "commands below the minimum", s.runISRRounds(), s.adjustISR(want))
 	})
 }

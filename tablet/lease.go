@@ -30,6 +30,8 @@ const (
 type registration struct {
 	lease catalog.Lease
 	guard *guard.Guard
+	// end cancels the background tasks, after which the server registers again.
+	end context.CancelCauseFunc
 	// deadline is the earliest time at which the lease may expire. It is zero until the first feed
 	// update arrives.
 	deadline time.Time
@@ -147,11 +149,17 @@ func (s *Server) dataIdentity() identity {
 
 // register makes one attempt to obtain a lease.
 func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
-	cluster, owner, err := s.checkCluster(ctx)
+	cluster, err := s.checkCluster(ctx)
 	if err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
-	if err := s.awaitPredecessor(ctx, lastErr); err != nil {
+	predecessor, err := s.awaitPredecessor(ctx, lastErr)
+	if err != nil {
+		return catalog.Lease{}, renewal{}, err
+	}
+
+	// A server that cannot write would be given buckets, only to hand them back.
+	if err := s.saveSeen(s.witness.seen, nil); err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
 
@@ -160,7 +168,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	r, err := s.client.Do(ctx, catalog.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
-		ClusterID: s.claimedCluster(cluster), Resigns: s.cfg.isShared(),
+		ClusterID: s.claimedCluster(cluster), Seen: s.witness.seen, Resigns: true, Replaces: predecessor,
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {
@@ -172,7 +180,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		}
 	}
 	if err != nil {
-		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", postponeDuringRecovery(err, cluster))
+		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", s.handleRejection(ctx, err, cluster))
 	}
 
 	incarnation := r.ServerIncarnation
@@ -181,18 +189,34 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.origin = owner.handTo(cluster, s.cfg.AdoptFrom, sent)
+	isAdopted := s.witness.origin != originOf(cluster)
+	if isAdopted && s.claims != nil {
+		if err := s.claims.saveOrigin(ctx, originOf(cluster)); err != nil {
+			return catalog.Lease{}, renewal{}, err
+		}
+	}
+
+	s.witness.origin = originOf(cluster)
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
-// postponeDuringRecovery makes a replacement wait until the recovery has abandoned its lost predecessor. If it failed to
-// start, its process could take a node out of the quorum that the recovery needs.
-func postponeDuringRecovery(err error, cluster *pb.ClusterState) error {
+// handleRejection returns the error of a failed registration, which is transient if Start should wait.
+func (s *Server) handleRejection(ctx context.Context, err error, cluster *pb.ClusterState) error {
 	rejection, ok := errors.AsType[*catalog.Error](err)
+	if !ok {
+		return err
+	}
+
+	// A replacement waits until the recovery has abandoned its lost predecessor. If it failed to start, its process
+	// could take a node out of the quorum that the recovery needs.
 	hasReplacedCluster := cluster.GetClusterId() != cluster.GetGroupId()
-	if ok && hasReplacedCluster && rejection.Reason == catalog.ReasonAbandonRequired {
+	awaitsRecovery := hasReplacedCluster && rejection.Reason == catalog.ReasonAbandonRequired
+	hasNewPredecessor := rejection.Code == catalog.ErrFenced
+
+	switch {
+	case isRolledBack(err):
+		return s.reportRollback(ctx, cluster, err)
+	case awaitsRecovery || hasNewPredecessor:
 		return &catalog.Error{Code: catalog.ErrUnavailable, Message: rejection.Message}
 	}
 	return err
@@ -221,31 +245,32 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 	}
 }
 
-// awaitPredecessor waits until no other process can be serving under this server ID. Without the
-// wait, the cluster would immediately replace the other process's registration and move its
-// buckets. That would be unsafe, because the process may only be partitioned or paused. There is no
-// need to wait for a drained server, because Close stops serving before it drains.
+// awaitPredecessor waits until no other process can be serving under this server ID, and returns the last incarnation,
+// or 0. The cluster would immediately replace that registration and move its buckets, although its process may only be
+// partitioned or paused.
 //
 // The other process is running only if its renewals keep arriving for longer than a TTL. Those that a dead process
 // had in flight can arrive any time after its previous one, for example at the end of an outage of the cluster.
-func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
+func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) (catalog.ServerIncarnation, error) {
 	var last *catalog.Server
 	var firstRenewalTime time.Time // when this process first saw the lease being renewed
 	for {
 		old, err := s.readRegistration(ctx)
 		if errors.Is(err, catalog.ErrServerNotExist) {
-			return nil
+			return 0, nil
 		}
 		if err != nil {
-			return fmt.Errorf("read the previous registration: %w", err)
+			return 0, fmt.Errorf("read the previous registration: %w", err)
 		}
 
 		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
-		drainedHere := old.ShuttingDown && old.DirectoryID == s.dataIdentity().DirectoryID
+		drainedHere := old.ShuttingDown && !old.Resigns && old.DirectoryID == s.dataIdentity().DirectoryID
 		hasStopped := s.dir.hasOutlived(old.Incarnation) || s.hasRecordedShutdown(old.Incarnation)
 		switch {
+		case old.Seen < s.witness.seen:
+			return 0, nil // the cluster has gone back, which its rejection will show
 		case !old.Live || drainedHere || hasStopped:
-			return s.checkDirectoryAge(old)
+			return old.Incarnation, s.checkDirectoryAge(old)
 		case last == nil || last.Incarnation != old.Incarnation:
 			firstRenewalTime = time.Time{}
 			*lastErr = errors.New("the lease of the previous registration has not expired")
@@ -256,14 +281,14 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 			firstRenewalTime = time.Now()
 		case time.Since(firstRenewalTime) > time.Duration(old.TTL)*time.Millisecond:
 			*lastErr = nil
-			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
+			return 0, &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
 				old.Listeners, s.cfg.ID)}
 		}
 
 		last = old
 		if platform.Sleep(ctx, predecessorPoll) != nil {
-			return ctx.Err()
+			return 0, ctx.Err()
 		}
 	}
 }
@@ -285,16 +310,16 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 		return err
 	}
 
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+
 	reg := &registration{
-		lease: lease, guard: guard.New(), pendingRenewals: []renewal{first}, lastFeed: time.Now(),
+		lease: lease, guard: guard.New(), end: cancel, pendingRenewals: []renewal{first}, lastFeed: time.Now(),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
 	}
 	s.mu.Lock()
 	s.mu.reg = reg
 	s.mu.Unlock()
-
-	ctx, cancel := context.WithCancelCause(s.ctx)
-	defer cancel(nil)
 
 	var wg sync.WaitGroup
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sendTime)) })
@@ -303,7 +328,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { s.reportStatus(ctx, reg) })
 	wg.Go(func() { s.maintain(ctx, reg, s.pending, s.maintainISRs) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
-	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingWrites, s.maintainStored) })
+	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingReports, s.reportLogEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
@@ -314,8 +339,24 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	s.updateActive()
 	s.mu.Unlock()
 
+	// The lease is still valid, so the buckets would otherwise have no leader until it expires.
+	cause := context.Cause(ctx)
+	if errors.Is(cause, errCannotRecord) {
+		s.cfg.Logger.Error("handing over all buckets", "reason", cause)
+		cause = errors.Join(cause, s.resignAll(s.ctx, lease))
+	}
+
 	wg.Wait()
-	return context.Cause(ctx)
+	return cause
+}
+
+// endRegistration makes the server stop serving, and register again.
+func (s *Server) endRegistration(cause error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.mu.reg != nil {
+		s.mu.reg.end(cause)
+	}
 }
 
 // enforceExpiry stops the store's buckets whenever the lease deadline passes, until ctx is done.
@@ -414,7 +455,6 @@ func (s *Server) recordRenewal(reg *registration, r renewal) {
 	if len(reg.pendingRenewals) == 0 {
 		reg.lastFeed = time.Now()
 	}
-	s.mu.origin.RenewTime = r.sendTime.UnixMilli()
 	reg.pendingRenewals = append(reg.pendingRenewals, r)
 	s.confirm(reg)
 }

@@ -22,9 +22,10 @@ func TestLease_RenewalCountsOnceFeedHasReachedIt(t *testing.T) {
 		s.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 2})
 		pass(time.Second)
 		s.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 3})
+		wantEqual(t, "feed stall", s.feedStall(s.reg), time.Second)
 		s.send(feed.Step{})
 		wantError(t, s.Check(testRequest), ErrLeaseExpired)
-		wantEqual(t, "feed stall", s.feedStall(s.reg), time.Second)
+		wantEqual(t, "feed stall after an update", s.feedStall(s.reg), 0)
 
 		// The lease counts from the request, and ends early in case the clock is slow.
 		s.send(feed.Step{})
@@ -113,13 +114,17 @@ func TestRegister_WaitsOnlyForPredecessorThatMayServe(t *testing.T) {
 		"live":              {&catalog.Server{DirectoryID: own, Live: true}, context.DeadlineExceeded},
 		"drained":           {&catalog.Server{DirectoryID: own, Live: true, ShuttingDown: true}, nil},
 		"drained elsewhere": {&catalog.Server{DirectoryID: "x", Live: true, ShuttingDown: true}, context.DeadlineExceeded},
-		"query fails":       {nil, errInjected},
+		"yet to resign": {
+			&catalog.Server{DirectoryID: own, Live: true, ShuttingDown: true, Resigns: true}, context.DeadlineExceeded,
+		},
+		"query fails": {nil, errInjected},
 	}
 	isolateEach(t, Config{Store: SharedStore{}}, cases, func(t *testing.T, s *isolated, c predecessor) {
 		s.registeredAs(c.record)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		wantError(t, s.awaitPredecessor(ctx, new(error)), c.want)
+		_, err := s.awaitPredecessor(ctx, new(error))
+		wantError(t, err, c.want)
 	})
 }
 
@@ -128,10 +133,17 @@ func TestRegister_ReplacementWaitsForRecovery(t *testing.T) {
 	original := &pb.ClusterState{ClusterId: "a", GroupId: "a"}
 	replacement := &pb.ClusterState{ClusterId: "a", GroupId: "b"}
 
-	wantError(t, postponeDuringRecovery(mustAbandon, replacement), catalog.ErrUnavailable)
-	wantError(t, postponeDuringRecovery(mustAbandon, original), catalog.ErrServerIDInUse)
-	wantError(t, postponeDuringRecovery(&catalog.Error{Code: catalog.ErrFenced}, replacement), catalog.ErrFenced)
-	wantError(t, postponeDuringRecovery(errInjected, replacement), errInjected)
+	handle := func(err error, cluster *pb.ClusterState) error {
+		return new(Server).handleRejection(t.Context(), err, cluster)
+	}
+
+	wantError(t, handle(mustAbandon, replacement), catalog.ErrUnavailable)
+	wantError(t, handle(mustAbandon, original), catalog.ErrServerIDInUse)
+	wantError(t, handle(&catalog.Error{Code: catalog.ErrServerIDInUse}, replacement), catalog.ErrServerIDInUse)
+	wantError(t, handle(errInjected, replacement), errInjected)
+
+	// Another process has registered since this one checked for a predecessor.
+	wantError(t, handle(&catalog.Error{Code: catalog.ErrFenced}, original), catalog.ErrUnavailable)
 }
 
 func TestStart_ReportsWhyClusterIsUnavailable(t *testing.T) {

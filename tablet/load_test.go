@@ -225,6 +225,6 @@ func (w *writer) readReplica(id catalog.ServerID, from catalog.LogOffset) (rows 
 		}
 		return true
 	}
-	_, err = w.g.server(id).ReadReplica(w.g.t.Context(), w.req.Bucket, from, collect)
+	_, err = w.g.server(id).ReadReplica(w.g.t.Context(), w.req.Bucket, catalog.AtOffset(from), collect)
 	return rows, err
 }

@@ -25,10 +25,12 @@ type LogStore interface {
 // with the leader epoch in which it was first appended. The Server never sees their contents. The application reads
 // and writes those in callbacks, which receive the value that LogStore.Open returned.
 //
-// Sync may run at the same time as End, EpochAt or a [ReadFunc], so that followers need not wait for the leader's
-// disk. No other methods or callbacks of one log overlap. They must not call the Server, and should only access the
-// disk: an error takes the replica offline until it is repaired, and one that blocks costs the server its leadership.
-// Nothing interrupts them: a Server method that has started one waits for it, even if its context is done.
+// Sync may run at the same time as End, EpochAt, TakeIOError or a [ReadFunc], so that followers need not wait for the
+// leader's disk. No other methods or callbacks of one log overlap. They must not call the Server, and should only
+// access the disk, because one that keeps the bucket waiting costs the server its leadership. Nothing interrupts them:
+// a Server method that has started one waits for it, even if its context is done.
+//
+// An error from a method of Log takes the replica offline until it is repaired. An error from a callback does not.
 type Log interface {
 	// End returns the offset of the next record.
 	End() catalog.LogOffset
@@ -43,6 +45,11 @@ type Log interface {
 	// State that was derived from such rows must be rebuilt. A TrimmableLog cannot do that from its own records, so
 	// it then returns ErrStateAhead.
 	Truncate(end catalog.LogOffset) error
+	// TakeIOError returns the error of a read or write that has failed in a callback since the previous call, or
+	// nil. The Server calls it after each callback, and otherwise cannot tell a bad disk from a rejected row. The
+	// methods that the callbacks use must therefore record their errors, as bufio.Scanner does.
+	TakeIOError() error
+
 	// Sync makes the log survive a power failure. For a new file, that includes its directory entry. A crash may
 	// lose any suffix of the records that were appended since. No other method of Log needs to be durable.
 	Sync() error
@@ -78,9 +85,9 @@ type Trimmer interface {
 // After a crash, the Server itself may not know that the rows were committed.
 var ErrStateAhead = errors.New("tablet: the derived state includes rows beyond the truncation point")
 
-// ReadFunc reads consecutive records in the range [from, end), which is not empty. It may stop early. Copy the
-// records and send them afterward: an error other than that of the call's context means that the log is damaged, and
-// makes the Server rebuild the replica. Derived state that is updated here is ordered with Truncate and Reset.
+// ReadFunc reads consecutive records in the range [from, end), which is not empty. It may stop early. Its error is
+// returned to the caller, and has no effect on the replica. Appends wait for it, so copy the records and send them
+// afterward. Derived state that is updated here is ordered with Truncate and Reset.
 //
 // The range may include markers. Replicate them, but skip them when reading rows.
 type ReadFunc func(log Log, from, end catalog.LogOffset) error

@@ -157,8 +157,8 @@ func (m *machine) deliver(ctx context.Context, peer *machine, path string, reque
 	switch path {
 	case tabletserver.FetchPath:
 		response, err := exchange(ctx, peer, m, serve)
-		if len(response) > replog.MaxMessageBytes {
-			m.g.t.Errorf("a response has %d bytes, limit %d", len(response), replog.MaxMessageBytes)
+		if len(response) > replog.DefaultMaxMessageBytes {
+			m.g.t.Errorf("a response has %d bytes, limit %d", len(response), replog.DefaultMaxMessageBytes)
 		}
 		return response, err
 	case tabletserver.PushPath:
@@ -209,25 +209,32 @@ func runBuckets(
 	t *testing.T, buckets int32, cfg tablet.Config, test func(*testing.T, *group), properties ...catalog.Property,
 ) {
 	run(t, 1, func(t *testing.T, f *fixture) {
-		g := &group{fixture: f, cfg: cfg}
-		t.Cleanup(func() {
-			g.calls.Wait()
-			if strings.Contains(g.output.String(), tabletserver.MisuseMessage) {
-				t.Error("a server has broken its contract with the store")
-			}
-			if t.Failed() {
-				t.Log(g.output.String())
-				if last, ok := g.Server("n1").Node().State().Table(table); ok {
-					t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
-				}
-			}
-		})
+		g := newGroup(f, cfg)
 		g.boot(0, 1, 2)
 		f.createTable(buckets, 3, properties...)
 		g.awaitISR(0, 1, 2)
 		g.write(3)
 		test(t, g)
 	})
+}
+
+// newGroup returns a group without servers.
+func newGroup(f *fixture, cfg tablet.Config) *group {
+	t := f.t
+	g := &group{fixture: f, cfg: cfg}
+	t.Cleanup(func() {
+		g.calls.Wait()
+		if strings.Contains(g.output.String(), tabletserver.MisuseMessage) {
+			t.Error("a server has broken its contract with the store")
+		}
+		if t.Failed() {
+			t.Log(g.output.String())
+			if last, ok := g.Server("n1").Node().State().Table(table); ok {
+				t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
+			}
+		}
+	})
+	return g
 }
 
 func (g *group) machine(id catalog.ServerID) *machine { return g.machines[id].Load() }
@@ -392,7 +399,7 @@ func (g *group) leaderOf(req routing.Request) *tabletserver.Server {
 	return nil
 }
 
-// awaitISR waits until the leader serves the bucket and knows the given ISR.
+// awaitISR waits until the leader serves the bucket, knows the given ISR, and is not about to resign.
 func (g *group) awaitISR(ids ...catalog.ServerID) {
 	g.t.Helper()
 	g.await(6*ttl, fmt.Sprint("the ISR is ", ids), func() bool {
@@ -401,7 +408,13 @@ func (g *group) awaitISR(ids ...catalog.ServerID) {
 			return false
 		}
 		r, _ := ts.Replica(g.requests[0].Bucket)
-		return slices.Equal(slices.Sorted(slices.Values(r.ISR)), ids) && slices.Equal(r.ISR, g.state().ISR)
+		if !slices.Equal(slices.Sorted(slices.Values(r.ISR)), ids) {
+			return false
+		}
+
+		state := g.state()
+		keepsLeading := !state.Yield && state.Leader == ts.Config().ID && g.leading() == ts
+		return keepsLeading && slices.Equal(r.ISR, state.ISR)
 	})
 }
 
@@ -427,14 +440,21 @@ func (g *group) write(n int) {
 // wantRows checks that the leader has exactly the acknowledged rows.
 func (g *group) wantRows() {
 	g.t.Helper()
-	var rows []string
-	_, err := g.leading().Read(g.t.Context(), g.requests[0], 0, func(_ catalog.LogOffset, row []byte) bool {
-		rows = append(rows, string(row))
-		return true
-	})
+	rows, _, err := g.readRows(g.leading(), catalog.LogPosition{})
 	if err != nil || !slices.Equal(rows, g.acked) {
 		g.t.Fatalf("Read() returned %v, %v; want %v", rows, err, g.acked)
 	}
+}
+
+// readRows reads the first bucket on a server.
+func (g *group) readRows(
+	ts *tabletserver.Server, from catalog.LogPosition,
+) (rows []string, next catalog.LogPosition, err error) {
+	next, err = ts.Read(g.t.Context(), g.requests[0], from, func(_ catalog.LogOffset, row []byte) bool {
+		rows = append(rows, string(row))
+		return true
+	})
+	return rows, next, err
 }
 
 // wantRecovered checks that the given servers form the ISR, have equal logs, and have lost no row.

@@ -3,8 +3,6 @@ package tablet
 import (
 	"context"
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -39,9 +37,8 @@ func (s *Server) maybeQueueMaintenance(b *bucket) {
 		s.pendingSeals.addUrgent(b.id)
 	}
 
-	mustSaveAssignment := s.dir != nil && state.AssignmentEpoch > 0
-	if mustSaveAssignment || s.mustReportLog(state) {
-		s.pendingWrites.addUrgent(b.id)
+	if s.mustReportLog(state) {
+		s.pendingReports.addUrgent(b.id)
 	}
 }
 
@@ -99,33 +96,6 @@ type round struct {
 	isPeriodic bool
 }
 
-// watchDisk makes hung replicas leave their ISRs, and rejoin them afterward, until the server stops. Its limit is
-// below Config.MaxLag, so that a leader finds its own fault before it blames its followers.
-func (s *Server) watchDisk() {
-	limit := s.cfg.MaxLag * 3 / 4
-	var before map[routing.TableBucket]bool
-	var wasDiskHung bool
-	for platform.Sleep(s.ctx, s.maintenanceInterval()) == nil {
-		hung, isDiskHung := s.disk.inspect(limit)
-		if isDiskHung == wasDiskHung && maps.Equal(hung, before) {
-			continue
-		}
-
-		for _, l := range s.allLogs() {
-			if isDiskHung != wasDiskHung || hung[l.id] != before[l.id] {
-				l.update(l.interrupt)
-			}
-		}
-		if len(hung) > 0 {
-			s.warn(topicHungDisk, fmt.Sprintf("a log operation has not returned for over %s; check the disk", limit))
-		} else {
-			s.warnings.clear(topicHungDisk)
-		}
-		before = hung
-		wasDiskHung = isDiskHung
-	}
-}
-
 // maintainedBucket is a bucket in one round of maintenance.
 type maintainedBucket struct {
 	feed.Activation
@@ -153,7 +123,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 	var changes []catalog.ISRChange
 	var damaged []catalog.DamagedReplica
 	for _, m := range r.buckets {
-		if m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
+		if m.log == nil && m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
 			change := newISRChange(m.Activation)
 			change.Resign = true
 			changes = append(changes, change)
@@ -190,42 +160,29 @@ func (s *Server) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 		return needs, false // it lacks evidence
 	}
 
-	stalled := s.peers.judge(needs.overdue, s.cfg.MaxLag)
-	if len(stalled) == 0 {
+	added := s.peers.recordRound(needs.overdue, s.cfg.MaxLag)
+	if len(added) == 0 {
 		return needs, false
 	}
 
-	s.cfg.Logger.Warn("followers make no progress", "servers", stalled)
+	s.cfg.Logger.Warn("followers make no progress", "servers", added)
 	for _, l := range s.allLogs() {
 		s.pending.addUrgent(l.id)
 	}
 	return needs, true
 }
 
-// maintainStored stores assignments, and reports the logs of buckets that have no leader.
-func (s *Server) maintainStored(ctx context.Context, reg *registration, r round) error {
-	var moved []feed.Activation
-	for _, m := range r.buckets {
-		if m.State.AssignmentEpoch > 0 {
-			moved = append(moved, m.Activation)
-		}
-	}
-	if err := s.dir.saveAssignments(moved); err != nil {
-		return err
-	}
-
+// reportLogEnds reports the logs of buckets that have no leader.
+func (s *Server) reportLogEnds(ctx context.Context, reg *registration, r round) error {
 	var reports []catalog.LogReport
 	for _, m := range r.buckets {
-		if m.log != nil {
-			m.log.update(func() { m.log.savedAssignment = m.State.AssignmentEpoch })
-		}
 		if !m.stopped || !s.mustReportLog(&m.State) { // a log may only be reported once it has stopped changing
 			continue
 		}
 
 		report, err := s.logReport(ctx, &m)
 		if err != nil {
-			s.pendingWrites.add(feed.TableBucket(m.Bucket)) // it is offline or syncing, which must not delay the others
+			s.pendingReports.add(feed.TableBucket(m.Bucket)) // it is offline or syncing, which must not delay the others
 			continue
 		}
 		reports = append(reports, report)
@@ -310,7 +267,7 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []ca
 			id := feed.TableBucket(batch[i].Bucket)
 			switch code {
 			case catalog.ErrBusy:
-				s.pendingWrites.add(id)
+				s.pendingReports.add(id)
 			case catalog.Done, catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
 			default:
 				s.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
@@ -368,7 +325,7 @@ func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.Lo
 	}
 
 	check := func() error {
-		if time.Now().Before(l.abstainTime) {
+		if l.hasJustStalled() {
 			return errOffline
 		}
 

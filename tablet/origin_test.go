@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -61,15 +60,12 @@ func TestStart_RejectsStagingCluster(t *testing.T) {
 			other.restore(other.backup(), false)
 			return other.Cluster
 		},
-		"is a copy": func(g *group) *stavetest.Cluster { return restoredCluster(g.t, g.backup(), raftnode.AsCopy()) },
-		"took the ID on another network": func(g *group) *stavetest.Cluster {
-			twin := restoredCluster(g.t, g.backup())
-			time.Sleep(130 * time.Second)
-			return twin
+		"is a copy": func(g *group) *stavetest.Cluster {
+			return restoredCluster(g.t, g.backup(), raftnode.AsCopy())
 		},
+		"took the ID on another network": func(g *group) *stavetest.Cluster { return restoredCluster(g.t, g.backup()) },
 		"took the ID, and has just restored its own backup": func(g *group) *stavetest.Cluster {
 			g.connect(restoredCluster(g.t, g.backup()))
-			time.Sleep(130 * time.Second)
 			g.restore(g.backup(), false)
 			return g.Cluster
 		},
@@ -96,7 +92,7 @@ func TestStart_AdoptsDataOnlyIntoCopy(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		backup := g.backup()
 		g.stop(0, 1, 2)
-		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID
+		g.cfg.AdoptFrom = g.groupID()
 
 		g.connect(stavetest.NewCluster(t, 1))
 		g.restore(g.backup(), false)
@@ -119,6 +115,7 @@ func TestStart_WaitsForRestore(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		backup := g.backup()
 		g.stop(0, 1, 2)
+		g.cfg.AdoptFrom = g.groupID()
 		g.Stop("n1")
 		g.connect(stavetest.NewCluster(t, 1, awaitRestore))
 
@@ -158,12 +155,12 @@ func TestStart_RejectsForeignSharedStorage(t *testing.T) {
 	})
 }
 
-func TestStart_SharedStorageAcceptsOnlySuccessor(t *testing.T) {
+func TestStart_SharedStorageAcceptsOnlyAdoptingGroup(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		server := f.setUp(1, 1, 1)[0]
 		backup := (&group{fixture: f}).backup()
 		twin := restoredCluster(t, backup)
-		time.Sleep(130 * time.Second)
+		original := f.groupID()
 		testkit.NoError(t, server.Close())
 
 		f.connect(twin)
@@ -172,82 +169,51 @@ func TestStart_SharedStorageAcceptsOnlySuccessor(t *testing.T) {
 		}
 
 		f.connect(restoredCluster(t, backup, raftnode.WithGracePeriod(0)))
-		f.start(0)
+		testkit.NoError(t, f.launch(f.newProcess(0), tablet.Config{AdoptFrom: original}))
 		f.awaitServed(time.Second)
+
+		// The storage now belongs to this group.
+		f.start(1)
 	})
 }
 
-// A twin that is created while the servers are stopped looks exactly like a replacement.
+// The original lacks the epochs that its replacement has issued, so it needs the procedure for a rollback.
 func TestStart_ReturnsFromReplacement(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		production := g.Cluster
 		g.stop(0, 1, 2)
-		g.connect(restoredCluster(t, g.backup()))
+		g.cfg.AdoptFrom = g.groupID()
+		g.connect(restoredCluster(g.t, g.backup()))
 		g.boot(0, 1, 2)
 		g.wantRecovered(0, 1, 2)
 		g.stop(0, 1, 2)
 
-		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID
+		replacement := g.groupID()
 		g.connect(production)
-		if err := g.tryBoot(0); err == nil || !strings.Contains(err.Error(), "save a snapshot of this cluster") {
-			t.Errorf("Start() = %v, want the next step", err)
-		}
-
-		g.restore(g.backup(), false)
-		g.boot(0, 1, 2)
-		g.wantRecovered(0, 1, 2)
-	})
-}
-
-// Such a twin must not destroy what the original still has.
-func TestStart_ReplacementDeletesNothingOnArrival(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		production := g.Cluster
-		g.stop(0, 1, 2)
-		g.connect(restoredCluster(t, g.backup()))
-		g.do(catalog.DropTable{Table: table})
-		g.boot(0, 1, 2)
-		g.awaitOrphans(3)
-		g.awaitWarning(0, "was kept")
-		time.Sleep(2 * ttl)
-		g.stop(0, 1, 2)
-
-		g.cfg.AdoptFrom = g.Server("n1").Node().Status().GroupID
-		g.connect(production)
-		g.restore(g.backup(), false)
-		g.boot(0, 1, 2)
-		g.wantRecovered(0, 1, 2)
-	})
-}
-
-func TestStart_RejectsReplacementWithItsOwnServer(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.stop(0, 1, 2)
-		original := g.machine(0)
-		g.connect(restoredCluster(t, g.backup()))
-		g.wipe(0)
-		g.boot(0)
-		g.stop(0)
-
-		g.machines[0].Store(original)
 		g.wantRejected(0)
+
+		g.cfg.AdoptFrom = replacement
+		awaitStart := g.bootInBackground(0, 1, 2)
+		g.recoverFromRollback()
+		awaitStart()
+		g.wantRecovered(0, 1, 2)
 	})
 }
 
-func TestStart_ReplacementDeletesNoSharedDataOnArrival(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		for _, p := range f.setUp(2, 1, 2) {
-			testkit.NoError(t, p.Close())
+// A twin that is created while the servers are stopped looks exactly like a replacement. It must not destroy what the
+// original still has.
+func TestStart_RejectsTwinOfStoppedServers(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+		production := g.Cluster
+		g.stop(0, 1, 2)
+		g.connect(restoredCluster(g.t, g.backup()))
+		g.do(catalog.DropTable{Table: table})
+		for id := range catalog.ServerID(3) {
+			g.wantRejected(id)
 		}
-		f.connect(restoredCluster(t, (&group{fixture: f}).backup()))
-		f.do(catalog.DropTable{Table: table})
 
-		for id := range catalog.ServerID(2) {
-			p := f.start(id)
-			time.Sleep(ttl)
-			if calls := p.store.history(); len(calls) > 0 {
-				t.Errorf("server %d made the calls %v, want none", id, calls)
-			}
-		}
+		g.connect(production)
+		g.boot(0, 1, 2)
+		g.wantRecovered(0, 1, 2)
 	})
 }

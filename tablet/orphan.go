@@ -18,8 +18,9 @@ import (
 const orphanPoll = 50 * time.Millisecond
 
 // DeleteOrphans permanently deletes this server's local data of the tables and partitions that the cluster does not
-// know; see catalog.Server.Orphans. Call it only on an operator's request, because restoring a newer snapshot
-// would make their rows readable again. It has no effect on shared storage.
+// know; see catalog.Server.Orphans. That includes those whose ID the cluster has issued again after it went back. Call
+// it only on an operator's request, because restoring a newer snapshot would make their rows readable again. It has no
+// effect on shared storage.
 func (s *Server) DeleteOrphans(ctx context.Context) error {
 	s.mu.RLock()
 	reg := s.mu.reg
@@ -35,8 +36,7 @@ func (s *Server) DeleteOrphans(ctx context.Context) error {
 			return fmt.Errorf("list orphans: %w", err)
 		}
 		if len(orphans) == 0 {
-			s.warnings.clear(topicKeptData)
-			return nil
+			return s.awaitDeletions(ctx, s.deleteForeignLogs())
 		}
 		if err := s.deleteAndWait(ctx, reg, orphans); err != nil {
 			return fmt.Errorf("delete orphans: %w", err)
@@ -73,6 +73,26 @@ func (s *Server) deleteAndWait(ctx context.Context, reg *registration, list []fe
 	s.startDeletions(list)
 	s.mu.Unlock()
 
+	return s.awaitDeletions(ctx, list)
+}
+
+// deleteForeignLogs starts to delete the logs that occupy the ID of another table or partition.
+func (s *Server) deleteForeignLogs() (started []feed.Deletion) {
+	logs := s.allLogs()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range logs {
+		if l.holds(func() bool { return l.phase == foreign }) {
+			d := bucketDeletion(l.id)
+			s.forceDeletion(d)
+			started = append(started, feed.Deletion(d))
+		}
+	}
+	return started
+}
+
+func (s *Server) awaitDeletions(ctx context.Context, list []feed.Deletion) error {
 	isRunning := func(d feed.Deletion) bool {
 		s.mu.RLock()
 		defer s.mu.RUnlock()

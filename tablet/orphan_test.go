@@ -59,23 +59,18 @@ func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
 	})
 }
 
-type deletionCounter struct {
-	tablet.LogStore
-	deletions atomic.Int32
-}
-
-func (c *deletionCounter) Delete(ctx context.Context, d tablet.Deletion) error {
-	c.deletions.Add(1)
-	return c.LogStore.Delete(ctx, d)
-}
-
 func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f}
-		store := &tabletserver.Store{Dir: t.TempDir()}
-		logs := &deletionCounter{LogStore: store.Logs()}
-		cfg := tablet.Config{Addr: "s:1", Dir: store.Dir, Logs: logs}
-		ts := store.Attach(testkit.Must(tablet.Start(t.Context(), f.admin, cfg))(t))
+		var deletions atomic.Int32
+		countDeletion := func(_ context.Context, op tabletserver.Op, _ routing.TableBucket) error {
+			if op == tabletserver.OpDelete {
+				deletions.Add(1)
+			}
+			return nil
+		}
+		store := &tabletserver.Store{Dir: t.TempDir(), Before: countDeletion}
+		ts := testkit.Must(store.Start(t.Context(), f.admin, tablet.Config{Addr: "s:1", Dir: store.Dir}))(t)
 		defer ts.Close()
 
 		f.do(catalog.CreateDatabase{Name: "db"})
@@ -102,7 +97,7 @@ func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
 		testkit.NoError(t, ts.DeleteOrphans(t.Context()))
 		f.awaitOrphans(0)
 
-		if n := logs.deletions.Load(); n != catalog.MaxOrphans+1 {
+		if n := deletions.Load(); n != catalog.MaxOrphans+1 {
 			t.Errorf("%d partitions were deleted, want %d", n, catalog.MaxOrphans+1)
 		}
 		testkit.NoError(t, ts.Check(routing.Request{Bucket: routing.TableBucket{Table: f.table().ID}, Count: 2}))

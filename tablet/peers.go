@@ -18,54 +18,7 @@ type peers struct {
 	mu      sync.Mutex
 	servers map[catalog.ServerID]*catalog.Server // replaced, never modified
 	asOf    time.Time
-	// progressTimes says when each server last restarted, or stored more of any log that this one leads.
-	progressTimes map[catalog.ServerID]time.Time
-	stalled       map[catalog.ServerID]bool
-	evictions     map[catalog.ServerID]eviction
-}
-
-// eviction is the last time that a follower held up commits until it was removed from an ISR.
-type eviction struct {
-	incarnation catalog.ServerIncarnation
-	time        time.Time
-	backoff     time.Duration
-}
-
-// maxEvictionBackoff limits eviction.backoff, as a multiple of Config.MaxLag.
-const maxEvictionBackoff = 16
-
-// recordEviction keeps a follower that is evicted repeatedly out of the ISRs for longer each time. One with a slow disk
-// catches up in every pause, and would hold up the next append again.
-func (p *peers) recordEviction(pos *Position, maxLag time.Duration) {
-	follower := pos.Follower
-	if follower.Incarnation == 0 {
-		return // it has never responded
-	}
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	last := p.evictions[follower.ID]
-	next := eviction{incarnation: follower.Incarnation, time: time.Now()}
-	limit := maxEvictionBackoff * maxLag
-	switch age := time.Since(last.time); {
-	case last.incarnation != follower.Incarnation || age > 2*limit:
-		if pos.Offline { // unlike a network fault, a slow disk is likely to last
-			next.backoff = 4 * maxLag
-		}
-	case age < maxLag: // another bucket in the same incident
-		return
-	default:
-		next.backoff = min(4*max(last.backoff, maxLag), limit)
-	}
-	p.evictions[follower.ID] = next
-}
-
-func (p *peers) isBarred(follower catalog.Lease) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	last := p.evictions[follower.ID]
-	return last.incarnation == follower.Incarnation && time.Since(last.time) < last.backoff
+	conduct map[catalog.ServerID]conduct
 }
 
 // PeerAddr returns the Config.Addr of a tablet server, without its NAME:// prefix. It may query the cluster, so keep
@@ -92,37 +45,49 @@ func (s *Server) PeerAddr(ctx context.Context, id catalog.ServerID) (string, err
 	return peer.Listeners[0], nil
 }
 
+// verdictOn judges the follower that sent a position. Its ID is separate, because it may never have sent one.
+func (p *peers) verdictOn(id catalog.ServerID, last *Position) verdict {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.conduct[id].verdictOn(last.Follower.Incarnation, p.servers[id], time.Now())
+}
+
 func (p *peers) recordProgress(id catalog.ServerID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.progressTimes[id] = time.Now()
-	delete(p.stalled, id)
+	p.conduct[id] = p.conduct[id].afterProgress(time.Now())
 }
 
-// judge marks as stalled those overdue followers that have made no progress in any other bucket either. They
-// leave all ISRs at once, so that each bucket need not find out for itself. It returns those that are newly stalled.
-func (p *peers) judge(overdue map[catalog.ServerID]bool, limit time.Duration) (added []catalog.ServerID) {
+func (p *peers) recordEviction(pos *Position, maxLag time.Duration) {
+	if pos.Follower.Incarnation == 0 {
+		return // it has never responded
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	id := pos.Follower.ID
+	p.conduct[id] = p.conduct[id].afterEviction(pos, maxLag, time.Now())
+}
+
+// recordRound records which followers a periodic round has found overdue. It returns those that are newly stalled.
+func (p *peers) recordRound(overdue map[catalog.ServerID]bool, maxLag time.Duration) (added []catalog.ServerID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	before := p.stalled
-	p.stalled = map[catalog.ServerID]bool{}
 	for id := range overdue {
-		if time.Since(p.progressTimes[id]) <= limit {
-			continue
+		if _, isKnown := p.conduct[id]; !isKnown {
+			p.conduct[id] = conduct{}
 		}
-		p.stalled[id] = true
-		if !before[id] {
+	}
+
+	for id, before := range p.conduct {
+		after := before.afterRound(overdue[id], maxLag, time.Now())
+		p.conduct[id] = after
+		if after.isStalled && !before.isStalled {
 			added = append(added, id)
 		}
 	}
 	return added
-}
-
-func (p *peers) isStalled(id catalog.ServerID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.stalled[id]
 }
 
 // mayBeAlive reports whether a server was alive when the records were last read, if they ever were.
@@ -165,8 +130,7 @@ func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catal
 
 	for id, old := range p.servers {
 		if v := servers[id]; v != nil && v.Incarnation != old.Incarnation { // its silence was its own fault
-			p.progressTimes[id] = time.Now()
-			delete(p.stalled, id)
+			p.conduct[id] = p.conduct[id].afterProgress(time.Now())
 		}
 	}
 	p.servers = servers

@@ -10,11 +10,11 @@ import (
 
 func TestPeers_RepeatedEvictionsBackOff(t *testing.T) {
 	const lag = time.Second
-	const limit = maxEvictionBackoff * lag
+	const limit = maxProbationLags * lag
 	type history struct {
 		gaps      []time.Duration // between the evictions
 		isOffline bool
-		want      time.Duration // how long the follower is barred after the last one
+		want      time.Duration // how long the follower is on probation after the last one
 	}
 	cases := map[string]history{
 		"first":               {},
@@ -33,15 +33,20 @@ func TestPeers_RepeatedEvictionsBackOff(t *testing.T) {
 			pass(gap)
 			s.peers.recordEviction(&pos, lag)
 		}
-		wantEqual(t, "next incarnation is barred", s.peers.isBarred(catalog.Lease{ID: 2, Incarnation: 2}), false)
+		restarted := Position{Follower: catalog.Lease{ID: 2, Incarnation: 2}}
+		wantEqual(t, "verdict on the next incarnation", s.peers.verdictOn(2, &restarted), reliable)
 
 		if c.want > 0 {
 			pass(c.want - 1)
-			wantEqual(t, "barred before the limit", s.peers.isBarred(pos.Follower), true)
+			wantEqual(t, "verdict before the limit", s.peers.verdictOn(2, &pos), onProbation)
 			pass(1)
 		}
-		wantEqual(t, "barred", s.peers.isBarred(pos.Follower), false)
+		wantEqual(t, "verdict", s.peers.verdictOn(2, &pos), reliable)
 	})
+}
+
+func (s *isolated) isStalled(id catalog.ServerID) bool {
+	return s.peers.verdictOn(id, &Position{}) == stalled
 }
 
 func TestPeers_StallEndsWithProgressOrRestart(t *testing.T) {
@@ -55,16 +60,16 @@ func TestPeers_StallEndsWithProgressOrRestart(t *testing.T) {
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, revive func(*isolated)) {
 		overdue := map[catalog.ServerID]bool{2: true}
 		testkit.Must(s.peers.list(t.Context(), s.script, time.Now()))(t)
-		wantEqual(t, "newly stalled", s.peers.judge(overdue, time.Second), serverIDs{2})
+		wantEqual(t, "newly stalled", s.peers.recordRound(overdue, time.Second), serverIDs{2})
 		testkit.Must(s.peers.list(t.Context(), s.script, time.Now()))(t)
-		wantEqual(t, "newly stalled in the next round", s.peers.judge(overdue, time.Second), nil)
+		wantEqual(t, "newly stalled in the next round", s.peers.recordRound(overdue, time.Second), nil)
 
 		revive(s)
-		wantEqual(t, "stalled", s.peers.isStalled(2), false)
+		wantEqual(t, "stalled", s.isStalled(2), false)
 		pass(time.Second)
-		wantEqual(t, "newly stalled at the limit", s.peers.judge(overdue, time.Second), nil)
+		wantEqual(t, "newly stalled at the limit", s.peers.recordRound(overdue, time.Second), nil)
 		pass(1)
-		wantEqual(t, "newly stalled after the limit", s.peers.judge(overdue, time.Second), serverIDs{2})
+		wantEqual(t, "newly stalled after the limit", s.peers.recordRound(overdue, time.Second), serverIDs{2})
 	})
 }
 

@@ -26,12 +26,16 @@ func (g *group) backup() []byte {
 	return b.Bytes()
 }
 
+func (f *fixture) groupID() string { return f.Server("n1").Node().Status().GroupID }
+
 func awaitRestore(c *stave.Config) { c.AwaitRestore = true }
 
-// restore restores a backup into the same cluster or a new one. No server may be running.
+// restore restores a backup into the same cluster or a new one, which adopts the data. No server may be
+// running.
 func (g *group) restore(backup []byte, newCluster bool) {
 	g.t.Helper()
 	if newCluster {
+		g.cfg.AdoptFrom = g.groupID()
 		g.Stop("n1")
 		g.Cluster = stavetest.NewCluster(g.t, 1, awaitRestore)
 		g.admin = g.Client()

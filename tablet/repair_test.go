@@ -10,11 +10,11 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// failRead reads the first record with a callback that fails.
+// failRead reads the first record from a disk that fails.
 func (s *isolated) failRead(cause error) {
 	s.t.Helper()
-	read := func(Log, catalog.LogOffset, catalog.LogOffset) error { return cause }
-	wantError(s.t, s.ReadReplica(s.t.Context(), testBucket, 0, read), catalog.ErrStorage)
+	read := func(Log, catalog.LogOffset, catalog.LogOffset) error { return s.stored.recordIOError(cause) }
+	wantError(s.t, s.ReadReplica(s.t.Context(), testBucket, catalog.LogPosition{}, read), catalog.ErrStorage)
 }
 
 // fence lets the server report its damaged replica, and the cluster remove that from the ISR.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -17,6 +18,7 @@ import (
 // phase is the condition of a replica's log, whatever its role. Only an online log leads, follows or is read.
 //
 //	unopened -> online <-> resetting, conflicting
+//	unopened <-> foreign, online
 //	unopened, online -> failed -> fenced -> unopened, deleting
 //	any -> deleting, closed
 type phase uint8
@@ -26,6 +28,7 @@ const (
 	online
 	resetting   // it is copying the leader's state
 	conflicting // it has committed records that the leader lacks
+	foreign     // its records belong to another table or partition with the same ID
 	failed      // it has returned an error, and the cluster does not know yet
 	fenced      // the cluster knows of the failure, so it can be repaired
 	deleting    // a new replicaLog replaces it afterward, if the bucket is still assigned
@@ -42,7 +45,9 @@ type replicaLog struct {
 
 	// These semaphores protect the log; see access.
 	writing, reading chan struct{}
-	log              Log // nil unless it is open
+	// waiters counts the operations that wait for the semaphores, other than the application's reads.
+	waiters atomic.Int32
+	log     Log // nil unless it is open
 	// original is what LogStore.Open returned, for the application's callbacks. Only tests make log differ from it.
 	original Log
 
@@ -60,11 +65,10 @@ type replicaLog struct {
 	committed catalog.LogOffset
 	// truncations counts the events after which an offset may refer to another record.
 	truncations int
-	// saved and savedAssignment are the high watermark and the assignment epoch in the directory.
-	saved           catalog.LogOffset
-	savedAssignment catalog.BucketEpoch
-	// assignmentTime is when the feed delivered the current assignment epoch.
-	assignmentTime time.Time
+	// saved is the high watermark in the directory.
+	saved catalog.LogOffset
+	// owner is the feed.Activation.Creation that the log was last checked for.
+	owner uint64
 
 	phase  phase
 	role   role
@@ -73,10 +77,11 @@ type replicaLog struct {
 	latest feed.Activation
 	// term is the latest epoch in which this server led the bucket, or nil.
 	term *term
-	// nextStallTime is the earliest time at which this server may report another stall of the bucket.
-	nextStallTime time.Time
-	// Until abstainTime, a leader that has stalled does not report its log, so that another one wins the election.
-	abstainTime time.Time
+	// isResigning is set from the decision to resign or to request a successor, and awaitingFeed from the acceptance
+	// of any ISR change, until the bucket epoch advances. Another change would have an outdated bucket epoch.
+	isResigning, awaitingFeed bool
+	// stallTime is when this server last requested a successor.
+	stallTime time.Time
 	// hasConflict is set from a conflict until it is resolved. It is stored, because a leader that has trimmed its log
 	// no longer shows the conflict.
 	hasConflict bool
@@ -191,21 +196,26 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 		l.latest = *a
 	}
 	now := &l.latest.State
-	if l.term != nil && now.BucketEpoch > old.BucketEpoch {
+	if now.BucketEpoch > old.BucketEpoch {
+		l.isResigning = false
+		l.awaitingFeed = false
+	}
+	if now.BucketEpoch > old.BucketEpoch && l.term != nil {
 		l.term.resolveProposals(&old, a, &l.server.counters)
 	}
 	if now.AssignmentEpoch != old.AssignmentEpoch {
 		l.hasNewPosition = true
-		l.assignmentTime = time.Now()
 	}
 
 	mayBeResolved := now.LeaderEpoch != old.LeaderEpoch || now.LossEpoch != old.LossEpoch
 	if l.phase == conflicting && mayBeResolved {
 		l.setPhase(online)
 	}
-	if now.Leader != catalog.NoServer && now.Leader != l.server.cfg.ID {
-		l.abstainTime = time.Time{}
+	isChecked := l.phase == online || l.phase == foreign
+	if isChecked && l.owner != l.latest.Creation {
+		l.setPhase(unopened)
 	}
+
 	if r != l.role {
 		l.role = r
 		if l.isLeading() { // the lease was renewed late, which is not the followers' fault
@@ -240,7 +250,7 @@ func (l *replicaLog) nextStep() func() error {
 		return nil
 	case !l.isLeading():
 		return l.startTerm
-	case l.term.needsMarker && l.end == l.term.start:
+	case l.term.needsMarker && l.end == l.term.start && l.hasMinISR(): // like a row, only while it can be committed
 		return l.appendMarker
 	}
 	return nil
@@ -261,7 +271,7 @@ func (l *replicaLog) queueStep() {
 func (l *replicaLog) runSteps() {
 	unlock := l.lockExclusive()
 	defer unlock()
-	finish := l.server.disk.begin(l.id, exclusiveAccess)
+	finish := l.begin(exclusiveAccess)
 	defer finish()
 
 	for {
@@ -289,6 +299,9 @@ func (l *replicaLog) open() error {
 			return err
 		}
 	}
+	if err := l.checkOwner(); err != nil {
+		return err
+	}
 	if err := l.discardUnsynced(); err != nil {
 		return err
 	}
@@ -299,8 +312,12 @@ func (l *replicaLog) open() error {
 		return err
 	}
 
-	l.update(func() { l.setPhase(online) })
-	l.server.pendingWrites.addUrgent(l.id) // an election may be waiting for this log
+	l.update(func() {
+		if l.owner == l.latest.Creation { // otherwise, the feed has delivered another one meanwhile
+			l.setPhase(online)
+		}
+	})
+	l.server.pendingReports.addUrgent(l.id) // an election may be waiting for this log
 	return nil
 }
 
@@ -358,9 +375,16 @@ func (l *replicaLog) appendMarker() error {
 	l.term.hasMarker = true
 	l.mu.Unlock()
 
-	if err := l.appendInEpoch(epoch, Log.AppendMarker); err != nil {
-		return l.fail("append a marker to", err)
+	defer l.publish()
+	want := expectation{epoch: epoch, maxEnd: l.end + 1}
+	rejection, failure := l.write(func(log Log) error { return log.AppendMarker(epoch) }, want)
+	if failure != nil {
+		return failure
 	}
+	if rejection != nil { // this is a method of the log, not a callback
+		return l.fail("append a marker to", rejection)
+	}
+
 	return l.syncIfRequired()
 }
 
@@ -376,7 +400,7 @@ func (l *replicaLog) syncForReport() error {
 	if err := l.sync(); err != nil {
 		return err
 	}
-	l.server.pendingWrites.addUrgent(l.id)
+	l.server.pendingReports.addUrgent(l.id)
 	return nil
 }
 

@@ -42,13 +42,14 @@ func TestReplica_FailureWhileStartingTakesItOffline(t *testing.T) {
 func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
 		s.activation.State.AssignmentEpoch = 1
+		testkit.NoError(t, s.recordSteps(t.Context(), s.reg, []feed.Step{{Activations: []feed.Activation{s.activation}}}))
+		s.script.takeCommands()
 		s.follow(0)
 		testkit.Must(s.copyRecords(2, 0))(t)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
 
 		resume := s.stored.hang("sync")
 		s.elect(catalog.NoServer, 6)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		wantEqual(t, "commands during the sync", s.script.takeCommands(), nil)
 
 		resume()
@@ -56,9 +57,9 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 			Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 2, AssignmentEpoch: 1, Replicas: serverIDs{1, 2, 3},
 		})
 		s.script.reject(catalog.ErrBusy)
-		s.runRound(s.pendingWrites, false, s.maintainStored)
+		s.runRound(s.pendingReports, false, s.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), want)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		wantEqual(t, "commands after a rejection", s.script.takeCommands(), want)
 	})
 }
@@ -80,7 +81,7 @@ func TestReport_IsSentOnlyIfElectionMayNeedIt(t *testing.T) {
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c situation) {
 		s.activation.State = c.state
 		s.deliver()
-		s.runRound(s.pendingWrites, false, s.maintainStored)
+		s.runRound(s.pendingReports, false, s.reportLogEnds)
 		wantEqual(t, "commands", len(s.script.takeCommands()), c.commands)
 	})
 }
@@ -94,10 +95,10 @@ func TestReport_StalledLeaderAbstainsForMaxLag(t *testing.T) {
 		s.elect(catalog.NoServer, 6)
 
 		pass(defaultMaxLag - time.Nanosecond)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		wantEqual(t, "early commands", s.script.takeCommands(), nil)
 		pass(time.Nanosecond)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		want := catalog.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
 		wantEqual(t, "commands", s.script.takeCommands(), reportOf(want))
 	})
@@ -176,11 +177,11 @@ func TestMaintenance_HealthyBucketIsNotQueued(t *testing.T) {
 	cases := map[string]func(*isolated){"leader": (*isolated).leadInSync, "follower": func(s *isolated) { s.follow(0) }}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, start func(*isolated)) {
 		start(s)
-		s.pendingWrites.take(true)
+		s.pendingReports.take(true)
 		s.deliver()
 		s.runISRRounds()
 		s.runISRRounds()
-		for _, set := range []*bucketSet{s.pending, s.pendingWrites, s.pendingSeals} {
+		for _, set := range []*bucketSet{s.pending, s.pendingReports, s.pendingSeals} {
 			wantEqual(t, "queued buckets", set.take(true), nil)
 		}
 	})

@@ -83,7 +83,7 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 		case n < 90:
 			g.machine(id).conn.beforeISRChange.Store(new(func() { time.Sleep(1500 * time.Millisecond) }))
 		case seed%2 == 0:
-			_ = g.server(id).Trim(ctx, g.requests[0].Bucket, 1<<40)
+			_ = g.server(id).Trim(ctx, g.requests[0].Bucket, catalog.AtOffset(1<<40))
 		}
 		time.Sleep([]time.Duration{0, 3, 30, 500, 2000}[r.IntN(5)] * time.Millisecond)
 	}

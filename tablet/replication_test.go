@@ -262,11 +262,11 @@ func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 		g.stop(2)
 		g.awaitISR(0, 1)
 		g.write(7)
-		if err := g.server(0).Trim(t.Context(), bucket, 1_000); err != nil {
+		if err := g.server(0).Trim(t.Context(), bucket, catalog.AtOffset(1_000)); err != nil {
 			t.Fatal(err)
 		}
 
-		_, err := g.server(0).Read(t.Context(), g.requests[0], 8, ignore)
+		_, err := g.server(0).Read(t.Context(), g.requests[0], catalog.AtOffset(8), ignore)
 		if !errors.Is(err, catalog.ErrLogOffsetOutOfRange) {
 			t.Errorf("Read() of a trimmed row = %v, want LOG_OFFSET_OUT_OF_RANGE", err)
 		}
@@ -276,12 +276,13 @@ func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 		g.write(1)
 		time.Sleep(time.Second)
 		var rows []string
-		next, err := g.server(2).ReadReplica(t.Context(), bucket, 9, func(_ catalog.LogOffset, row []byte) bool {
+		from := catalog.AtOffset(9)
+		next, err := g.server(2).ReadReplica(t.Context(), bucket, from, func(_ catalog.LogOffset, row []byte) bool {
 			rows = append(rows, string(row))
 			return true
 		})
-		if err != nil || next != 11 || !slices.Equal(rows, g.acked[9:]) {
-			t.Errorf("ReadReplica() returned %v, %d, %v; want %v and offset 11", rows, next, err, g.acked[9:])
+		if err != nil || next.Offset != 11 || !slices.Equal(rows, g.acked[9:]) {
+			t.Errorf("ReadReplica() returned %v, %s, %v; want %v and offset 11", rows, next, err, g.acked[9:])
 		}
 	})
 }
@@ -299,7 +300,7 @@ func TestReplication_RejectsInvalidInput(t *testing.T) {
 		}
 
 		for _, from := range []catalog.LogOffset{-1, 4} {
-			if _, err := ts.Read(ctx, req, from, nil); !errors.Is(err, catalog.ErrLogOffsetOutOfRange) {
+			if _, err := ts.Read(ctx, req, catalog.AtOffset(from), nil); !errors.Is(err, catalog.ErrLogOffsetOutOfRange) {
 				t.Errorf("Read() at %d = %v, want LOG_OFFSET_OUT_OF_RANGE", from, err)
 			}
 		}

@@ -139,7 +139,7 @@ func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
 				g.write(20)
 				time.Sleep(2 * time.Second)
 				for id := range catalog.ServerID(2) {
-					testkit.NoError(t, g.server(id).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+					testkit.NoError(t, g.server(id).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
 				}
 				disturb(g)
 				time.Sleep(ttl)
@@ -158,7 +158,7 @@ func TestRollback_TrimmedRowsCountAsCommittedAfterCrash(t *testing.T) {
 		old := []*machine{g.machine(0).image(), g.machine(1).image()}
 		g.write(5)
 		time.Sleep(time.Second)
-		testkit.NoError(t, g.server(2).Trim(t.Context(), g.requests[0].Bucket, math.MaxInt64))
+		testkit.NoError(t, g.server(2).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
 		g.halt(0, 1, 2)
 		for id, m := range old {
 			g.machines[id].Store(m)

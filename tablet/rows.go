@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -14,13 +15,14 @@ import (
 // until they are committed: synced by every in-sync replica, of which there are at least the table's minimum. It
 // returns the offset of the first record. It requires Config.Logs.
 //
-// Validate the rows first, because an error from write takes the replica offline, with an unknown outcome. To reject a
-// row in write, add nothing and return nil. Do not sync in write: the Server syncs while the followers do, once for
-// all concurrent calls.
+// To reject the rows, return an error from write. Append returns that error, and first removes whatever write has
+// added, as it does if write panics. Check there or earlier that each row fits into a message to a follower. Do not
+// sync in write: the Server syncs while the followers do, once for all concurrent calls.
 //
 // If the error is catalog.ErrOutcomeUnknown, the records or a prefix of them may still be committed. After any other
-// error, they never will be, even if write was called. Those are the errors of [Server.Check], the error of ctx,
-// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrInvalidArgument if write added nothing.
+// error, they never will be, even if write was called. Those are the errors of [Server.Check], of ctx and of write,
+// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrInvalidArgument if write added nothing
+// or stored another epoch.
 func (s *Server) Append(
 	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
 ) (catalog.LogOffset, error) {
@@ -83,14 +85,18 @@ func (l *replicaLog) append(
 		return l.checkWritable(epoch)
 	}
 	writeBatch := func() error {
+		defer l.publish()
+
 		b.first = l.end
-		err := l.appendInEpoch(epoch, write)
+		want := expectation{epoch: epoch, maxEnd: math.MaxInt64}
+		rejection, failure := l.write(func(log Log) error { return write(log, epoch) }, want)
+		if failure != nil {
+			return outcomeUnknownError(l.id, failure)
+		}
+
 		b.end = l.end
 		b.writeTime = time.Now()
-		if errors.Is(err, catalog.ErrStorage) {
-			return outcomeUnknownError(l.id, err)
-		}
-		return err
+		return rejection
 	}
 
 	for {
@@ -187,27 +193,24 @@ func (l *replicaLog) awaitDecision(ctx context.Context, b *batch) (end catalog.L
 	return end, true
 }
 
-// Read checks a request, and calls read for the bucket's committed records from the given offset on, unless there are
-// none. They include every record whose Append had returned on this server or an earlier leader. Appends to the
-// bucket wait for read, so read a long range in several calls. An error from read means that the log is damaged;
-// see [ReadFunc].
+// Read checks a request, and calls read for the bucket's committed records from the given position on, unless there
+// are none. They include every record whose Append had returned on any server. Appends to the bucket wait for read,
+// so read a long range in several calls. The position after a record is its offset plus 1, with its leader epoch.
 //
-// It requires Config.Logs. The errors are those of [Server.CheckRead], the error of ctx,
-// catalog.ErrLogOffsetOutOfRange if the offset is beyond the committed records or was trimmed,
-// catalog.ErrStorage, and catalog.ErrNotEnoughReplicas if a new leader cannot find out which records
-// are committed because the ISR is below its minimum.
-func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.LogOffset, read ReadFunc) error {
+// It requires Config.Logs. The errors are those of [Server.CheckRead], of ctx and of read, a [*DivergedError] if the
+// log has gone back since the position was read, catalog.ErrLogOffsetOutOfRange if the offset was trimmed or does not
+// exist, catalog.ErrStorage, and catalog.ErrNotEnoughReplicas if a new leader cannot find out which records are
+// committed because the ISR is below its minimum.
+func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.LogPosition, read ReadFunc) error {
 	l, epoch, err := s.findLeaderLog(req, s.CheckRead)
 	if err != nil {
 		return err
 	}
 
-	var end catalog.LogOffset
 	var failure error
 	err = l.await(ctx, func() bool {
 		// Until its high watermark reaches the start of its term, a new leader could miss committed rows.
-		end = l.committed
-		if l.leads(epoch) && end >= l.term.start {
+		if l.leads(epoch) && l.committed >= l.term.start {
 			return true
 		}
 		failure = l.checkCommits(epoch)
@@ -219,50 +222,60 @@ func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.Log
 	if failure != nil {
 		return failure
 	}
-	if from > end {
-		return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
-			"offset %d of %s is beyond the end of the committed rows, %d", from, l.id, end)}
-	}
-	return l.readCommitted(ctx, from, func() error { return l.checkLeads(epoch) }, read)
+	check := func() error { return l.checkLeads(epoch) }
+	return l.withLog(ctx, scanAccess, check, func() error { return l.scan(from, l.highWatermark(), read) })
 }
 
-// ReadReplica is like Read, but reads this server's replica whether or not the server leads the
-// bucket. It may omit the latest committed records. Use it to keep derived state up to date on
-// followers. It returns catalog.ErrUnknownTableOrBucket if the server has no such replica, and
+// ReadReplica is like Read, but reads this server's replica whether or not the server leads the bucket. It may omit
+// the latest committed records, and finds none at a position that the replica has not reached. Use it to keep derived
+// state up to date on followers. It returns catalog.ErrUnknownTableOrBucket if the server has no such replica, and
 // catalog.ErrLeaderNotAvailable while the replica is being opened, reset or repaired.
-func (s *Server) ReadReplica(ctx context.Context, id routing.TableBucket, from catalog.LogOffset, read ReadFunc) error {
+func (s *Server) ReadReplica(
+	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, read ReadFunc,
+) error {
 	l, err := s.findLog(id)
 	if err != nil {
 		return err
 	}
-	return l.readCommitted(ctx, from, inAnyRole, read)
-}
 
-func (l *replicaLog) readCommitted(
-	ctx context.Context, from catalog.LogOffset, check func() error, read ReadFunc,
-) error {
-	return l.withLog(ctx, readAccess, check, func() error {
-		l.mu.Lock()
-		end := l.committed
-		l.mu.Unlock()
-		if from >= end {
+	return l.withLog(ctx, scanAccess, inAnyRole, func() error {
+		committed := l.highWatermark()
+		if from.Offset > committed {
 			return nil
 		}
-		if from < l.start {
-			return &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf(
-				"offset %d of %s is not in the log, which has offsets %d to %d", from, l.id, l.start, l.end)}
-		}
-		return l.read(ctx, read, from, end)
+		return l.scan(from, committed, read)
 	})
 }
 
-// Trim removes the records before the given offset from this server's replica of a bucket, which must be a
+func (l *replicaLog) highWatermark() catalog.LogOffset {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.committed
+}
+
+// scan calls read for the committed records from a position on. The caller must have read access.
+func (l *replicaLog) scan(from catalog.LogPosition, committed catalog.LogOffset, read ReadFunc) error {
+	if from.Offset == FirstOffset {
+		from = catalog.AtOffset(l.start)
+	}
+	if err := l.checkPosition(from, committed); err != nil {
+		return err
+	}
+
+	if from.Offset == committed {
+		return nil
+	}
+	return l.read(read, from.Offset, committed)
+}
+
+// Trim removes the records before the given position from this server's replica of a bucket, which must be a
 // [TrimmableLog]. Each replica is trimmed separately. First make the state durable that is derived from those
-// records. The errors are those of [Server.ReadReplica].
+// records. The errors are those of [Server.ReadReplica]. A position with an epoch, such as that of a lake, only takes
+// effect if the replica has it, so that Trim never removes rows that have reused the offsets.
 //
 // It keeps the last committed record and all later ones. On a leader, it also keeps what a follower needs that is
 // catching up or copying state, for up to Config.MaxTrimDelay. A later call removes those records.
-func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogOffset) error {
+func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
 	l, err := s.findLog(id)
 	if err != nil {
 		return err
@@ -274,15 +287,26 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.original)
 		}
 
-		before = min(before, l.firstNeeded())
-		if before <= l.start {
+		start := min(before.Offset, l.firstNeeded())
+		if start <= l.start {
 			return nil
 		}
+
+		if before.Epoch != catalog.UnknownEpoch {
+			committed := l.highWatermark()
+			if before.Offset > committed {
+				return nil // the replica is behind, or has gone back
+			}
+			if err := l.checkPosition(before, committed); err != nil {
+				return err
+			}
+		}
+
 		if err := l.sync(); err != nil { // a crash must not lose the records that remain
 			return err
 		}
 
-		if err := log.Trim(before); err != nil {
+		if err := log.Trim(start); err != nil {
 			return l.fail("trim", err)
 		}
 		return l.reload()

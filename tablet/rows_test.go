@@ -109,7 +109,7 @@ func TestRead_FailsIfNewLeaderCannotCommit(t *testing.T) {
 		s.elect(1, 5)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		wantError(t, s.Read(ctx, testRequest, 0, nil), context.DeadlineExceeded)
+		wantError(t, s.Read(ctx, testRequest, catalog.LogPosition{}, nil), context.DeadlineExceeded)
 
 		s.activation.State.ISR = serverIDs{1}
 		s.deliver()
@@ -125,7 +125,7 @@ func TestRead_CanceledCallbackIsNotDamage(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 
-		err := s.ReadReplica(ctx, testBucket, 0, func(Log, catalog.LogOffset, catalog.LogOffset) error {
+		err := s.ReadReplica(ctx, testBucket, catalog.LogPosition{}, func(Log, catalog.LogOffset, catalog.LogOffset) error {
 			cancel()
 			return ctx.Err()
 		})
@@ -139,9 +139,9 @@ func TestServer_RejectsUnknownBucket(t *testing.T) {
 		want := catalog.ErrUnknownTableOrBucket
 		_, err := s.Prepare(t.Context(), testBucket, 2, nil)
 		wantError(t, err, want)
-		wantError(t, s.Read(t.Context(), testRequest, 0, nil), want)
-		wantError(t, s.ReadReplica(t.Context(), testBucket, 0, nil), want)
-		wantError(t, s.Trim(t.Context(), testBucket, 1), want)
+		wantError(t, s.Read(t.Context(), testRequest, catalog.LogPosition{}, nil), want)
+		wantError(t, s.ReadReplica(t.Context(), testBucket, catalog.LogPosition{}, nil), want)
+		wantError(t, s.Trim(t.Context(), testBucket, catalog.AtOffset(1)), want)
 		wantError(t, s.CheckHistorical(testRequest, routing.PastBucket{}), want)
 
 		_, isAssigned := s.Replica(testBucket)
@@ -155,12 +155,12 @@ func TestTrim_SyncsAndKeepsLastCommittedRecord(t *testing.T) {
 		testkit.Must(s.copyRecords(5, 3))(t)
 		s.stored.takeCalls()
 
-		testkit.NoError(t, s.Trim(t.Context(), testBucket, 0))
+		testkit.NoError(t, s.Trim(t.Context(), testBucket, catalog.LogPosition{}))
 		s.stored.wantCalls()
-		testkit.NoError(t, s.Trim(t.Context(), testBucket, 9))
+		testkit.NoError(t, s.Trim(t.Context(), testBucket, catalog.AtOffset(9)))
 		s.stored.wantCalls("sync", "trim")
 		wantEqual(t, "start", s.stored.Start(), 2)
-		wantError(t, s.ReadReplica(t.Context(), testBucket, 1, nil), catalog.ErrLogOffsetOutOfRange)
+		wantError(t, s.ReadReplica(t.Context(), testBucket, catalog.AtOffset(1), nil), catalog.ErrLogOffsetOutOfRange)
 	})
 }
 
@@ -170,7 +170,7 @@ func TestTrim_FailureTakesReplicaOffline(t *testing.T) {
 		s.follow(0)
 		testkit.Must(s.copyRecords(3, 3))(t)
 		s.stored.fail(operation, errInjected)
-		wantError(t, s.Trim(t.Context(), testBucket, 1), catalog.ErrStorage)
+		wantError(t, s.Trim(t.Context(), testBucket, catalog.AtOffset(1)), catalog.ErrStorage)
 		s.wantPhase(failed)
 	})
 }
@@ -198,7 +198,7 @@ func TestTrim_WaitsForCatchUpWithinLimits(t *testing.T) {
 		pass(c.stuck)
 		s.acknowledgeUpTo(3, 2)
 		pass(c.silent)
-		testkit.NoError(t, s.Trim(t.Context(), testBucket, 9))
+		testkit.NoError(t, s.Trim(t.Context(), testBucket, catalog.AtOffset(9)))
 		wantEqual(t, "start", s.stored.Start(), c.wantStart)
 	})
 }
@@ -218,7 +218,7 @@ func TestRead_FailsIfLeaderIsDeposedWhileItWaits(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.stored.records = epochs{1}
 		s.elect(1, 5)
-		reading := inBackground(t, func() error { return s.Read(t.Context(), testRequest, 0, nil) })
+		reading := inBackground(t, func() error { return s.Read(t.Context(), testRequest, catalog.LogPosition{}, nil) })
 		s.elect(2, 6)
 		reading.wantResult(errDeposed)
 	})

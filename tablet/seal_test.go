@@ -52,9 +52,11 @@ func (f *fixture) setRetention(days string) {
 }
 
 // tier commits a lake position in the first leader epoch, in which these tests write their rows.
-func (f *fixture) tier(end catalog.LogOffset) {
+func (f *fixture) tier(end catalog.LogOffset) { f.tierAt(catalog.LogPosition{Offset: end}) }
+
+func (f *fixture) tierAt(end catalog.LogPosition) {
 	bucket := f.requests[0].Bucket
-	tiered := catalog.BucketOffset{Position: catalog.LogPosition{Offset: end}}
+	tiered := catalog.BucketOffset{Position: end}
 	f.do(catalog.CommitLakeSnapshot{
 		Table: tieredTable, ID: f.catalog().LakeSnapshot(bucket.Table).ID + 1,
 		Offsets: []catalog.LakeOffsets{

@@ -37,8 +37,9 @@ type cluster interface {
 type Server struct {
 	cfg      Config
 	client   cluster
-	store    Store      // nil with Config.Logs
 	dir      *directory // nil on shared storage
+	claims   *claims    // nil unless Config.Store is a Claimer
+	witness  witness    // only Server.run and its feed use it after the start
 	peers    peers
 	disk     diskMonitor
 	warnings warnings
@@ -48,10 +49,10 @@ type Server struct {
 	// isDraining is set once Close has stopped admitting appends.
 	isDraining atomic.Bool
 
-	changed       *bucketSet // for Changes
-	pending       *bucketSet // for the maintenance that must continue while the disk hangs
-	pendingWrites *bucketSet // for the maintenance that needs the disk
-	pendingSeals  *bucketSet // for the ends of sealed buckets
+	changed        *bucketSet // for Changes
+	pending        *bucketSet // for the maintenance that must continue while the disk hangs
+	pendingReports *bucketSet // for the logs of buckets without a leader
+	pendingSeals   *bucketSet // for the ends of sealed buckets
 
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets, deleters workpool.Pool
@@ -85,7 +86,6 @@ type Server struct {
 		buckets   map[routing.TableBucket]*bucket
 		deletions map[Deletion]*deletion
 		logs      logSet
-		origin    origin
 	}
 }
 
@@ -94,15 +94,16 @@ type Server struct {
 // after Start returns.
 //
 // ctx limits only the startup, but does not interrupt a call of LogStore.Open. Start retries while the cluster is
-// unavailable or awaits a restore. After a restore, it waits for the grace period to end. If an earlier process with
+// unavailable, awaits a restore, or has gone back to a state that is older than the data and so needs one. After a
+// restore, it waits for the grace period to end. If an earlier process with
 // the same ID was not closed, Start also waits for that process's lease to expire, which takes up to 1.5 times its
 // TTL. On Linux, it does not wait if that process used the same Dir since the machine booted, because the lock on Dir
 // then proves that it has exited.
 //
 // Start returns catalog.ErrServerIDInUse if a running server has the same ID or Dir. It returns the
 // same error if Dir is new, and the previous directory of this server ID has a bucket's only copy.
-// It returns catalog.ErrInvalidArgument if the data belongs to another cluster, or if the cluster
-// would have servers on both shared and local storage.
+// It returns catalog.ErrInvalidArgument if the data belongs to another Raft group (see Config.AdoptFrom), or if the
+// cluster would have servers on both shared and local storage.
 //
 // The caller must call Close, and must keep c open until then.
 func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
@@ -124,7 +125,6 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 		s.wg.Go(s.keepCheckpointing)
 		s.wg.Go(s.watchDisk)
 	}
-	s.wg.Go(s.keepOriginSaved)
 
 	var lastErr error // must only be read after s.done is closed
 	s.wg.Go(func() { s.stopWith(s.run(&lastErr)) })
@@ -147,7 +147,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		cfg: cfg.withDefaults(), client: c,
-		changed: newBucketSet(), pending: newBucketSet(), pendingWrites: newBucketSet(), pendingSeals: newBucketSet(),
+		changed: newBucketSet(), pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
@@ -155,8 +155,7 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s.mu.deletions = map[Deletion]*deletion{}
 	s.mu.logs = logSet{}
 	s.peers.loading = make(chan struct{}, 1)
-	s.peers.progressTimes = map[catalog.ServerID]time.Time{}
-	s.peers.evictions = map[catalog.ServerID]eviction{}
+	s.peers.conduct = map[catalog.ServerID]conduct{}
 	s.disk.running = map[*diskOperation]bool{}
 	s.warnings.wake = make(chan struct{}, 1)
 	s.warnings.texts = map[any]string{}
@@ -166,14 +165,16 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	return s
 }
 
-// openStorage chooses the store, and opens Config.Dir if the data is local.
+// openStorage opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) (err error) {
+	if claimer, ok := s.cfg.Store.(Claimer); ok {
+		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
+	}
 	if s.cfg.isShared() {
-		s.store = s.cfg.Store
 		return nil
 	}
 
-	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.mu.origin)
+	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.witness)
 	if err != nil {
 		return err
 	}

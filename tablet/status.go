@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
 )
 
 // Metrics describes a Server at one moment. Its counters start at 0 with each Start.
@@ -121,9 +122,7 @@ const (
 	topicHungDisk topic = iota
 	topicStall
 	topicCheckpoint
-	topicOrigin
 	topicLostData
-	topicKeptData
 	topicSeal
 )
 
@@ -178,6 +177,18 @@ func (w *warnings) clear(subject any) {
 	if _, ok := w.texts[subject]; ok {
 		delete(w.texts, subject)
 		wake(w.wake)
+	}
+}
+
+// clearCovered withdraws the warnings about the buckets that a deletion covers.
+func (w *warnings) clearCovered(d Deletion) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for subject := range w.texts {
+		if id, ok := subject.(routing.TableBucket); ok && d.Covers(id) {
+			delete(w.texts, subject)
+			wake(w.wake)
+		}
 	}
 }
 

@@ -186,12 +186,12 @@ func TestConfig_Limits(t *testing.T) {
 func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
 	isolateStore(t, func(t *testing.T, s *isolated) {
 		s.elect(catalog.NoServer, 5)
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
 
 		s.activation.State.Suspect = serverIDs{1}
 		s.deliver()
-		s.runRound(s.pendingWrites, true, s.maintainStored)
+		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		want := catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
 		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
 	})

@@ -60,7 +60,7 @@ func serve(ctx context.Context, o options) (err error) {
 	s := &server{dir: o.dir}
 	go s.sample(ctx)
 	cfg := tablet.Config{ID: catalog.ServerID(o.id), Addr: listener.Addr().String(), Dir: o.dir}
-	s.logs, err = replog.Start(ctx, c, cfg, s)
+	s.logs, err = replog.Start(ctx, c, replog.Config{Tablet: cfg, Store: s})
 	if err != nil {
 		return err
 	}

@@ -138,8 +138,14 @@ type store struct {
 	fleet *fleet
 }
 
+var _ tablet.Claimer = store{}
+
 // Claim accepts any cluster, because the store has no data.
-func (store) Claim(_ context.Context, record string, _ bool) (string, error) { return record, nil }
+func (store) Claim(_ context.Context, _, record string, _ bool) (string, error) { return record, nil }
+
+func (store) Claims(context.Context, string) (map[string]string, error) { return nil, nil }
+
+func (store) Release(context.Context, string) error { return nil }
 
 func (s store) Lead(_ context.Context, r tablet.Replica) error {
 	s.fleet.recordElection(r.LeaderEpoch)

@@ -23,7 +23,8 @@ import (
 //     cleared (normalize).
 //
 // To settle a bucket is to apply these rules to it. The choice among ISR members follows Apache Fluss, and
-// eligible replicas follow Kafka's KIP-966. See docs/internals/replication.md.
+// eligible replicas follow Kafka's KIP-966. A leader that has not failed is replaced as handover.go describes. See
+// docs/internals/replication.md.
 
 // serverStatus is what has happened to a server since a bucket was last settled, from best to worst.
 type serverStatus uint8
@@ -71,6 +72,8 @@ type elector struct {
 	*State
 	table  *catalog.Table
 	shared bool // the servers use shared storage, so every replica is complete
+	// hasResigned is set if the leader of the bucket at hand has stopped serving it; see handover.go.
+	hasResigned bool
 }
 
 func (s *State) elector(id catalog.TableID) elector {
@@ -117,9 +120,8 @@ func (e *elector) settle(old catalog.Bucket, since catalog.Revision) (catalog.Bu
 	// A restarted leader can be elected again, which also counts as a change.
 	leaderChanged := elected || b.Leader != old.Leader
 
-	// A request to yield is for one leader, and needs the preferred replica as its successor.
-	if leaderChanged || !slices.Contains(b.ISR, b.Replicas[0]) {
-		b.Yield = false
+	if leaderChanged {
+		b.Yield = false // it was meant for the previous leader
 	}
 	if e.shared {
 		clearRecovery(&b.BucketState)
@@ -178,15 +180,24 @@ func (e *elector) hasAbandonedHolder(b *catalog.Bucket, since catalog.Revision) 
 }
 
 // replaceLeader elects a leader for a bucket whose leader is missing or draining. The caller increments the
-// epochs. If there is no need or no candidate, it returns the unchanged bucket and false.
+// epochs. It returns false if there is no need or no candidate, or if the leader must resign first.
 func (e *elector) replaceLeader(old catalog.Bucket) (catalog.Bucket, bool) {
-	hasLeader := old.Leader != catalog.NoServer
-	if hasLeader && e.isAlive(old.Leader) {
+	if e.isAlive(old.Leader) {
 		return old, false
 	}
 
+	b, elected := e.electSuccessor(old)
+	if elected && e.mustAwait(old.Leader) {
+		old.Yield = true
+		return old, false
+	}
+	return b, elected
+}
+
+// electSuccessor applies rule 2. If there is no candidate, it returns the unchanged bucket and false.
+func (e *elector) electSuccessor(old catalog.Bucket) (catalog.Bucket, bool) {
 	b := old
-	if hasLeader {
+	if old.Leader != catalog.NoServer {
 		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) serverStatus { return draining })
 	}
 

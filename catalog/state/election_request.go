@@ -61,10 +61,9 @@ func (tx *Txn) electPreferred(edits *bucketEdits, ref catalog.BucketRef, c catal
 		return catalog.ErrIneligibleReplica
 	}
 
-	if leader, ok := tree.Get(&tx.state.servers, b.Leader); ok && leader.Resigns {
-		b.Yield = true // the leader stops first, so that two servers never write at once
-	} else {
-		promote(&b.BucketState, preferred)
+	e := tx.state.elector(ref.Table)
+	e.passLeadership(&b.BucketState, preferred)
+	if b.Leader == preferred {
 		b.LeaderEpoch++
 	}
 	edits.set(ref, b)
@@ -130,24 +129,32 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 }
 
 // shutDownServer starts to move leadership away from a server and to remove the server from the
-// ISRs. The server remains the leader of any bucket that no other server can lead.
+// ISRs. The server remains the leader of any bucket that no other server can lead, or that it has yet to resign from.
 func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
 	old, ok := tree.Get(&tx.state.servers, c.Server.V)
 	if !c.Server.Set || !ok {
 		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
+	}
+	if c.Stopped != 0 && c.Stopped != old.Incarnation {
+		return catalog.Result{}, replacedBy(old, c.Stopped)
 	}
 	if !old.Live {
 		return catalog.Result{}, noLease(old.ID, old.Incarnation, "has an expired lease")
 	}
 
 	v := *old
-	if !old.ShuttingDown {
-		v.ShuttingDown = true
+	v.ShuttingDown = true
+	if c.Stopped != 0 {
+		v.Resigns = false // there is nothing left to wait for
+	}
+
+	isRepeated := old.ShuttingDown && v.Resigns == old.Resigns
+	if !isRepeated {
 		v.Revision = tx.rev
 	}
 
 	restartFailover(&v.Failover)
-	tx.putServer(old, &v, old.ShuttingDown)
+	tx.putServer(old, &v, isRepeated)
 	tx.failOver(v.ID)
 	return catalog.Result{
 		Changed:    len(tx.changes) > 0,

@@ -640,7 +640,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 			})
 			h.try(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{{
 				Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...),
-				Resign: r.IntN(9) == 0,
+				Resign: s.Yield || r.IntN(9) == 0,
 			}}})
 		}
 

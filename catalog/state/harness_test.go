@@ -52,7 +52,8 @@ func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 	h.rev++
 	res, ev := h.tx.Apply(h.rev, h.env, cmd)
 	now := h.tx.Publish()
-	if err := errors.Join(now.Check(), checkStep(h.last, now), checkMemo(now), checkEvent(ev)); err != nil {
+	stepErr := errors.Join(checkStep(h.last, now), checkHandovers(h.last, now, cmd))
+	if err := errors.Join(now.Check(), stepErr, checkMemo(now), checkEvent(ev)); err != nil {
 		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
 	if res.Rejection.Code != catalog.Done && (ev != nil || res.Changed) {
@@ -260,6 +261,7 @@ func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
 		c.Previous = v.Incarnation
 		c.Storage = v.Storage
 		c.Resigns = v.Resigns
+		c.Replaces = v.Incarnation
 	}
 	return c
 }

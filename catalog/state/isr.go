@@ -38,6 +38,9 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 		} else {
 			changeISR(&b, ch)
 			tx.state.raiseMinISR(ch.Bucket.Table, &b)
+			if ch.Resign {
+				b = tx.resign(ch.Bucket, b)
+			}
 		}
 		edits.set(ch.Bucket, b)
 	}
@@ -58,19 +61,11 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 	b.Eligible = filter(slices.Concat(b.Eligible, b.ISR), outside)
 	b.Suspect = filter(b.Suspect, outside)
 	b.ISR = c.ISR
-	if outside(b.Replicas[0]) {
-		b.Yield = false // the preferred replica can no longer take over
-	}
-
 	if len(b.ISR) >= int(b.MinISR) {
 		b.Degraded = len(b.ISR) < len(b.Replicas)
 	}
 
 	normalize(&b.BucketState)
-	if c.Resign {
-		promote(&b.BucketState, b.Replicas[0])
-		b.LeaderEpoch++
-	}
 }
 
 // checkISR runs the same checks as Fluss, in the same order, and then checks the incarnations.
@@ -96,13 +91,6 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrFencedLeaderEpoch
 	case len(c.Added) > len(c.ISR):
 		return catalog.ErrIneligibleReplica
-	}
-
-	if c.Resign {
-		successor := b.Replicas[0]
-		if !slices.Contains(c.ISR, successor) || !tx.state.isAlive(successor) {
-			return catalog.ErrIneligibleReplica
-		}
 	}
 
 	// A follower that has registered again since it caught up may have lost its records (KIP-903).

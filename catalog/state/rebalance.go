@@ -521,7 +521,7 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 	return next
 }
 
-// canFinish reports whether the next step can complete a move.
+// canFinish reports whether the next step can complete a move, or request the resignation that it needs for that.
 func (s *State) canFinish(m catalog.Move) bool {
 	b, ok := s.settledBucket(m.Bucket)
 	if !ok || !b.Ready {

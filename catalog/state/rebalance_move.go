@@ -76,10 +76,14 @@ func unionReplicas(m *catalog.Move) []catalog.ServerID {
 	return slices.Concat(m.To, removedReplicas(m))
 }
 
-// withReplicas returns a bucket after its replicas are reduced to the given list. The first live,
-// in-sync replica in the list becomes the leader. It returns false if the bucket would lose its
-// leader, or would lose a holder while fewer than the minimum ISR of complete replicas remain.
+// withReplicas returns a bucket after its replicas are reduced to the given list. Leadership passes to the first live,
+// in-sync replica in the list. It returns false if the bucket would lose its leader or one that has yet to resign, or
+// would lose a holder while fewer than the minimum ISR of complete replicas remain.
 func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR int32) (catalog.Bucket, bool) {
+	if e.mustAwait(b.Leader) && !slices.Contains(to, b.Leader) {
+		return b, false
+	}
+
 	next := b
 	next.Replicas = to
 	next.MinISR = minISR
@@ -95,10 +99,9 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	}
 
 	if leader, ok := chooseFromISR(to, next.ISR, e.isAlive); ok {
-		next.Leader = leader
+		e.passLeadership(&next.BucketState, leader)
 	}
 
-	next.Yield = false
 	if len(next.ISR) == len(to) {
 		next.Degraded = false
 	}
@@ -134,7 +137,6 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	}
 
 	b.Replicas = union
-	b.Yield = false
 	if e.shared {
 		b, _ = e.settle(b, e.revision)
 	}
@@ -142,16 +144,16 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return next
 	}
 	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
-		if leader, ok := chooseFromISR(m.To, b.ISR, e.isAlive); ok && leader != b.Leader {
-			b.Leader = leader
+		if leader, ok := chooseFromISR(m.To, b.ISR, e.isAlive); ok {
+			e.passLeadership(&b.BucketState, leader)
 		}
 	}
 	return b
 }
 
-// afterFinish returns a bucket after its move has completed. It returns false if a new replica is
-// not yet in sync. An existing replica that is down delays the move only if too few complete
-// replicas would remain.
+// afterFinish returns a bucket after its move has completed, or has requested that a leader which it removes resign. It
+// returns false while it waits for that, or for a new replica to be in sync. An existing replica that is down delays
+// the move only if too few complete replicas would remain.
 func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket, bool) {
 	needed := filter(m.To, func(id catalog.ServerID) bool { return e.isAlive(id) || !slices.Contains(m.From, id) })
 	if moveGrows(m) { // as in State.Phase
@@ -160,11 +162,22 @@ func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket
 	if !allIn(needed, b.ISR) || awaitsRestore(&b.BucketState) {
 		return b, false
 	}
-	return e.withReplicas(b, m.To, e.minISR(len(m.To)))
+
+	minISR := e.minISR(len(m.To))
+	if next, ok := e.withReplicas(b, m.To, minISR); ok {
+		return next, true
+	}
+
+	_, onlyAwaitsLeader := e.afterResignation().withReplicas(b, m.To, minISR)
+	if !onlyAwaitsLeader || b.Yield {
+		return b, false
+	}
+	b.Yield = true
+	return b, true
 }
 
 // afterRollback returns a bucket after its move was canceled. The bucket gets its old replicas back.
-// It also keeps the new holders if it would otherwise lose its leader or too many copies.
+// It also keeps a new replica that leads it, and the new holders if it would otherwise lose too many copies.
 func (e *elector) afterRollback(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if awaitsRestore(&b.BucketState) {
 		return b
@@ -173,6 +186,12 @@ func (e *elector) afterRollback(m *catalog.Move, b catalog.Bucket) catalog.Bucke
 	if next, ok := e.withReplicas(b, m.From, minISR); ok {
 		return next
 	}
+	if e.mustAwait(b.Leader) {
+		if next, ok := e.withReplicas(b, withServer(m.From, b.Leader), minISR); ok {
+			return next
+		}
+	}
+
 	rest := filter(b.Replicas, func(id catalog.ServerID) bool {
 		mayBeNeeded := isHolder(&b.BucketState, id) || len(b.Suspect) > 0
 		return mayBeNeeded && !slices.Contains(m.From, id)

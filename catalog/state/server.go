@@ -60,6 +60,12 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
+	// Two processes that start at the same moment have both found the ID unused.
+	mayBeServing := old != nil && old.Live && old.Resigns && old.Incarnation != c.Replaces
+	if mayBeServing && c.Resigns {
+		return catalog.Result{}, replacedBy(old, c.Replaces)
+	}
+
 	v := &catalog.Server{
 		ID:            c.ID,
 		Incarnation:   serverIncarnationAt(cl.Incarnation, tx.rev),

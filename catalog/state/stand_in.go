@@ -67,13 +67,18 @@ func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.
 	if !e.isAlive(b.Leader) { // settle would have elected a live replica
 		appointee, _ = tx.nextStandIn()
 	}
+	if appointee != catalog.NoServer && e.mustAwait(b.Leader) {
+		b.Yield = true
+		b.BucketEpoch = old.BucketEpoch + 1
+		return !old.Yield
+	}
 	if appointee != catalog.NoServer {
 		demoteOne(&b.BucketState, b.Leader, draining)
 		promote(&b.BucketState, appointee)
 		b.LeaderEpoch = old.LeaderEpoch + 1
 	}
 
-	dismissed := e.dismissStandIn(b, old.Leader)
+	dismissed := e.dismissStandIn(ref, b, old.Leader)
 	if appointee == catalog.NoServer && !dismissed {
 		return false
 	}
@@ -89,10 +94,10 @@ func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.
 
 // dismissStandIn removes the former leader of a bucket if it is the last replica, and exceeds the replication
 // factor. It reports whether it did. The caller updates the epochs.
-func (e *elector) dismissStandIn(b *catalog.Bucket, former catalog.ServerID) bool {
+func (e *elector) dismissStandIn(ref catalog.BucketRef, b *catalog.Bucket, former catalog.ServerID) bool {
 	last := len(b.Replicas) - 1
 	isStandIn := e.shared && last >= int(e.table.Replication) && b.Replicas[last] == former
-	if !isStandIn || b.Leader == former {
+	if !isStandIn || b.Leader == former || e.isMoving(ref, b.Replicas) { // a move removes its own replicas
 		return false
 	}
 
@@ -110,7 +115,7 @@ func (e *bucketEdits) dismissStandIn(ref catalog.BucketRef, b *catalog.Bucket) b
 	p, _ := s.bucket(ref)
 	former, _ := p.Leader(int(ref.Bucket))
 	elector := s.elector(ref.Table)
-	return elector.dismissStandIn(b, former)
+	return elector.dismissStandIn(ref, b, former)
 }
 
 // endsOutage reports whether a registering server must stand in for the buckets that have no leader. While another

@@ -14,8 +14,8 @@ import (
 
 const epochBytes = 4
 
-// bucket is one replica: a log, and the rows that result from its committed records. It implements replog.Log and
-// tablet.Trimmer.
+// bucket is one replica: a log, and the rows that result from its committed records. It implements replog.Log,
+// replog.Applier and tablet.Trimmer.
 //
 // The tablet server calls one method of a log at a time, except that reads overlap with Sync. Requests for rows
 // arrive at any time.
@@ -152,7 +152,7 @@ func (b *bucket) Read(from catalog.LogOffset, maxBytes int) (records []replog.Re
 
 // Truncate implements replog.Log.
 func (b *bucket) Truncate(end catalog.LogOffset) error {
-	if end < b.appliedOffset() {
+	if end < b.Applied() {
 		return tablet.ErrStateAhead // an operator has accepted a loss, so the server calls Reset
 	}
 	if err := b.Sync(); err != nil {
@@ -187,9 +187,7 @@ func (t transaction) deleteRecords(from, end catalog.LogOffset) error {
 // Trim implements tablet.Trimmer. One transaction saves the rows and removes the records that they replace, so a
 // crash cannot come between the two.
 func (b *bucket) Trim(start catalog.LogOffset) error {
-	if err := b.apply(start); err != nil {
-		return err
-	}
+	start = min(start, b.Applied())
 	if err := b.Sync(); err != nil {
 		return err
 	}
@@ -221,5 +219,11 @@ func (b *bucket) Trim(start catalog.LogOffset) error {
 func (b *bucket) Close() error {
 	b.store.forget(b.id)
 	f, _, _ := b.current()
-	return f.db.Close()
+	err := f.db.Close()
+
+	// A request that still has this bucket must fail, because CatchUp only updates the one that replaces it.
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.recent = nil
+	return err
 }

@@ -29,8 +29,8 @@ type bug struct {
 
 const (
 	appendRow = `_, err := s.tablet.Append(ctx, w.Route, w.Rows...)`
-	checkRead = `if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {`
-	readRow   = `s.tablet.Server.ReadReplica(ctx, r.Route.Bucket, b.appliedOffset(), applyRecords)`
+	checkRead = `if _, err := s.tablet.CatchUp(ctx, r.Route); err != nil {`
+	readRow   = `s.tablet.CatchUpReplica(ctx, r.Route.Bucket)`
 	readRoute = `w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))`
 	putRoute  = `request[i].Route = b.Route.Request()`
 )
@@ -46,17 +46,19 @@ var bugs = []bug{
 	{
 		name:    "acknowledges before the commit",
 		checker: "lost-rows|stale-reads",
-		edits: [][2]string{{appendRow, `err := s.tablet.Check(w.Route)
+		edits: [][2]string{{appendRow, `_, err := s.tablet.CatchUp(ctx, w.Route)
 			if err == nil { go s.tablet.Append(context.Background(), w.Route, w.Rows...) }`}},
 	},
 	{
 		name:    "skips the lease check",
 		checker: "stale-reads",
 		edits: [][2]string{{checkRead, `
-			if replica, _ := s.tablet.Replica(r.Route.Bucket); replica.Leader != s.tablet.Config().ID {
+			if lease, ok := s.tablet.Lease(); ok { ownID.Store(0, lease.ID) }
+			self, _ := ownID.Load(0)
+			if replica, _ := s.tablet.Replica(r.Route.Bucket); self != replica.Leader {
 				return getResponse{}, catalog.ErrNotLeaderOrFollower
 			}
-			if err := ` + readRow + `; err != nil {`}},
+			if _, err := ` + readRow + `; err != nil {`}, {`func writeError(`, "var ownID sync.Map\nfunc writeError("}},
 	},
 	{
 		name:    "routes by the table's count without a route check",
@@ -73,8 +75,11 @@ var bugs = []bug{
 				got, _, err := s.node.Client().Partition(ctx, table, route.Name(), client.Stale())
 				if err != nil { return "" }
 				leader, _ := got.Partition.Placement.Leader(int(route.Bucket))
-				addr, _ := s.tablet.PeerAddr(ctx, leader)
-				return addr
+				servers, _, _ := s.node.Client().Servers(ctx, client.Stale())
+				for _, server := range servers {
+					if server.ID == leader { return server.Listeners[0] }
+				}
+				return ""
 			}
 			func writeError(`},
 		},
@@ -84,9 +89,9 @@ var bugs = []bug{
 		checker: "stale-reads",
 		edits: [][2]string{{
 			checkRead, `
-			if _, err := s.tablet.CheckRead(r.Route); err == nil { hasLed.Store(r.Route.Bucket, true) }
-			_, wasLeader := hasLed.Load(r.Route.Bucket)
-			if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil && !wasLeader {`,
+			_, err = s.tablet.CatchUp(ctx, r.Route)
+			if err == nil { hasLed.Store(r.Route.Bucket, true) }
+			if _, wasLeader := hasLed.Load(r.Route.Bucket); !wasLeader {`,
 		}, {`func writeError(`, "var hasLed sync.Map\nfunc writeError("}},
 	},
 }

@@ -3,12 +3,12 @@ package main
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 // tabletCollector exports the metrics of a tablet server. The node adds its own to the same registry.
 type tabletCollector struct {
-	server *tablet.Server
+	server *replog.Server
 }
 
 // Describe implements prometheus.Collector.

@@ -11,10 +11,11 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 const (
-	// batchBytes limits the records that are applied, and the rows that are copied, at a time.
+	// batchBytes limits the rows that are copied at a time.
 	batchBytes  = 512 << 10
 	copyTimeout = 10 * time.Second
 )
@@ -32,46 +33,29 @@ func (r row) encode() []byte {
 func decodeRow(data []byte) (row, error) {
 	const lengthBytes = 2
 	if len(data) < lengthBytes {
-		return row{}, fmt.Errorf("%w: a record has %d bytes", errDamaged, len(data))
+		return row{}, fmt.Errorf("a record has %d bytes, want at least %d", len(data), lengthBytes)
 	}
 	keyEnd := lengthBytes + int(binary.BigEndian.Uint16(data))
 	if keyEnd > len(data) {
-		return row{}, fmt.Errorf("%w: a record has %d bytes, but its key ends at %d", errDamaged, len(data), keyEnd)
+		return row{}, fmt.Errorf("a record has %d bytes, but its key ends at %d", len(data), keyEnd)
 	}
 	return row{Key: data[lengthBytes:keyEnd], Value: data[keyEnd:]}, nil
 }
 
-// appliedOffset returns the offset of the first record that the rows do not reflect.
-func (b *bucket) appliedOffset() catalog.LogOffset {
+// Applied implements replog.Applier.
+func (b *bucket) Applied() catalog.LogOffset {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.applied
 }
 
-// apply updates the rows with the records before end, which must be committed. It runs in calls of the tablet
-// server, so it is ordered with Truncate and Reset.
-func (b *bucket) apply(end catalog.LogOffset) error {
-	for from := b.appliedOffset(); from < end; from = b.appliedOffset() {
-		records, err := b.Read(from, batchBytes)
-		if err != nil {
-			return err
-		}
-
-		for _, r := range records[:min(len(records), int(end-from))] {
-			if err := b.applyRecord(r.Data); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func (b *bucket) applyRecord(data []byte) error {
+// Apply implements replog.Applier.
+func (b *bucket) Apply(record replog.Record) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if isMarker := len(data) == 0; !isMarker {
-		r, err := decodeRow(data)
+	if isMarker := len(record.Data) == 0; !isMarker {
+		r, err := decodeRow(record.Data)
 		if err != nil {
 			return err
 		}
@@ -81,7 +65,7 @@ func (b *bucket) applyRecord(data []byte) error {
 	return nil
 }
 
-// get returns the value of a key, as of the last call of apply.
+// get returns the value of a key, as of the last call of Apply.
 func (b *bucket) get(key []byte) (value []byte, found bool, err error) {
 	b.mu.Lock()
 	f := b.file

@@ -75,12 +75,12 @@ func run(ctx context.Context, cfg config) (err error) {
 	store := newStore(cfg.tabletDir, peers)
 	settings := tablet.Config{ID: cfg.serverID, Addr: cfg.addr, Dir: cfg.tabletDir, TTL: cfg.ttl, Logger: cfg.logger}
 	settings.AdoptFrom = cfg.adoptFrom
-	buckets, err := replog.Start(ctx, node.Client(), settings, store)
+	buckets, err := replog.Start(ctx, node.Client(), replog.Config{Tablet: settings, Store: store})
 	if err != nil {
 		return err
 	}
 	defer buckets.Close() //nolint:errcheck // serve has closed it, unless the startup failed
-	registry.MustRegister(tabletCollector{server: buckets.Server})
+	registry.MustRegister(tabletCollector{server: buckets})
 
 	router, err := openTable(ctx, node.Client(), cfg.logger)
 	if err != nil {

@@ -21,7 +21,6 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
 
@@ -246,25 +245,20 @@ func (s *service) getLocal(ctx context.Context, r getRequest) (getResponse, erro
 		return getResponse{}, err
 	}
 
-	// Read checks the lease and the route. Afterward, the rows include every write that has been acknowledged.
-	if err := s.tablet.Server.Read(ctx, r.Route, b.appliedOffset(), applyRecords); err != nil {
+	// CatchUp checks the lease and the route. Afterward, the rows include every write that has been acknowledged.
+	if _, err := s.tablet.CatchUp(ctx, r.Route); err != nil {
 		return getResponse{}, err
 	}
 
 	value, found, err := b.get(r.Key)
 	if err != nil {
-		return getResponse{}, s.reportDamage(ctx, r.Route.Bucket, b, err)
+		return getResponse{}, s.reportDamage(r.Route.Bucket, err)
 	}
 	return getResponse{Value: value, Found: found}, nil
 }
 
-// applyRecords is a tablet.ReadFunc that updates the rows of a bucket.
-func applyRecords(log tablet.Log, _, end catalog.LogOffset) error {
-	return replog.Unwrap(log).(*bucket).apply(end)
-}
-
 // copyRows serves a follower that is too far behind to catch up from the log.
-func (s *service) copyRows(ctx context.Context, r copyRequest) (copyResponse, error) {
+func (s *service) copyRows(_ context.Context, r copyRequest) (copyResponse, error) {
 	b, err := s.store.find(r.Bucket)
 	if err != nil {
 		return copyResponse{}, err
@@ -272,17 +266,16 @@ func (s *service) copyRows(ctx context.Context, r copyRequest) (copyResponse, er
 
 	page, err := b.savedRows(r.After)
 	if err != nil {
-		return copyResponse{}, s.reportDamage(ctx, r.Bucket, b, err)
+		return copyResponse{}, s.reportDamage(r.Bucket, err)
 	}
 	return page, nil
 }
 
-// reportDamage passes an error to the tablet server by failing a read of the log. The server then hands the bucket
-// over, and rebuilds its replica from another one.
-func (s *service) reportDamage(ctx context.Context, id routing.TableBucket, b *bucket, cause error) error {
+// reportDamage returns the error for a failed read of the rows. If the file is damaged, the tablet server hands the
+// bucket over, and rebuilds its replica from another one.
+func (s *service) reportDamage(id routing.TableBucket, cause error) error {
 	if errors.Is(cause, errDamaged) {
-		fail := func(tablet.Log, catalog.LogOffset, catalog.LogOffset) error { return cause }
-		_ = s.tablet.Server.ReadReplica(ctx, id, b.Start(), fail) // it fails in any case
+		s.tablet.ReportDamage(id, cause)
 	}
 	return fmt.Errorf("%w: %w", catalog.ErrStorage, cause)
 }
@@ -308,13 +301,14 @@ func (s *service) trim(id routing.TableBucket, b *bucket, retained catalog.LogOf
 	ctx, cancel := context.WithTimeout(context.Background(), trimInterval)
 	defer cancel()
 
-	if err := s.tablet.Server.ReadReplica(ctx, id, b.appliedOffset(), applyRecords); err != nil {
+	applied, err := s.tablet.CatchUpReplica(ctx, id)
+	if err != nil {
 		return err
 	}
-	if applied := b.appliedOffset(); applied-b.Start() >= 2*retained {
-		return s.tablet.Trim(ctx, id, applied-retained)
+	if applied.Offset-b.Start() < 2*retained {
+		return nil
 	}
-	return nil
+	return s.tablet.Trim(ctx, id, catalog.AtOffset(applied.Offset-retained))
 }
 
 // peerHandler maps the body of a request to the body of a response.
@@ -343,7 +337,7 @@ func (s *service) forPeers(handle peerHandler) http.Handler {
 			return
 		}
 
-		request, err := io.ReadAll(http.MaxBytesReader(w, r.Body, replog.MaxMessageBytes))
+		request, err := io.ReadAll(http.MaxBytesReader(w, r.Body, replog.DefaultMaxMessageBytes))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return

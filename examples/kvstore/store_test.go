@@ -10,31 +10,47 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
-	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
 
 func TestStore(t *testing.T) {
-	err := stavetest.TestLogStore(t.TempDir(), stavetest.LogStoreAccess{
-		Open: func(dir string) (tablet.LogStore, error) { return replog.Adapt(newStore(dir, nil)), nil },
-		Append: func(log tablet.Log, epoch catalog.LeaderEpoch, value []byte) error {
-			data := row{Key: []byte("key"), Value: value}.encode()
-			return replog.Unwrap(log).Append([]replog.Record{{Epoch: epoch, Data: data}})
-		},
-		Read: func(log tablet.Log, offset catalog.LogOffset) ([]byte, error) {
-			records, err := replog.Unwrap(log).Read(offset, 1)
-			if err != nil {
-				return nil, err
-			}
-			r, err := decodeRow(records[0].Data)
-			return r.Value, err
-		},
+	err := stavetest.TestReplogStore(t.TempDir(), stavetest.ReplogStoreAccess{
+		Open:   func(dir string) (replog.Store, error) { return newStore(dir, nil), nil },
+		Encode: func(text []byte) []byte { return row{Key: []byte("key"), Value: text}.encode() },
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// applyAll updates the rows as if the whole log were committed.
+func (b *bucket) applyAll() error {
+	for b.Applied() < b.End() {
+		records, err := b.Read(b.Applied(), 1)
+		if err != nil {
+			return err
+		}
+		if err := b.Apply(records[0]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A request can find a bucket just before the tablet server opens it again.
+func TestStore_ClosedBucketHasNoRows(t *testing.T) {
+	b := must(newStore(t.TempDir(), nil).Open(routing.TableBucket{})).(*bucket)
+	if err := b.Apply(replog.Record{Data: row{Key: []byte("a"), Value: []byte("old")}.encode()}); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	if value, _, err := b.get([]byte("a")); err == nil {
+		t.Errorf("get = %q, want an error", value)
 	}
 }
 
@@ -49,6 +65,9 @@ func TestStore_FlippedBitAnywhere(t *testing.T) {
 		if err := b.Append([]replog.Record{{Data: rowAt(i).encode()}}); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := b.applyAll(); err != nil {
+		t.Fatal(err)
 	}
 	if err := b.Trim(count - 10); err != nil {
 		t.Fatal(err)
@@ -81,7 +100,7 @@ func TestStore_FlippedBitAnywhere(t *testing.T) {
 			t.Fatalf("byte %d: the log ends at %d, want %d", position, damaged.End(), count)
 		}
 
-		err = damaged.apply(count)
+		err = damaged.applyAll()
 		for i := 0; i < count && err == nil; i++ {
 			var value []byte
 			value, _, err = damaged.get(rowAt(i).Key)
@@ -104,7 +123,7 @@ func TestStore_LeadsRightAfterCopy(t *testing.T) {
 		if err := b.Append([]replog.Record{{Data: data}}); err != nil {
 			t.Fatal(err)
 		}
-		if err := b.apply(b.End()); err != nil {
+		if err := b.applyAll(); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -24,10 +24,7 @@ const (
 	// maxQueuedBytes limits the shipments that wait for the disk. Each fetcher can hold one more response.
 	maxQueuedBytes = 16 << 20
 	// maxWriters limits the logs that are written and synced at a time.
-	maxWriters = 64
-	// maxReplies is the number of replies that fit in a request.
-	maxReplies = (MaxMessageBytes - headerBytes) / itemBytes
-
+	maxWriters   = 64
 	firstBackoff = 10 * time.Millisecond
 	// quietFailures is the number of consecutive failures that are normal while a leader starts or stops.
 	quietFailures = 7
@@ -50,7 +47,8 @@ type follower struct {
 
 func newFollower(s *Server) *follower {
 	return &follower{
-		server: s, cfg: s.Config(), queued: semaphore.NewWeighted(maxQueuedBytes), writers: workpool.Pool{Limit: maxWriters},
+		server: s, cfg: s.cfg.Tablet,
+		queued: semaphore.NewWeighted(maxQueuedBytes), writers: workpool.Pool{Limit: maxWriters},
 		byLeader: map[catalog.ServerID]*fetcher{}, byBucket: map[routing.TableBucket]*fetcher{},
 	}
 }
@@ -142,14 +140,14 @@ func (f *fetcher) run(ctx context.Context) {
 // resolve updates the leader's address. It keeps a known one if the cluster does not respond promptly.
 func (f *fetcher) resolve(ctx context.Context, addr *string) error {
 	if *addr == "" {
-		first, err := f.server.PeerAddr(ctx, f.leader)
+		first, err := f.server.tablet.PeerAddr(ctx, f.leader)
 		*addr = first
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, f.cfg.MaxLag/4)
 	defer cancel()
-	if latest, err := f.server.PeerAddr(ctx, f.leader); err == nil {
+	if latest, err := f.server.tablet.PeerAddr(ctx, f.leader); err == nil {
 		*addr = latest
 	}
 	return nil
@@ -177,7 +175,7 @@ func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 	for {
 		start := time.Now()
 		req.Poll++
-		req.MaxBytes = MaxMessageBytes >> (2 * f.timeouts)
+		req.MaxBytes = int32(f.server.cfg.MaxMessageBytes >> (2 * f.timeouts))
 		res, err := f.call(ctx, addr, &req, wait+f.cfg.MaxLag/4<<f.timeouts)
 		if err != nil {
 			return err
@@ -201,8 +199,8 @@ func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 }
 
 func (f *fetcher) apply(sh *shipment) {
-	write := func(log tablet.Log) error { return unwrap(log).append(sh.Records) }
-	_, err := f.server.Apply(context.Background(), sh.Instruction, write)
+	write := func(log tablet.Log) error { return unwrap(log).appendInCallback(sh.Records) }
+	_, err := f.server.tablet.Apply(context.Background(), sh.Instruction, write)
 	if sh.needsReply() {
 		// After an error, an unchanged position would make the leader repeat the instruction without a pause.
 		f.queueReply(sh.Instruction.Bucket, pendingReply{finished: true, withPosition: err == nil})
@@ -227,7 +225,7 @@ func (f *fetcher) takeReplies() (replies []reply) {
 
 	for id, p := range pending {
 		r := reply{Bucket: id, Finished: p.finished}
-		if pos, err := f.server.Position(id); err == nil && p.withPosition {
+		if pos, err := f.server.tablet.Position(id); err == nil && p.withPosition {
 			r.Position = catalog.Some(pos)
 		}
 		if r.Finished || r.Position.Set {
@@ -238,6 +236,7 @@ func (f *fetcher) takeReplies() (replies []reply) {
 }
 
 func (f *fetcher) sendReplies(ctx context.Context, addr string, req request, timeout time.Duration) error {
+	maxReplies := (f.server.cfg.MaxMessageBytes - headerBytes) / itemBytes
 	for {
 		for batch := range slices.Chunk(f.takeReplies(), maxReplies) {
 			req.Replies = batch
@@ -265,7 +264,7 @@ func (f *fetcher) call(ctx context.Context, addr string, req *request, timeout t
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errTimeout)
 	defer cancel()
 
-	data, err = f.server.store.Fetch(ctx, addr, data)
+	data, err = f.server.cfg.Store.Fetch(ctx, addr, data)
 	if ctx.Err() != nil {
 		return response{}, context.Cause(ctx)
 	}

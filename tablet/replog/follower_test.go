@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -77,7 +77,8 @@ func runFetcher(t *testing.T, outcomes ...pollOutcome) *scriptedLeader {
 	synctest.Test(t, func(t *testing.T) {
 		leader.done = make(chan struct{})
 		cfg := tablet.Config{ID: 1, Addr: "s:1", Dir: t.TempDir(), MaxLag: maxLag}
-		s := testkit.Must(Start(t.Context(), stavetest.NewCluster(t, 1).Client(), cfg, leader))(t)
+		cluster := testcluster.Start(t, testcluster.Options{Size: 1})
+		s := testkit.Must(Start(t.Context(), cluster.Client(), Config{Tablet: cfg, Store: leader}))(t)
 		defer s.Close()
 
 		f := newFollower(s)
@@ -113,7 +114,7 @@ func TestFetcher_RequestsLessAndWaitsLongerAfterTimeout(t *testing.T) {
 		sizes = append(sizes, poll.MaxBytes)
 	}
 
-	const full = MaxMessageBytes
+	const full = DefaultMaxMessageBytes
 	if want := []int32{full, full, full / 4, full / 16, full}; !slices.Equal(sizes, want) {
 		t.Errorf("sizes = %v, want %v", sizes, want)
 	}

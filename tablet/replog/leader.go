@@ -23,7 +23,7 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 	if err := codec.Unmarshal(data, &req); err != nil {
 		return nil, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: "invalid fetch request: " + err.Error()}
 	}
-	if id := s.Config().ID; req.Leader != id {
+	if id := s.cfg.Tablet.ID; req.Leader != id {
 		return nil, fmt.Errorf("the request is for tablet server %d, but this is server %d", req.Leader, id)
 	}
 
@@ -34,7 +34,7 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 	}
 	for _, r := range req.Replies {
 		if r.Position.Set {
-			_ = s.Acknowledge(ctx, r.Position.V) // a server that has yet to lead will probe the follower
+			_ = s.tablet.Acknowledge(ctx, r.Position.V) // a server that has yet to lead will probe the follower
 		}
 
 		// A hung log never finishes its instruction. Without further probes, its whole server would seem to be stalled.
@@ -73,8 +73,8 @@ func (s *Server) servePoll(ctx context.Context, o *outbox, req *request) respons
 
 // collect prepares instructions until there are no more, or the response is full or overdue.
 func (s *Server) collect(ctx context.Context, o *outbox, req *request) (res response) {
-	deadline := time.Now().Add(s.Config().MaxLag / 10) // thousands of reads can take longer than a poll may
-	room := min(int(req.MaxBytes), MaxMessageBytes) - headerBytes
+	deadline := time.Now().Add(s.cfg.Tablet.MaxLag / 10) // thousands of reads can take longer than a poll may
+	room := min(int(req.MaxBytes), s.cfg.MaxMessageBytes) - headerBytes
 	for room > itemBytes && ctx.Err() == nil {
 		id, ok := o.take(req.Session)
 		if !ok {
@@ -82,11 +82,13 @@ func (s *Server) collect(ctx context.Context, o *outbox, req *request) (res resp
 		}
 
 		var sh shipment
-		var err error
-		sh.Instruction, err = s.Prepare(ctx, id, o.follower, func(log tablet.Log, from, end catalog.LogOffset) (err error) {
-			sh.Records, err = unwrap(log).read(from, end, room-itemBytes)
+		read := func(log tablet.Log, from, end catalog.LogOffset) (err error) {
+			sh.Records, err = unwrap(log).readInCallback(from, end, room-itemBytes)
 			return err
-		})
+		}
+
+		var err error
+		sh.Instruction, err = s.tablet.Prepare(ctx, id, o.follower, read)
 		if err != nil || sh.Instruction.Action == tablet.ActionNone {
 			o.finish(id)
 			continue

@@ -16,14 +16,19 @@ type Store interface {
 	Open(routing.TableBucket) (Log, error)
 	Delete(ctx context.Context, d tablet.Deletion) error
 
-	// Fetch passes the request to [Server.ServeFetch] on the server whose Config.Addr is addr, and returns the
-	// response. Any transport works that allows two concurrent calls, and errors need not keep their type. Fetch must
-	// return when ctx is done. A call waits for up to half of Config.MaxLag if there are no new records.
+	// Fetch passes the request to [Server.ServeFetch] on the server whose address is addr, and returns the
+	// response. Any transport works that allows two concurrent calls and messages of Config.MaxMessageBytes. Errors
+	// need not keep their type. Fetch must return when ctx is done. A call waits for up to half of
+	// tablet.Config.MaxLag if there are no new records.
 	Fetch(ctx context.Context, addr string, request []byte) (response []byte, err error)
 }
 
-// Log is one replica of a bucket. The rules of [tablet.Log] apply: Sync may overlap with Read and End, and no other
-// calls overlap. To remove old records, also implement [tablet.Trimmer].
+// Log is one replica of a bucket: a sequence of records with consecutive offsets, starting at 0. Sync may overlap with
+// Read and End, and no other calls overlap. To remove old records, also implement [tablet.Trimmer], and to derive
+// state from the rows, [Applier]. Package stavetest tests an implementation.
+//
+// An error from these methods means that the storage has failed, and takes the replica offline until it is repaired.
+// They must therefore accept any row, and must not call the Server.
 type Log interface {
 	// Read returns consecutive records, starting at an offset below End. It returns at least one
 	// record, and should stop when their data reaches maxBytes. The caller does not modify them, and
@@ -32,11 +37,24 @@ type Log interface {
 	// Append adds records at the end. The log may keep their Data.
 	Append([]Record) error
 
-	// These are the methods of tablet.Log.
+	// End returns the offset of the next record.
 	End() catalog.LogOffset
+	// Truncate removes the records at and after the given offset; see [tablet.Log].
 	Truncate(end catalog.LogOffset) error
+	// Sync makes the log survive a power failure. For a new file, that includes its directory entry.
 	Sync() error
 	Close() error
+}
+
+// Applier is implemented by a [Log] that derives state from its rows, such as a key-value map. [Server.CatchUp] calls
+// it. These calls overlap with no method of the log but Sync, so they are ordered with Truncate and Reset.
+type Applier interface {
+	// Applied returns the offset of the first record that the state does not reflect. It must not be below the start
+	// of the log.
+	Applied() catalog.LogOffset
+	// Apply updates the state with the committed record at that offset, which may be a marker, and advances the
+	// offset by 1. Its error is returned by CatchUp, and has no effect on the replica; see [Server.ReportDamage].
+	Apply(Record) error
 }
 
 // Record is an entry of a log. The log must store both fields.
@@ -48,6 +66,8 @@ type Record struct {
 }
 
 // Adapt returns the tablet.Config.Logs for a store; see [Attach].
+//
+// Unstable: only Stave's own packages may use this function.
 func Adapt(store Store) tablet.LogStore { return adaptedStore{store} }
 
 type adaptedStore struct{ Store }
@@ -58,31 +78,35 @@ func (s adaptedStore) Open(id routing.TableBucket) (tablet.Log, error) {
 		return nil, err
 	}
 	if trimmer, ok := log.(tablet.Trimmer); ok {
-		return trimmableLog{adaptedLog{log}, trimmer}, nil
+		return trimmableLog{adaptedLog: &adaptedLog{Log: log}, Trimmer: trimmer}, nil
 	}
-	return adaptedLog{log}, nil
+	return &adaptedLog{Log: log}, nil
 }
 
 // adaptedLog implements tablet.Log.
-type adaptedLog struct{ Log }
+type adaptedLog struct {
+	Log
+	ioErr error // the result of TakeIOError
+}
 
 type trimmableLog struct {
-	adaptedLog
+	*adaptedLog
 	tablet.Trimmer
 }
 
-// Unwrap returns the Log that Store.Open returned, given the log that package tablet passes to a callback. Use it to
-// call tablet.Server.Read directly, and for stavetest.TestLogStore. It panics unless the log comes from Adapt.
+// Unwrap returns the Log that Store.Open returned, given a log from [Adapt]. It panics for any other log.
+//
+// Unstable: only Stave's own packages may use this function.
 func Unwrap(log tablet.Log) Log { return unwrap(log).Log }
 
-func unwrap(log tablet.Log) adaptedLog {
+func unwrap(log tablet.Log) *adaptedLog {
 	if t, ok := log.(trimmableLog); ok {
 		return t.adaptedLog
 	}
-	return log.(adaptedLog) // the only other result of adaptedStore.Open
+	return log.(*adaptedLog) // the only other result of adaptedStore.Open
 }
 
-func (l adaptedLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) {
+func (l *adaptedLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) {
 	records, err := l.read(offset, offset+1, 1)
 	if err != nil {
 		return 0, err
@@ -90,11 +114,29 @@ func (l adaptedLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, erro
 	return records[0].Epoch, nil
 }
 
-func (l adaptedLog) AppendMarker(epoch catalog.LeaderEpoch) error {
+func (l *adaptedLog) AppendMarker(epoch catalog.LeaderEpoch) error {
 	return l.append([]Record{{Epoch: epoch}})
 }
 
-func (l adaptedLog) append(records []Record) error {
+func (l *adaptedLog) TakeIOError() error {
+	err := l.ioErr
+	l.ioErr = nil
+	return err
+}
+
+// appendInCallback is like append, and records the error for TakeIOError.
+func (l *adaptedLog) appendInCallback(records []Record) error {
+	l.ioErr = l.append(records)
+	return l.ioErr
+}
+
+// readInCallback is like read, and records the error for TakeIOError.
+func (l *adaptedLog) readInCallback(from, end catalog.LogOffset, maxBytes int) (records []Record, err error) {
+	records, l.ioErr = l.read(from, end, maxBytes)
+	return records, l.ioErr
+}
+
+func (l *adaptedLog) append(records []Record) error {
 	if len(records) == 0 {
 		return nil
 	}
@@ -110,7 +152,7 @@ func (l adaptedLog) append(records []Record) error {
 }
 
 // read returns as many records of a range as fit in maxBytes of a message, but at least one.
-func (l adaptedLog) read(from, end catalog.LogOffset, maxBytes int) (records []Record, err error) {
+func (l *adaptedLog) read(from, end catalog.LogOffset, maxBytes int) (records []Record, err error) {
 	for from < end && maxBytes > 0 {
 		batch, err := l.Read(from, maxBytes)
 		if err != nil {

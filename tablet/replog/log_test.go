@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -76,13 +77,13 @@ func TestAdapt_KeepsLogAndItsErrors(t *testing.T) {
 func TestAdapt_DetectsFaultyLog(t *testing.T) {
 	l := newSliceLog("a")
 	l.isFaulty = true
-	if _, err := (adaptedLog{l}).read(0, 1, MaxMessageBytes); err == nil {
+	if _, err := (&adaptedLog{Log: l}).read(0, 1, DefaultMaxMessageBytes); err == nil {
 		t.Error("read() succeeded without a record")
 	}
-	if err := (adaptedLog{l}).append(make([]Record, 2)); err == nil {
+	if err := (&adaptedLog{Log: l}).append(make([]Record, 2)); err == nil {
 		t.Error("append() succeeded although a record is missing")
 	}
-	if err := (adaptedLog{l}).append(nil); err != nil {
+	if err := (&adaptedLog{Log: l}).append(nil); err != nil {
 		t.Errorf("append() without records = %v", err)
 	}
 }
@@ -97,11 +98,12 @@ func TestRead_StopsAtEndOrSizeLimit(t *testing.T) {
 		{5, 2*size - 1, 1},
 		{5, 2 * size, 2},
 		{5, 3 * size, 3},
-		{3, MaxMessageBytes, 3},
-		{5, MaxMessageBytes, 5},
+		{3, DefaultMaxMessageBytes, 3},
+		{5, DefaultMaxMessageBytes, 5},
 	}
 	for _, c := range cases {
-		records, err := adaptedLog{newSliceLog("abcde")}.read(0, c.end, c.maxBytes)
+		log := &adaptedLog{Log: newSliceLog("abcde")}
+		records, err := log.read(0, c.end, c.maxBytes)
 		if err != nil || len(records) != c.want {
 			t.Errorf("read(0, %d, %d) returned %d records, %v; want %d", c.end, c.maxBytes, len(records), err, c.want)
 		}
@@ -128,30 +130,45 @@ func TestScan_ReturnsRowsAndNextOffset(t *testing.T) {
 
 		// Another record is committed after each batch, which must not prolong the scan.
 		committed := catalog.LogOffset(3)
-		next, err := scan(0, visit, func(from catalog.LogOffset, read tablet.ReadFunc) error {
+		next, err := scan(catalog.LogPosition{}, visit, func(from catalog.LogPosition, read tablet.ReadFunc) error {
 			committed++
-			readErr := read(adaptedLog{newSliceLog("a b cd")}, from, committed)
+			readErr := read(&adaptedLog{Log: newSliceLog("a b cd")}, from.Offset, committed)
 			return errors.Join(readErr, c.err)
 		})
-		if !errors.Is(err, c.err) || next != c.wantNext || !slices.Equal(got, c.want) {
-			t.Errorf("%s: scan() visited %v, and returned %d, %v; want %v and %d", name, got, next, err, c.want, c.wantNext)
+		if !errors.Is(err, c.err) || next.Offset != c.wantNext || !slices.Equal(got, c.want) {
+			t.Errorf("%s: scan() visited %v, and returned %s, %v; want %v and %d", name, got, next, err, c.want, c.wantNext)
 		}
 	}
 }
 
-func TestStart_RequiresOnlyStore(t *testing.T) {
+func TestConfig_Validate(t *testing.T) {
 	store := newSliceLog("")
 	cases := map[string]struct {
-		cfg   tablet.Config
-		store Store
+		change  func(*Config)
+		invalid string // the field that the error names
 	}{
-		"no store":     {},
-		"Config.Logs":  {tablet.Config{Logs: Adapt(store)}, store},
-		"Config.Store": {tablet.Config{Store: tablet.SharedStore{}}, store},
+		"defaults":         {func(*Config) {}, ""},
+		"smallest message": {func(c *Config) { c.MaxMessageBytes = minMessageBytes }, ""},
+		"largest message":  {func(c *Config) { c.MaxMessageBytes = maxMessageBytes }, ""},
+		"small message":    {func(c *Config) { c.MaxMessageBytes = minMessageBytes - 1 }, "Config.MaxMessageBytes"},
+		"large message":    {func(c *Config) { c.MaxMessageBytes = maxMessageBytes + 1 }, "Config.MaxMessageBytes"},
+		"no store":         {func(c *Config) { c.Store = nil }, "Config.Store is nil"},
+		"no directory":     {func(c *Config) { c.Tablet.Dir = "" }, "Config.Dir"},
+		"tablet's logs":    {func(c *Config) { c.Tablet.Logs = Adapt(store) }, "Config.Tablet"},
+		"tablet's store":   {func(c *Config) { c.Tablet.Store = tablet.SharedStore{} }, "Config.Tablet"},
 	}
 	for name, c := range cases {
-		if _, err := Start(t.Context(), nil, c.cfg, c.store); err == nil || !strings.HasPrefix(err.Error(), "replog:") {
-			t.Errorf("%s: Start() = %v, want an error about the store", name, err)
-		}
+		t.Run(name, func(t *testing.T) {
+			cfg := Config{Tablet: tablet.Config{Addr: "s:1", Dir: t.TempDir()}, Store: store}
+			c.change(&cfg)
+			if c.invalid == "" {
+				testkit.NoError(t, cfg.Validate())
+				return
+			}
+
+			if _, err := Start(t.Context(), nil, cfg); err == nil || !strings.Contains(err.Error(), c.invalid) {
+				t.Errorf("Start() = %v, want an error about %s", err, c.invalid)
+			}
+		})
 	}
 }

@@ -6,10 +6,6 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// MaxMessageBytes limits the size of a request or response. The only exception is a response with a single
-// record, which is at most 256 bytes larger than its row.
-const MaxMessageBytes = 1 << 20
-
 // These constants are upper limits of the encoded sizes, without the rows.
 const (
 	headerBytes = 64

@@ -1,24 +1,29 @@
-// Package replog is a reference implementation of log replication on the public API of package tablet. The
-// application stores records and carries opaque messages:
+// Package replog runs a tablet server that replicates a log for each of its buckets. It is the usual way to keep rows
+// on local disks. The application implements a [Store], which keeps records and carries opaque messages:
 //
-//	ts, err := replog.Start(ctx, c, tablet.Config{ID: 1, Addr: addr, Dir: dir}, myStore)
+//	ts, err := replog.Start(ctx, c, replog.Config{
+//		Tablet: tablet.Config{ID: 1, Addr: addr, Dir: dir},
+//		Store:  myStore,
+//	})
 //	defer ts.Close()
 //
 //	offset, err := ts.Append(ctx, req, row) // returns when the row is committed
-//	next, err := ts.Read(ctx, req, 0, func(offset catalog.LogOffset, row []byte) bool { ... })
+//	next, err := ts.Read(ctx, req, catalog.LogPosition{}, func(offset catalog.LogOffset, row []byte) bool { ... })
+//
+// Serve [Server.ServeFetch] at that address. req is the [routing.Route.Request] of a route from [client.Router.Do].
+// Package [tablet] describes the guarantees.
 //
 // Followers fetch. For each server that leads any of its buckets, a follower has one poll for instructions in flight,
 // and at most one request with positions. It stops polling while 16 MiB of responses wait for its disk.
 //
-// This package is unstable: its API and its messages may change in any release.
+// This package is stable.
 package replog
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
@@ -27,45 +32,90 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// Server is a tablet server that copies its logs. It is the caller of the embedded server's Changes, Prepare, Apply
-// and Acknowledge methods. Its methods are safe for concurrent use.
+// DefaultMaxMessageBytes is the default of Config.MaxMessageBytes.
+const DefaultMaxMessageBytes = 1 << 20
+
+const (
+	// minMessageBytes leaves room for a record after timeouts have reduced the size of a response.
+	minMessageBytes = 16 << 10
+	maxMessageBytes = 1 << 30
+	// rowOverheadBytes is what a message with a single row needs besides that row.
+	rowOverheadBytes = 256
+)
+
+// Config configures a Server.
+type Config struct {
+	// Tablet configures the tablet server. Addr and Dir are required, and Logs and Store must be nil.
+	Tablet tablet.Config
+	// Store is required.
+	Store Store
+	// MaxMessageBytes is the largest request or response that Store.Fetch can carry, from 16 KiB to 1 GiB. A row may
+	// have 256 bytes less. It must be the same on all servers, and must not be lowered while the logs have larger rows.
+	// The default is DefaultMaxMessageBytes.
+	MaxMessageBytes int
+}
+
+// Validate reports all invalid fields. Start calls it.
+func (c Config) Validate() error {
+	var errs []error
+	if c.Store == nil {
+		errs = append(errs, errors.New("replog: Config.Store is nil, want the storage of the logs"))
+	}
+	if c.Tablet.Logs != nil || c.Tablet.Store != nil {
+		errs = append(errs, errors.New("replog: Config.Tablet has Logs or a Store, want neither; use Config.Store"))
+	}
+	if n := c.MaxMessageBytes; n != 0 && (n < minMessageBytes || n > maxMessageBytes) {
+		errs = append(errs,
+			fmt.Errorf("replog: Config.MaxMessageBytes is %d, want %d to %d", n, minMessageBytes, maxMessageBytes))
+	}
+
+	return errors.Join(append(errs, c.tabletConfig().Validate())...)
+}
+
+func (c Config) tabletConfig() tablet.Config {
+	cfg := c.Tablet
+	cfg.Logs = Adapt(c.Store)
+	cfg.Store = nil
+	return cfg
+}
+
+// Server is a running tablet server that replicates its logs. Its methods are safe for concurrent use.
 type Server struct {
-	*tablet.Server
-	store Store
-	wg    sync.WaitGroup
+	tablet *tablet.Server
+	cfg    Config
+	wg     sync.WaitGroup
 
 	mu       sync.Mutex
 	outboxes map[catalog.ServerID]*outbox // by follower
 }
 
-// Start is like [tablet.Start], with the logs in store. Config.Logs and Config.Store must be nil.
-func Start(ctx context.Context, c *client.Client, cfg tablet.Config, store Store) (*Server, error) {
-	if cfg.Logs != nil || cfg.Store != nil || store == nil {
-		return nil, errors.New("replog: pass a store, and leave Config.Logs and Config.Store nil")
+// Start is like [tablet.Start], and also starts the replication.
+func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, err
 	}
 
-	cfg.Logs = Adapt(store)
-	ts, err := tablet.Start(ctx, c, cfg)
+	ts, err := tablet.Start(ctx, c, cfg.tabletConfig())
 	if err != nil {
 		return nil, err
 	}
-	return Attach(ts), nil
+	return Attach(ts, cfg.MaxMessageBytes), nil
 }
 
-// Attach starts copying the logs of a running tablet server. It panics unless that server's Config.Logs is a result of
+// Attach starts the replication of a running tablet server. It panics unless that server's Config.Logs is a result of
 // [Adapt].
-func Attach(ts *tablet.Server) *Server {
-	logs := ts.Config().Logs.(adaptedStore)
-	s := &Server{Server: ts, store: logs.Store, outboxes: map[catalog.ServerID]*outbox{}}
+//
+// Unstable: only Stave's own packages may use this function.
+func Attach(ts *tablet.Server, maxMessageBytes int) *Server {
+	cfg := Config{
+		Tablet:          ts.Config(),
+		Store:           ts.Config().Logs.(adaptedStore).Store,
+		MaxMessageBytes: cmp.Or(maxMessageBytes, DefaultMaxMessageBytes),
+	}
+
+	s := &Server{tablet: ts, cfg: cfg, outboxes: map[catalog.ServerID]*outbox{}}
 	s.wg.Go(s.dispatch)
 	return s
-}
-
-// Close is like [tablet.Server.Close]. Keep the transport running until it returns.
-func (s *Server) Close() error {
-	err := s.Server.Close()
-	s.wg.Wait()
-	return err
 }
 
 // dispatch passes each change to the peers that it concerns, until the server stops.
@@ -74,10 +124,11 @@ func (s *Server) dispatch() {
 	defer f.close()
 
 	for {
-		changes, err := s.Changes(context.Background())
+		changes, err := s.tablet.Changes(context.Background())
 		if err != nil {
 			return
 		}
+
 		for _, change := range changes {
 			f.update(&change)
 			for _, id := range change.Due {
@@ -87,75 +138,36 @@ func (s *Server) dispatch() {
 	}
 }
 
-// Append adds one or more rows, which must not be empty, and returns the offset of the first once they are
-// committed. It copies the rows. The errors are those of [tablet.Server.Append].
-func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
-	if len(rows) == 0 {
-		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "Append has 0 rows, want at least 1"}
-	}
-
-	records := make([]Record, len(rows))
-	for i, row := range rows {
-		if len(row) == 0 {
-			return 0, &catalog.Error{
-				Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("row %d is empty, want at least 1 byte", i),
-			}
-		}
-		records[i].Data = bytes.Clone(row)
-	}
-
-	return s.Server.Append(ctx, req, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
-		for i := range records {
-			records[i].Epoch = epoch
-		}
-		return unwrap(log).append(records)
-	})
+// Close hands the buckets over and stops the server; see [tablet.Server.Close]. Keep the transport running until it
+// returns.
+func (s *Server) Close() error {
+	err := s.tablet.Close()
+	s.wg.Wait()
+	return err
 }
 
-// Read calls f for each committed row of the requested bucket, starting at the given offset, until f returns false.
-// It returns the offset at which to continue. Offsets increase, but can have gaps. The function f runs without any
-// lock of the Server, and must not modify a row. The guarantees and errors are those of [tablet.Server.Read].
-func (s *Server) Read(
-	ctx context.Context, req routing.Request, from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-) (next catalog.LogOffset, err error) {
-	return scan(from, f, func(from catalog.LogOffset, read tablet.ReadFunc) error {
-		return s.Server.Read(ctx, req, from, read)
-	})
+// Done returns a channel that is closed when the server has stopped; see [tablet.Server.Done].
+func (s *Server) Done() <-chan struct{} { return s.tablet.Done() }
+
+// Err returns the reason why the server has stopped, or nil; see [tablet.Server.Err].
+func (s *Server) Err() error { return s.tablet.Err() }
+
+// Metrics returns the current metrics; see [tablet.Server.Metrics].
+func (s *Server) Metrics() tablet.Metrics { return s.tablet.Metrics() }
+
+// Lease returns the current registration; see [tablet.Server.Lease].
+func (s *Server) Lease() (catalog.Lease, bool) { return s.tablet.Lease() }
+
+// Replica returns the latest known state of a bucket; see [tablet.Server.Replica].
+func (s *Server) Replica(id routing.TableBucket) (tablet.Replica, bool) { return s.tablet.Replica(id) }
+
+// Trim removes the records before a position from a log that is a [tablet.Trimmer]; see [tablet.Server.Trim].
+func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
+	return s.tablet.Trim(ctx, id, before)
 }
 
-// ReadReplica is like Read, with the guarantees and errors of [tablet.Server.ReadReplica].
-func (s *Server) ReadReplica(
-	ctx context.Context, id routing.TableBucket, from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-) (next catalog.LogOffset, err error) {
-	return scan(from, f, func(from catalog.LogOffset, read tablet.ReadFunc) error {
-		return s.Server.ReadReplica(ctx, id, from, read)
-	})
-}
+// ReportDamage makes the server rebuild a replica whose derived state is unreadable; see [tablet.Server.ReportDamage].
+func (s *Server) ReportDamage(id routing.TableBucket, cause error) { s.tablet.ReportDamage(id, cause) }
 
-// scan calls f for the rows that were committed when it read its first batch.
-func scan(
-	from catalog.LogOffset, f func(catalog.LogOffset, []byte) bool,
-	readFrom func(catalog.LogOffset, tablet.ReadFunc) error,
-) (catalog.LogOffset, error) {
-	for last := catalog.LogOffset(math.MaxInt64); from < last; {
-		var records []Record
-		err := readFrom(from, func(log tablet.Log, from, end catalog.LogOffset) (err error) {
-			last = min(last, end)
-			records, err = unwrap(log).read(from, last, MaxMessageBytes)
-			return err
-		})
-		if err != nil || len(records) == 0 {
-			return from, err
-		}
-
-		for _, r := range records {
-			offset := from
-			from++
-			isMarker := len(r.Data) == 0
-			if !isMarker && !f(offset, r.Data) {
-				return from, nil
-			}
-		}
-	}
-	return from, nil
-}
+// DeleteOrphans deletes the rows of tables that the cluster does not know; see [tablet.Server.DeleteOrphans].
+func (s *Server) DeleteOrphans(ctx context.Context) error { return s.tablet.DeleteOrphans(ctx) }

@@ -209,9 +209,9 @@ func (s *server) execute(ctx context.Context, method, route string, row []byte) 
 	case method == http.MethodPut:
 		_, err = s.tablet.Append(ctx, req, row)
 	case s.cluster.skipsLeaseCheck.Load() && replica.Leader == s.tablet.Config().ID:
-		_, err = s.tablet.ReadReplica(ctx, req.Bucket, 0, find)
+		_, err = s.tablet.ReadReplica(ctx, req.Bucket, catalog.LogPosition{}, find)
 	default:
-		_, err = s.tablet.Read(ctx, req, 0, find)
+		_, err = s.tablet.Read(ctx, req, catalog.LogPosition{}, find)
 	}
 	return value, err
 }

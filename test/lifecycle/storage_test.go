@@ -3,7 +3,9 @@ package lifecycle
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -20,7 +22,7 @@ type storage struct {
 	t *testing.T
 
 	mu         sync.Mutex
-	claim      string
+	claims     map[string]string
 	partitions map[catalog.PartitionID]*storedPartition
 }
 
@@ -47,13 +49,20 @@ func (p *storedPartition) position(bucket int, offset catalog.LogOffset) catalog
 	return catalog.LogPosition{Offset: offset, Epoch: p.epochs[bucket][offset-1]}
 }
 
-func (s *storage) Claim(_ context.Context, record string, replace bool) (string, error) {
+func (s *storage) Claim(_ context.Context, name, record string, replace bool) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.claim == "" || replace {
-		s.claim = record
+	if _, exists := s.claims[name]; !exists || replace {
+		s.claims[name] = record
 	}
-	return s.claim, nil
+	return s.claims[name], nil
+}
+
+func (s *storage) Release(_ context.Context, directory string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.claims, func(name, _ string) bool { return strings.HasPrefix(name, directory+"/") })
+	return nil
 }
 
 // write executes a request as a tablet server does. The lock makes Seal wait for a write that has passed its check.

@@ -70,7 +70,7 @@ func newYear(t *testing.T, seed uint64) *year {
 	y := &year{
 		t: t, ctx: t.Context(), random: rand.New(rand.NewPCG(seed, 0)),
 		clock:   &skippingClock{origin: time.Now()},
-		storage: &storage{t: t, partitions: map[catalog.PartitionID]*storedPartition{}},
+		storage: &storage{t: t, claims: map[string]string{}, partitions: map[catalog.PartitionID]*storedPartition{}},
 		agenda:  map[day][]func(){}, seen: map[outcome]int{},
 	}
 

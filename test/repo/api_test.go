@@ -32,7 +32,7 @@ var updateAPI = flag.Bool("update-api", false, "rewrite the API baseline in test
 // are unstable.
 var stable = []string{
 	".", "api", "api/stave/v1", "catalog", "catalog/datatype", "certs", "client", "routing", "routing/sink", "s3backup",
-	"stavetest", "tablet",
+	"stavetest", "tablet", "tablet/replog",
 }
 
 // goPackage is a package of this module other than a command.

@@ -327,7 +327,7 @@ type ISRChange struct {
 	// added names the incarnation that caught up, for each server that joins the ISR. The change is
 	// rejected if one of these servers has registered again.
 	Added []*Lease `protobuf:"bytes,7,rep,name=added,proto3" json:"added,omitempty"`
-	// resign passes leadership to the preferred replica, which must be in the ISR.
+	// resign passes leadership to the first live replica in the ISR. The leader must have stopped serving the bucket.
 	Resign bool `protobuf:"varint,8,opt,name=resign,proto3" json:"resign,omitempty"`
 	// stall, if set, passes leadership to another complete replica. If there is none, isr is applied instead.
 	Stall         Stall `protobuf:"varint,9,opt,name=stall,proto3,enum=stave.v1.Stall" json:"stall,omitempty"`
@@ -2417,7 +2417,7 @@ type RegisterServerRequest struct {
 	// resigns is true if the server follows BucketState.yield, so the cluster does not replace it as a leader while its
 	// lease is valid.
 	Resigns bool `protobuf:"varint,12,opt,name=resigns,proto3" json:"resigns,omitempty"`
-	// replaces_incarnation is the earlier incarnation that the caller knows to have stopped serving.
+	// replaces_incarnation is known to have stopped serving. If both have resigns, any other live one causes FENCED.
 	ReplacesIncarnation uint64 `protobuf:"varint,13,opt,name=replaces_incarnation,json=replacesIncarnation,proto3" json:"replaces_incarnation,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache

@@ -53,7 +53,7 @@ const (
 type PlacementClient interface {
 	// RegisterServer creates or replaces the registration of a tablet server. result.server_incarnation is the
 	// server's incarnation. If the directory ID matches the existing registration, the registration
-	// is replaced immediately. The server then gets a new incarnation, which is higher than all
+	// is replaced (see replaces_incarnation). The server then gets a new incarnation, which is higher than all
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy
@@ -440,7 +440,7 @@ type Placement_FeedClient = grpc.ServerStreamingClient[FeedResponse]
 type PlacementServer interface {
 	// RegisterServer creates or replaces the registration of a tablet server. result.server_incarnation is the
 	// server's incarnation. If the directory ID matches the existing registration, the registration
-	// is replaced immediately. The server then gets a new incarnation, which is higher than all
+	// is replaced (see replaces_incarnation). The server then gets a new incarnation, which is higher than all
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy

@@ -40,8 +40,9 @@ prints its faults as a script.
 With --net sim, the cluster is a simulation, whose operator also replaces machines, restores backups
 and makes mistakes. --archive selects the workloads and the reference log of the other backends instead.
 
-With --tablets, the only workload appends rows to replicating tablet servers. Each round then also
-injects faults into those servers, moves buckets or restores a backup.
+With --tablets, the workload appends rows to replicating tablet servers. Each round then also
+injects faults into those servers, moves buckets or restores a backup. With --net sim, a second table
+is tiered to a lake, and logs and the catalog also go back in time.
 
 With --program, each node's machine runs your server, and each round injects one fault while its
 rows are written, read and rescaled.
@@ -293,7 +294,7 @@ func (s *setup) useSimulation(o randomOptions) {
 }
 
 func (s *setup) useVirtualRows() {
-	s.options = []string{"pause=400ms"}
+	s.options = []string{"pause=400ms", "lake"}
 	if s.nodes == 1 {
 		s.options = append(s.options, "no-archive")
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 // A drain that takes several failover steps must not look as if it had completed.
-func TestTabletDrain_ReportsUnfinishedHandover(t *testing.T) {
+func TestTabletDrain_WaitsForAllFailoverSteps(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
@@ -16,5 +16,7 @@ func TestTabletDrain_ReportsUnfinishedHandover(t *testing.T) {
 		r.must(t, "table", "create", fmt.Sprint("shop.t", i), "--column", "a INT", "--buckets", "4096",
 			"--replication-factor", "2")
 	}
-	wantLines(t, r.run(t.Context(), "tablet", "drain", "1").errs, "^notice: the handover continues in the background")
+	drained := r.run(t.Context(), "tablet", "drain", "1")
+	wantLines(t, drained.errs, "^notice: waiting for the cluster to update the server's buckets")
+	wantText(t, drained.out, " 0 buckets")
 }

@@ -63,7 +63,8 @@ func New(cfg Config) *Server {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Server{cfg: cfg, files: &files{dir: cfg.Dir, open: map[routing.TableBucket]*bucketFile{}}}
+	fs := &files{ClaimDirectory: tablet.ClaimDirectory(cfg.Dir), dir: cfg.Dir, open: map[routing.TableBucket]*bucketFile{}}
+	return &Server{cfg: cfg, files: fs}
 }
 
 // Run serves on l until ctx is done. It then hands its buckets over to other servers and returns
@@ -126,15 +127,12 @@ func (s *Server) checkedFile(
 // server leads.
 type files struct {
 	tablet.SharedStore // all servers have the same files
-	dir                string
+	// ClaimDirectory keeps other clusters, which use the same table IDs, away from the files.
+	tablet.ClaimDirectory
+	dir string
 
 	mu   sync.Mutex
 	open map[routing.TableBucket]*bucketFile
-}
-
-// Claim keeps other clusters, which use the same table IDs, away from the files.
-func (fs *files) Claim(_ context.Context, record string, replace bool) (string, error) {
-	return tablet.ClaimDirectory(fs.dir, record, replace)
 }
 
 // Lead opens the file of a bucket. It fails while the previous leader still holds the file lock, in

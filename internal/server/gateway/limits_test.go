@@ -42,7 +42,7 @@ func TestLimits_DecodedJSON(t *testing.T) {
 		}
 	}
 
-	offsets := strings.Repeat(`{"bucket":1,"log_offset":"5"},`, 130_000)
+	offsets := strings.Repeat(`{"bucket":1,"log_offset":"0"},`, 130_000) // any other offset needs an epoch
 	if code, text, _ := w.do("POST", "/v1/tables/a.b/lake-snapshot",
 		`{"snapshot_id":"1","offsets":[{"buckets":[`+offsets+`{}]}]}`); code != 404 {
 		t.Errorf("a large valid message returned %d %s, want 404", code, text)

@@ -84,8 +84,6 @@ type checker struct {
 	buckets map[Row]int32
 
 	lost, stale, moved findings
-	// excused counts the stale reads that a planned handover explains.
-	excused int
 }
 
 // Check returns a verdict for each property: lost-rows, stale-reads, one-bucket and progress. The verdicts
@@ -120,8 +118,7 @@ func Check(h *History, limits Limits) []Verdict {
 	if finalReads == 0 {
 		lost = skipped("lost-rows", "no row was read back at the end")
 	}
-	stale := c.stale.verdict("stale-reads", "%d reads were compared with the writes; %d of them were stale during "+
-		"planned handovers, which package tablet allows", reads, c.excused)
+	stale := c.stale.verdict("stale-reads", "%d reads were compared with the writes", reads)
 	if reads == 0 {
 		stale = skipped("stale-reads", "no read succeeded")
 	}
@@ -218,14 +215,10 @@ func (c *checker) checkValues(row Row, calls []*Call) {
 	order := orderVersions(versions)
 	for _, read := range reads {
 		v := versions[read.Value]
-		start := c.effectiveStart(read)
-		switch later := order.replacement(v, start); {
-		case later != nil:
+		if later := order.replacement(v, read.Start); later != nil {
 			c.findingsFor(read).add(row, describeMiss(read, later), v.write, later.write, later.proof, read)
-		case start == read.Start:
+		} else {
 			unexplained = append(unexplained, read)
-		case order.replacement(v, read.Start) != nil:
-			c.excused++
 		}
 	}
 
@@ -262,25 +255,6 @@ func describeMiss(read *Call, later *version) string {
 		return fmt.Sprintf("the value %q is lost", later.value())
 	}
 	return fmt.Sprintf("a read missed the value %q", later.value())
-}
-
-// effectiveStart returns the time before which all writes must be visible to a read. During a planned handover of
-// the row's bucket, that is the start of the handover.
-func (c *checker) effectiveStart(read *Call) time.Duration {
-	if read.IsFinal { // the last write has returned long before
-		return read.Start
-	}
-
-	start := read.Start
-	bucket, knowsBucket := c.buckets[read.Row]
-	for _, h := range c.history.Handovers {
-		coversPartition := h.Partition == read.Row.Partition || h.Partition == ""
-		coversBucket := !knowsBucket || h.Bucket == bucket
-		if coversPartition && coversBucket && read.Start <= h.End {
-			start = min(start, h.Start)
-		}
-	}
-	return start
 }
 
 // versionOrder finds the versions that have replaced another one.

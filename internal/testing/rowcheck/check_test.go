@@ -51,9 +51,6 @@ func failedCheckers(h *History, limits Limits) (names []string) {
 }
 
 func TestCheck(t *testing.T) {
-	handover := func(bucket int32, start, end int) []Handover {
-		return []Handover{{Interval: during(start, end), Partition: testRow.Partition, Bucket: bucket}}
-	}
 	missesB := []Call{write(0, 1, "a"), write(4, 5, "b"), read(6, 7, "a"), read(8, 9, "b")}
 	stalls := []Call{write(0, 1, "a"), failed(write(2, 5, "b")), failed(write(20, 23, "c"))}
 
@@ -69,12 +66,8 @@ func TestCheck(t *testing.T) {
 			history: History{Calls: []Call{failed(write(0, 1, "a")), read(2, 3, "a"), final(read(4, 5, ""))}},
 			want:    "lost-rows",
 		},
-		"another row's value":        {history: History{Calls: []Call{read(0, 1, "x")}}, want: "stale-reads"},
-		"stale read":                 {history: History{Calls: missesB}, want: "stale-reads"},
-		"during a handover":          {history: History{Calls: missesB, Handovers: handover(0, 3, 6)}},
-		"after a handover":           {history: History{Calls: missesB, Handovers: handover(0, 2, 5)}, want: "stale-reads"},
-		"before a handover":          {history: History{Calls: missesB, Handovers: handover(0, 8, 9)}, want: "stale-reads"},
-		"handover of another bucket": {history: History{Calls: missesB, Handovers: handover(1, 3, 6)}, want: "stale-reads"},
+		"another row's value": {history: History{Calls: []Call{read(0, 1, "x")}}, want: "stale-reads"},
+		"stale read":          {history: History{Calls: missesB}, want: "stale-reads"},
 		"two buckets": {
 			history: History{Calls: []Call{write(0, 1, "a"), inBucket(1, write(2, 3, "b"))}}, want: "one-bucket",
 		},

@@ -66,7 +66,7 @@ type Load struct {
 	cfg      Config
 	stopLoad context.CancelFunc
 	requests sync.WaitGroup
-	// The handovers are recorded until the final reads are done.
+	// The failovers are counted until the final reads are done.
 	stopWatch context.CancelFunc
 	watcher   sync.WaitGroup
 	// The solo rows have the partitions from firstPartition up to hotPartition.
@@ -99,7 +99,7 @@ func Start(ctx context.Context, cfg Config) (*Load, error) {
 	var watching, loading context.Context
 	watching, l.stopWatch = context.WithCancel(context.WithoutCancel(ctx))
 	loading, l.stopLoad = context.WithCancel(context.WithoutCancel(ctx))
-	l.watcher.Go(func() { l.recordHandovers(watching, table.ID) })
+	l.watcher.Go(func() { l.countFailovers(watching, table.ID) })
 
 	if err := l.createPartitions(ctx, table.Buckets); err != nil {
 		l.Stop()

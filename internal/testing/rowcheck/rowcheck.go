@@ -63,18 +63,9 @@ func (c *Call) String() string {
 	return fmt.Sprintf("%.3f to %.3f s: %s", c.Start.Seconds(), c.End.Seconds(), what)
 }
 
-// Handover is a period in which a bucket may have had two leaders, because its leadership moved while the old
-// leader's lease was valid. Package tablet lets the old leader serve reads until it is notified.
-type Handover struct {
-	Interval
-	Partition string
-	Bucket    int32
-}
-
 // History is everything that Check needs. It can be encoded as JSON.
 type History struct {
-	Calls     []Call
-	Handovers []Handover
+	Calls []Call
 	// Failovers counts the buckets that have lost their leader because its lease expired.
 	Failovers int
 	// Rescales is the number of rescales that have succeeded. RescaleError is the last failure.

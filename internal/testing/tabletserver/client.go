@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strconv"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -21,17 +20,12 @@ type Row struct {
 	Value  string
 }
 
-// Ack is the offset of an appended row, and the leader epoch in which the request arrived.
-type Ack struct {
-	Offset catalog.LogOffset
-	Epoch  catalog.LeaderEpoch
-}
-
-// Scan contains all rows of a bucket with an offset in [From, Next). Epoch is as in Ack.
+// Scan contains all rows of a bucket with an offset in [From, Next).
 type Scan struct {
-	Epoch      catalog.LeaderEpoch
 	From, Next catalog.LogOffset
-	Rows       []Row `json:",omitzero"`
+	// NextEpoch is the epoch of the position at Next.
+	NextEpoch catalog.LeaderEpoch `json:",omitzero"`
+	Rows      []Row               `json:",omitzero"`
 }
 
 type dialFunc = func(ctx context.Context, addr string) (net.Conn, error)
@@ -56,19 +50,46 @@ func (c Client) Started(ctx context.Context, addr string) error {
 	return err
 }
 
-// Append appends a row.
-func (c Client) Append(ctx context.Context, r routing.Route, value string) (ack Ack, err error) {
-	response, err := c.post(ctx, r.Addr()+"/append", r.Request().String(), []byte(value))
+// DeleteOrphans calls tablet.Server.DeleteOrphans in the process at addr.
+func (c Client) DeleteOrphans(ctx context.Context, addr string) error {
+	_, err := c.post(ctx, addr+"/delete-orphans", "", nil)
+	return err
+}
+
+// Destination is a bucket on one server.
+type Destination struct {
+	Addr    string
+	Request routing.Request
+}
+
+// DestinationOf returns the bucket of a route on its leader.
+func DestinationOf(r routing.Route) Destination {
+	return Destination{Addr: r.Addr(), Request: r.Request()}
+}
+
+// Append appends a row, and returns its offset.
+func (c Client) Append(ctx context.Context, d Destination, value string) (offset catalog.LogOffset, err error) {
+	response, err := c.post(ctx, d.Addr+"/append", d.Request.String(), []byte(value))
 	if err != nil {
-		return Ack{}, err
+		return 0, err
 	}
-	err = json.Unmarshal(response, &ack)
-	return ack, err
+	err = json.Unmarshal(response, &offset)
+	return offset, err
 }
 
 // Read returns the committed rows, starting at an offset.
-func (c Client) Read(ctx context.Context, r routing.Route, from catalog.LogOffset) (scan Scan, err error) {
-	response, err := c.post(ctx, r.Addr()+"/read", r.Request().String(), strconv.AppendInt(nil, int64(from), 10))
+func (c Client) Read(ctx context.Context, d Destination, from catalog.LogOffset) (Scan, error) {
+	return c.ReadFrom(ctx, d, catalog.AtOffset(from))
+}
+
+// ReadFrom is like Read, but starts at an earlier position if the log no longer has the given one.
+func (c Client) ReadFrom(ctx context.Context, d Destination, from catalog.LogPosition) (scan Scan, err error) {
+	body, err := json.Marshal(from)
+	if err != nil {
+		return Scan{}, err
+	}
+
+	response, err := c.post(ctx, d.Addr+"/read", d.Request.String(), body)
 	if err != nil {
 		return Scan{}, err
 	}

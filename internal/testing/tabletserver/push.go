@@ -29,13 +29,34 @@ func (s pushStore) Open(b routing.TableBucket) (tablet.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	return pushLog{l}, nil
+	return &pushLog{Log: l}, nil
 }
 
 // pushLog implements tablet.TrimmableLog.
-type pushLog struct{ *Log }
+type pushLog struct {
+	*Log
+	ioErr error // the result of TakeIOError
+}
 
-func (l pushLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) {
+func (l *pushLog) TakeIOError() error {
+	err := l.ioErr
+	l.ioErr = nil
+	return err
+}
+
+// appendRecords is for use in a callback.
+func (l *pushLog) appendRecords(records []replog.Record) error {
+	l.ioErr = l.Append(records)
+	return l.ioErr
+}
+
+// readRecords is for use in a callback.
+func (l *pushLog) readRecords(from catalog.LogOffset) (records []replog.Record, err error) {
+	records, l.ioErr = l.Read(from, maxPushBytes)
+	return records, l.ioErr
+}
+
+func (l *pushLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) {
 	records, err := l.Read(offset, 1)
 	if err != nil {
 		return 0, err
@@ -43,7 +64,7 @@ func (l pushLog) EpochAt(offset catalog.LogOffset) (catalog.LeaderEpoch, error) 
 	return records[0].Epoch, nil
 }
 
-func (l pushLog) AppendMarker(epoch catalog.LeaderEpoch) error {
+func (l *pushLog) AppendMarker(epoch catalog.LeaderEpoch) error {
 	return l.Append([]replog.Record{{Epoch: epoch}})
 }
 
@@ -52,7 +73,7 @@ func isMarker(r replog.Record) bool { return len(r.Data) == 0 }
 // readInto returns a callback that reads some records at the start of its range.
 func readInto(records *[]replog.Record) tablet.ReadFunc {
 	return func(log tablet.Log, from, end catalog.LogOffset) error {
-		batch, err := log.(pushLog).Read(from, maxPushBytes)
+		batch, err := log.(*pushLog).readRecords(from)
 		*records = batch[:min(len(batch), int(end-from))]
 		return err
 	}
@@ -244,7 +265,7 @@ func (p *pusher) servePush(ctx context.Context, body []byte) ([]byte, error) {
 	}
 
 	position, err := p.server.Apply(ctx, request.Instruction, func(log tablet.Log) error {
-		return log.(pushLog).Append(request.Records)
+		return log.(*pushLog).appendRecords(request.Records)
 	})
 	if err != nil {
 		return nil, err
@@ -258,33 +279,35 @@ func (p *pusher) Append(ctx context.Context, req routing.Request, rows ...[]byte
 		for i, row := range rows {
 			records[i] = replog.Record{Epoch: epoch, Data: row}
 		}
-		return log.(pushLog).Append(records)
+		return log.(*pushLog).appendRecords(records)
 	})
 }
 
 func (p *pusher) Read(
-	ctx context.Context, req routing.Request, from catalog.LogOffset, f RowFunc,
-) (catalog.LogOffset, error) {
-	return scanRows(from, f, func(from catalog.LogOffset, read tablet.ReadFunc) error {
+	ctx context.Context, req routing.Request, from catalog.LogPosition, f RowFunc,
+) (catalog.LogPosition, error) {
+	return scanRows(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
 		return p.server.Read(ctx, req, from, read)
 	})
 }
 
 func (p *pusher) ReadReplica(
-	ctx context.Context, b routing.TableBucket, from catalog.LogOffset, f RowFunc,
-) (catalog.LogOffset, error) {
-	return scanRows(from, f, func(from catalog.LogOffset, read tablet.ReadFunc) error {
+	ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (catalog.LogPosition, error) {
+	return scanRows(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
 		return p.server.ReadReplica(ctx, b, from, read)
 	})
 }
 
-// scanRows calls f for the rows that were committed when it read its first batch. It returns the next offset.
+// scanRows calls f for the rows that were committed when it read its first batch. It returns the next position.
 func scanRows(
-	next catalog.LogOffset, f RowFunc, readFrom func(catalog.LogOffset, tablet.ReadFunc) error,
-) (catalog.LogOffset, error) {
-	for limit := catalog.LogOffset(math.MaxInt64); next < limit; {
+	next catalog.LogPosition, f RowFunc, readFrom func(catalog.LogPosition, tablet.ReadFunc) error,
+) (catalog.LogPosition, error) {
+	for limit := catalog.LogOffset(math.MaxInt64); next.Offset < limit; {
+		var first catalog.LogOffset
 		var records []replog.Record
 		err := readFrom(next, func(log tablet.Log, from, end catalog.LogOffset) error {
+			first = from
 			limit = min(limit, end)
 			return readInto(&records)(log, from, limit)
 		})
@@ -292,9 +315,9 @@ func scanRows(
 			return next, err
 		}
 
-		for _, r := range records {
-			offset := next
-			next++
+		for i, r := range records {
+			offset := first + catalog.LogOffset(i)
+			next = catalog.LogPosition{Offset: offset + 1, Epoch: r.Epoch}
 			if !isMarker(r) && !f(offset, r.Data) {
 				return next, nil
 			}

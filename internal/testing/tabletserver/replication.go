@@ -43,13 +43,15 @@ const (
 )
 
 // RowFunc receives a row, and reports whether to continue.
-type RowFunc = func(catalog.LogOffset, []byte) bool
+type RowFunc = replog.RowFunc
 
 // replicator has the methods of replog.Server that a pusher implements too.
 type replicator interface {
 	Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error)
-	Read(ctx context.Context, req routing.Request, from catalog.LogOffset, f RowFunc) (catalog.LogOffset, error)
-	ReadReplica(ctx context.Context, b routing.TableBucket, from catalog.LogOffset, f RowFunc) (catalog.LogOffset, error)
+	Read(ctx context.Context, req routing.Request, from catalog.LogPosition, f RowFunc) (catalog.LogPosition, error)
+	ReadReplica(
+		ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+	) (catalog.LogPosition, error)
 	Close() error
 }
 
@@ -83,7 +85,7 @@ func (s *Store) Attach(ts *tablet.Server) *Server {
 	if s.Replication == Push {
 		return &Server{Server: ts, store: s, replicator: startPusher(ts, s)}
 	}
-	return &Server{Server: ts, store: s, replicator: replog.Attach(ts)}
+	return &Server{Server: ts, store: s, replicator: replog.Attach(ts, replog.DefaultMaxMessageBytes)}
 }
 
 // ServePeer serves a request that another server has passed to its Transport.
@@ -110,15 +112,15 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 
 // Read is like replog.Server.Read.
 func (s *Server) Read(
-	ctx context.Context, req routing.Request, from catalog.LogOffset, f RowFunc,
-) (next catalog.LogOffset, err error) {
+	ctx context.Context, req routing.Request, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
 	return s.replicator.Read(ctx, req, from, f)
 }
 
 // ReadReplica is like replog.Server.ReadReplica.
 func (s *Server) ReadReplica(
-	ctx context.Context, b routing.TableBucket, from catalog.LogOffset, f RowFunc,
-) (next catalog.LogOffset, err error) {
+	ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
 	return s.replicator.ReadReplica(ctx, b, from, f)
 }
 

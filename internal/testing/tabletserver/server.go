@@ -41,6 +41,8 @@ type Config struct {
 	// Dir holds all files that a disk failure destroys.
 	Dir    string
 	NoSync bool
+	// AdoptFrom is as in tablet.Config.
+	AdoptFrom string
 	// Replication must be the same on all servers.
 	Replication Replication
 	// SharedDir, if not empty, holds the rows of all servers. The server then replicates nothing, and
@@ -93,9 +95,11 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	}
 	defer func() { _ = c.Close() }()
 
-	settings := tablet.Config{ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, DrainTimeout: TTL, Logger: log}
+	settings := tablet.Config{
+		ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, DrainTimeout: TTL, AdoptFrom: cfg.AdoptFrom, Logger: log,
+	}
 	if cfg.SharedDir != "" {
-		h.shared = &sharedStore{dir: cfg.SharedDir, server: cfg.ID, led: map[routing.TableBucket]*sharedBucket{}}
+		h.shared = newSharedStore(cfg.SharedDir, cfg.ID)
 		settings.Store = h.shared
 	} else {
 		settings.Dir = filepath.Join(cfg.Dir, "tablet")
@@ -173,6 +177,8 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	switch r.URL.Path {
 	case "/started":
 		return nil, nil
+	case "/delete-orphans":
+		return nil, s.DeleteOrphans(r.Context())
 	case FetchPath, PushPath, PositionPath, StatePath:
 		return h.servePeer(r, body)
 	}
@@ -180,6 +186,10 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	req, err := routing.ParseRequest(r.Header.Get(bucketHeader))
 	if err != nil {
 		return nil, err
+	}
+
+	if r.URL.Path == "/read" { // CheckEpoch would reject a sealed partition
+		return h.read(r.Context(), req, body)
 	}
 
 	epoch, err := s.CheckEpoch(req)
@@ -195,9 +205,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		if !h.noSync {
 			h.store.checkSynced(req.Bucket, offset)
 		}
-		return json.Marshal(Ack{Offset: offset, Epoch: epoch})
-	case "/read":
-		return h.read(r.Context(), req, epoch, body)
+		return json.Marshal(offset)
 	case "/put":
 		return nil, h.put(req, epoch, body)
 	case "/get":
@@ -223,30 +231,50 @@ func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byt
 	return h.shared.put(req.Bucket, epoch, row)
 }
 
-func (h *handler) read(
-	ctx context.Context, req routing.Request, epoch catalog.LeaderEpoch, body []byte,
-) ([]byte, error) {
-	scan := Scan{Epoch: epoch}
-	err := json.Unmarshal(body, &scan.From)
-	if err != nil {
+// read continues at the position that the log names if it has gone back.
+func (h *handler) read(ctx context.Context, req routing.Request, body []byte) ([]byte, error) {
+	var from catalog.LogPosition
+	if err := json.Unmarshal(body, &from); err != nil {
 		return nil, err
 	}
 
-	state := h.store.state(req.Bucket)
-	from := scan.From
-	for ; int(from) < len(state); from++ {
-		if data := state[from].Data; len(data) > 0 {
-			scan.Rows = append(scan.Rows, Row{Offset: from, Value: string(data)})
+	scan, err := h.scan(ctx, req, from)
+	if diverged, ok := errors.AsType[*tablet.DivergedError](err); ok {
+		resume := diverged.Resume
+		if resume.Epoch == catalog.UnknownEpoch { // the start of a trimmed log, whose earlier rows are in the state
+			resume = catalog.LogPosition{}
 		}
+		scan, err = h.scan(ctx, req, resume)
 	}
-
-	// The read fails if the log has been trimmed again in the meantime.
-	scan.Next, err = h.logs.Read(ctx, req, from, func(offset catalog.LogOffset, data []byte) bool {
-		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
-		return true
-	})
 	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(scan)
+}
+
+// scan returns the rows of the state and of the log from a position on.
+func (h *handler) scan(ctx context.Context, req routing.Request, from catalog.LogPosition) (Scan, error) {
+	state := h.store.state(req.Bucket)
+	isInState := from.Offset > 0 && int(from.Offset) <= len(state)
+	if isInState && from.Epoch != catalog.UnknownEpoch && from.Epoch != state[from.Offset-1].Epoch {
+		return Scan{}, &tablet.DivergedError{Bucket: req.Bucket, Position: from}
+	}
+
+	scan := Scan{From: from.Offset}
+	for int(from.Offset) < len(state) {
+		record := state[from.Offset]
+		if !isMarker(record) {
+			scan.Rows = append(scan.Rows, Row{Offset: from.Offset, Value: string(record.Data)})
+		}
+		from = catalog.LogPosition{Offset: from.Offset + 1, Epoch: record.Epoch}
+	}
+
+	// The read fails if the log has been trimmed again in the meantime.
+	next, err := h.logs.Read(ctx, req, from, func(offset catalog.LogOffset, data []byte) bool {
+		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
+		return true
+	})
+	scan.Next = next.Offset
+	scan.NextEpoch = next.Epoch
+	return scan, err
 }

@@ -83,7 +83,7 @@ func (s *servers) write(duration time.Duration) {
 	for start := time.Now(); time.Since(start) < duration; time.Sleep(200 * time.Millisecond) {
 		row := time.Now().Format(time.StampMilli)
 		err = s.call(tabletserver.TTL, func(ctx context.Context, r routing.Route) error {
-			_, err := s.rows.Append(ctx, r, row)
+			_, err := s.rows.Append(ctx, tabletserver.DestinationOf(r), row)
 			return err
 		})
 		if err == nil {
@@ -95,7 +95,7 @@ func (s *servers) write(duration time.Duration) {
 
 func (s *servers) read() (scan tabletserver.Scan, err error) {
 	err = s.call(tabletserver.TTL, func(ctx context.Context, r routing.Route) (err error) {
-		scan, err = s.rows.Read(ctx, r, 0)
+		scan, err = s.rows.Read(ctx, tabletserver.DestinationOf(r), 0)
 		return err
 	})
 	return scan, err

@@ -22,11 +22,18 @@ import (
 // The files of dropped partitions are kept, so that CheckShared sees every write.
 type sharedStore struct {
 	tablet.SharedStore
+	tablet.ClaimDirectory
 	dir    string
 	server catalog.ServerID
 
 	mu  sync.Mutex // also held during a write, so that Follow waits for it
 	led map[routing.TableBucket]*sharedBucket
+}
+
+func newSharedStore(dir string, server catalog.ServerID) *sharedStore {
+	return &sharedStore{
+		ClaimDirectory: tablet.ClaimDirectory(dir), dir: dir, server: server, led: map[routing.TableBucket]*sharedBucket{},
+	}
 }
 
 // sharedBucket is the open file of a bucket that the server leads. The file is never synced,
@@ -45,11 +52,6 @@ type sharedRecord struct {
 	keyValue
 	Server catalog.ServerID
 	Epoch  catalog.LeaderEpoch
-}
-
-// Claim implements tablet.Claimer.
-func (s *sharedStore) Claim(_ context.Context, record string, replace bool) (string, error) {
-	return tablet.ClaimDirectory(s.dir, record, replace)
 }
 
 // Lead implements tablet.Store. It fails, and is retried, while the previous leader has the lock.

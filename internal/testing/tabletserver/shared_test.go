@@ -25,7 +25,7 @@ func TestCheckShared_SecondWriterOfAKey(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			dir := t.TempDir()
 			write := func(server catalog.ServerID, bucket int32, epoch catalog.LeaderEpoch) {
-				s := &sharedStore{dir: dir, server: server, led: map[routing.TableBucket]*sharedBucket{}}
+				s := newSharedStore(dir, server)
 				r := tablet.Replica{Bucket: routing.TableBucket{Bucket: bucket}, LeaderEpoch: epoch}
 				testkit.NoError(t, s.Lead(t.Context(), r))
 				testkit.NoError(t, s.put(r.Bucket, epoch, keyValue{Key: "7", Value: "1"}))

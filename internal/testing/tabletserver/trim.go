@@ -40,7 +40,7 @@ func (s *Store) keepTrimming(ctx context.Context, server *tablet.Server) {
 		buckets := slices.Collect(maps.Keys(s.logs))
 		s.mu.Unlock()
 		for _, b := range buckets {
-			_ = server.Trim(ctx, b, math.MaxInt64) // the replica may be offline
+			_ = server.Trim(ctx, b, catalog.AtOffset(math.MaxInt64)) // the replica may be offline
 		}
 	}
 }

@@ -56,14 +56,18 @@ const (
 const (
 	Simulation     Feature = "simulation"
 	ReplicatedRows Feature = "replicated rows"
+	Lake           Feature = "lake"
 	Restores       Feature = "restores"
+	ThreeNodes     Feature = "three nodes"
 	SpareNodes     Feature = "spares"
 	FourNodes      Feature = "four nodes"
 	FiveNodes      Feature = "five nodes"
 	FourTablets    Feature = "four tablet servers"
 )
 
-var configuredFeatures = []Feature{Simulation, ReplicatedRows, Restores, SpareNodes, FourNodes, FiveNodes, FourTablets}
+var configuredFeatures = []Feature{
+	Simulation, ReplicatedRows, Lake, Restores, SpareNodes, ThreeNodes, FourNodes, FiveNodes, FourTablets,
+}
 
 // Supports returns an error that wraps ErrUnsupported if the configuration rules a feature out. The backend
 // may still lack it.
@@ -78,6 +82,10 @@ func (c Config) Supports(f Feature) error {
 		return needs("the option simulation")
 	case f == ReplicatedRows && !replicatesRows:
 		return needs("the option tablets=N, without shared")
+	case f == Lake && !c.Lake:
+		return needs("the option lake")
+	case f == ThreeNodes && c.Nodes < 3:
+		return needs("at least 3 nodes, but has %d", c.Nodes)
 	case f == Restores && !c.Simulation && !replicatesRows:
 		return needs("the option simulation or tablets=N, because the other checkers allow for no restore")
 	case f == SpareNodes && c.Spares == 0:
@@ -113,6 +121,9 @@ type Config struct {
 	// SharedStorage makes them keep their rows in one directory instead of replicating them. The sim
 	// backend does not support it.
 	SharedStorage bool
+	// Lake adds a tiered table with its lake, and allows the faults in which logs or the catalog go back. It requires
+	// replicating tablet servers, and the sim backend.
+	Lake bool
 	// NoArchive omits the archive, which saves CPU time but leaves no reference log.
 	NoArchive bool
 	// Simulation leaves it to package simulation to add the nodes; see Cluster.AddNode. It requires the sim backend.

@@ -259,6 +259,9 @@ func (c *Cluster) Client(nodes []string, opts ...client.Option) (*client.Client,
 		}
 	}
 	own := []client.Option{client.WithDialer(c.backend.dial)}
+	if c.cfg.Lake { // the cluster may be recovered into a new Raft group
+		own = append(own, client.WithFollowRestore())
+	}
 	if c.cfg.TLS {
 		own = append(own, client.WithCertsDir(c.CertsDir(ClientHost)))
 	}
@@ -521,18 +524,29 @@ func (c *Cluster) Logs() map[string]string {
 	for _, id := range c.servers() {
 		out[id] = c.cfg.logFile(id)
 	}
+	if c.cfg.Lake {
+		out[ClientHost] = c.cfg.logFile(ClientHost)
+	}
 	return out
 }
 
 // fatalPatterns lists the strings that must never appear in a node's log.
 var fatalPatterns = []string{
-	"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 [", "discarding committed records",
-	"it keeps committed rows", tabletserver.MisuseMessage,
+	"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 [", "it keeps committed rows",
+	tabletserver.MisuseMessage,
 }
+
+// RowLoss is the kind of event that starts a fault which may lose acknowledged rows.
+const RowLoss = "row-loss"
 
 // FatalLogLines returns the lines of the node logs that indicate a bug, such as panics, and a line
 // for each unexpected exit.
 func (c *Cluster) FatalLogLines() []string {
+	patterns := slices.Clone(fatalPatterns)
+	if c.Counts()[RowLoss] == 0 {
+		patterns = append(patterns, "discarding committed records")
+	}
+
 	out := c.backend.unexpectedExits()
 	for _, id := range c.hosts() {
 		text, err := os.ReadFile(c.cfg.logFile(id))
@@ -540,7 +554,7 @@ func (c *Cluster) FatalLogLines() []string {
 			continue // the host has no log
 		}
 		for line := range strings.Lines(string(text)) {
-			if slices.ContainsFunc(fatalPatterns, func(w string) bool { return strings.Contains(line, w) }) {
+			if slices.ContainsFunc(patterns, func(w string) bool { return strings.Contains(line, w) }) {
 				out = append(out, id+": "+strings.TrimSpace(line))
 			}
 		}

@@ -31,6 +31,8 @@ type sim struct {
 	hosts      map[string]*simHost
 	links      links
 	unexpected []string
+	// lostGroup is the ID of the Raft group that the current one has replaced, if any.
+	lostGroup string
 }
 
 // simHost is a node or a tablet server.
@@ -124,6 +126,7 @@ func (s *sim) start(id string) error {
 	h := s.host(id)
 	if s.cfg.isTablet(id) {
 		cfg := s.cfg.tablet(s, id)
+		cfg.AdoptFrom = s.replacedGroup()
 		h.Start(func(ctx context.Context, p *world.Process) error { return s.runTablet(ctx, p, cfg) })
 		return nil
 	}
@@ -163,6 +166,7 @@ func (s *sim) nodeConfig(h *simHost) (stave.Config, Observer, error) {
 	}
 
 	cfg.Peers = s.initial
+	cfg.AwaitRestore = s.replacedGroup() != ""
 	cfg.RaftAddr = s.cfg.peerIP(h.Name) + RaftPort
 	cfg.AdvertiseRaft = s.raftAddr(h.Name)
 

@@ -558,6 +558,90 @@ var Table = []*Fault{
 		weight: weights{asTrial: 3},
 		do:     rebuildWhileTrimming,
 	},
+	{
+		Name: "deaf-handover",
+		Help: "Cuts the leader of a bucket off from the nodes, but not from its clients, just before a planned " +
+			"leader change. It then writes through the new leader, and reads from the old one.",
+		Needs:  features{cluster.ReplicatedRows, cluster.LinkFaults},
+		params: []param{choice("elect", "move", "drain", "stall"), number("BUCKET", 0, history.RowBuckets-1)},
+		weight: weights{asTrial: 8},
+		do:     handOverDeaf,
+	},
+
+	// The lake, and logs or a catalog that go back
+	{
+		Name: "rescale-lake",
+		Help: "Rescales the tiered table, and adds a partition. With `-late`, the write to the lake times out, and " +
+			"lands after the next rescale has finished.",
+		Needs:   features{cluster.Lake},
+		params:  []param{option("-late", 0.5)},
+		weight:  weights{onTablets: 2},
+		mayFail: true,
+		do:      rescaleLake,
+	},
+	{
+		Name:   "expire",
+		Help:   "Lowers the retention of the tiered table until its partitions are dropped. Tiering stalls at first.",
+		Needs:  features{cluster.Lake},
+		weight: weights{asMistake: 1},
+		do:     expirePartitions,
+	},
+	{
+		Name:   "drop-and-restore",
+		Help:   "Saves a snapshot, drops the tiered table or its partitions, and restores the snapshot.",
+		Needs:  features{cluster.Lake},
+		params: []param{choice("table", "partitions")},
+		weight: weights{asMistake: 3},
+		do:     dropAndRestore,
+	},
+	{
+		Name:   "recreate-in-rescale",
+		Help:   "Drops the tiered table and creates it again, while a rescale's write to the lake is in flight.",
+		Needs:  features{cluster.Lake},
+		weight: weights{asMistake: 2},
+		do:     recreateInRescale,
+	},
+	{
+		Name: "lose-replicas",
+		Help: "Stops the given server, and later destroys the disks of all others. The operator accepts the loss " +
+			"of rows, and abandons those servers.",
+		Needs:  features{cluster.Lake},
+		params: []param{lossyTablet},
+		weight: weights{asMistake: 2},
+		do:     losingRows(loseReplicas),
+	},
+	{
+		Name:   "total-blackout",
+		Help:   "Cuts the power of all servers, and starts them. With `nosync`, that loses acknowledged rows.",
+		Needs:  features{cluster.Lake},
+		weight: weights{asMistake: 1},
+		do:     blackOutAll,
+	},
+	{
+		Name: "revert-nodes",
+		Help: "Reverts all nodes to images of one instant, which lack a table, and creates another table. The " +
+			"servers keep `running`, are `restarted`, or are restarted with one of them `late`. `-create-first` " +
+			"creates the table before they return.",
+		Needs:  features{cluster.Lake},
+		params: []param{option("-create-first", 0.5), choice("running", "restarted", "late")},
+		weight: weights{asMistake: 4},
+		do:     revertNodes,
+	},
+	{
+		Name:   "revert-apart",
+		Help:   "Reverts all nodes to images that were taken one after another, within the given time.",
+		Needs:  features{cluster.Lake, cluster.ThreeNodes},
+		params: []param{duration("SPAN", 4*time.Second, 15*time.Second)},
+		weight: weights{asMistake: 8},
+		do:     revertApart,
+	},
+	{
+		Name:   "lose-quorum",
+		Help:   "Loses all nodes but one. The operator restores its state into a new Raft group.",
+		Needs:  features{cluster.Lake},
+		weight: weights{asMistake: 2},
+		do:     loseQuorum,
+	},
 
 	// Machines of a simulation
 	{

@@ -61,7 +61,7 @@ func newClusters(t *testing.T) []*cluster.Cluster {
 		simulation,
 		cluster.NewSim(cluster.Config{Dir: t.TempDir(), Nodes: 5, Spares: 1}),
 		cluster.NewSim(cluster.Config{Dir: t.TempDir(), Nodes: 1, Tablets: 3, NoSync: true}),
-		cluster.NewSim(cluster.Config{Dir: t.TempDir(), Nodes: 3, Tablets: 4}),
+		cluster.NewSim(cluster.Config{Dir: t.TempDir(), Nodes: 3, Tablets: 4, Lake: true}),
 	}
 }
 

@@ -18,12 +18,15 @@ type Target struct {
 	History *history.History
 	// Simulation is nil unless the cluster is one.
 	Simulation *simulation.Simulation
+	// Lake is nil unless the cluster has one.
+	Lake *history.Lake
 	// Rand makes the choices within a fault. The scheduler has its own source, so these are the same when its
 	// script is repeated.
 	Rand *rand.Rand
 
-	backup []byte // the snapshot that the next restore uses
-	spares sparesPhase
+	backup      []byte // the snapshot that the next restore uses
+	spares      sparesPhase
+	probeTables int // the number of paths that newProbeTable has returned
 }
 
 // sparesPhase is the progress of adding or removing all spares.
@@ -54,6 +57,12 @@ func (t *Target) Recover(ctx context.Context) error {
 	}
 	if err := history.Recover(ctx, t.Cluster, t.History); err != nil {
 		return err
+	}
+
+	if t.Lake != nil {
+		if err := t.Lake.Recover(ctx); err != nil {
+			return err
+		}
 	}
 
 	err := cluster.Until(ctx, membershipTimeout, func(ctx context.Context) string {

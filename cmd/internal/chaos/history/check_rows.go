@@ -11,7 +11,7 @@ import (
 )
 
 // checkRows checks the calls to the tablet servers. Each bucket must behave like a single log that only
-// grows.
+// grows, from one fault that may lose rows to the next.
 func (c *checker) checkRows() {
 	buckets := map[int32][]*Op{}
 	acked, reads := 0, 0
@@ -29,18 +29,7 @@ func (c *checker) checkRows() {
 	}
 
 	for _, bucket := range slices.Sorted(maps.Keys(buckets)) {
-		calls := buckets[bucket]
-		slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
-		b := bucketChecker{checker: c, id: bucket, calls: calls, writes: map[string]*Op{}}
-		for _, op := range calls {
-			if op.Rows.Append != nil {
-				b.writes[op.Rows.Append.Value] = op
-			}
-		}
-		b.checkLostRows()
-		log := b.merge()
-		b.checkOrder(log)
-		b.checkScans(log)
+		c.checkBucket(bucket, buckets[bucket])
 	}
 
 	c.Counts["rows-acknowledged"] = acked
@@ -52,12 +41,35 @@ func (c *checker) checkRows() {
 	c.conclude("rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
 }
 
-// bucketChecker checks the calls to one bucket.
+func (c *checker) checkBucket(bucket int32, calls []*Op) {
+	slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
+
+	writes := map[string]*Op{}
+	eras := map[int][]*Op{}
+	for _, op := range calls {
+		if op.Rows.Append != nil {
+			writes[op.Rows.Append.Value] = op
+		}
+		if overlapsLoss := op.Rows.Era%2 == 1; !overlapsLoss {
+			eras[op.Rows.Era] = append(eras[op.Rows.Era], op)
+		}
+	}
+
+	for _, era := range slices.Sorted(maps.Keys(eras)) {
+		b := bucketChecker{checker: c, id: bucket, calls: eras[era], writes: writes}
+		b.checkLostRows()
+		log := b.merge()
+		b.checkOrder(log)
+		b.checkScans(log)
+	}
+}
+
+// bucketChecker checks the calls to one bucket in one era.
 type bucketChecker struct {
 	*checker
 	id     int32
 	calls  []*Op          // in the order in which they returned
-	writes map[string]*Op // by value
+	writes map[string]*Op // by value, of all eras
 }
 
 // committedRows returns the rows that a call has shown to be committed.
@@ -155,8 +167,8 @@ func (b bucketChecker) checkOrder(log []tabletserver.Row) {
 }
 
 // checkScans checks that each read returned exactly the rows in its range of offsets, and that the range
-// includes the rows that had been acknowledged or read when the read started. A leader may not know
-// yet that it was replaced, so it need not include what was observed on a later leader.
+// includes the rows that had been acknowledged or read when the read started. That also holds for a
+// leader that has been replaced, because no fault forces an election while the leader is live.
 func (b bucketChecker) checkScans(log []tabletserver.Row) {
 	index := func(offset catalog.LogOffset) int {
 		i, _ := slices.BinarySearchFunc(log, offset, func(r tabletserver.Row, o catalog.LogOffset) int {
@@ -165,11 +177,9 @@ func (b bucketChecker) checkScans(log []tabletserver.Row) {
 		return i
 	}
 
-	ends := []catalog.LogOffset{0}     // ends[i] is the end of the rows that the first i calls observed
-	epochs := []catalog.LeaderEpoch{0} // and epochs[i] is their highest epoch
+	ends := []catalog.LogOffset{0} // ends[i] is the end of the rows that the first i calls observed
 	for i, op := range b.calls {
 		ends = append(ends, ends[i])
-		epochs = append(epochs, max(epochs[i], op.Rows.Epoch))
 		for _, row := range committedRows(op) {
 			ends[i+1] = max(ends[i+1], row.Offset+1)
 		}
@@ -179,12 +189,8 @@ func (b bucketChecker) checkScans(log []tabletserver.Row) {
 			continue
 		}
 
-		// The read must reflect the calls up to the first one that overlaps it or saw a later leader.
-		earlier := sort.Search(i, func(k int) bool {
-			overlaps := b.calls[k].Return >= op.Call
-			sawLaterLeader := epochs[k+1] > op.Rows.Epoch
-			return overlaps || sawLaterLeader
-		})
+		// The read must reflect the calls up to the first one that overlaps it.
+		earlier := sort.Search(i, func(k int) bool { return b.calls[k].Return >= op.Call })
 		next := max(scan.From, scan.Next, ends[earlier])
 		if want := log[index(scan.From):index(next)]; !slices.Equal(scan.Rows, want) {
 			b.failf("a read of bucket %d at %s returned %d rows for offsets %d to %d, which differ from the %d rows "+

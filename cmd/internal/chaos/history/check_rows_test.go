@@ -25,6 +25,11 @@ func TestCheck_Rows(t *testing.T) {
 		return Op{Rows: &RowCall{Scan: scan}}
 	}
 
+	inEra := func(era int, op Op) Op {
+		op.Rows.Era = era
+		return op
+	}
+
 	a := write("a", 0, Acked)
 	b := write("b", 0, Unknown)
 	for name, c := range map[string]struct {
@@ -42,6 +47,9 @@ func TestCheck_Rows(t *testing.T) {
 		"never written":            {[]Op{read("a")}, "before any caller wrote it"},
 		"read row disappears":      {[]Op{b, read("b"), read("")}, "returned 0 rows"},
 		"stale read":               {[]Op{a, read(""), read("a")}, "returned 0 rows"},
+		"lost between eras":        {[]Op{a, inEra(1, read("")), inEra(2, read(""))}, ""},
+		"kept between eras":        {[]Op{a, inEra(2, read("a"))}, ""},
+		"lost in a later era":      {[]Op{a, inEra(2, write("c", 1, Acked)), inEra(2, read("a"))}, "lost 1 of 1"},
 		"read skips a row":         {[]Op{b, read("-"), read("-b"), read("--")}, "returned 0 rows"},
 	} {
 		h := New(time.Time{})

@@ -137,6 +137,8 @@ type History struct {
 	Resent int
 	// directCalls counts the calls made by direct readers, which query each node without a client.
 	directCalls int
+	// era is the number of times that a loss of rows has started or ended; see RowCall.Era.
+	era int
 	// effects counts the notable situations that callers encountered, by name.
 	effects map[string]int
 }
@@ -181,6 +183,19 @@ func (h *History) countEffect(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.effects[name]++
+}
+
+// NextEra marks the start or the end of a fault that may lose acknowledged rows; see RowCall.Era.
+func (h *History) NextEra() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.era++
+}
+
+func (h *History) currentEra() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.era
 }
 
 // AddRestore records a completed restore.

@@ -30,8 +30,8 @@ const isrTimeout = time.Minute
 // RowCall is the part of an Op that describes a call to a tablet server.
 type RowCall struct {
 	Bucket int32
-	// Epoch is the leader epoch of the server that answered a successful call.
-	Epoch catalog.LeaderEpoch
+	// Era is even between the faults that may lose acknowledged rows, and odd if the call overlaps one.
+	Era int `json:",omitzero"`
 	// Append is the row of a write. Its value is unique, and its offset is valid if the outcome is
 	// Acked. Scan is the result of a successful read.
 	Append *tabletserver.Row  `json:",omitzero"`
@@ -170,26 +170,46 @@ func (r *rowClient) close() {
 	r.servers.Close()
 }
 
-// do sends the request that call describes, adds the response to call, and records it.
+// do sends the request that call describes to the bucket's leader, adds the response to call, and records it.
 func (r *rowClient) do(timeout time.Duration, call RowCall) error {
+	var options []client.RouteOption
+	if call.Scan != nil {
+		options = append(options, client.Idempotent())
+	}
+
+	return r.record(timeout, &call, func(ctx context.Context) error {
+		return r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
+			return r.send(ctx, tabletserver.DestinationOf(route), &call)
+		}, options...)
+	})
+}
+
+// send makes one attempt at a call, and adds the response to it.
+func (r *rowClient) send(ctx context.Context, to tabletserver.Destination, call *RowCall) error {
+	if call.Append != nil {
+		offset, err := r.servers.Append(ctx, to, call.Append.Value)
+		call.Append.Offset = offset
+		return err
+	}
+
+	scan, err := r.servers.Read(ctx, to, call.Scan.From)
+	if err != nil {
+		return err
+	}
+	*call.Scan = scan
+	return nil
+}
+
+// record performs a call, and adds it to the history.
+func (r *rowClient) record(timeout time.Duration, call *RowCall, perform func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
-	op := Op{Caller: r.caller, Rows: &call, Call: r.history.now()}
-	if call.Append != nil {
-		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
-			ack, err := r.servers.Append(ctx, route, call.Append.Value)
-			call.Append.Offset = ack.Offset
-			call.Epoch = ack.Epoch
-			return err
-		})
-	} else {
-		from := call.Scan.From
-		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) (err error) {
-			*call.Scan, err = r.servers.Read(ctx, route, from)
-			call.Epoch = call.Scan.Epoch
-			return err
-		}, client.Idempotent())
+	call.Era = r.history.currentEra()
+	op := Op{Caller: r.caller, Rows: call, Call: r.history.now()}
+	op.Err = perform(ctx)
+	if r.history.currentEra() != call.Era {
+		call.Era |= 1
 	}
 
 	op.Return = r.history.now()

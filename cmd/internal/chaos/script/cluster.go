@@ -21,7 +21,7 @@ import (
 )
 
 const clusterUsage = "N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [pause=DURATION] [tls|plain] [power] " +
-	"[no-archive] [tablets=N] [nosync] [push|shared] [simulation] [standard-knobs=PREFIX,...]"
+	"[no-archive] [tablets=N] [nosync] [push|shared] [lake] [simulation] [standard-knobs=PREFIX,...]"
 
 func (x *run) parseCluster(args []string) (step, error) {
 	if len(args) == 0 {
@@ -42,10 +42,13 @@ func (x *run) parseCluster(args []string) (step, error) {
 		}
 	}
 
-	for _, option := range []string{"nosync", "push", "shared"} {
+	for _, option := range []string{"nosync", "push", "shared", "lake"} {
 		if cfg.Tablets == 0 && slices.Contains(options, option) {
 			return nil, fmt.Errorf("option %s requires tablets=N", option)
 		}
+	}
+	if cfg.Lake && cfg.SharedStorage {
+		return nil, errors.New("the options lake and shared exclude each other")
 	}
 	if cfg.Simulation {
 		if err := checkSimulation(cfg, options); err != nil {
@@ -83,6 +86,8 @@ func (x *run) parseOption(cfg *cluster.Config, option string) (err error) {
 		cfg.Replication = tabletserver.Push
 	case option == "shared":
 		cfg.SharedStorage = true
+	case option == "lake":
+		cfg.Lake = true
 	case option == "simulation":
 		cfg.Simulation = true
 	case key == "standard-knobs":
@@ -124,6 +129,8 @@ func (x *run) checkBackend(options []string) error {
 	switch {
 	case x.cfg.Simulation && x.Kind != cluster.Sim:
 		return unsupported("simulation", "it needs --net sim")
+	case x.cfg.Lake && x.Kind != cluster.Sim:
+		return unsupported("lake", "it needs --net sim")
 	case x.cfg.SharedStorage && x.Kind == cluster.Sim:
 		return unsupported("shared", "the file locks need separate processes")
 	case slices.Contains(options, "plain") && x.Kind == cluster.Netns:
@@ -165,6 +172,10 @@ func (x *run) open() (err error) {
 	if err := history.CreateRowTable(x.ctx, x.cluster); err != nil {
 		return err
 	}
+	if x.cfg.Lake {
+		x.target.Lake, err = history.StartLake(x.ctx, x.cluster, x.history, x.Seed)
+		return err
+	}
 	return history.StartRows(x.ctx, x.cluster, x.history, x.Seed)
 }
 
@@ -198,10 +209,15 @@ func (x *run) finish() {
 		return
 	}
 
-	converged := history.Converge(context.WithoutCancel(x.ctx), x.cluster, x.history)
+	ctx := context.WithoutCancel(x.ctx)
+	tiered := x.target.FinishLake(ctx)
+	converged := history.Converge(ctx, x.cluster, x.history)
 	x.stopObserving()
 	x.report = history.Check(x.cluster, x.history)
 	x.report.AddError("convergence", history.ConvergenceRule, converged)
+	if x.target.Lake != nil {
+		x.report.AddError("lake", history.LakeRule, tiered)
+	}
 }
 
 func (x *run) finishSimulation() {

@@ -19,6 +19,9 @@ func BucketCells(b *pb.BucketState) (leader, isr, replicas string) {
 	if b.Leader != nil {
 		leader = IntText(b.GetLeader())
 	}
+	if b.GetYield() {
+		leader += " (yielding)"
+	}
 	return leader, ListText(namesOf(b.GetIsr(), IntText)), ListText(namesOf(b.GetReplicas(), IntText))
 }
 

@@ -23,7 +23,8 @@ func bucketList(inv *command.Invocation) *cobra.Command {
 		Annotations: command.ReadsCluster(),
 		Long: `List the buckets of one table, one database, or all databases that you can read, at a single
 revision. Buckets that have not been assigned to tablet servers are omitted. With both
---leaderless and --under-replicated, the list contains the buckets that have either problem.`,
+--leaderless and --under-replicated, the list contains the buckets that have either problem.
+A leader that is yielding has been requested to resign.`,
 		Example: `  stave bucket list --leaderless
   stave bucket list shop.orders --under-replicated`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {

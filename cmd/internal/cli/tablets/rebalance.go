@@ -115,7 +115,8 @@ func rebalanceApply(inv *command.Invocation) *cobra.Command {
 		Long: `Compute a plan, as 'stave rebalance plan' does, and start it. The cluster runs the plan in
 the background, across leader changes, with a limited number of concurrent moves. Each move
 adds the new replicas of a bucket, and removes the old ones once the new ones are in sync.
-Leadership of the other buckets returns to their preferred replicas immediately.
+Leadership of the other buckets returns to their preferred replicas as soon as the current
+leaders have resigned.
 
 Only one plan runs at a time. If the plan was truncated, a notice tells you to run the
 command again.`,
@@ -136,7 +137,7 @@ command again.`,
 		succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
 		if n := len(succeeded); n > 0 {
 			none = "no replicas to move"
-			inv.Notice("returned %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
+			inv.Notice("returning %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
 		}
 		if plan.GetMore() {
 			inv.Notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))

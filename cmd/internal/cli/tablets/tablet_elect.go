@@ -17,7 +17,7 @@ type electionResult struct {
 	// Partition is set if the command covers several partitions.
 	Partition string `json:"partition,omitempty"`
 	Bucket    int32  `json:"bucket"`
-	// Code is "OK" if the bucket is now led by its preferred leader.
+	// Code is "OK" if the election was accepted.
 	Code        string `json:"code"`
 	Leader      *int32 `json:"leader"`
 	LeaderEpoch int32  `json:"leader_epoch"`
@@ -39,16 +39,18 @@ func tabletElect(inv *command.Invocation) *cobra.Command {
 	c := inv.Subcommand(&cobra.Command{
 		Use: "elect DB.T [KEY=VALUE ...]", Short: "Move bucket leadership to the preferred leaders, or to a named replica",
 		Long: `Move the leadership of each bucket in a table or partition to its preferred leader (the
-first replica), if that replica is live and in sync. The cluster also does this gradually by
-itself, unless the nodes run with --disable-leader-balancing.
+first replica), if that replica is live and in sync. The command waits up to --timeout until
+the current leaders have resigned. The cluster also does this gradually by itself, unless the
+nodes run with --disable-leader-balancing.
 
 If the table is partitioned and no partition is specified, the command covers all partitions
 and shows only the buckets that were not led by their preferred leader.
 
-With --server, the command elects that replica of one bucket. If the bucket has no leader and
-the replica may lack acknowledged rows, --accept-data-loss is required. This causes DATA LOSS:
-all other replicas discard the rows that the new leader lacks. Run 'stave bucket list
---leaderless' first to see what the bucket is waiting for.`,
+With --server, the command elects that replica of one bucket at once, so the old leader can
+serve stale reads until it is notified. If the bucket has no leader and the replica may lack
+acknowledged rows, --accept-data-loss is required. This causes DATA LOSS: all other replicas
+discard the rows that the new leader lacks. Run 'stave bucket list --leaderless' first to see
+what the bucket is waiting for.`,
 		Example: `  stave tablet elect shop.orders
   stave tablet elect shop.orders dt=2026-11-30
   stave tablet elect shop.orders dt=2026-11-30 --bucket 0 --server 2 --accept-data-loss`,
@@ -114,11 +116,39 @@ func electPreferred(
 		return err
 	}
 
-	now, err := read()
-	if err != nil {
+	var now map[bucketID]assignedBucket
+	countYielding := func() (n uint64, err error) {
+		list, err := read()
+		now = byID(list)
+		for _, b := range selected {
+			if now[b.id()].GetYield() {
+				n++
+			}
+		}
+		return n, err
+	}
+	if err := awaitResignations(ctx, inv, countYielding); err != nil {
 		return err
 	}
 	return showElected(inv, selected, codes, now, allPartitions)
+}
+
+// bucketID identifies a bucket within its table.
+type bucketID struct {
+	partition uint64
+	bucket    int32
+}
+
+func (b assignedBucket) id() bucketID {
+	return bucketID{partition: b.ref.GetPartitionId(), bucket: b.ref.GetBucket()}
+}
+
+func byID(list []assignedBucket) map[bucketID]assignedBucket {
+	buckets := map[bucketID]assignedBucket{}
+	for _, b := range list {
+		buckets[b.id()] = b
+	}
+	return buckets
 }
 
 func hasPreferredLeader(b assignedBucket) bool {
@@ -165,19 +195,8 @@ func readAllBuckets(ctx context.Context, conn *command.Connection, args []string
 
 // showElected prints the result code and the current leader of each bucket after an election.
 func showElected(
-	inv *command.Invocation, list []assignedBucket, codes []int32, now []assignedBucket, allPartitions bool,
+	inv *command.Invocation, list []assignedBucket, codes []int32, now map[bucketID]assignedBucket, allPartitions bool,
 ) error {
-	type id struct {
-		partition uint64
-		bucket    int32
-	}
-
-	idOf := func(b assignedBucket) id { return id{partition: b.ref.GetPartitionId(), bucket: b.ref.GetBucket()} }
-	current := map[id]assignedBucket{}
-	for _, b := range now {
-		current[idOf(b)] = b
-	}
-
 	out := []electionResult{}
 	head := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}
 	firstColumn := 1
@@ -187,7 +206,7 @@ func showElected(
 
 	g := command.NewGrid(head[firstColumn:]...)
 	for i, was := range list {
-		b, ok := current[idOf(was)]
+		b, ok := now[was.id()]
 		if !ok || i >= len(codes) {
 			continue // the bucket was dropped in the meantime
 		}

@@ -101,9 +101,9 @@ func tabletReassign(inv *command.Invocation) *cobra.Command {
 	c := inv.Subcommand(&cobra.Command{
 		Use: "reassign DB.T [KEY=VALUE ...]", Short: "Reassign the replicas of a bucket",
 		Long: `Assign a new list of replicas to a bucket, with the preferred leader first. The new replicas
-are added immediately, and the old ones are removed once all new ones are in sync. The move
-runs as its own rebalance, or as part of the running one. Use 'stave rebalance' to monitor
-or cancel it.`,
+are added immediately, and the old ones are removed once all new ones are in sync. A leader
+resigns before it is replaced. The move runs as its own rebalance, or as part of the running
+one. Use 'stave rebalance' to monitor or cancel it.`,
 		Example: "  stave tablet reassign shop.orders dt=2026-11-30 --bucket 0 --replicas 4,5,6",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		if bucket == nil || len(replicas) == 0 {

@@ -2,7 +2,6 @@ package tablets
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -60,37 +59,5 @@ func tagSubcommand(inv *command.Invocation, c *cobra.Command, remove bool) *cobr
 			return err
 		}
 		return inv.ShowResult(resp)
-	})
-}
-
-func tabletDrain(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
-		Use: "drain ID", Short: "Move leadership off a tablet server before shutting it down",
-		Long: `Move the leadership of all buckets off a tablet server before shutting it down. The server
-keeps leading buckets that have no other in-sync replica. The command shows how many remain,
-and can be repeated. The server is not elected leader again until it re-registers. Its
-replicas are not moved.`,
-		Example: "  stave tablet drain 1",
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		id, err := parseServerID(args[0])
-		if err != nil {
-			return err
-		}
-
-		r, err := conn.Placement.ElectLeaders(ctx, &pb.ElectLeadersRequest{
-			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: &id,
-		})
-		if err != nil {
-			return err
-		}
-		if r.GetResult().GetMore() && !inv.WantsJSON() {
-			inv.Notice("the handover continues in the background: " +
-				"do not stop the server until 'stave health' no longer reports FAILOVER")
-		}
-
-		g := command.NewGrid("SERVER", "STILL LEADS", "INCARNATION", "REVISION")
-		g.Add(id, fmt.Sprintf("%d buckets", r.GetResult().GetLedBuckets()), command.IncarnationOf(r),
-			r.GetHeader().GetRevision())
-		return inv.Show(r, g)
 	})
 }

@@ -2,7 +2,6 @@ package rowcheck
 
 import (
 	"context"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -12,20 +11,15 @@ import (
 // leaderTracker follows the leaders of a table's buckets.
 type leaderTracker struct {
 	table      catalog.TableID
-	origin     time.Time
 	servers    map[catalog.ServerID]*catalog.Server
 	placements map[string]*catalog.Placement // by partition name
 	failovers  int
-	// knownUntil is the time up to which the tracker has seen every change.
-	knownUntil time.Duration
 }
 
-// recordHandovers watches the catalog until ctx is done. Events have the time of their commit, so it does not matter
-// if a fault delays them.
-func (l *Load) recordHandovers(ctx context.Context, table catalog.TableID) {
+// countFailovers watches the catalog until ctx is done.
+func (l *Load) countFailovers(ctx context.Context, table catalog.TableID) {
 	t := leaderTracker{
-		table: table, origin: l.cfg.Origin,
-		servers: map[catalog.ServerID]*catalog.Server{}, placements: map[string]*catalog.Placement{},
+		table: table, servers: map[catalog.ServerID]*catalog.Server{}, placements: map[string]*catalog.Placement{},
 	}
 	kinds := []catalog.ObjectKind{catalog.ObjectServer, catalog.ObjectTable, catalog.ObjectPartition}
 	options := client.WatchOptions{Snapshot: true, Filter: client.WatchFilter{Kinds: kinds}}
@@ -41,9 +35,8 @@ func (l *Load) recordHandovers(ctx context.Context, table catalog.TableID) {
 				break
 			}
 
-			handovers := t.apply(&batch)
+			t.apply(&batch)
 			l.mu.Lock()
-			l.history.Handovers = append(l.history.Handovers, handovers...)
 			l.history.Failovers = t.failovers
 			l.mu.Unlock()
 		}
@@ -51,15 +44,10 @@ func (l *Load) recordHandovers(ctx context.Context, table catalog.TableID) {
 	}
 }
 
-// apply returns the planned handovers that a batch shows.
-func (t *leaderTracker) apply(batch *client.Batch) (handovers []Handover) {
+// apply counts the failovers that a batch shows.
+func (t *leaderTracker) apply(batch *client.Batch) {
 	rows := batch.Rows
-	// A snapshot does not say when a leader changed, or why.
-	changed := Interval{Start: t.knownUntil, End: time.Since(t.origin)}
 	if batch.Event != nil {
-		committed := time.UnixMilli(int64(batch.Event.CommitTime)).Sub(t.origin)
-		changed = Interval{Start: committed, End: committed + time.Millisecond}
-		t.knownUntil = committed
 		for _, change := range batch.Event.Changes {
 			rows = append(rows, change.After)
 		}
@@ -90,16 +78,12 @@ func (t *leaderTracker) apply(batch *client.Batch) (handovers []Handover) {
 			if newEpoch == epoch || old == nil {
 				continue
 			}
+			// A snapshot does not say why a leader changed.
 			if hadExpired := !old.Live && !batch.Snapshot; hadExpired {
 				t.failovers++
-				continue
 			}
-
-			overlap := Interval{Start: changed.Start, End: changed.End + time.Duration(old.TTL)*time.Millisecond}
-			handovers = append(handovers, Handover{Interval: overlap, Partition: partition, Bucket: int32(bucket)})
 		}
 	}
-	return handovers
 }
 
 // placementOf returns nil if a row is not the tracked table or one of its partitions. The partition of an

@@ -1,0 +1,239 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// The methods in this file replace the directories of nodes, and skip time. They require the sim backend.
+
+// RemoveArchive removes the archive from the cluster, if it has one. The archive would outlive a rollback of all
+// nodes, and its log would be no reference afterward.
+func (c *Cluster) RemoveArchive(ctx context.Context) error {
+	if c.archive == nil {
+		return nil
+	}
+
+	err := c.Administer(func(admin *client.Admin) error { return admin.RemoveMember(ctx, ArchiveHost) })
+	if err != nil {
+		return fmt.Errorf("remove the archive: %w", err)
+	}
+
+	_ = c.archive.Close() // it may report its removal
+	c.archive = nil
+	c.archived = false
+	return nil
+}
+
+// Administer calls do with a new client.
+func (c *Cluster) Administer(do func(*client.Admin) error, opts ...client.Option) error {
+	cl, err := c.Client(nil, opts...)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+	return do(cl.Admin())
+}
+
+// GroupID returns the ID of the cluster's Raft group.
+func (c *Cluster) GroupID(ctx context.Context) (id string, err error) {
+	err = c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+		status, err := cl.Status(ctx, &pb.StatusRequest{})
+		id = status.GetCluster().GetGroupId()
+		return err
+	})
+	return id, err
+}
+
+// TakeImage copies the directory of a node, which may be running, and returns the path of the copy.
+func (c *Cluster) TakeImage(id string) (string, error) {
+	image, err := os.MkdirTemp(c.cfg.Dir, id+".image")
+	if err != nil {
+		return "", err
+	}
+	if err := c.backend.(*sim).host(id).CopyDir(image); err != nil {
+		return "", fmt.Errorf("take an image of %s: %w", id, err)
+	}
+
+	c.Record("image", "image of %s", id)
+	return image, nil
+}
+
+// Revert kills a node if it is running, and gives it the result of TakeImage as its directory.
+func (c *Cluster) Revert(id, image string) error {
+	if err := c.Kill(id); err != nil {
+		return err
+	}
+	c.backend.(*sim).host(id).SetDir(image)
+	c.Record("revert", "revert %s", id)
+	return nil
+}
+
+// Failures returns the errors of the nodes that have stopped by themselves.
+func (c *Cluster) Failures() map[string]error {
+	failures := map[string]error{}
+	for _, id := range c.Running() {
+		if err := c.backend.(*sim).host(id).Process().Failure(); err != nil {
+			failures[id] = err
+		}
+	}
+	return failures
+}
+
+// ReplaceNode does what 'stave cluster replace' does, while the node starts with an empty directory.
+func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
+	return c.Administer(func(admin *client.Admin) error {
+		if err := admin.RemoveMember(ctx, id); err != nil {
+			return err
+		}
+		if err := c.Wipe(id); err != nil {
+			return err
+		}
+		if err := c.Start(id); err != nil {
+			return err
+		}
+		if err := admin.AddMember(ctx, id, c.RaftAddr(id)); err != nil {
+			return err
+		}
+		return admin.PromoteMember(ctx, id)
+	})
+}
+
+// RecoverQuorum follows "Recover from quorum loss" in docs/guides/recover.md. It restores the most recent directory
+// of the survivors into a new Raft group, which replaces lostGroup. The tablet servers are down afterward, and adopt
+// the new group when they start.
+func (c *Cluster) RecoverQuorum(ctx context.Context, lostGroup string, survivors []string) error {
+	if err := c.KillProcess(slices.Concat(c.Tablets(), c.Nodes())...); err != nil {
+		return err
+	}
+	snapshot, err := c.saveMostRecent(ctx, survivors)
+	if err != nil {
+		return err
+	}
+
+	c.backend.(*sim).replaceGroup(lostGroup)
+	if err := c.Wipe(c.Nodes()...); err != nil {
+		return err
+	}
+	if err := c.Start(c.Nodes()...); err != nil {
+		return err
+	}
+	if err := c.restoreIntoNewGroup(ctx, snapshot); err != nil {
+		return fmt.Errorf("restore into a new Raft group: %w", err)
+	}
+
+	c.Record("new-group", "restore into a new Raft group")
+	return nil
+}
+
+func (c *Cluster) restoreIntoNewGroup(ctx context.Context, snapshot []byte) error {
+	var asNode []client.Option
+	if c.cfg.TLS {
+		asNode = append(asNode, client.WithCertsDir(c.CertsDir(c.ids[0])))
+	}
+
+	// No lease holder is running, so the default of a minute would only cost CPU time.
+	options := client.RestoreOptions{GracePeriod: catalog.Some(tabletserver.TTL)}
+	restore := func(admin *client.Admin) error {
+		_, err := admin.Restore(ctx, bytes.NewReader(snapshot), options)
+		return err
+	}
+
+	return Until(ctx, time.Minute, func(context.Context) string {
+		if err := c.Administer(restore, asNode...); err != nil { // the nodes may still be starting
+			return err.Error()
+		}
+		return ""
+	})
+}
+
+// saveMostRecent returns a snapshot of the stopped node that would have won an election.
+func (c *Cluster) saveMostRecent(ctx context.Context, ids []string) (snapshot []byte, _ error) {
+	var best stave.DirectoryBackup
+	for _, id := range ids {
+		var saved bytes.Buffer
+		backup, err := stave.BackupDirectory(ctx, c.backend.dir(id), &saved)
+		if err != nil {
+			return nil, err
+		}
+
+		order := cmp.Or(cmp.Compare(backup.LogTerm, best.LogTerm), cmp.Compare(backup.LogIndex, best.LogIndex))
+		if order > 0 {
+			best = backup
+			snapshot = saved.Bytes()
+		}
+	}
+	return snapshot, nil
+}
+
+func (s *sim) replaceGroup(lost string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lostGroup = lost
+}
+
+func (s *sim) replacedGroup() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lostGroup
+}
+
+// SkipAgeHold skips the hours for which a restore or a clock jump suspends the expiry of partitions. The tablet
+// servers are down meanwhile, because their leases expire early.
+func (c *Cluster) SkipAgeHold(ctx context.Context) error {
+	leader, err := c.AwaitLeader(ctx, "")
+	if err != nil {
+		return err
+	}
+
+	s := c.backend.(*sim)
+	node := s.host(leader).Process().Server().Node()
+	state, err := node.Read(ctx, raftnode.Stale)
+	if err != nil {
+		return err
+	}
+	held := time.Duration(state.Cluster().Held()) * time.Millisecond
+	if held == 0 {
+		return nil
+	}
+
+	if err := c.KillProcess(c.Tablets()...); err != nil {
+		return err
+	}
+
+	// The lease clock ignores a step of more than a second, so it misses those that another goroutine reads.
+	const step = 900 * time.Millisecond
+	total := held + time.Minute
+	for _, id := range c.Nodes() {
+		if id == leader {
+			s.host(id).Clock.Skip(total, step)
+		} else {
+			s.host(id).Clock.Jump(total)
+		}
+	}
+
+	// The leader reads its clock for each command, even for an invalid one that never enters the log.
+	invalid := raftnode.Submission{Command: catalog.Revoke{TokenID: "-", Permission: catalog.Some(catalog.Permission{})}}
+	for batch := range slices.Chunk(slices.Repeat([]raftnode.Submission{invalid}, int(total/step)+1), 256) {
+		outcomes := node.SubmitAll(ctx, batch)
+		if err := outcomes[len(outcomes)-1].Err; !errors.Is(err, catalog.ErrInvalidArgument) {
+			return fmt.Errorf("skip %s on %s: %w", total, leader, err)
+		}
+	}
+
+	c.Record("skip", "skip %s", total)
+	return c.Start(c.Tablets()...)
+}

@@ -1,0 +1,263 @@
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+)
+
+// FinishLake heals the cluster, lets all partitions expire, and stops the lake's workload. It returns an error if
+// history.LakeRule is violated, and does nothing in a cluster without a lake.
+func (t *Target) FinishLake(ctx context.Context) error {
+	if t.Lake == nil {
+		return nil
+	}
+
+	expireErr := t.expireHealed(ctx)
+	lostErr := t.Lake.Stop()
+	return errors.Join(lostErr, expireErr)
+}
+
+func (t *Target) expireHealed(ctx context.Context) error {
+	if err := t.Recover(ctx); err != nil {
+		return err
+	}
+	return t.Lake.Expire(ctx)
+}
+
+func expirePartitions(ctx context.Context, t *Target, _ args) error { return t.expireHealed(ctx) }
+
+func rescaleLake(ctx context.Context, t *Target, a args) error {
+	ctx, cancel := t.limitCall(ctx)
+	defer cancel()
+	return t.Lake.Rescale(ctx, a.flag)
+}
+
+func recreateInRescale(ctx context.Context, t *Target, _ args) error {
+	return t.Lake.RecreateInRescale(ctx)
+}
+
+func dropAndRestore(ctx context.Context, t *Target, a args) error {
+	snapshot, err := t.Cluster.Backup(ctx)
+	if err != nil {
+		return err
+	}
+
+	drop := t.Lake.DropPartitions
+	if a.word == "table" {
+		drop = t.Lake.DropTable
+	}
+	if err := drop(ctx); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, randomGap(t.Rand)/4+tabletserver.TTL/40) // the servers may not have deleted everything yet
+
+	if err := t.Cluster.Restore(ctx, snapshot); err != nil {
+		return err
+	}
+	t.Lake.ExcuseRows()
+	return t.Recover(ctx)
+}
+
+// losingRows returns an action that may lose the rows that are acknowledged until the cluster has recovered from it.
+func losingRows(lose action) action {
+	return func(ctx context.Context, t *Target, a args) error {
+		t.Cluster.Record(cluster.RowLoss, "acknowledged rows may be lost")
+		t.History.NextEra()
+		defer t.History.NextEra()
+
+		err := lose(ctx, t, a)
+		t.Lake.ExcuseRows()
+		if err != nil {
+			return err
+		}
+		if err := t.Recover(ctx); err != nil {
+			return err
+		}
+		return t.renewCopies()
+	}
+}
+
+// renewCopies replaces the copies that restore-dir uses. Older ones would bring back what the operator has given up.
+func (t *Target) renewCopies() error {
+	for _, id := range t.Cluster.Tablets() {
+		if err := t.Cluster.CopyDir(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func loseReplicas(ctx context.Context, t *Target, a args) error {
+	c := t.Cluster
+	survivor := a.host()
+	lost := t.otherTablets(survivor)
+
+	if err := c.Stop(ctx, survivor); err != nil {
+		return err
+	}
+	cluster.Sleep(ctx, tabletserver.TTL) // the lake gets rows that the survivor lacks
+	if err := c.Wipe(lost...); err != nil {
+		return err
+	}
+	if err := c.Start(survivor); err != nil {
+		return err
+	}
+	return t.recoverMachines(ctx, lost)
+}
+
+func blackOutAll(ctx context.Context, t *Target, a args) error {
+	powerCycle := func(ctx context.Context, t *Target, _ args) error {
+		if err := t.Cluster.PowerLoss(t.Cluster.Tablets()...); err != nil {
+			return err
+		}
+		return t.Cluster.Start(t.Cluster.Tablets()...)
+	}
+
+	if t.Cluster.NoSync() {
+		return losingRows(powerCycle)(ctx, t, a)
+	}
+	if err := powerCycle(ctx, t, a); err != nil {
+		return err
+	}
+	return t.Recover(ctx)
+}
+
+func revertNodes(ctx context.Context, t *Target, a args) error {
+	c := t.Cluster
+	op, err := t.newOperator(ctx)
+	if err != nil {
+		return err
+	}
+	images, err := t.takeImages(ctx, 0)
+	if err != nil {
+		return err
+	}
+
+	// The servers witness a state that the images lack, and the lake may do so too.
+	if err := op.awaitService(ctx, t.newProbeTable()); err != nil {
+		return err
+	}
+	if t.Rand.IntN(2) == 0 {
+		t.tolerate(rescaleLake(ctx, t, args{}))
+	}
+
+	returning := shuffled(t.Rand, c.Tablets())
+	if a.word != "running" {
+		for _, id := range returning {
+			if err := t.stopOrKill(ctx, id); err != nil {
+				return err
+			}
+		}
+	}
+	if err := t.revert(ctx, images); err != nil {
+		return err
+	}
+
+	table := t.newProbeTable()
+	if a.flag {
+		t.tolerate(t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+			return history.CreateProbeTable(ctx, cl, table)
+		}))
+	}
+
+	if a.word == "late" {
+		if err := c.Start(returning[1:]...); err != nil {
+			return err
+		}
+		if err := op.adviseFor(ctx, 2*tabletserver.TTL); err != nil {
+			return err
+		}
+	}
+	if err := c.Start(returning...); err != nil {
+		return err
+	}
+	return op.finish(ctx, table)
+}
+
+func revertApart(ctx context.Context, t *Target, a args) error {
+	op, err := t.newOperator(ctx)
+	if err != nil {
+		return err
+	}
+	images, err := t.takeImages(ctx, a.durations[0])
+	if err != nil {
+		return err
+	}
+	if err := t.revert(ctx, images); err != nil {
+		return err
+	}
+	return op.finish(ctx, t.newProbeTable())
+}
+
+func loseQuorum(ctx context.Context, t *Target, _ args) error {
+	op, err := t.newOperator(ctx)
+	if err != nil {
+		return err
+	}
+
+	survivors := shuffled(t.Rand, t.Cluster.Nodes())[:1]
+	if err := op.recoverQuorum(ctx, survivors); err != nil {
+		return err
+	}
+	return op.finish(ctx, t.newProbeTable())
+}
+
+// takeImages returns an image of each node. The first and the last one are the given time apart.
+func (t *Target) takeImages(ctx context.Context, span time.Duration) (map[string]string, error) {
+	images := map[string]string{}
+	nodes := shuffled(t.Rand, t.Cluster.Nodes())
+	for i, id := range nodes {
+		if i > 0 && span > 0 {
+			cluster.Sleep(ctx, span/time.Duration(len(nodes)-1))
+		}
+
+		image, err := t.Cluster.TakeImage(id)
+		if err != nil {
+			return nil, err
+		}
+		images[id] = image
+	}
+	return images, nil
+}
+
+// revert restarts all nodes from their images. They are down for longer than a TTL, because Stave does not promise
+// that the leases which the images lack are respected.
+func (t *Target) revert(ctx context.Context, images map[string]string) error {
+	for _, id := range t.Cluster.Nodes() {
+		if err := t.Cluster.Revert(id, images[id]); err != nil {
+			return err
+		}
+	}
+	if err := t.Lake.Reconnect(); err != nil {
+		return err
+	}
+
+	cluster.Sleep(ctx, tabletserver.TTL+tabletserver.TTL/4)
+	return t.Cluster.Start(t.Cluster.Nodes()...)
+}
+
+// newProbeTable returns a path that no table has had.
+func (t *Target) newProbeTable() string {
+	t.probeTables++
+	return fmt.Sprint("rows.probe", t.probeTables)
+}
+
+// withClient calls do with a new client, which knows nothing of an earlier state of the cluster.
+func (t *Target) withClient(ctx context.Context, do func(context.Context, *client.Client) error) error {
+	cl, err := t.Cluster.Client(nil, client.WithTimeout(tabletserver.TTL))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+
+	ctx, cancel := context.WithTimeout(ctx, 2*tabletserver.TTL)
+	defer cancel()
+	return do(ctx, cl)
+}

@@ -1,0 +1,403 @@
+package history
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/routing"
+)
+
+// LakeTable is the partitioned table that is tiered to the lake.
+const LakeTable = "rows.tiered"
+
+// LakeRule describes what Lake.Expire and Lake.Stop check.
+const LakeRule = "partitions expire, but only after the lake has their acknowledged rows"
+
+const (
+	lakeWritePause = 300 * time.Millisecond
+	tieringPause   = time.Second
+	maxPartitions  = 2
+	// keepAll is the retention of LakeTable, except during Lake.Expire.
+	keepAll = "-1"
+)
+
+// Lake is a lake in memory, with a writer of LakeTable and a tiering job. Its exported methods are those of the
+// table's operator, and must not be called concurrently.
+//
+// Unlike an ID, the name of a partition is never used twice, even in another table with the same path. Each row
+// contains that name.
+type Lake struct {
+	cluster *cluster.Cluster
+	history *History
+	servers tabletserver.Client
+	cancel  context.CancelFunc
+	loops   sync.WaitGroup
+
+	// Only the operator uses these fields.
+	layout     lakeLayout
+	lateWrites []catalog.PendingRescale
+
+	// Only the tiering job uses these fields.
+	snapshot  catalog.SnapshotID
+	positions map[lakeBucket]catalog.LogPosition
+
+	mu           sync.Mutex
+	client       *client.Client
+	listed       listing // the most recent one of client
+	partitions   int     // the number of names that have been used
+	stalledUntil time.Time
+	tiered       map[string]bool          // the rows in the lake
+	owed         map[string][]ackedRow    // by partition, the rows that Stave must keep until they are tiered
+	excusedUntil time.Duration            // see ExcuseRows
+	dropTimes    map[string]time.Duration // when each partition was last seen to have been dropped
+}
+
+type ackedRow struct {
+	value    string
+	sendTime time.Duration
+}
+
+// listing is LakeTable with its partitions at one revision.
+type listing struct {
+	client.TablePartitions
+	client.Meta
+}
+
+// StartLake creates LakeTable, and starts its writer and its tiering job. The caller must call Stop.
+func StartLake(ctx context.Context, c *cluster.Cluster, h *History, seed uint64) (*Lake, error) {
+	l := &Lake{
+		cluster: c, history: h, servers: tabletserver.NewClient(c.Dial), positions: map[lakeBucket]catalog.LogPosition{},
+		tiered: map[string]bool{}, owed: map[string][]ackedRow{}, dropTimes: map[string]time.Duration{},
+	}
+	if err := l.Reconnect(); err != nil {
+		return nil, err
+	}
+	if err := l.createTable(ctx, 1); err != nil {
+		return nil, errors.Join(err, l.client.Close())
+	}
+
+	ctx, l.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	random := rand.New(rand.NewPCG(seed, 4))
+	l.repeat(ctx, lakeWritePause, func(ctx context.Context) error { return l.write(ctx, random) })
+	l.repeat(ctx, tieringPause, l.tier)
+	return l, nil
+}
+
+// repeat runs a step in the background until ctx is done.
+func (l *Lake) repeat(ctx context.Context, pause time.Duration, step func(context.Context) error) {
+	log := l.cluster.Config().Logger(cluster.ClientHost)
+	l.loops.Go(func() {
+		for ; ctx.Err() == nil; cluster.Sleep(ctx, pause) {
+			attempt, cancel := context.WithTimeout(ctx, tabletserver.TTL)
+			if err := step(attempt); err != nil {
+				log.Debug("a step of the lake workload failed", "error", err)
+			}
+			cancel()
+		}
+	})
+}
+
+// Reconnect replaces the client, as a restart of the applications would. Call it while the nodes are down if their
+// state goes back, so that the partitions which it lacks do not count as dropped.
+func (l *Lake) Reconnect() error {
+	next, err := l.cluster.Client(nil, client.WithName("lake"), client.WithTimeout(tabletserver.TTL))
+	if err != nil {
+		return err
+	}
+
+	l.mu.Lock()
+	old := l.client
+	l.client = next
+	l.listed = listing{}
+	l.mu.Unlock()
+
+	if old != nil {
+		_ = old.Close() // the cluster may be down
+	}
+	return nil
+}
+
+func (l *Lake) currentClient() *client.Client {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.client
+}
+
+func (l *Lake) do(ctx context.Context, cmd catalog.Command) error {
+	_, err := l.currentClient().Do(ctx, cmd)
+	return err
+}
+
+// retry repeats a step of the operator in a cluster without faults, which may still be recovering.
+func retry(ctx context.Context, what string, step func(context.Context) error) error {
+	err := cluster.Until(ctx, isrTimeout, func(ctx context.Context) string {
+		if err := step(ctx); err != nil {
+			cluster.Sleep(ctx, 200*time.Millisecond) // frequent polls would dominate a simulation
+			return err.Error()
+		}
+		return ""
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// createTable creates LakeTable and the lake's table. Like a Paimon table, the latter is known by its path, so it
+// keeps the token of an earlier table.
+func (l *Lake) createTable(ctx context.Context, buckets int32) error {
+	create := catalog.CreateTable{
+		Table: LakeTable, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
+		PartitionKeys: []string{"day"}, BucketKeys: []string{"k"}, Buckets: catalog.Some(buckets),
+		ReplicationFactor: RowReplicas, IfNotExists: true,
+		Properties: []catalog.Property{
+			{Key: catalog.PropAutoEnabled, Value: "true"},
+			{Key: catalog.PropAutoGrace, Value: "0s"},
+			{Key: catalog.PropAutoPrecreate, Value: "0"},
+			{Key: catalog.PropAutoRetention, Value: keepAll},
+			{Key: catalog.PropLakeEnabled, Value: "true"},
+			{Key: catalog.PropLakeFormat, Value: "paimon"},
+		},
+	}
+
+	l.layout.buckets = buckets
+	return retry(ctx, "create table "+LakeTable, func(ctx context.Context) error { return l.do(ctx, create) })
+}
+
+// list reads the table and its partitions, and records which ones have been dropped since the last time.
+func (l *Lake) list(ctx context.Context) (listing, error) {
+	cl := l.currentClient()
+	partitions, meta, err := cl.Partitions(ctx, LakeTable)
+	if err != nil {
+		return listing{}, err
+	}
+	now := listing{TablePartitions: partitions, Meta: meta}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	before := l.listed
+	isOutdated := cl != l.client || now.Revision < before.Revision
+	if isOutdated {
+		return now, nil
+	}
+	l.listed = now
+
+	if now.Incarnation != before.Incarnation { // a restore keeps the rows of the partitions that it removes
+		return now, nil
+	}
+	for _, old := range before.Partitions {
+		if !slices.ContainsFunc(now.Partitions, func(p *catalog.Partition) bool { return p.Name == old.Name }) {
+			l.dropTimes[old.Name] = l.history.now()
+		}
+	}
+	return now, nil
+}
+
+// addPartition creates a partition for a day that is long past.
+func (l *Lake) addPartition(ctx context.Context) error {
+	l.mu.Lock()
+	l.partitions++
+	day := time.Date(1980, time.January, l.partitions, 0, 0, 0, 0, time.UTC).Format("20060102")
+	l.mu.Unlock()
+
+	specs := []catalog.PartitionSpec{{{Key: "day", Value: day}}}
+	return l.do(ctx, catalog.CreatePartitions{Table: LakeTable, Specs: specs})
+}
+
+// write appends one row to a random bucket.
+func (l *Lake) write(ctx context.Context, random *rand.Rand) error {
+	sendTime := l.history.now()
+	list, err := l.list(ctx)
+	if err != nil {
+		return err
+	}
+	if len(list.Partitions) == 0 {
+		return l.addPartition(ctx)
+	}
+
+	p := list.Partitions[random.IntN(len(list.Partitions))]
+	leader, err := leaderOf(l.cluster, p.Placement, bucketOf(p, random.Int32N(p.Buckets)))
+	if err != nil {
+		return err
+	}
+	value := fmt.Sprint(rowPrefix(p.Name), sendTime.Microseconds())
+	if _, err := l.servers.Append(ctx, leader, value); err != nil {
+		return err
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if sendTime > l.excusedUntil {
+		l.owed[p.Name] = append(l.owed[p.Name], ackedRow{value: value, sendTime: sendTime})
+	}
+	return nil
+}
+
+func bucketOf(p *catalog.Partition, bucket int32) routing.TableBucket {
+	return routing.TableBucket{Table: p.Table, Partition: p.ID, Bucket: bucket}
+}
+
+// ExcuseRows lets the lake lack the rows that have been sent so far, because an operator has had them deleted, or no
+// disk has them.
+func (l *Lake) ExcuseRows() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.excusedUntil = l.history.now()
+	clear(l.owed)
+}
+
+// DropTable drops LakeTable.
+func (l *Lake) DropTable(ctx context.Context) error {
+	return retry(ctx, "drop table "+LakeTable, func(ctx context.Context) error {
+		return l.currentClient().DropTable(ctx, LakeTable)
+	})
+}
+
+// DropPartitions drops the current partitions of LakeTable.
+func (l *Lake) DropPartitions(ctx context.Context) error {
+	return retry(ctx, "drop the partitions of "+LakeTable, func(ctx context.Context) error {
+		list, err := l.list(ctx)
+		if err != nil {
+			return err
+		}
+		for _, p := range list.Partitions {
+			if err := l.currentClient().DropPartition(ctx, LakeTable, p.Name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// Expire lowers the retention until Stave has dropped all partitions. The tiering job stalls at first, so that they
+// have to wait for it.
+func (l *Lake) Expire(ctx context.Context) error {
+	if err := retry(ctx, "skip the age hold", l.cluster.SkipAgeHold); err != nil {
+		return err
+	}
+	if err := l.awaitReplicas(ctx); err != nil {
+		return err
+	}
+
+	l.mu.Lock()
+	l.stalledUntil = time.Now().Add(tieringPause)
+	l.mu.Unlock()
+
+	err := retry(ctx, "expire the partitions of "+LakeTable, func(ctx context.Context) error {
+		// The leader examines a table at once if it has changed, and otherwise only every 10 s.
+		if err := l.setRetention(ctx, "1"); err != nil {
+			return err
+		}
+		list, err := l.list(ctx)
+		if err != nil {
+			return err
+		}
+		if len(list.Partitions) > 0 {
+			return fmt.Errorf("partition %s is kept with the expiry %+v", list.Partitions[0].Name, list.Partitions[0].Expiry)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	l.cluster.Record("expire", "expire")
+	return retry(ctx, "raise the retention", func(ctx context.Context) error { return l.setRetention(ctx, keepAll) })
+}
+
+func (l *Lake) setRetention(ctx context.Context, days string) error {
+	const all = 1000
+	return l.do(ctx, catalog.AlterTable{
+		Table: LakeTable, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: days}}, MaxExpired: all,
+		Comment: catalog.Some(l.history.now().String()),
+	})
+}
+
+// Recover waits until every bucket of a healed cluster has a full ISR, and settles the rescales.
+func (l *Lake) Recover(ctx context.Context) error {
+	if err := l.awaitReplicas(ctx); err != nil {
+		return err
+	}
+	return l.settleRescales(ctx)
+}
+
+func (l *Lake) awaitReplicas(ctx context.Context) error {
+	return retry(ctx, "replicate "+LakeTable, func(ctx context.Context) error {
+		list, err := l.list(ctx)
+		if err != nil {
+			return err
+		}
+
+		for _, p := range list.Partitions {
+			if p.Placement == nil {
+				return fmt.Errorf("partition %s has no replicas", p.Name)
+			}
+			for i, b := range p.Placement.Buckets() {
+				if err := l.electIfStranded(ctx, p, i); err != nil {
+					return err
+				}
+				if b.Leader == catalog.NoServer || len(b.ISR) < RowReplicas {
+					return fmt.Errorf("bucket %d of partition %s is %+v, want a full ISR", i, p.Name, b)
+				}
+			}
+		}
+		return nil
+	})
+}
+
+// electIfStranded elects the most recent log of a dropped bucket that a restore has brought back. Stave leaves that to
+// the operator if several servers have lost their directories since the backup, which a sequence of rounds can cause.
+// No row is excused.
+func (l *Lake) electIfStranded(ctx context.Context, p *catalog.Partition, bucket int) error {
+	b := p.Placement.Bucket(bucket)
+	isRestored := b.Leader == catalog.NoServer && b.Recovery == catalog.RecoverRestored
+	if !isRestored || len(b.Logs) < len(b.Replicas) {
+		return nil
+	}
+
+	best := slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
+		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset))
+	})
+	ref := catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(bucket)}
+	return l.do(ctx, catalog.ElectLeaders{
+		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, Server: catalog.Some(best.Server),
+		AcceptDataLoss: true,
+	})
+}
+
+// Stop stops the writer and the tiering job. It returns an error if Stave has dropped rows that the lake lacks.
+func (l *Lake) Stop() error {
+	l.cancel()
+	l.loops.Wait()
+	l.servers.Close()
+	_ = l.client.Close() // all calls have returned
+
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(l.dropTimes)) {
+		var lost []ackedRow
+		for _, row := range l.owed[name] {
+			if row.sendTime < l.dropTimes[name] && !l.tiered[row.value] {
+				lost = append(lost, row)
+			}
+		}
+
+		if len(lost) > 0 {
+			errs = append(errs, fmt.Errorf("partition %s was dropped by %s, but the lake lacks %d of %d acknowledged rows; "+
+				"the first was sent at %s",
+				name, seconds(l.dropTimes[name]), len(lost), len(l.owed[name]), seconds(lost[0].sendTime)))
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,217 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/feed"
+)
+
+// Claimer keeps a few short records with the data on shared storage. They say which cluster and which table the data
+// belongs to, so that neither another cluster nor an older state of this one can make the store serve, overwrite or
+// delete it. A Store that embeds [SharedStore] must implement Claimer, for example by embedding [ClaimDirectory].
+//
+// Names are relative paths of letters, digits and slashes, and records are lines of text. There is one record for the
+// cluster, for each server, and for each table or partition. Calls may be concurrent. A server replaces its own record
+// whenever its buckets change, and hands them over if that fails.
+type Claimer interface {
+	// Claim returns the record with the given name. If there is none, or if replace is true, it first stores the given
+	// one, atomically and durably.
+	Claim(ctx context.Context, name, record string, replace bool) (stored string, err error)
+	// Release deletes the records whose names start with the given directory and a slash, if there are any.
+	Release(ctx context.Context, directory string) error
+}
+
+// ClaimDirectory implements [Claimer] for a shared file system. Its value is the directory of the data, in which it uses
+// the subdirectory "claims".
+type ClaimDirectory string
+
+func (d ClaimDirectory) path(name string) string {
+	return filepath.Join(string(d), "claims", filepath.FromSlash(name))
+}
+
+// Claim implements Claimer.
+func (d ClaimDirectory) Claim(_ context.Context, name, record string, replace bool) (stored string, err error) {
+	file := d.path(name)
+	_, err = os.Stat(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		err = createOnce(file, record+"\n")
+	case err == nil && replace:
+		err = platform.AtomicFile{Path: file}.Replace([]byte(record + "\n"))
+	}
+	if err != nil {
+		return "", err
+	}
+
+	data, err := os.ReadFile(file)
+	return strings.TrimSpace(string(data)), err
+}
+
+// Release implements Claimer.
+func (d ClaimDirectory) Release(_ context.Context, directory string) error {
+	return os.RemoveAll(d.path(directory))
+}
+
+// createOnce atomically and durably creates a file and its directories, unless it exists.
+func createOnce(file, content string) error {
+	dir := filepath.Dir(file)
+	if err := createDirectories(dir); err != nil {
+		return err
+	}
+
+	f, err := os.CreateTemp(dir, ".claim-*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) //nolint:errcheck // a leftover file is harmless
+
+	_, writeErr := f.WriteString(content)
+	syncErr := f.Sync()
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, syncErr, closeErr); err != nil {
+		return err
+	}
+
+	if err := os.Link(f.Name(), file); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDirectory(dir)
+}
+
+// createDirectories is like os.MkdirAll, but durable.
+func createDirectories(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	parent := filepath.Dir(dir)
+	if err := createDirectories(parent); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o750); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDirectory(parent)
+}
+
+// claims keeps a server's witness on shared storage; see witness.go.
+type claims struct {
+	claimer Claimer
+	server  catalog.ServerID
+	timeout time.Duration
+}
+
+const (
+	originClaim  = "cluster"
+	originFormat = "cluster %q group %q"
+)
+
+func (c *claims) seenClaim() string { return fmt.Sprint("servers/", c.server) }
+
+// claimDirectoryOf returns the directory of the records that a deletion of a table or partition covers.
+func claimDirectoryOf(d Deletion) string {
+	if d.Partition.Set {
+		return fmt.Sprintf("tables/%d/%d", d.Table, d.Partition.V)
+	}
+	return fmt.Sprint("tables/", d.Table)
+}
+
+func (c *claims) claim(ctx context.Context, name, record string, replace bool) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+
+	stored, err := c.claimer.Claim(ctx, name, record, replace)
+	if err != nil {
+		return "", fmt.Errorf("claim %q on the shared storage: %w", name, err)
+	}
+	return stored, nil
+}
+
+// read returns what the storage knows. Storage that has never been used gets the given origin.
+func (c *claims) read(ctx context.Context, first origin) (w witness, err error) {
+	stored, err := c.claim(ctx, originClaim, fmt.Sprintf(originFormat, first.Cluster, first.Group), false)
+	if err != nil {
+		return witness{}, err
+	}
+	if _, err := fmt.Sscanf(stored, originFormat, &w.origin.Cluster, &w.origin.Group); err != nil {
+		return witness{}, invalidClaim(originClaim, stored)
+	}
+
+	stored, err = c.claim(ctx, c.seenClaim(), "0", false)
+	if err != nil {
+		return witness{}, err
+	}
+	seen, err := strconv.ParseUint(stored, 10, 64)
+	if err != nil {
+		return witness{}, invalidClaim(c.seenClaim(), stored)
+	}
+
+	w.seen = catalog.Revision(seen)
+	return w, nil
+}
+
+func invalidClaim(name, record string) error {
+	return invalidArgument("the shared storage has the invalid record %q with the name %q; "+
+		"if the data belongs to this cluster, delete that record", record, name)
+}
+
+func (c *claims) saveOrigin(ctx context.Context, o origin) error {
+	_, err := c.claim(ctx, originClaim, fmt.Sprintf(originFormat, o.Cluster, o.Group), true)
+	return err
+}
+
+func (c *claims) saveSeen(ctx context.Context, seen catalog.Revision) error {
+	_, err := c.claim(ctx, c.seenClaim(), fmt.Sprint(seen), true)
+	return err
+}
+
+// claimBucket reports whether the stored data of a bucket, if there is any, belongs to its current table or partition.
+func (c *claims) claimBucket(ctx context.Context, a *feed.Activation) (isOwn bool, err error) {
+	name := path.Join(claimDirectoryOf(partitionDeletion(feed.TableBucket(a.Bucket))), "creation")
+	record := fmt.Sprint(a.Creation)
+	stored, err := c.claim(ctx, name, record, false)
+	return stored == record, err
+}
+
+// lead calls Store.Lead, unless the data belongs to another table or partition.
+func (s *Server) lead(ctx context.Context, a *feed.Activation, r Replica) error {
+	if s.claims == nil {
+		return s.cfg.Store.Lead(ctx, r)
+	}
+
+	isOwn, err := s.claims.claimBucket(ctx, a)
+	if err != nil {
+		return err
+	}
+	if !isOwn {
+		s.warn(r.Bucket, fmt.Sprintf("replica %s: %s", r.Bucket, describeForeignData(a)))
+		return errOffline
+	}
+
+	s.warnings.clear(r.Bucket)
+	return s.cfg.Store.Lead(ctx, r)
+}
+
+// deleteShared calls Store.Delete, and then releases the records of the data that is gone.
+func (s *Server) deleteShared(ctx context.Context, d Deletion) error {
+	if err := s.cfg.Store.Delete(ctx, d); err != nil {
+		return err
+	}
+
+	if s.claims == nil || d.Moved() {
+		return nil
+	}
+	s.warnings.clearCovered(d)
+	return s.claims.claimer.Release(ctx, claimDirectoryOf(d))
+}

@@ -1,0 +1,244 @@
+package replog
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// batchBytes limits the records that a reader takes from a log at a time.
+const batchBytes = 1 << 20
+
+// Append checks a request, adds one or more rows to its bucket, and returns the offset of the first once they are
+// committed: synced by every in-sync replica, of which there are at least the table's minimum. It copies the rows.
+//
+// If the error is catalog.ErrOutcomeUnknown, the rows or a prefix of them may still be committed. After any other
+// error, they never will be. Those are the errors of [tablet.Server.Check] and of ctx, catalog.ErrInvalidArgument for
+// an empty row, catalog.ErrTooLarge for a row that does not fit into Config.MaxMessageBytes, and
+// catalog.ErrNotEnoughReplicas if the ISR is below its minimum.
+func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
+	return s.append(ctx, req, rows, func(tablet.Log) error { return nil })
+}
+
+// AppendAt is like Append, but only if the log ends at the given position, which [Server.Read] or [Server.CatchUp] has
+// returned. Use it for rows that depend on the earlier ones, such as a key that must not exist yet. It returns
+// catalog.ErrVersionConflict if the log has other records by now. Read those, and decide again.
+func (s *Server) AppendAt(
+	ctx context.Context, req routing.Request, end catalog.LogPosition, rows ...[]byte,
+) (catalog.LogOffset, error) {
+	return s.append(ctx, req, rows, func(log tablet.Log) error {
+		found, err := unwrap(log).positionAt(log.End())
+		if err != nil || isSamePosition(found, end) {
+			return err
+		}
+		return &catalog.Error{Code: catalog.ErrVersionConflict, Current: uint64(found.Offset), Message: fmt.Sprintf(
+			"the log of %s ends at %s, expected %s", req.Bucket, found, end)}
+	})
+}
+
+// isSamePosition compares the end of a log with a result of Read. A Read that finds no record returns the position at
+// which it started, which may be tablet.FirstOffset or lack an epoch.
+func isSamePosition(found, read catalog.LogPosition) bool {
+	if read.Offset == tablet.FirstOffset {
+		return found.Offset == 0
+	}
+	if read.Epoch == catalog.UnknownEpoch {
+		return found.Offset == read.Offset
+	}
+	return found == read
+}
+
+// append adds rows, unless check returns an error for the log as it is just before.
+func (s *Server) append(
+	ctx context.Context, req routing.Request, rows [][]byte, check func(tablet.Log) error,
+) (catalog.LogOffset, error) {
+	if err := s.checkRows(rows); err != nil {
+		return 0, err
+	}
+
+	records := make([]Record, len(rows))
+	for i, row := range rows {
+		records[i].Data = bytes.Clone(row)
+	}
+
+	return s.tablet.Append(ctx, req, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+		if err := check(log); err != nil {
+			return err
+		}
+
+		for i := range records {
+			records[i].Epoch = epoch
+		}
+		return unwrap(log).appendInCallback(records)
+	})
+}
+
+// checkRows rejects rows that would look like markers, or that no follower could fetch.
+func (s *Server) checkRows(rows [][]byte) error {
+	if len(rows) == 0 {
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "Append has 0 rows, want at least 1"}
+	}
+
+	limit := s.cfg.MaxMessageBytes - rowOverheadBytes
+	for i, row := range rows {
+		if len(row) == 0 {
+			return &catalog.Error{
+				Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("row %d is empty, want at least 1 byte", i),
+			}
+		}
+		if len(row) > limit {
+			return &catalog.Error{
+				Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(len(row)),
+				Message: fmt.Sprintf("row %d has %d bytes, limit %d; split it, or raise Config.MaxMessageBytes on all servers",
+					i, len(row), limit),
+			}
+		}
+	}
+	return nil
+}
+
+// RowFunc receives a row, which it may keep and modify, and reports whether to continue. It runs without any lock of
+// the Server, so it may block and call the Server.
+type RowFunc func(offset catalog.LogOffset, row []byte) bool
+
+// Read checks a request, and calls f for each committed row of its bucket from the given position on, until f returns
+// false. The rows include every one whose Append had returned on any server. Their offsets increase, but can have
+// gaps. Read returns the position at which to continue, also after an error.
+//
+// Start at the zero position, or at [tablet.FirstOffset] if the log may be trimmed. If the log has gone back since the
+// position was returned, the error is a [*tablet.DivergedError]. The other errors are those of [tablet.Server.Read].
+func (s *Server) Read(
+	ctx context.Context, req routing.Request, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
+	return scan(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return s.tablet.Read(ctx, req, from, read)
+	})
+}
+
+// ReadReplica is like Read, but reads this server's replica whether or not the server leads the bucket. It may omit the
+// latest committed rows; see [tablet.Server.ReadReplica].
+func (s *Server) ReadReplica(
+	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
+	return scan(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return s.tablet.ReadReplica(ctx, id, from, read)
+	})
+}
+
+// scan calls f for the rows that were committed when it read its first batch.
+func scan(
+	next catalog.LogPosition, f RowFunc, readFrom func(catalog.LogPosition, tablet.ReadFunc) error,
+) (catalog.LogPosition, error) {
+	for last := catalog.LogOffset(math.MaxInt64); ; {
+		var first catalog.LogOffset
+		var records []Record
+		err := readFrom(next, func(log tablet.Log, from, end catalog.LogOffset) (err error) {
+			first = from
+			last = min(last, end)
+			records, err = unwrap(log).readInCallback(from, last, batchBytes)
+			return err
+		})
+		if err != nil || len(records) == 0 {
+			return next, err
+		}
+
+		for i, r := range records {
+			offset := first + catalog.LogOffset(i)
+			next = catalog.LogPosition{Offset: offset + 1, Epoch: r.Epoch}
+			isMarker := len(r.Data) == 0
+			if !isMarker && !f(offset, bytes.Clone(r.Data)) {
+				return next, nil
+			}
+		}
+
+		if next.Offset >= last {
+			return next, nil
+		}
+	}
+}
+
+// CatchUp checks a request, and applies the committed records of its bucket, whose log must be an [Applier]. Afterward,
+// the state includes every row whose Append had returned on any server. Call it before each read of the state.
+//
+// It returns the position that the state has reached. The errors are those of [tablet.Server.Read] and Applier.Apply.
+func (s *Server) CatchUp(ctx context.Context, req routing.Request) (catalog.LogPosition, error) {
+	return catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return s.tablet.Read(ctx, req, from, read)
+	})
+}
+
+// CatchUpReplica is like CatchUp, but also works on a follower, whose state may then lack the latest rows.
+func (s *Server) CatchUpReplica(ctx context.Context, id routing.TableBucket) (catalog.LogPosition, error) {
+	return catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return s.tablet.ReadReplica(ctx, id, from, read)
+	})
+}
+
+// catchUp applies the records that were committed when it started. It releases the log after each batch, so that a long
+// backlog does not delay appends.
+func catchUp(readFrom func(catalog.LogPosition, tablet.ReadFunc) error) (reached catalog.LogPosition, err error) {
+	last := catalog.LogOffset(math.MaxInt64)
+	for hasMore := true; hasMore && err == nil; {
+		hasMore = false
+		err = readFrom(catalog.AtOffset(tablet.FirstOffset), func(log tablet.Log, start, end catalog.LogOffset) (err error) {
+			last = min(last, end)
+			reached, err = unwrap(log).applyBatch(start, end)
+			hasMore = reached.Offset < last
+			return err
+		})
+	}
+	return reached, err
+}
+
+// applyBatch applies some of the records in a range that the state lacks, and returns the position of the state.
+func (l *adaptedLog) applyBatch(start, end catalog.LogOffset) (catalog.LogPosition, error) {
+	state, ok := l.Log.(Applier)
+	if !ok {
+		return catalog.LogPosition{}, fmt.Errorf("replog: log type %T does not implement Applier", l.Log)
+	}
+
+	from := state.Applied()
+	if from < start {
+		return catalog.LogPosition{}, fmt.Errorf("replog: Applied is %d, but the log starts at offset %d", from, start)
+	}
+	if from >= end { // it can be ahead after a restart or a Reset
+		return l.positionAt(end)
+	}
+
+	records, err := l.readInCallback(from, end, batchBytes)
+	if err != nil {
+		return catalog.LogPosition{}, err
+	}
+
+	var reached catalog.LogPosition
+	for i, r := range records {
+		if err := state.Apply(r); err != nil {
+			return reached, err
+		}
+
+		reached = catalog.LogPosition{Offset: from + catalog.LogOffset(i) + 1, Epoch: r.Epoch}
+		if got := state.Applied(); got != reached.Offset {
+			return reached, fmt.Errorf("replog: Applied is %d after Apply, want %d", got, reached.Offset)
+		}
+	}
+	return reached, nil
+}
+
+// positionAt returns the position of an offset that is 0 or follows a record of the log. It is for use in a callback.
+func (l *adaptedLog) positionAt(offset catalog.LogOffset) (catalog.LogPosition, error) {
+	trimmer, canTrim := l.Log.(tablet.Trimmer)
+	if offset == 0 || (canTrim && offset == trimmer.Start()) {
+		return catalog.AtOffset(offset), nil
+	}
+
+	records, err := l.readInCallback(offset-1, offset, 1)
+	if err != nil {
+		return catalog.LogPosition{}, err
+	}
+	return catalog.LogPosition{Offset: offset, Epoch: records[0].Epoch}, nil
+}

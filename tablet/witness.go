@@ -1,0 +1,135 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+)
+
+// A cluster whose state has gone back, for example to VM images, would issue IDs and epochs again that this server's
+// data already has. Two rules keep a number from naming two things:
+//
+//  1. The server acts on a feed update only after it has acknowledged the update to the cluster, and has then stored
+//     its revision. Only this server advances that number in the cluster's record. If the stored one is higher, the
+//     cluster has gone back, however far it has advanced since. The server then serves nothing and reports that,
+//     which stops the whole cluster until an operator restores it.
+//  2. Data is stored together with the feed.Activation.Creation of its table or partition. That covers the IDs which
+//     the cluster issued again before the first report.
+
+// witness is what the server's storage knows about the cluster.
+type witness struct {
+	origin origin
+	// seen is the revision of the last feed update that the server has acted on.
+	seen catalog.Revision
+}
+
+// These errors end a registration, because the server cannot follow the feed.
+var (
+	errCannotRecord  = errors.New("the storage cannot record the state of the cluster")
+	errDirectoryHung = fmt.Errorf("%w: a write to Config.Dir hangs; check the disk", errCannotRecord)
+)
+
+// recordSteps applies rule 1 to feed updates. Those that leave all replicas as they are need no record.
+func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
+	changesReplicas := func(step feed.Step) bool {
+		return step.Snapshot || len(step.Activations)+len(step.Removed)+len(step.Deletions) > 0
+	}
+	if !slices.ContainsFunc(steps, changesReplicas) {
+		return nil
+	}
+
+	seen := max(s.witness.seen, steps[len(steps)-1].Revision)
+	_, err := s.client.Do(ctx, catalog.AckFeed{
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: s.witness.seen, Seen: seen,
+	})
+	if err != nil {
+		return fmt.Errorf("acknowledge revision %d: %w", seen, err)
+	}
+
+	if err := s.saveSeen(seen, steps); err != nil {
+		return err
+	}
+	s.witness.seen = seen
+	return nil
+}
+
+// saveSeen durably stores a revision, and the replica lists in the updates that lead to it.
+func (s *Server) saveSeen(seen catalog.Revision, steps []feed.Step) error {
+	var err error
+	if s.dir != nil {
+		finish := s.disk.begin(&diskOperation{bucket: directoryBucket, mode: syncAccess})
+		err = s.dir.saveSeen(seen, steps)
+		finish()
+	}
+	if s.claims != nil {
+		err = s.claims.saveSeen(s.ctx, seen)
+	}
+
+	if err != nil {
+		return fmt.Errorf("%w: %w", errCannotRecord, err)
+	}
+	return nil
+}
+
+func isRolledBack(err error) bool {
+	rejection, ok := errors.AsType[*catalog.Error](err)
+	return ok && rejection.Reason == catalog.ReasonRolledBack
+}
+
+// reportRollback is called when the cluster has rejected a registration because it has gone back. It returns a transient
+// error, so that the server resumes after the restore.
+func (s *Server) reportRollback(ctx context.Context, c *pb.ClusterState, rejection error) error {
+	// A copy of the cluster is ahead of all data that it may adopt, and an unrelated cluster must not be stopped.
+	if from := s.witness.origin; from.Cluster != "" && from.Cluster != c.GetClusterId() {
+		return invalidArgument("the data belongs to cluster %s, and cluster %s cannot adopt it; correct the endpoints, "+
+			"or first restore a recent snapshot of the original there, as a copy: %s", from.Cluster, c.GetClusterId(), rejection)
+	}
+
+	_, err := s.client.Do(ctx, catalog.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.witness.seen})
+	if err != nil {
+		return fmt.Errorf("report that the cluster has gone back: %w", err)
+	}
+	return &catalog.Error{Code: catalog.ErrUnavailable, Reason: catalog.ReasonRolledBack, Message: rejection.Error()}
+}
+
+// describeForeignData explains why rule 2 keeps a replica offline.
+func describeForeignData(a *feed.Activation) string {
+	name := "table " + a.Table
+	if a.Bucket.Partition.Set {
+		name = fmt.Sprintf("partition %s of table %s", a.Partition, a.Table)
+	}
+
+	return fmt.Sprintf("its storage has rows of another table or partition with the same ID, from before the cluster "+
+		"went back. To keep those rows, restore a backup that has them. To delete them, drop %s and create it again", name)
+}
+
+// checkOwner applies rule 2 to an open log. The caller must have exclusive access.
+func (l *replicaLog) checkOwner() error {
+	l.mu.Lock()
+	latest := l.latest
+	l.mu.Unlock()
+
+	isEmpty := l.end == 0
+	isOwn, err := l.server.dir.claim(l.id, latest.Creation, isEmpty)
+	if err != nil {
+		return l.fail("record the table of", err)
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.owner = latest.Creation
+	if isOwn {
+		return nil
+	}
+
+	if l.owner == l.latest.Creation { // otherwise, it is checked again
+		l.setPhase(foreign)
+		l.warn(describeForeignData(&latest) + ", or call DeleteOrphans on this server")
+	}
+	return errOffline
+}
