@@ -186,6 +186,8 @@ func checkAccountedFor(r Recovery, before, now map[catalog.ServerID]*catalog.Ser
 	for _, id := range slices.Sorted(maps.Keys(now)) {
 		isLost := slices.Contains(r.Lost, id)
 		switch {
+		case isLost && mayHaveDied(before[id], now[id]):
+			return notYet("tablet server %d is listed as lost, but its lease has not expired yet", id)
 		case hasRenewed(before[id], now[id]):
 			anyRunning = true
 		case now[id].Live:
@@ -200,6 +202,13 @@ func checkAccountedFor(r Recovery, before, now map[catalog.ServerID]*catalog.Ser
 		return notYet("no tablet server is running%s", adoption)
 	}
 	return nil
+}
+
+// mayHaveDied reports whether a server has a valid lease that could stem from a renewal which a dead process had in
+// flight. As for a tablet server's predecessor, only renewals that continue for over a TTL are a sign of life.
+func mayHaveDied(before, now *catalog.Server) bool {
+	isSameProcess := before != nil && before.Incarnation == now.Incarnation
+	return isSameProcess && now.Live && now.RenewTime-before.RenewTime <= now.TTL
 }
 
 // add decides how a bucket continues, once all of its live replicas have reported.
