@@ -15,12 +15,13 @@ type AckFeed struct {
 }
 
 // ReportRollback sets Cluster.Rollback if Seen exceeds Server.Seen, and ClusterID is this cluster's. Otherwise, it
-// changes nothing. It needs no lease.
+// changes nothing. It needs no lease, and any server may report what shared storage has recorded for another one. It
+// fails with ErrInvalidArgument if Seen is ahead by more than a restore adds for ten years.
 type ReportRollback struct {
 	Server ServerID
 	// ClusterID is the cluster that the server's data belongs to.
 	ClusterID string
-	// Seen is the revision that the server's storage has recorded. It must be below 2^53.
+	// Seen is the revision that the server's storage has recorded.
 	Seen Revision
 }
 

@@ -35,6 +35,9 @@ var growthAtQuota = map[catalog.Kind]int64{
 	opcode.StartRebalance:   2 << 20,
 	opcode.CancelRebalance:  2 << 20,
 	opcode.ExpirePartitions: 1 << 20, // a full catalog must seal partitions before it can drop them
+	opcode.ReportSealed:     1 << 20,
+	opcode.ReportServer:     1024, // it replaces the server's earlier report, as does ReportUnassigned
+	opcode.ReportUnassigned: 1024,
 }
 
 // clientGrowth lists the commands that can add more than 1 KiB to the client records. Each value is
@@ -125,6 +128,21 @@ type sample struct {
 	cmd   catalog.Command
 }
 
+// sealedSample seals the partition that a report names.
+func sealedSample(tb testing.TB, s *state.State, report catalog.ReportSealed) sample {
+	tb.Helper()
+	ref := report.Buckets[0].Bucket
+	t, _ := s.TableByID(ref.Table)
+	s = mustApply(tb, s, state.ExpirePartitions{
+		Table: t.ID, Revision: t.Revision, Expired: []catalog.PartitionID{ref.Partition.V},
+	})
+
+	for i := range report.Buckets {
+		report.Buckets[i].Seal = s.Revision()
+	}
+	return sample{state: s, cmd: report}
+}
+
 // samples returns the samples of a kind. It fails if there are none.
 func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	tb.Helper()
@@ -136,6 +154,10 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	first := func(k catalog.Kind) catalog.Command {
 		return public[slices.IndexFunc(public, func(c catalog.Command) bool { return c.Kind() == k })]
 	}
+	if kind == opcode.ReportSealed {
+		return []sample{sealedSample(tb, s, first(kind).(catalog.ReportSealed))}
+	}
+
 	server, _ := s.Server(1)
 	var client *state.Client
 	for client = range s.Clients() {

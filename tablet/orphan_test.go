@@ -47,7 +47,11 @@ func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
 
 		g.stop(0, 1, 2)
 		g.restore(early, true)
-		g.boot(0, 1, 2)
+
+		// The backup predates two restores, so the servers have seen more than a third one skips.
+		awaitStart := g.bootInBackground(0, 1, 2)
+		g.recoverFromRollback()
+		awaitStart()
 		g.awaitOrphans(3)
 		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
 		g.awaitOrphans(2)

@@ -58,5 +58,6 @@ func TestImport_SkipsLeaderEpochsOfSource(t *testing.T) {
 	}
 
 	counters := catalog.ImportCounters{NextLeaderEpoch: maxImportedEpoch + 1}
-	h.mustReject(catalog.ErrTooLarge, catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}, "leader epoch")
+	tooHigh := catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+	h.mustReject(catalog.ErrTooLarge, tooHigh, "leader epoch")
 }

@@ -7,7 +7,10 @@ import (
 )
 
 func paimonProperties(enabled string) []catalog.Property {
-	return []catalog.Property{{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: enabled}}
+	return []catalog.Property{
+		{Key: catalog.PropLakeFormat, Value: "paimon"},
+		{Key: catalog.PropLakeEnabled, Value: enabled},
+	}
 }
 
 // successors has the ways in which another table with 4 buckets takes over the lake table of d.t, given a state from

@@ -129,7 +129,7 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx := snapshot.Restorable().Begin()
 	latest := max(snapshot.revision, snapshot.cluster.Rollback.Seen, s.cluster.Rollback.Seen)
 	b := bumpBetween(snapshot.Incarnation(), to, latest-snapshot.revision)
-	tx.rev = max(s.revision+1, snapshot.revision+catalog.Revision(b.ids))
+	tx.rev = max(s.revision+RestoreGap, snapshot.revision+catalog.Revision(b.ids))
 	tx.state.revision = tx.rev
 	tx.bumpCounters(s, b)
 	tx.restorePlacements(s, b)

@@ -31,6 +31,9 @@ const (
 	// maxRestoreAge caps the incarnation age that is used to compute the allowance, so that a wrong
 	// clock cannot cause an overflow.
 	maxRestoreAge = 100 * 365 * 86_400_000
+
+	// maxLostRestores caps the number of restores that a rollback is assumed to have undone.
+	maxLostRestores = 100
 )
 
 // restoreBump holds the amounts that a restore adds to a snapshot's revision, IDs and epochs.
@@ -41,13 +44,16 @@ type restoreBump struct {
 }
 
 // bumpBetween returns the amounts for a snapshot of the incarnation "from". The lost argument is the number of
-// revisions that are known to have followed the snapshot. The allowance covers them whatever the clocks say.
+// revisions that are known to have followed the snapshot. They may stem from the gaps or from the allowances of other
+// restores, so both amounts cover them, whatever the clocks say.
 func bumpBetween(from, to catalog.Incarnation, lost catalog.Revision) restoreBump {
 	age := min(to.Number-from.Number, maxRestoreAge)
 	age = max(age, (uint64(lost)+idsPerMilli-1)/idsPerMilli)
+	gaps := 1 + min(uint64(lost)/RestoreGap, maxLostRestores)
 	return restoreBump{
-		ids: RestoreGap + age*idsPerMilli, counters: counterGap + age*counterPerMilli,
-		epochs: epochGap + int64(age/millisPerEpoch),
+		ids:      RestoreGap + age*idsPerMilli,
+		counters: gaps*counterGap + age*counterPerMilli,
+		epochs:   int64(gaps*epochGap + age/millisPerEpoch),
 	}
 }
 

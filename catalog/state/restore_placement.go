@@ -26,7 +26,9 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
 	room := math.MaxInt32 - snapshot.highestEpoch()
 	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
-	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
+	// The gap covers the epochs of buckets that the replaced state has dropped.
+	pastReplaced := replaced.highestEpoch() + epochGap - int64(cl.EpochFloor)
+	by = min(max(by, pastReplaced), room)
 	cl.EpochFloor += int32(by)
 
 	tx.restoreServers(snapshot, replaced)
@@ -55,14 +57,18 @@ func (tx *Txn) restoreServers(snapshot, replaced *State) {
 		tx.state.cluster.SeenFloor = replaced.cluster.SeenFloor
 	}
 
-	restore := func(from *State, v *catalog.Server) {
+	from := snapshot
+	if replaced.continues(snapshot) {
+		from = replaced
+	}
+	for v := range from.Servers() {
 		row := *v
 		if !isTrusted {
 			row.Seen = tx.rev
 		}
 		if !from.isRegistered(v.ID) { // settling the buckets completes the removal of an abandoned server
 			tx.retireWitness(&row)
-			return
+			continue
 		}
 
 		row.Live = false
@@ -77,23 +83,6 @@ func (tx *Txn) restoreServers(snapshot, replaced *State) {
 		}
 		tx.putServer(nil, &row, true)
 	}
-
-	preferred := snapshot
-	if replaced.continues(snapshot) {
-		preferred = replaced
-	}
-	for v := range preferred.Servers() {
-		restore(preferred, v)
-	}
-
-	// A state that went back lacks the servers that had joined by the time of a newer snapshot.
-	if preferred.IsRolledBack() {
-		for v := range snapshot.Servers() {
-			if !tree.Has(&preferred.servers, v.ID) {
-				restore(snapshot, v)
-			}
-		}
-	}
 }
 
 // isSuccessorOf reports whether s has every change since the snapshot. After a rollback, its ISRs may be outdated.
@@ -101,13 +90,13 @@ func (s *State) isSuccessorOf(snapshot *State) bool {
 	return s.continues(snapshot) && !s.IsRolledBack() && !snapshot.IsRolledBack()
 }
 
-// continues reports whether s belongs to the snapshot's Raft group, in the same or a later incarnation, and has the
-// same kind of storage.
+// continues reports whether s belongs to the snapshot's Raft group, is not behind the snapshot, and has the same kind of
+// storage.
 func (s *State) continues(snapshot *State) bool {
 	sameGroup := s.cluster.GroupID() == snapshot.cluster.GroupID()
-	older := s.Incarnation().Compare(snapshot.Incarnation()) < 0
+	isBehind := s.Incarnation().Compare(snapshot.Incarnation()) < 0 || s.hasForgotten(snapshot)
 	storageChanged := tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != s.sharedStorage()
-	return sameGroup && !older && !storageChanged
+	return sameGroup && !isBehind && !storageChanged
 }
 
 // keepRenewals updates the restored servers with the renewals since restorePlacements.

@@ -189,6 +189,7 @@ func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.B
 
 	b, elected := e.replaceLeader(b)
 	if elected || b.Leader != old.Leader {
+		b.Yield = false // it was meant for the previous leader
 		b.LeaderEpoch++
 	}
 	return b

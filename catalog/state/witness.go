@@ -12,8 +12,9 @@ import (
 // Only that server raises the number. A higher one on its storage therefore proves that the state went back, however
 // far the cluster has advanced since. A restore that does not rely on the replaced state starts the numbers again.
 
-// maxSeen keeps the amounts that a restore derives from a reported revision from overflowing.
-const maxSeen = 1<<53 - 1
+// maxLostRevisions keeps a wrong report from exhausting the numbers that a restore skips. It is the allowance for ten
+// years.
+const maxLostRevisions = 10 * 365 * 86_400_000 * idsPerMilli
 
 // seenBy returns the highest revision that a server's storage may have recorded.
 func (s *State) seenBy(id catalog.ServerID) catalog.Revision {
@@ -29,6 +30,16 @@ func (s *State) checkSeen(id catalog.ServerID, stored catalog.Revision) *catalog
 		return rolledBack(catalog.RollbackEvidence{Server: id, Seen: stored})
 	}
 	return nil
+}
+
+// hasForgotten reports whether a snapshot proves, as its servers would, that s went back.
+func (s *State) hasForgotten(snapshot *State) bool {
+	for v := range snapshot.Servers() {
+		if v.Seen > s.seenBy(v.ID) {
+			return true
+		}
+	}
+	return false
 }
 
 // retireWitness keeps the invariant for a server whose record is deleted.
@@ -68,15 +79,16 @@ func (tx *Txn) reportRollback(c catalog.ReportRollback) (catalog.Result, *catalo
 	if c.Server < 0 {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.Server)
 	}
-	if c.Seen > maxSeen {
-		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxSeen, uint64(c.Seen),
-			"tablet server %d has seen revision %d, want at most %d; check its storage", c.Server, c.Seen, uint64(maxSeen))
-	}
 
 	cl := &tx.state.cluster
 	isEvidence := c.ClusterID == cl.ID && c.Seen > tx.state.seenBy(c.Server)
 	if !isEvidence || c.Seen <= cl.Rollback.Seen {
 		return catalog.Result{}, nil
+	}
+	if limit := tx.state.revision + maxLostRevisions; c.Seen > limit {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, uint64(limit), uint64(c.Seen),
+			"tablet server %d has seen revision %d, want at most %d; check its storage, or restore a newer backup",
+			c.Server, c.Seen, limit)
 	}
 
 	before := tx.clusterRow()

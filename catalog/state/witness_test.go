@@ -119,7 +119,7 @@ func TestRollback_RestoreSkipsLostStateAndRecoversFromLogs(t *testing.T) {
 		},
 	}
 	for name, restore := range cases {
-		for _, seen := range []catalog.Revision{5_000_000_999, maxSeen} {
+		for _, seen := range []catalog.Revision{5_000_000_999, maxLostRevisions} {
 			t.Run(name, func(t *testing.T) {
 				h, ref := replicated(t, 3, catalog.StorageSynced)
 				earlier := h.last
@@ -152,6 +152,73 @@ func TestRollback_NewerBackupKeepsItsServers(t *testing.T) {
 	h.must(h.rollback(0, later.ack(0)))
 	h.restoreInto(later.last)
 	wantEqual(t, "directory", h.server(3).DirectoryID, later.server(3).DirectoryID)
+}
+
+// The nodes are reverted, and the newest backup is restored before any tablet server has started.
+func TestRollback_NewerBackupIsWitness(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	later, _ := replicated(t, 3, catalog.StorageSynced)
+	later.expire(0)
+	later.register(catalog.StorageSynced, 3)
+	seen := later.ack(1)
+	h.restoreInto(later.last)
+
+	s, _ := h.bucket(ref)
+	wantEqual(t, "server 0, which left the ISR, is complete", isComplete(&s, 0), false)
+	wantEqual(t, "directory", h.server(3).DirectoryID, later.server(3).DirectoryID)
+	wantEqual(t, "server 1 proves a rollback", h.last.checkSeen(1, seen) != nil, false)
+}
+
+func TestRollback_RestoreSkipsLostRestores(t *testing.T) {
+	cases := map[string]func(lost *history, backup *State){
+		"of the latest state": func(lost *history, _ *State) { lost.restoreInto(lost.last) },
+		"of one backup":       func(lost *history, backup *State) { lost.restoreInto(backup) },
+	}
+	for name, restore := range cases {
+		t.Run(name, func(t *testing.T) {
+			h, _ := replicated(t, 3, catalog.StorageSynced)
+			lost, _ := replicated(t, 3, catalog.StorageSynced)
+			backup := lost.last
+			for range 5 {
+				restore(lost, backup)
+			}
+
+			h.must(h.rollback(0, lost.rev))
+			h.restoreInto(h.last)
+
+			was := lost.last.Cluster()
+			now := h.last.Cluster()
+			wantEqual(t, "epochs skip the lost state", now.EpochFloor >= was.EpochFloor+epochGap, true)
+			wantEqual(t, "counters skip the lost state", now.CounterFloor >= was.CounterFloor+counterGap, true)
+		})
+	}
+}
+
+func TestRollback_WrongReportLeavesRoomForOthers(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	result, _ := h.try(h.rollback(999, 1<<53))
+	wantEqual(t, "code", asError(result.Err()).Code, catalog.ErrInvalidArgument)
+
+	h.must(h.rollback(999, maxLostRevisions))
+	h.restoreInto(h.last)
+	h.must(h.rollback(0, h.rev+5))
+	wantEqual(t, "rolled back", h.last.IsRolledBack(), true)
+}
+
+// The earlier restores have raised the epochs beyond the allowance of the backup.
+func TestRestore_SkipsEpochsOfDroppedTable(t *testing.T) {
+	const hour = 3_600_000
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	backup := h.last
+	h.restoreAt(hour, backup)
+	h.restoreAt(2*hour, h.last)
+	before, _ := h.bucket(ref)
+
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.restoreAt(3*hour, backup)
+
+	after, _ := h.bucket(ref)
+	wantEqual(t, "epochs skip those of the dropped log", after.LeaderEpoch >= before.LeaderEpoch+epochGap, true)
 }
 
 func TestWitness_RestoreKeepsEvidenceOnlyOfSuccessor(t *testing.T) {

@@ -465,10 +465,6 @@ func TestAccess_Tablets(t *testing.T) {
 				})
 				return err
 			},
-			"report a rollback": func(p *testserver.Principal) error {
-				_, err := p.Servers.ReportRollback(s.Ctx(), &pb.ReportRollbackRequest{ServerId: 1})
-				return err
-			},
 			"acknowledge the feed": func(p *testserver.Principal) error {
 				_, err := p.Servers.AckFeed(s.Ctx(), &pb.AckFeedRequest{ServerId: 1, Incarnation: lease.Incarnation})
 				return err

@@ -109,7 +109,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: allDatabases}, // for any server
 	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.FeedRequest]():             {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ElectLeadersRequest]():     {role: catalog.Tablet, scope: serverScope},

@@ -1085,7 +1085,7 @@ type ReportRollbackRequest struct {
 	ServerId int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// cluster_id is the cluster that the server's data belongs to.
 	ClusterId string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// seen is the recorded revision. It must be below 2^53.
+	// seen is the recorded revision. It may be ahead of the cluster's by at most what a restore adds for ten years.
 	Seen          uint64 `protobuf:"varint,4,opt,name=seen,proto3" json:"seen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
