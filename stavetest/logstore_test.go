@@ -262,6 +262,13 @@ type hoardingStore struct{ claimingStore }
 
 func (hoardingStore) Release(context.Context, string) error { return nil }
 
+// secretiveStore lists nothing.
+type secretiveStore struct{ claimingStore }
+
+func (secretiveStore) Claims(context.Context, string) (map[string]string, error) {
+	return map[string]string{}, nil
+}
+
 // strictStore cannot delete data that it does not have.
 type strictStore struct{ claimingStore }
 
@@ -271,6 +278,7 @@ func TestStore_FindsBugs(t *testing.T) {
 	newStore := func() claimingStore { return claimingStore{ClaimDirectory: tablet.ClaimDirectory(t.TempDir())} }
 	expectError(t, stavetest.TestStore(newStore()), "")
 	expectError(t, stavetest.TestStore(hoardingStore{newStore()}), "after the Release")
+	expectError(t, stavetest.TestStore(secretiveStore{newStore()}), "the result of Claims")
 	expectError(t, stavetest.TestStore(strictStore{newStore()}), "Delete without data")
 	expectError(t, stavetest.TestStore(replacingStore{newStore()}), "Claim")
 }

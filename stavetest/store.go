@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"sync"
 	"testing/iotest"
@@ -83,7 +84,27 @@ func testClaimer(ctx context.Context, c tablet.Claimer) error {
 	if got, err := c.Claim(ctx, name, "another", false); got != want || err != nil {
 		return errors.Join(fmt.Errorf("a later Claim returned %q, want %q", got, want), err)
 	}
+	if err := testClaims(ctx, c); err != nil {
+		return err
+	}
 	return testRelease(ctx, c)
+}
+
+func testClaims(ctx context.Context, c tablet.Claimer) error {
+	if got, err := c.Claims(ctx, "servers"); len(got) > 0 || err != nil {
+		return errors.Join(fmt.Errorf("without records, Claims returned %q, want none", got), err)
+	}
+
+	want := map[string]string{"servers/7": "first", "servers/8": "second"}
+	for name, record := range want {
+		if _, err := c.Claim(ctx, name, record, true); err != nil {
+			return fmt.Errorf("call Claim: %w", err)
+		}
+	}
+	if got, err := c.Claims(ctx, "servers"); !maps.Equal(got, want) || err != nil {
+		return errors.Join(fmt.Errorf("the result of Claims is %q, want %q", got, want), err)
+	}
+	return nil
 }
 
 func testRelease(ctx context.Context, c tablet.Claimer) error {
@@ -106,7 +127,8 @@ func testRelease(ctx context.Context, c tablet.Claimer) error {
 			want = "next"
 		}
 		if got, err := c.Claim(ctx, name, "next", false); got != want || err != nil {
-			return errors.Join(fmt.Errorf("after the Release of tables/1, Claim of %s returned %q, want %q", name, got, want), err)
+			mismatch := fmt.Errorf("after the Release of tables/1, Claim of %s returned %q, want %q", name, got, want)
+			return errors.Join(mismatch, err)
 		}
 	}
 	return nil

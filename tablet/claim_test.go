@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -36,6 +37,14 @@ func (c *memoryClaimer) Claim(_ context.Context, name, record string, replace bo
 		c.records[name] = record
 	}
 	return c.records[name], nil
+}
+
+func (c *memoryClaimer) Claims(_ context.Context, directory string) (map[string]string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	records := maps.Clone(c.records)
+	maps.DeleteFunc(records, func(name, _ string) bool { return path.Dir(name) != directory })
+	return records, c.err
 }
 
 func (c *memoryClaimer) Release(_ context.Context, directory string) error {

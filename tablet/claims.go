@@ -28,6 +28,8 @@ type Claimer interface {
 	// Claim returns the record with the given name. If there is none, or if replace is true, it first stores the given
 	// one, atomically and durably.
 	Claim(ctx context.Context, name, record string, replace bool) (stored string, err error)
+	// Claims returns, by name, the records whose names consist of the given directory, a slash and one more element.
+	Claims(ctx context.Context, directory string) (map[string]string, error)
 	// Release deletes the records whose names start with the given directory and a slash, if there are any.
 	Release(ctx context.Context, directory string) error
 }
@@ -56,6 +58,30 @@ func (d ClaimDirectory) Claim(_ context.Context, name, record string, replace bo
 
 	data, err := os.ReadFile(file)
 	return strings.TrimSpace(string(data)), err
+}
+
+// Claims implements Claimer.
+func (d ClaimDirectory) Claims(_ context.Context, directory string) (map[string]string, error) {
+	entries, err := os.ReadDir(d.path(directory))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+
+	records := map[string]string{}
+	for _, entry := range entries {
+		isTemporary := strings.Contains(entry.Name(), ".")
+		if isTemporary || entry.IsDir() {
+			continue
+		}
+
+		name := path.Join(directory, entry.Name())
+		data, err := os.ReadFile(d.path(name))
+		if err != nil {
+			return nil, err
+		}
+		records[name] = strings.TrimSpace(string(data))
+	}
+	return records, nil
 }
 
 // Release implements Claimer.
@@ -115,9 +141,11 @@ type claims struct {
 const (
 	originClaim  = "cluster"
 	originFormat = "cluster %q group %q"
+	seenClaims   = "servers"
+	seenFormat   = seenClaims + "/%d"
 )
 
-func (c *claims) seenClaim() string { return fmt.Sprint("servers/", c.server) }
+func (c *claims) seenClaim() string { return fmt.Sprintf(seenFormat, c.server) }
 
 // claimDirectoryOf returns the directory of the records that a deletion of a table or partition covers.
 func claimDirectoryOf(d Deletion) string {
@@ -138,27 +166,39 @@ func (c *claims) claim(ctx context.Context, name, record string, replace bool) (
 	return stored, nil
 }
 
-// read returns what the storage knows. Storage that has never been used gets the given origin.
-func (c *claims) read(ctx context.Context, first origin) (w witness, err error) {
+// readOrigin returns the origin of the data. Storage that has never been used gets the given one.
+func (c *claims) readOrigin(ctx context.Context, first origin) (o origin, err error) {
 	stored, err := c.claim(ctx, originClaim, fmt.Sprintf(originFormat, first.Cluster, first.Group), false)
 	if err != nil {
-		return witness{}, err
+		return origin{}, err
 	}
-	if _, err := fmt.Sscanf(stored, originFormat, &w.origin.Cluster, &w.origin.Group); err != nil {
-		return witness{}, invalidClaim(originClaim, stored)
+	if _, err := fmt.Sscanf(stored, originFormat, &o.Cluster, &o.Group); err != nil {
+		return origin{}, invalidClaim(originClaim, stored)
+	}
+	return o, nil
+}
+
+// readSeen returns the revision that each server has recorded.
+func (c *claims) readSeen(ctx context.Context) (map[catalog.ServerID]catalog.Revision, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+
+	records, err := c.claimer.Claims(ctx, seenClaims)
+	if err != nil {
+		return nil, fmt.Errorf("list the claims in %q on the shared storage: %w", seenClaims, err)
 	}
 
-	stored, err = c.claim(ctx, c.seenClaim(), "0", false)
-	if err != nil {
-		return witness{}, err
+	seen := map[catalog.ServerID]catalog.Revision{}
+	for name, record := range records {
+		var id catalog.ServerID
+		_, nameErr := fmt.Sscanf(name, seenFormat, &id)
+		revision, recordErr := strconv.ParseUint(record, 10, 64)
+		if nameErr != nil || recordErr != nil {
+			return nil, invalidClaim(name, record)
+		}
+		seen[id] = catalog.Revision(revision)
 	}
-	seen, err := strconv.ParseUint(stored, 10, 64)
-	if err != nil {
-		return witness{}, invalidClaim(c.seenClaim(), stored)
-	}
-
-	w.seen = catalog.Revision(seen)
-	return w, nil
+	return seen, nil
 }
 
 func invalidClaim(name, record string) error {

@@ -72,17 +72,16 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 	}
 
 	// Another server may have handed shared storage over in the meantime.
-	stored, err := s.claims.read(ctx, originOf(found))
+	stored, err := s.claims.readOrigin(ctx, originOf(found))
 	if err != nil {
 		return nil, err
 	}
-	if err := stored.origin.check(found, s.cfg.AdoptFrom); err != nil {
+	if err := stored.check(found, s.cfg.AdoptFrom); err != nil {
 		return nil, err
 	}
 
-	s.witness.origin = stored.origin
-	s.witness.seen = max(s.witness.seen, stored.seen)
-	return found, nil
+	s.witness.origin = stored
+	return found, s.consultSharedWitnesses(ctx)
 }
 
 // claimedCluster returns the value for catalog.RegisterServer.ClusterID. It is empty if the data was used, but

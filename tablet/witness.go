@@ -76,6 +76,32 @@ func (s *Server) saveSeen(seen catalog.Revision, steps []feed.Step) error {
 	return nil
 }
 
+// consultSharedWitnesses reads this server's revision from shared storage. That storage also has the data of servers
+// which may never run again, so it reports the highest of their revisions. The cluster ignores one that it remembers.
+func (s *Server) consultSharedWitnesses(ctx context.Context) error {
+	seen, err := s.claims.readSeen(ctx)
+	if err != nil {
+		return err
+	}
+	s.witness.seen = max(s.witness.seen, seen[s.cfg.ID])
+
+	report := catalog.ReportRollback{Server: s.cfg.ID, ClusterID: s.witness.origin.Cluster, Seen: s.witness.seen}
+	for id, revision := range seen {
+		if revision > report.Seen {
+			report.Server = id
+			report.Seen = revision
+		}
+	}
+	if report.Server == s.cfg.ID {
+		return nil // the registration has this revision
+	}
+
+	if _, err := s.client.Do(ctx, report); err != nil {
+		return fmt.Errorf("report the revision that tablet server %d has seen: %w", report.Server, err)
+	}
+	return nil
+}
+
 func isRolledBack(err error) bool {
 	rejection, ok := errors.AsType[*catalog.Error](err)
 	return ok && rejection.Reason == catalog.ReasonRolledBack

@@ -393,3 +393,29 @@ func TestWitness_ReusedTableIDGetsNoSharedData(t *testing.T) {
 		})
 	}
 }
+
+// Only the storage remembers the servers that have seen the later state.
+func TestWitness_NewServerFindsRecordsOfOthers(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		g := &group{fixture: f}
+		servers := f.setUp(2, 1, 2)
+		revert := f.imageCluster()
+		g.elect(1-f.state().Leader, false)
+		time.Sleep(time.Second)
+		lostEpoch := f.state().LeaderEpoch
+		for _, p := range servers {
+			testkit.NoError(t, p.Close())
+		}
+
+		revert()
+		awaitStart := f.startInBackground(2)
+		f.await(ttl, "the rollback is reported", f.isRolledBack)
+		g.recoverFromRollback()
+		awaitStart()
+
+		f.awaitServed(6 * ttl)
+		if epoch := f.state().LeaderEpoch; epoch <= lostEpoch {
+			t.Errorf("leader epoch = %d, want more than %d", epoch, lostEpoch)
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -56,6 +57,14 @@ func (s *storage) Claim(_ context.Context, name, record string, replace bool) (s
 		s.claims[name] = record
 	}
 	return s.claims[name], nil
+}
+
+func (s *storage) Claims(_ context.Context, directory string) (map[string]string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	records := maps.Clone(s.claims)
+	maps.DeleteFunc(records, func(name, _ string) bool { return path.Dir(name) != directory })
+	return records, nil
 }
 
 func (s *storage) Release(_ context.Context, directory string) error {
