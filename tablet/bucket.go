@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"context"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -36,6 +37,8 @@ type bucket struct {
 	assigned bool
 	// want is the role that the store should have.
 	want role
+	// wantTime is when want last changed.
+	wantTime time.Time
 	// have is the role that the store has.
 	have role
 	// needsFollow is set when Store.Lead succeeds, and cleared when Store.Follow next succeeds.
@@ -49,6 +52,12 @@ type bucket struct {
 }
 
 func (b *bucket) isServing() bool { return b.have.kind == leading && b.have == b.want }
+
+// hasStopped reports whether the store has stopped the bucket, or has had as long for that as when a lease expires.
+// Check has failed all that time, so a Follow call that hangs or fails does not keep the bucket from other servers.
+func (b *bucket) hasStopped(ttl time.Duration) bool {
+	return b.want.kind == stopped && (b.have == b.want || time.Since(b.wantTime) >= ttl)
+}
 
 func (b *bucket) replica() Replica {
 	a := &b.latest
@@ -128,8 +137,11 @@ func (s *Server) reconcileAll() {
 // to reach that role. A role change makes Check fail immediately. The caller must hold s.mu.
 func (s *Server) reconcile(b *bucket) {
 	want := s.roleFor(b)
-	if want != b.want && b.cancel != nil {
-		b.cancel()
+	if want != b.want {
+		b.wantTime = time.Now()
+		if b.cancel != nil {
+			b.cancel()
+		}
 	}
 
 	b.want = want

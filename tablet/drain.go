@@ -44,12 +44,9 @@ func (s *Server) drain() error {
 	if s.cfg.Logs != nil {
 		s.prepareHandover(ctx, handover)
 	}
-	for _, idle := range s.stopServing() {
-		select {
-		case <-idle:
-		case <-ctx.Done():
-			return fmt.Errorf("wait for Store.Follow: %w", ctx.Err())
-		}
+	s.stopServing()
+	if err := s.awaitStore(ctx); err != nil {
+		return err
 	}
 
 	if err := s.writeShutdownFile(); err != nil {
@@ -179,19 +176,45 @@ func (s *Server) missingSuccessors() (ids []catalog.ServerID) {
 	return ids
 }
 
-// stopServing makes Check fail permanently. The returned channels are closed when the store has
-// stopped all buckets.
-func (s *Server) stopServing() (idle []chan struct{}) {
+// stopServing makes Check fail permanently.
+func (s *Server) stopServing() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.closing = true
 	s.updateActive()
+}
+
+// awaitStore waits until the store has stopped all buckets. The server must have stopped serving.
+func (s *Server) awaitStore(ctx context.Context) error {
+	var pending []chan struct{}
+	s.mu.RLock()
 	for _, b := range s.mu.buckets {
 		if b.idle != nil {
-			idle = append(idle, b.idle)
+			pending = append(pending, b.idle)
 		}
 	}
-	return idle
+	s.mu.RUnlock()
+
+	for _, idle := range pending {
+		select {
+		case <-idle:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for Store.Follow: %w", ctx.Err())
+		}
+	}
+	return nil
+}
+
+// abdicate hands over the buckets of a registration that has ended while its lease is valid. They would otherwise have
+// no leader until the lease expires.
+func (s *Server) abdicate(lease catalog.Lease) error {
+	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.TTL)
+	defer cancel()
+
+	if err := s.awaitStore(ctx); err != nil {
+		return err
+	}
+	return s.resignAll(ctx, lease)
 }
 
 // shutdownRecord returns the contents of Config.ShutdownFile after an incarnation has stopped serving.

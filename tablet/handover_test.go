@@ -283,3 +283,62 @@ func (g *group) kill(id catalog.ServerID) {
 	_ = g.server(id).Close()
 	testkit.NoError(g.t, os.WriteFile(path, running, 0o600))
 }
+
+func TestHandover_AfterFailedClaimWaitsForFollow(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		servers := f.setUp(2, 1, 2)
+		old := f.leader()
+		next := servers[1-old.id]
+		var isFlushed atomic.Bool
+		old.store.intercept(func(context.Context, string) error {
+			time.Sleep(ttl / 5)
+			isFlushed.Store(true)
+			return nil
+		})
+
+		// A directory cannot be replaced with a file. The new table makes the server write its record.
+		record := filepath.Join(f.sharedDir, "claims", "servers", fmt.Sprint(old.id))
+		testkit.NoError(t, os.Remove(record))
+		testkit.NoError(t, os.MkdirAll(filepath.Join(record, "x"), 0o700))
+		f.do(catalog.CreateTable{
+			Table: "db.u", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}},
+			Buckets: catalog.Some[int32](1), ReplicationFactor: 2,
+		})
+
+		f.await(ttl/2, "the successor serves", func() bool { return next.Check(f.requests[0]) == nil })
+		if !isFlushed.Load() {
+			t.Error("the successor serves while the old leader's Follow is still running")
+		}
+		testkit.NoError(t, os.RemoveAll(record))
+	})
+}
+
+func TestHandover_OutwaitsBrokenFollow(t *testing.T) {
+	cases := map[string]func(repaired <-chan struct{}) error{
+		"fails": func(<-chan struct{}) error { return errors.New("flush failed") },
+		"hangs": func(repaired <-chan struct{}) error {
+			<-repaired
+			return nil
+		},
+	}
+	for name, follow := range cases {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				servers := f.setUp(2, 1, 1)
+				old := f.leader()
+				next := servers[1-old.id]
+				repaired := make(chan struct{})
+				old.store.intercept(func(context.Context, string) error { return follow(repaired) })
+				defer close(repaired)
+				defer old.store.intercept(nil)
+
+				f.move(next.id)
+				time.Sleep(ttl * 9 / 10)
+				if n := len(f.accepting(f.requests[0])); n != 0 {
+					t.Errorf("%d servers accept requests within a TTL of the move, want 0", n)
+				}
+				f.await(ttl/2, "the successor serves", func() bool { return next.Check(f.requests[0]) == nil })
+			})
+		})
+	}
+}

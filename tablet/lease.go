@@ -339,11 +339,10 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	s.updateActive()
 	s.mu.Unlock()
 
-	// The lease is still valid, so the buckets would otherwise have no leader until it expires.
 	cause := context.Cause(ctx)
 	if errors.Is(cause, errCannotRecord) {
 		s.cfg.Logger.Error("handing over all buckets", "reason", cause)
-		cause = errors.Join(cause, s.resignAll(s.ctx, lease))
+		cause = errors.Join(cause, s.abdicate(lease))
 	}
 
 	wg.Wait()

@@ -123,12 +123,10 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 	var changes []catalog.ISRChange
 	var damaged []catalog.DamagedReplica
 	for _, m := range r.buckets {
-		if m.log == nil && m.stopped && m.State.Yield && m.State.Leader == s.cfg.ID {
-			change := newISRChange(m.Activation)
-			change.Resign = true
-			changes = append(changes, change)
-		}
 		if m.log == nil {
+			if change, ok := s.proposeResignation(&m); ok {
+				changes = append(changes, change)
+			}
 			continue
 		}
 		if change, ok := m.log.proposeISR(servers); ok {
@@ -146,6 +144,21 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 		s.warnings.clear(topicStall)
 	}
 	return errors.Join(changeErr, reportErr)
+}
+
+// proposeResignation answers a request to yield a bucket on shared storage, once the bucket has stopped.
+func (s *Server) proposeResignation(m *maintainedBucket) (change catalog.ISRChange, ok bool) {
+	if !m.State.Yield || m.State.Leader != s.cfg.ID {
+		return change, false
+	}
+	if !m.stopped {
+		s.pending.add(feed.TableBucket(m.Bucket))
+		return change, false
+	}
+
+	change = newISRChange(m.Activation)
+	change.Resign = true
+	return change, true
 }
 
 // surveyPeers judges the followers. If one has stalled, it queues all buckets.
@@ -199,7 +212,7 @@ func (s *Server) collectAssigned(
 		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := s.mu.reg == reg
 		if b := s.mu.buckets[id]; b != nil && b.assigned {
-			isStopped := b.have == role{} && b.want == role{} && !s.isDeleting(id)
+			isStopped := b.hasStopped(s.cfg.TTL) && !s.isDeleting(id)
 			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
 		}
 		s.mu.RUnlock()

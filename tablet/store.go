@@ -23,7 +23,7 @@ import (
 //   - The context is canceled when a newer state supersedes the call, when the server stops, or
 //     when the call returns.
 //   - A call that blocks delays only its own bucket and Server.Close. It never delays lease
-//     enforcement.
+//     enforcement, and it delays the bucket's handover to another server by at most one TTL.
 //
 // A Store method must not call Server.Close.
 type Store interface {
