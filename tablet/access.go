@@ -3,6 +3,7 @@ package tablet
 import (
 	"context"
 	"sort"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -59,6 +60,7 @@ func (l *replicaLog) acquire(ctx context.Context, semaphore chan struct{}, mode 
 		defer l.waiters.Add(-1)
 	}
 
+	var longWait <-chan time.Time // see callback.go
 	for ctx.Err() == nil {
 		interrupted, err := l.admit(check)
 		if err != nil {
@@ -67,6 +69,19 @@ func (l *replicaLog) acquire(ctx context.Context, semaphore chan struct{}, mode 
 		select {
 		case semaphore <- struct{}{}:
 			return nil
+		default:
+		}
+
+		if longWait == nil {
+			longWait = time.After(l.server.cfg.MaxLag / 4)
+		}
+		select {
+		case semaphore <- struct{}{}:
+			return nil
+		case <-longWait:
+			if isInCallback() {
+				return invalidArgument("a callback has called the Server, and waits for %s; make that call after it returns", l.id)
+			}
 		case <-interrupted:
 		case <-ctx.Done():
 		}
@@ -136,7 +151,7 @@ func (l *replicaLog) read(f ReadFunc, from, end catalog.LogOffset) (err error) {
 		}
 	}()
 
-	return f(l.original, from, end)
+	return runCallback(func() error { return f(l.original, from, end) })
 }
 
 // epochAt returns the epoch of a record. The caller must have read access.

@@ -285,7 +285,9 @@ func putAssignments(tx *bolt.Tx, list []feed.Activation) error {
 		if err := get(tx, assignmentsTable, key, &old); err == nil && old.Epoch >= a.State.AssignmentEpoch {
 			continue
 		}
-		if err := put(tx, assignmentsTable, key, &assignment{Epoch: a.State.AssignmentEpoch, Replicas: a.Replicas}); err != nil {
+
+		latest := assignment{Epoch: a.State.AssignmentEpoch, Replicas: a.Replicas}
+		if err := put(tx, assignmentsTable, key, &latest); err != nil {
 			return err
 		}
 	}

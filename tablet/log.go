@@ -28,7 +28,8 @@ type LogStore interface {
 // Sync may run at the same time as End, EpochAt, TakeIOError or a [ReadFunc], so that followers need not wait for the
 // leader's disk. No other methods or callbacks of one log overlap. They must not call the Server, and should only
 // access the disk, because one that keeps the bucket waiting costs the server its leadership. Nothing interrupts them:
-// a Server method that has started one waits for it, even if its context is done.
+// a Server method that has started one waits for it, even if its context is done. If a callback calls the Server and
+// would wait for itself, that call fails with catalog.ErrInvalidArgument.
 //
 // An error from a method of Log takes the replica offline until it is repaired. An error from a callback does not.
 type Log interface {
@@ -87,7 +88,7 @@ var ErrStateAhead = errors.New("tablet: the derived state includes rows beyond t
 
 // ReadFunc reads consecutive records in the range [from, end), which is not empty. It may stop early. Its error is
 // returned to the caller, and has no effect on the replica. Appends wait for it, so copy the records and send them
-// afterward. Derived state that is updated here is ordered with Truncate and Reset.
+// afterward; see [Log] for the rules. Derived state that is updated here is ordered with Truncate and Reset.
 //
 // The range may include markers. Replicate them, but skip them when reading rows.
 type ReadFunc func(log Log, from, end catalog.LogOffset) error

@@ -7,7 +7,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// FirstOffset, as the Offset of a position to read from, selects the first record that has not been trimmed.
+// FirstOffset selects the first record that has not been trimmed, as the Offset of a position to read from.
 const FirstOffset catalog.LogOffset = -2
 
 // DivergedError means that a log does not have the records before a reader's position. The log has gone back since

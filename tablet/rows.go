@@ -1,6 +1,7 @@
 package tablet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +17,15 @@ import (
 // returns the offset of the first record. It requires Config.Logs.
 //
 // To reject the rows, return an error from write. Append returns that error, and first removes whatever write has
-// added, as it does if write panics. Check there or earlier that each row fits into a message to a follower. Do not
-// sync in write: the Server syncs while the followers do, once for all concurrent calls.
+// added, as it does if write panics. The error may rest on records that are not committed yet, so Append waits for
+// those. Wrap a catalog.Code in it, such as catalog.ErrInvalidArgument, so that a client knows that nothing was written.
+// Check in write or earlier that each row fits into a message to a follower. Do not sync in write: the Server syncs
+// while the followers do, once for all concurrent calls. The rules of [Log] for callbacks apply.
 //
 // If the error is catalog.ErrOutcomeUnknown, the records or a prefix of them may still be committed. After any other
 // error, they never will be, even if write was called. Those are the errors of [Server.Check], of ctx and of write,
 // catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrInvalidArgument if write added nothing
-// or stored another epoch.
+// or gave its last record another epoch.
 func (s *Server) Append(
 	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
 ) (catalog.LogOffset, error) {
@@ -41,6 +44,10 @@ func (s *Server) Append(
 	if err != nil {
 		return 0, err
 	}
+	if batch.rejection != nil {
+		return 0, l.confirmRejection(ctx, &batch)
+	}
+
 	l.queueSync()
 	if err := l.awaitCommit(ctx, &batch); err != nil {
 		return 0, err
@@ -69,6 +76,7 @@ type batch struct {
 	first, end  catalog.LogOffset
 	truncations int // replicaLog.truncations at the time
 	writeTime   time.Time
+	rejection   error // if it is set, the batch is empty
 }
 
 var errPaused = errors.New("appends are paused")
@@ -96,7 +104,8 @@ func (l *replicaLog) append(
 
 		b.end = l.end
 		b.writeTime = time.Now()
-		return rejection
+		b.rejection = rejection
+		return nil
 	}
 
 	for {
@@ -123,16 +132,28 @@ func (l *replicaLog) isCommitted(b *batch) bool {
 	return l.truncations == b.truncations && l.committed >= b.end
 }
 
-// awaitCommit waits for the outcome of a batch.
-func (l *replicaLog) awaitCommit(ctx context.Context, b *batch) error {
-	var obstacle error
-	err := l.await(ctx, func() bool {
+// awaitInTerm waits until a batch is committed, or until there is an obstacle to that in the batch's leader epoch.
+func (l *replicaLog) awaitInTerm(ctx context.Context, b *batch) (obstacle, err error) {
+	err = l.await(ctx, func() bool {
 		if l.isCommitted(b) {
 			return true
 		}
 		obstacle = l.checkCommits(b.epoch)
 		return obstacle != nil
 	})
+	return obstacle, err
+}
+
+// confirmRejection returns a callback's rejection once the records that it could see are committed. A "duplicate key"
+// must not name a row that a read cannot find, or that is lost later.
+func (l *replicaLog) confirmRejection(ctx context.Context, b *batch) error {
+	obstacle, err := l.awaitInTerm(ctx, b)
+	return cmp.Or(err, obstacle, b.rejection)
+}
+
+// awaitCommit waits for the outcome of a batch.
+func (l *replicaLog) awaitCommit(ctx context.Context, b *batch) error {
+	obstacle, err := l.awaitInTerm(ctx, b)
 	if err != nil {
 		return outcomeUnknownError(l.id, err)
 	}
@@ -284,7 +305,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 	return l.withLog(ctx, exclusiveAccess, inAnyRole, func() error {
 		log, ok := l.log.(TrimmableLog)
 		if !ok {
-			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.original)
+			return fmt.Errorf("tablet: the log of %s cannot be trimmed; implement Trimmer", id)
 		}
 
 		start := min(before.Offset, l.firstNeeded())

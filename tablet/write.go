@@ -32,7 +32,7 @@ func (l *replicaLog) write(f func(Log) error, want expectation) (rejection, fail
 		}
 	}()
 
-	if err := f(l.original); err != nil {
+	if err := runCallback(func() error { return f(l.original) }); err != nil {
 		return err, nil
 	}
 	if err := l.checkIO(); err != nil {

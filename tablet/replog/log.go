@@ -48,12 +48,15 @@ type Log interface {
 
 // Applier is implemented by a [Log] that derives state from its rows, such as a key-value map. [Server.CatchUp] calls
 // it. These calls overlap with no method of the log but Sync, so they are ordered with Truncate and Reset.
+// They must not call the Server, and appends to the bucket wait for each of them.
 type Applier interface {
 	// Applied returns the offset of the first record that the state does not reflect. It must not be below the start
 	// of the log.
 	Applied() catalog.LogOffset
 	// Apply updates the state with the committed record at that offset, which may be a marker, and advances the
-	// offset by 1. Its error is returned by CatchUp, and has no effect on the replica; see [Server.ReportDamage].
+	// offset by 1. It may keep and modify Data. Its error is returned by CatchUp, which retries the record in its next
+	// call, and has no effect on the replica. Every replica gets the same rows, so validate them before Append, and skip
+	// an invalid one here. [Server.ReportDamage] is only for a failure of this server's own state.
 	Apply(Record) error
 }
 

@@ -167,6 +167,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 }
 
 // ReportDamage makes the server rebuild a replica whose derived state is unreadable; see [tablet.Server.ReportDamage].
+// It does not help against an invalid row, which the new copy has too.
 func (s *Server) ReportDamage(id routing.TableBucket, cause error) { s.tablet.ReportDamage(id, cause) }
 
 // DeleteOrphans deletes the rows of tables that the cluster does not know; see [tablet.Server.DeleteOrphans].

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -27,7 +28,8 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 
 // AppendAt is like Append, but only if the log ends at the given position, which [Server.Read] or [Server.CatchUp] has
 // returned. Use it for rows that depend on the earlier ones, such as a key that must not exist yet. It returns
-// catalog.ErrVersionConflict if the log has other records by now. Read those, and decide again.
+// catalog.ErrVersionConflict if the log has other records by now, whatever they contain. Those are committed by then, so
+// read them and decide again at once. Only one of several concurrent calls succeeds, so batch the rows of a busy bucket.
 func (s *Server) AppendAt(
 	ctx context.Context, req routing.Request, end catalog.LogPosition, rows ...[]byte,
 ) (catalog.LogOffset, error) {
@@ -167,27 +169,30 @@ func scan(
 //
 // It returns the position that the state has reached. The errors are those of [tablet.Server.Read] and Applier.Apply.
 func (s *Server) CatchUp(ctx context.Context, req routing.Request) (catalog.LogPosition, error) {
-	return catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
+	return s.catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
 		return s.tablet.Read(ctx, req, from, read)
 	})
 }
 
 // CatchUpReplica is like CatchUp, but also works on a follower, whose state may then lack the latest rows.
 func (s *Server) CatchUpReplica(ctx context.Context, id routing.TableBucket) (catalog.LogPosition, error) {
-	return catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
+	return s.catchUp(func(from catalog.LogPosition, read tablet.ReadFunc) error {
 		return s.tablet.ReadReplica(ctx, id, from, read)
 	})
 }
 
 // catchUp applies the records that were committed when it started. It releases the log after each batch, so that a long
 // backlog does not delay appends.
-func catchUp(readFrom func(catalog.LogPosition, tablet.ReadFunc) error) (reached catalog.LogPosition, err error) {
+func (s *Server) catchUp(
+	readFrom func(catalog.LogPosition, tablet.ReadFunc) error,
+) (reached catalog.LogPosition, err error) {
+	batchTime := s.cfg.Tablet.MaxLag / 10
 	last := catalog.LogOffset(math.MaxInt64)
 	for hasMore := true; hasMore && err == nil; {
 		hasMore = false
 		err = readFrom(catalog.AtOffset(tablet.FirstOffset), func(log tablet.Log, start, end catalog.LogOffset) (err error) {
 			last = min(last, end)
-			reached, err = unwrap(log).applyBatch(start, end)
+			reached, err = unwrap(log).applyBatch(start, end, time.Now().Add(batchTime))
 			hasMore = reached.Offset < last
 			return err
 		})
@@ -195,8 +200,9 @@ func catchUp(readFrom func(catalog.LogPosition, tablet.ReadFunc) error) (reached
 	return reached, err
 }
 
-// applyBatch applies some of the records in a range that the state lacks, and returns the position of the state.
-func (l *adaptedLog) applyBatch(start, end catalog.LogOffset) (catalog.LogPosition, error) {
+// applyBatch applies some of the records in a range that the state lacks, and returns the position of the state. It
+// stops after the first record that ends beyond the deadline.
+func (l *adaptedLog) applyBatch(start, end catalog.LogOffset, deadline time.Time) (catalog.LogPosition, error) {
 	state, ok := l.Log.(Applier)
 	if !ok {
 		return catalog.LogPosition{}, fmt.Errorf("replog: log type %T does not implement Applier", l.Log)
@@ -217,6 +223,7 @@ func (l *adaptedLog) applyBatch(start, end catalog.LogOffset) (catalog.LogPositi
 
 	var reached catalog.LogPosition
 	for i, r := range records {
+		r.Data = bytes.Clone(r.Data)
 		if err := state.Apply(r); err != nil {
 			return reached, err
 		}
@@ -224,6 +231,9 @@ func (l *adaptedLog) applyBatch(start, end catalog.LogOffset) (catalog.LogPositi
 		reached = catalog.LogPosition{Offset: from + catalog.LogOffset(i) + 1, Epoch: r.Epoch}
 		if got := state.Applied(); got != reached.Offset {
 			return reached, fmt.Errorf("replog: Applied is %d after Apply, want %d", got, reached.Offset)
+		}
+		if time.Now().After(deadline) {
+			break
 		}
 	}
 	return reached, nil

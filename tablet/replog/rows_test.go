@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -335,5 +336,83 @@ func TestCatchUp_ErrorOfApplierIsNotDamage(t *testing.T) {
 		p.leaderLog.isStuck = false
 		testkit.Must(p.leader.CatchUp(t.Context(), p.req))(t)
 		p.wantUnharmed("a")
+	})
+}
+
+func TestCatchUp_BacklogCostsNoElection(t *testing.T) {
+	runPair(t, func(t *testing.T, p *pair) {
+		rows := slices.Repeat([][]byte{[]byte("key=value")}, 10_000)
+		testkit.Must(p.leader.Append(t.Context(), p.req, rows...))(t)
+		before := p.table().Placement.Bucket(0)
+		p.leaderLog.beforeApply = func() error {
+			time.Sleep(time.Millisecond)
+			return nil
+		}
+
+		done := make(chan error)
+		go func() {
+			_, err := p.leader.CatchUp(t.Context(), p.req)
+			done <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		_, appendErr := p.leader.Append(t.Context(), p.req, []byte("x"))
+		testkit.NoError(t, errors.Join(appendErr, <-done))
+
+		if after := p.table().Placement.Bucket(0); after.LeaderEpoch != before.LeaderEpoch {
+			t.Errorf("leader epoch = %d, want %d", after.LeaderEpoch, before.LeaderEpoch)
+		}
+	})
+}
+
+func TestCatchUp_ApplierMayNotWaitForItself(t *testing.T) {
+	calls := map[string]func(ctx context.Context, p *pair) error{
+		"Append": func(ctx context.Context, p *pair) error {
+			_, err := p.leader.Append(ctx, p.req, []byte("x"))
+			return err
+		},
+		"CatchUp": func(ctx context.Context, p *pair) error {
+			_, err := p.leader.CatchUp(ctx, p.req)
+			return err
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			runPair(t, func(t *testing.T, p *pair) {
+				testkit.Must(p.leader.Append(t.Context(), p.req, []byte("row")))(t)
+				before := p.table().Placement.Bucket(0)
+				p.leaderLog.beforeApply = func() error { return call(t.Context(), p) }
+
+				if _, err := p.leader.CatchUp(t.Context(), p.req); !errors.Is(err, catalog.ErrInvalidArgument) {
+					t.Errorf("CatchUp() = %v, want %v", err, catalog.ErrInvalidArgument)
+				}
+
+				testkit.Must(p.leader.Append(t.Context(), p.req, []byte("next")))(t)
+				if after := p.table().Placement.Bucket(0); after.BucketEpoch != before.BucketEpoch {
+					t.Errorf("bucket = %+v, want %+v", after, before)
+				}
+			})
+		})
+	}
+}
+
+// A caller that lost against uncommitted rows would otherwise read the same position again, and spin.
+func TestAppendAt_ConflictsOnlyWithCommittedRows(t *testing.T) {
+	runPair(t, func(t *testing.T, p *pair) {
+		const writers = 10
+		all := func(catalog.LogOffset, []byte) bool { return true }
+		var running sync.WaitGroup
+		for range writers {
+			running.Go(func() {
+				for range writers {
+					end, readErr := p.leader.Read(t.Context(), p.req, catalog.LogPosition{}, all)
+					_, err := p.leader.AppendAt(t.Context(), p.req, end, []byte("row"))
+					if readErr == nil && err == nil {
+						return
+					}
+				}
+				t.Errorf("AppendAt failed %d times, although there are only %d other rows", writers, writers-1)
+			})
+		}
+		running.Wait()
 	})
 }
