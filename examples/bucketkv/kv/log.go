@@ -137,7 +137,10 @@ func (t *Table) ReadLog(
 			return from, errorOf(err)
 		}
 
-		from = catalog.LogPosition{Offset: catalog.LogOffset(got.GetOffset()), Epoch: catalog.LeaderEpoch(got.GetRecordEpoch())}
+		from = catalog.LogPosition{
+			Offset: catalog.LogOffset(got.GetOffset()),
+			Epoch:  catalog.LeaderEpoch(got.GetRecordEpoch()),
+		}
 		for _, r := range got.GetRows() {
 			if err := f(int64(from.Offset), r); err != nil {
 				return from, err

@@ -62,7 +62,10 @@ func dropAndRestore(ctx context.Context, t *Target, a args) error {
 		return err
 	}
 	t.Lake.ExcuseRows()
-	return t.Recover(ctx)
+	if err := t.Recover(ctx); err != nil {
+		return err
+	}
+	return t.renewCopies()
 }
 
 // losingRows returns an action that may lose the rows that are acknowledged until the cluster has recovered from it.

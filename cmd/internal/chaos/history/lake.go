@@ -1,7 +1,6 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -345,8 +344,11 @@ func (l *Lake) awaitReplicas(ctx context.Context) error {
 				return fmt.Errorf("partition %s has no replicas", p.Name)
 			}
 			for i, b := range p.Placement.Buckets() {
-				if err := l.electIfStranded(ctx, p, i); err != nil {
-					return err
+				ref := catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)}
+				if election, ok := electionIfStranded(ref, b); ok {
+					if err := l.do(ctx, election); err != nil {
+						return err
+					}
 				}
 				if b.Leader == catalog.NoServer || len(b.ISR) < RowReplicas {
 					return fmt.Errorf("bucket %d of partition %s is %+v, want a full ISR", i, p.Name, b)
@@ -354,26 +356,6 @@ func (l *Lake) awaitReplicas(ctx context.Context) error {
 			}
 		}
 		return nil
-	})
-}
-
-// electIfStranded elects the most recent log of a dropped bucket that a restore has brought back. Stave leaves that to
-// the operator if several servers have lost their directories since the backup, which a sequence of rounds can cause.
-// No row is excused.
-func (l *Lake) electIfStranded(ctx context.Context, p *catalog.Partition, bucket int) error {
-	b := p.Placement.Bucket(bucket)
-	isRestored := b.Leader == catalog.NoServer && b.Recovery == catalog.RecoverRestored
-	if !isRestored || len(b.Logs) < len(b.Replicas) {
-		return nil
-	}
-
-	best := slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
-		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset))
-	})
-	ref := catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(bucket)}
-	return l.do(ctx, catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, Server: catalog.Some(best.Server),
-		AcceptDataLoss: true,
 	})
 }
 

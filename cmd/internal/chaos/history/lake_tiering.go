@@ -137,7 +137,8 @@ func (l *Lake) commit(ctx context.Context, list listing) error {
 		offsets := catalog.LakeOffsets{Partition: catalog.Some(p.ID)}
 		for bucket := range p.Buckets {
 			if position, ok := l.positions[lakeBucket{partition: p.Name, bucket: bucket}]; ok {
-				offsets.Buckets = append(offsets.Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(bucket), Position: position})
+				tiered := catalog.BucketOffset{Bucket: catalog.BucketID(bucket), Position: position}
+				offsets.Buckets = append(offsets.Buckets, tiered)
 			}
 		}
 		cmd.Offsets = append(cmd.Offsets, offsets)

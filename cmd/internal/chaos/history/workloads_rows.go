@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
@@ -284,10 +286,59 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 		return fmt.Errorf("the buckets did not recover: %w", err)
 	}
 
+	if c.Counts()["new-group"] > 0 {
+		if err := awaitLeadersInNewGroup(ctx, c); err != nil {
+			return fmt.Errorf("the buckets did not recover: %w", err)
+		}
+	}
+
 	if err := AwaitISR(ctx, c, RowReplicas, isrTimeout); err != nil {
 		return fmt.Errorf("the buckets did not recover: %w", err)
 	}
 	return nil
+}
+
+// awaitLeadersInNewGroup waits until every bucket has a leader. After a recovery from quorum loss, an earlier backup is
+// from another Raft group. Its restore has a long grace period, and cannot rely on the state that it replaces.
+func awaitLeadersInNewGroup(ctx context.Context, c *cluster.Cluster) error {
+	timeout := isrTimeout + time.Duration(state.MinRecoveryGrace)*time.Millisecond
+	return pollTablets(ctx, c, timeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		table, _, err := cl.Table(ctx, RowTable)
+		if err != nil {
+			return err
+		}
+
+		for i, b := range table.Placement.Buckets() {
+			ref := catalog.BucketRef{Table: table.ID, Bucket: catalog.BucketID(i)}
+			if election, ok := electionIfStranded(ref, b); ok {
+				if _, err := cl.Do(ctx, election); err != nil {
+					return err
+				}
+			}
+			if b.Leader == catalog.NoServer {
+				return fmt.Errorf("bucket %d is %+v, want a leader", i, b)
+			}
+		}
+		return nil
+	})
+}
+
+// electionIfStranded returns the election of the most recent log of a restored bucket. Stave leaves that to the operator
+// if several servers have lost their directories since the backup, which a sequence of rounds can cause. No row is
+// excused.
+func electionIfStranded(ref catalog.BucketRef, b catalog.Bucket) (election catalog.ElectLeaders, ok bool) {
+	isRestored := b.Leader == catalog.NoServer && b.Recovery == catalog.RecoverRestored
+	if !isRestored || len(b.Logs) < len(b.Replicas) {
+		return election, false
+	}
+
+	best := slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
+		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset))
+	})
+	return catalog.ElectLeaders{
+		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, Server: catalog.Some(best.Server),
+		AcceptDataLoss: true,
+	}, true
 }
 
 // readAllRows reads every bucket completely. It first appends a row, which shows that the bucket is
