@@ -55,7 +55,8 @@ func (h *history) wantRepair(above catalog.Revision) catalog.Revision {
 	if pending.Buckets != 4 || pending.Token <= above {
 		h.t.Fatalf("pending rescale = %+v, want 4 buckets and a token above %d", pending, above)
 	}
-	wantEqual(h.t, "pending after the repair", h.must(confirmation("d.t", pending)).PendingRescale, catalog.PendingRescale{})
+	confirmed := h.must(confirmation("d.t", pending))
+	wantEqual(h.t, "pending after the repair", confirmed.PendingRescale, catalog.PendingRescale{})
 	return pending.Token
 }
 
