@@ -287,7 +287,7 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 	}
 
 	if c.Counts()["new-group"] > 0 {
-		if err := awaitLeadersInNewGroup(ctx, c); err != nil {
+		if err := finishForeignRestore(ctx, c); err != nil {
 			return fmt.Errorf("the buckets did not recover: %w", err)
 		}
 	}
@@ -298,9 +298,10 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 	return nil
 }
 
-// awaitLeadersInNewGroup waits until every bucket has a leader. After a recovery from quorum loss, an earlier backup is
-// from another Raft group. Its restore has a long grace period, and cannot rely on the state that it replaces.
-func awaitLeadersInNewGroup(ctx context.Context, c *cluster.Cluster) error {
+// finishForeignRestore takes the steps that a restore may leave to the operator. After a recovery from quorum loss, an
+// earlier backup is from another Raft group. Its restore has a long grace period, and cannot rely on the state that it
+// replaces.
+func finishForeignRestore(ctx context.Context, c *cluster.Cluster) error {
 	timeout := isrTimeout + time.Duration(state.MinRecoveryGrace)*time.Millisecond
 	return pollTablets(ctx, c, timeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		table, _, err := cl.Table(ctx, RowTable)
@@ -317,6 +318,12 @@ func awaitLeadersInNewGroup(ctx context.Context, c *cluster.Cluster) error {
 			}
 			if b.Leader == catalog.NoServer {
 				return fmt.Errorf("bucket %d is %+v, want a leader", i, b)
+			}
+
+			// A bucket that was moving has kept its old and its new replicas, and the restore has forgotten the move.
+			if len(b.Replicas) > RowReplicas {
+				_, err := cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: b.Replicas[:RowReplicas]}}})
+				return errors.Join(fmt.Errorf("bucket %d is %+v, want %d replicas", i, b, RowReplicas), err)
 			}
 		}
 		return nil
