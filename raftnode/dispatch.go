@@ -14,9 +14,7 @@ type dispatcher struct {
 	*core
 	role     *role
 	proposer *proposer
-
-	merger    *merger
-	forwarded forwardTracker
+	merger   *merger
 }
 
 // submit implements Node.Submit.

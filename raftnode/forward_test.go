@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -54,8 +55,7 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 	})
 }
 
-// The leader adds a fence to a forwarded command. That fence must not make the command look like it
-// came from a leader task.
+// A forwarded command is not exempt from the checks that only a leader task may skip.
 func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -69,6 +69,50 @@ func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 		if _, err := f.Submit(c.timeout(time.Second), state.Envelope{}, cmd); !isCode(err,
 			catalog.ErrPartitionSpecInvalid) {
 			t.Errorf("forwarded command: err = %v, want PARTITION_SPEC_INVALID", err)
+		}
+	})
+}
+
+// A follower that loses its leader cannot know whether a write without a sequence number was executed. It
+// says so as soon as it stops following that leader, and does not send the write again.
+func TestForward_LostLeaderLeavesOutcomeUnknown(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		old := c.leader()
+		c.converge()
+		f := c.followers()[0]
+		c.propose(f, catalog.PutKV{Key: "connected"})
+
+		const oneWay = 20 * time.Millisecond
+		for _, n := range c.followers() {
+			c.net.Delay(old.cfg.ID, n.cfg.ID, oneWay)
+		}
+
+		ctx := c.timeout(time.Minute)
+		outcome := make(chan error, 1)
+		go func() {
+			_, err := f.Submit(ctx, state.Envelope{}, catalog.PutKV{Key: "k"})
+			outcome <- err
+		}()
+		for {
+			if _, applied := old.State().KeyValue("k"); applied {
+				break
+			}
+			time.Sleep(oneWay / 10)
+		}
+
+		c.isolate(old.cfg.ID) // the response is still in the network
+		lost := time.Now()
+		if err := <-outcome; !errors.Is(err, ErrOutcomeUnknown) {
+			t.Errorf("Submit = %v, want ErrOutcomeUnknown", err)
+		}
+		if took := time.Since(lost); took > 2*f.replica.ElectionTimeout() {
+			t.Errorf("Submit returned %v after the leader was lost", took)
+		}
+
+		next := c.leaderExcept(old.cfg.ID)
+		if res := c.propose(next, catalog.PutKV{Key: "k"}); res.Version != 2 {
+			t.Errorf("the next write has version %d, want 2", res.Version)
 		}
 	})
 }

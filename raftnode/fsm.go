@@ -15,14 +15,12 @@ import (
 type fsmAdapter struct {
 	*fsm.FSM
 	role      *role
-	forwarded *forwardTracker
 	applyHook func(machine func([]*raft.Log) []any, logs []*raft.Log) []any // Config.apply
 }
 
 // Restore implements raft.FSM. It translates failures to the errors documented for Open.
 func (m *fsmAdapter) Restore(source io.ReadCloser) error {
 	err := m.FSM.Restore(source)
-	m.forwarded.abandonAll()
 	switch {
 	case err == nil:
 		return nil
@@ -37,12 +35,6 @@ func (m *fsmAdapter) Restore(source io.ReadCloser) error {
 
 // ApplyBatch implements raft.BatchingFSM.
 func (m *fsmAdapter) ApplyBatch(logs []*raft.Log) []any {
-	responses := m.apply(logs)
-	m.forwarded.recordApplied(logs, responses, m.State().Cluster().Term)
-	return responses
-}
-
-func (m *fsmAdapter) apply(logs []*raft.Log) []any {
 	if m.applyHook != nil {
 		return m.applyHook(m.FSM.ApplyBatch, logs)
 	}

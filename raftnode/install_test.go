@@ -39,7 +39,7 @@ func (c *cluster) appendUncommitted(l *Node, count int) {
 	for i := range count {
 		entry, err := fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: fmt.Sprint("doomed", i)})
 		if err == nil {
-			err = l.replica.Propose(raft.Log{Data: entry}, func(any, error) {})
+			err = l.replica.Propose(entry, func(any, error) {})
 		}
 		if err != nil {
 			c.t.Fatalf("uncommitted entry %d: %v", i, err)

@@ -214,8 +214,8 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 }
 
 // The network is partitioned at one of three points: before the requests reach the leader, during
-// replication, or before the responses arrive. In each case, every write is executed once, whether
-// or not it has a sequence number.
+// replication, or before the responses arrive. In each case, a write with a sequence number is
+// executed once. A write without one is not sent again, and its outcome may be unknown.
 func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 	for _, cutAfter := range []time.Duration{
 		0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond,
@@ -247,7 +247,13 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				for _, f := range followers {
 					run("read", func() error { _, err := f.Read(ctx, Linearizable); return err })
 					run("propose", func() error { _, err := f.Propose(ctx, create("p"+f.cfg.ID)); return err })
-					run("submit", func() error { _, err := f.Submit(ctx, state.Envelope{}, create("s"+f.cfg.ID)); return err })
+					run("submit", func() error {
+						_, err := f.Submit(ctx, state.Envelope{}, create("s"+f.cfg.ID))
+						if errors.Is(err, ErrOutcomeUnknown) {
+							return nil
+						}
+						return err
+					})
 				}
 
 				time.Sleep(cutAfter)
@@ -264,8 +270,10 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				if took := time.Since(serving); took > 300*time.Millisecond {
 					t.Errorf("calls completed too late, %s after the new leader started serving", took)
 				}
-				if keys := next.State().Counts().Keys; keys != 5 {
-					t.Errorf("got %d keys, want 5", keys)
+				for _, f := range followers {
+					if _, ok := next.State().KeyValue("p" + f.cfg.ID); !ok {
+						t.Errorf("the write that %s proposed is missing", f.cfg.ID)
+					}
 				}
 			})
 		})
@@ -336,7 +344,7 @@ func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
 }
 
 // The follower still considers the crashed node to be the leader, although that node's port already
-// refuses connections.
+// refuses connections. A single attempt reports that nothing was changed, and Propose reaches the next leader.
 func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -346,8 +354,14 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 		time.Sleep(time.Second)
 		c.net.Crash(l.cfg.ID)
 		time.Sleep(time.Millisecond)
-		if _, err := f.Submit(c.timeout(time.Second), state.Envelope{}, catalog.PutKV{Key: "k"}); err != nil {
-			t.Error(err)
+
+		ctx := c.timeout(time.Second)
+		_, err := f.Submit(ctx, state.Envelope{}, catalog.PutKV{Key: "k"})
+		if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrOutcomeUnknown) {
+			t.Errorf("Submit = %v, want only ErrUnavailable", err)
+		}
+		if res, err := f.Propose(ctx, catalog.PutKV{Key: "k"}); err != nil || res.Version != 1 {
+			t.Errorf("Propose returned version %d and error %v, want version 1", res.Version, err)
 		}
 	})
 }

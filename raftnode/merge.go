@@ -27,6 +27,17 @@ type merger struct {
 type mergeKey struct {
 	queueKey
 	term uint64
+	// owner is set if the message is not shared. A command without a client ID cannot be canceled by a
+	// CancelWrite, so its caller can only recall it by canceling the message.
+	owner *Submission
+}
+
+func newMergeKey(q queueKey, term uint64, list []Submission) mergeKey {
+	key := mergeKey{queueKey: q, term: term}
+	if list[0].Envelope.Client == 0 {
+		key.owner = &list[0]
+	}
+	return key
 }
 
 type mergedMessage struct {
@@ -48,7 +59,7 @@ func (g *merger) forwardMerged(
 	list []Submission,
 	encoded [][]byte,
 ) []Outcome {
-	m, first, err := g.join(ctx, leader, mergeKey{queueKey: q, term: leader.Term}, list, encoded)
+	m, first, err := g.join(ctx, leader, newMergeKey(q, leader.Term, list), list, encoded)
 	if err != nil {
 		return failAll(len(list), err)
 	}

@@ -38,7 +38,8 @@ func (f *forwarder) put(ctx context.Context, key string, size int) <-chan Outcom
 // would decide which callers share it.
 func (f *forwarder) hold() (m *mergedMessage, send func()) {
 	leader, _ := f.node.replica.RemoteLeader()
-	key := mergeKey{f.node.proposer.queueOf([]Submission{{Envelope: f.env, Command: catalog.PutKV{}}}), leader.Term}
+	list := []Submission{{Envelope: f.env, Command: catalog.PutKV{}}}
+	key := newMergeKey(f.node.proposer.queueOf(list), leader.Term, list)
 	ctx, cancel := context.WithCancel(f.t.Context())
 	m = &mergedMessage{waiting: 1, cancel: cancel, done: make(chan struct{})}
 	f.node.dispatcher.merger.open = map[mergeKey]*mergedMessage{key: m}
@@ -72,6 +73,20 @@ func TestMerger_SharesMessage(t *testing.T) {
 
 		if err := errors.Join((<-other).Err, (<-large).Err); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// Its caller could not recall the command from a message that another caller still waits for.
+func TestMerger_CommandWithoutClientIsSentAlone(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newForwarder(newCluster(t, 3, nil))
+		m, send := f.hold()
+		defer send()
+
+		_, err := f.node.Submit(f.timeout(time.Second), state.Envelope{Account: f.env.Account}, catalog.PutKV{Key: "k"})
+		if err != nil || len(m.commands) != 0 {
+			t.Errorf("got error %v and %d commands in the shared message, want none", err, len(m.commands))
 		}
 	})
 }

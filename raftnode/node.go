@@ -185,7 +185,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		TLS:             cfg.TLS,
 		Logger:          cfg.Logger,
 
-		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, forwarded: &n.dispatcher.forwarded, applyHook: cfg.apply},
+		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, applyHook: cfg.apply},
 		Verify:    fsm.VerifyEntry,
 		ClusterID: func() string { return n.State().Cluster().ID },
 		Snapshots: n.snapshotPolicy(),

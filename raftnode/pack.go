@@ -1,14 +1,11 @@
 package raftnode
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
@@ -48,8 +45,7 @@ type packer struct {
 type call struct {
 	queue    *queue
 	commands []encodedCommand
-	request  uint64 // for forwardTag, or 0
-	reserved int64  // the part of Config.MaxInFlightBytes that the call holds
+	reserved int64 // the part of Config.MaxInFlightBytes that the call holds
 	queued   time.Time
 	// results has one element for each command that was executed. Once done is closed,
 	// the fields do not change, and err applies to all other commands.
@@ -144,11 +140,9 @@ func (p *packer) proposeLocked() {
 		p.pace.propose(now, len(p.sched.ready) > 0)
 		p.resumeAt(time.Time{})
 		p.inFlight++
-		tags := b.tags()
 		p.mu.Unlock()
 
-		sealed := raft.Log{Data: entry.Seal(), Extensions: tags}
-		err := p.replica.Propose(sealed, func(response any, err error) { p.handleOutcome(b, now, response, err) })
+		err := p.replica.Propose(entry.Seal(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
 
 		p.mu.Lock()
 		if err != nil {
@@ -190,20 +184,6 @@ func (p *packer) resume() {
 	defer p.mu.Unlock()
 	p.wakeAt = time.Time{}
 	p.proposeLocked()
-}
-
-// tags returns the encoded forwardTag of each forwarded segment of an entry.
-func (b *batch) tags() (tags []byte) {
-	inEntry := 0
-	for _, s := range b.segments {
-		for i := 0; i < s.count && s.request != 0; i++ {
-			tags, _ = binary.Append(tags, binary.BigEndian, forwardTag{ // the type has a fixed size
-				Request: s.request, InRequest: uint32(s.commands[len(s.results)+i].index), InEntry: uint32(inEntry + i),
-			})
-		}
-		inEntry += s.count
-	}
-	return tags
 }
 
 var errNoResult = errors.New("the state machine returned no result")

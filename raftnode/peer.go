@@ -35,7 +35,6 @@ const maxForwarded = 4096
 // forwardMessage is the request for methodForward. The format is part of peer protocol v1 and must
 // not change.
 type forwardMessage struct {
-	Request  uint64   // the ID for forwardTag, or 0 if the follower does not track the commands
 	Term     uint64   // the only term in which the commands may be proposed
 	Commands [][]byte `limit:"4096"` // the limit must equal maxForwarded
 	// TimeoutsMs has the remaining time of each command, or 0 for a command without a deadline.
@@ -112,11 +111,7 @@ func (d *dispatcher) executeForwarded(ctx context.Context, m forwardMessage) []O
 			err = fmt.Errorf("%d commands in one entry", len(one))
 		}
 		if err != nil {
-			err = &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()}
-			if m.Request != 0 { // the message has one caller, and its tags refer to positions
-				return failAll(len(commands), err)
-			}
-			unknown[i] = err
+			unknown[i] = &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()}
 			continue
 		}
 
@@ -127,16 +122,7 @@ func (d *dispatcher) executeForwarded(ctx context.Context, m forwardMessage) []O
 		list = append(list, s)
 	}
 
-	out := d.proposer.submitTagged(ctx, l, list, m.Request, forwardedBytes)
-	for i, o := range out {
-		// Check whether the command was rejected because of the fence that this leader attached.
-		attachedFence := m.Request != 0 && !list[i].Envelope.Fence.Set
-		fenced := o.Result.Rejection.Code == catalog.ErrFenced
-		if attachedFence && fenced && d.currentFence() != l.fence {
-			out[i] = Outcome{Err: d.notLeader()}
-		}
-	}
-
+	out := d.proposer.submit(ctx, l, list, forwardedBytes)
 	for i := 0; len(out) < len(commands); i++ {
 		if err := unknown[i]; err != nil {
 			out = slices.Insert(out, i, Outcome{Err: err})
@@ -224,11 +210,7 @@ func (d *dispatcher) executeAtLeader(ctx context.Context, list []Submission, enc
 	if !ok {
 		return failAll(len(list), d.notLeader())
 	}
-	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
-		// These commands have sequence numbers, so the client can safely retry them on any node.
-		return d.merger.forwardMerged(ctx, leader, d.proposer.queueOf(list), list, encoded)
-	}
-	return d.forwardUnsequenced(ctx, list, encoded)
+	return d.merger.forwardMerged(ctx, leader, d.proposer.queueOf(list), list, encoded)
 }
 
 func (c *core) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {

@@ -20,10 +20,6 @@ import (
 // command may have entered the log, and is also returned if ctx is done first. A registered client
 // can then safely resubmit the command with the same sequence number.
 //
-// If a follower loses its leader while it is forwarding a command that has no client ID, the
-// follower waits for the next leader and determines the outcome from the log. Such a command is
-// still executed at most once.
-//
 // Internal commands, such as state.NewTerm, are rejected with catalog.ErrInvalidArgument.
 func (n *Node) Submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	return n.dispatcher.submit(ctx, env, cmd)
@@ -64,23 +60,21 @@ type proposer struct {
 // submitLocal proposes commands on this node, which must be the leader, and waits for their
 // outcomes. Concurrent callers share log entries.
 func (p *proposer) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
-	return p.submitTagged(ctx, l, list, 0, 0)
+	return p.submit(ctx, l, list, 0)
 }
 
-// submitTagged is like submitLocal, but for a forwarded request. If the request ID is not 0, it
-// tags the commands in the log. The overhead is added to the size of the commands.
-func (p *proposer) submitTagged(
-	ctx context.Context, l *leadership, list []Submission, request uint64, overhead int64,
-) []Outcome {
+// submit is like submitLocal, but charges the overhead to Config.MaxInFlightBytes in addition to the size of
+// the commands.
+func (p *proposer) submit(ctx context.Context, l *leadership, list []Submission, overhead int64) []Outcome {
 	if ctx.Err() != nil {
 		return failAll(len(list), outcomeUnknown("propose", context.Cause(ctx)))
 	}
 
 	out := make([]Outcome, len(list))
-	c := &call{request: request, commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
+	c := &call{commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
 	for i, s := range list {
 		var data []byte
-		data, out[i].Err = p.encode(l, s.Envelope, s.Command, request)
+		data, out[i].Err = p.encode(l, s.Envelope, s.Command)
 		if out[i].Err == nil {
 			c.commands = append(c.commands, encodedCommand{data: data, index: i, write: s.writeID(), deadline: s.Deadline})
 		}
@@ -139,8 +133,8 @@ func EndsBatch(err error) bool {
 		errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable)
 }
 
-// encode returns a command as it enters the log. The request is as in submitTagged.
-func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
+// encode returns a command as it enters the log.
+func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command) ([]byte, error) {
 	st := p.fsm.State()
 	if err := st.CheckNotAwaiting(cmd); err != nil { // keeps retries out of the log
 		return nil, err
@@ -163,11 +157,6 @@ func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command
 		// An earlier copy of the command may already be in the log. If that copy was executed,
 		// CancelWrite returns its result.
 		cmd = catalog.CancelWrite{Rejection: *rejection}
-	}
-	if request != 0 && !env.Fence.Set {
-		// The follower resends the command once a later term has started, so this copy must not
-		// take effect after that point.
-		env.Fence = catalog.Some(l.fence)
 	}
 	return fsm.AppendCommand(nil, env, cmd)
 }

@@ -190,7 +190,7 @@ func TestNode_UnknownKindStops(t *testing.T) {
 		c.converge()
 		index := l.fsm.Index()
 		for range 2 {
-			err := l.replica.Propose(raft.Log{Data: unknownEntry()}, func(any, error) {})
+			err := l.replica.Propose(unknownEntry(), func(any, error) {})
 			mustDo(t, err)
 		}
 

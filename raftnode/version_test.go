@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
@@ -226,7 +224,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 
 		entry := []byte{1, 0, 1, 0x7e, 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x90}
 		entry = binary.BigEndian.AppendUint32(entry, crc32.Checksum(entry, crc32.MakeTable(crc32.Castagnoli)))
-		err := n.replica.Propose(raft.Log{Data: entry}, func(any, error) {})
+		err := n.replica.Propose(entry, func(any, error) {})
 		mustDo(t, err)
 		var at uint64
 		for round := range 3 {

@@ -15,8 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
@@ -105,7 +103,7 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 
 		entry := testkit.Must(fsm.AppendEntry(nil, r.env, cmd))(r.t)
 		done := make(chan any, 1)
-		testkit.NoError(r.t, r.replica.Propose(raft.Log{Data: entry}, func(response any, err error) {
+		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) {
 			if err != nil {
 				r.t.Errorf("propose %T: %v", cmd, err)
 			}

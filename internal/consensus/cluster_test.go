@@ -235,7 +235,7 @@ func (c *cluster) leader(hosts ...string) *Replica {
 // complete within d.
 func propose(r *Replica, entry string, d time.Duration) error {
 	outcome := make(chan error, 1)
-	if err := r.Propose(raft.Log{Data: []byte(entry)}, func(_ any, err error) { outcome <- err }); err != nil {
+	if err := r.Propose([]byte(entry), func(_ any, err error) { outcome <- err }); err != nil {
 		return err
 	}
 	timer := time.NewTimer(d)

@@ -18,8 +18,7 @@ type proposal struct {
 	outcome func(response any, err error)
 }
 
-// Propose appends an entry to the leader's log. Only its Data and Extensions are used. Propose returns
-// ErrNotLeader if the entry did not enter the log.
+// Propose appends an entry to the leader's log. It returns ErrNotLeader if the entry did not enter the log.
 //
 // If Propose returns nil, the callback is called exactly once with the state machine's response or
 // an error. ErrNotLeader and ErrBusy mean that the entry did not enter the log. ErrOutcomeUnknown
@@ -28,7 +27,7 @@ type proposal struct {
 //
 // Outcomes are delivered one at a time, in log order. The callback must not block, but it may call
 // Propose.
-func (r *Replica) Propose(entry raft.Log, outcome func(response any, err error)) error {
+func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) error {
 	i := r.current.Load()
 	if i == nil || r.terms.has(blockerDisk|blockerStopped|blockerSlow) {
 		return ErrNotLeader
@@ -42,7 +41,7 @@ func (r *Replica) Propose(entry raft.Log, outcome func(response any, err error))
 	}
 
 	i.pending.Add(1)
-	future := i.raft.ApplyLog(entry, enqueueTimeout)
+	future := i.raft.Apply(entry, enqueueTimeout)
 	i.cancelOnShutdown(future)
 	i.proposals <- proposal{future: future, outcome: outcome}
 	return nil
