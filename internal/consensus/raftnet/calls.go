@@ -100,45 +100,58 @@ func (c *conn) cancelHandler(id uint64) {
 	}
 }
 
-// serve starts the handler for a request, or rejects the request.
-func (c *conn) serve(f frame) {
-	ctx, cancel := c.handlerContext(f)
+// costOf returns what a request counts toward maxHeld until its response has been sent.
+func costOf(request frame) int64 { return int64(len(request.payload) + requestCost) }
 
-	size := int64(len(f.payload) + requestCost)
-	var work func() ([]byte, error)
+// serve passes a request to Raft or to its handler, or rejects it.
+func (c *conn) serve(f frame) {
 	t := c.mux.raft.Load()
 	h := c.mux.handlers[f.method].Load()
-	held := c.held.Add(size)
+	held := c.held.Add(costOf(f))
 	switch {
 	case held > maxHeld:
-		work = func() ([]byte, error) { return nil, errBusy }
+		c.reject(f, errBusy)
 	case f.method >= methodAppend && t != nil:
-		work = t.receive(ctx, c, f.method, f.payload)
+		if err := t.receive(c, f); err != nil {
+			c.reject(f, err)
+		}
 	case h != nil && *h != nil:
-		work = func() ([]byte, error) { return (*h)(ctx, c.peer, f.payload) }
+		c.startHandler(f, *h)
 	default:
-		work = func() ([]byte, error) { return nil, errNoMethod }
+		c.reject(f, errNoMethod)
+	}
+}
+
+// startHandler serves a request on a new goroutine.
+func (c *conn) startHandler(f frame, h Handler) {
+	ctx, cancel := c.handlerContext(f)
+	c.mux.wg.Go(func() {
+		resp, err := h(ctx, c.peer, f.payload)
+		cancel()
+		c.queueResponse(f, resp, err)
+		c.flush()
+	})
+}
+
+// reject responds to a request with an error. It does not block.
+func (c *conn) reject(request frame, err error) {
+	c.queueResponse(request, nil, err)
+	c.flushLater()
+}
+
+// queueResponse queues the response to a request, or the error if it is not nil.
+func (c *conn) queueResponse(request frame, resp []byte, err error) {
+	if err == nil && len(resp) > MaxPayload {
+		err = fmt.Errorf("response of %d bytes exceeds the limit of %d: %w", len(resp), MaxPayload, errTooLarge)
 	}
 
-	c.mux.wg.Go(func() {
-		defer cancel()
-		resp, err := work()
-		if f.id == 0 && f.method == methodAppend { // nothing waits for the response to a commit notification
-			c.held.Add(-size)
-			return
-		}
-		if err == nil && len(resp) > MaxPayload {
-			err = fmt.Errorf("response of %d bytes exceeds the limit of %d: %w", len(resp), MaxPayload, errTooLarge)
-		}
-
-		typ := frameResponse
-		if err != nil {
-			typ = frameError
-			resp = []byte(reasonOf(err.Error()))
-		}
-		c.chargeResponse(int64(len(resp)))
-		c.queue(frame{typ: typ, id: f.id, payload: resp, held: size + int64(len(resp))}, nil)
-	})
+	typ := frameResponse
+	if err != nil {
+		typ = frameError
+		resp = []byte(reasonOf(err.Error()))
+	}
+	c.chargeResponse(int64(len(resp)))
+	c.queue(frame{typ: typ, id: request.id, payload: resp, held: costOf(request) + int64(len(resp))}, nil)
 }
 
 // chargeResponse accounts for an unsent response, and closes the connection if the peer is not reading.

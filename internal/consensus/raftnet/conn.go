@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -48,6 +47,7 @@ type conn struct {
 	wire   wire
 	stream net.Conn      // the TLS connection, or the wire field if TLS is disabled
 	reader *bufio.Reader // reads from the stream field
+	writer *bufio.Writer // writes to the stream field; see mu.flushing
 	nodes  []string      // node IDs in the peer's certificate, or nil if TLS is off
 
 	started  time.Time
@@ -57,13 +57,18 @@ type conn struct {
 
 	held     atomic.Int64  // bytes used by requests and responses; see maxHeld
 	snapshot *snapshotBody // the incoming snapshot, which only the reader goroutine uses
+	// responses has Raft's responses for the responder. The reader creates both with the first Raft message.
+	responses chan *raftResponse
 
-	wake chan struct{} // wakes the writer when the queue has frames
+	wake chan struct{} // makes the writer goroutine flush the queue
 	mu   struct {
 		sync.Mutex
-		queue   []frame               // unsent frames (a frame may have been sent once it leaves the queue)
-		waiting map[uint64]chan frame // by request ID
-		last    uint64                // the last request ID that was assigned
+		queue []frame // unsent frames (a frame may have been sent once it leaves the queue)
+		// flushing is set while a goroutine runs flush. Only that goroutine may use conn.writer.
+		flushing bool
+		// waiting has the functions to which the reader passes responses, by request ID.
+		waiting map[uint64]func(frame)
+		last    uint64 // the last request ID that was assigned
 		// serving holds the cancelable handlers that are running, by request ID.
 		serving map[uint64]context.CancelFunc
 	}
@@ -116,10 +121,8 @@ func (c *conn) validateNode(p Peer) *RejectedError {
 
 // run reads and writes frames until the connection closes, and returns the reason.
 func (c *conn) run() error {
-	c.mux.wg.Go(func() {
-		err := c.write()
-		c.close(err)
-	})
+	c.writer = bufio.NewWriterSize(c.stream, 64<<10)
+	c.mux.wg.Go(c.write)
 	c.progress.touch()
 	c.ping()
 	c.wire.onProgress = func() {
@@ -188,16 +191,19 @@ func (c *conn) deliver(f frame) {
 	}
 
 	c.mu.Lock()
-	response := c.mu.waiting[f.id]
+	receive := c.mu.waiting[f.id]
 	delete(c.mu.waiting, f.id)
 	c.mu.Unlock()
 
-	if response != nil { // the channel is nil if the caller is no longer waiting
-		response <- f
+	if receive != nil { // it is nil if the caller is no longer waiting
+		receive(f)
 	}
 }
 
-func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil) }
+func (c *conn) ping() {
+	c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil)
+	c.flushLater()
+}
 
 // reply queues a frame that has no payload. The frame counts toward maxHeld, because the peer may
 // not be reading.
@@ -205,90 +211,100 @@ func (c *conn) reply(f frame) {
 	f.held = requestCost
 	c.chargeResponse(f.held)
 	c.queue(f, nil)
+	c.flushLater()
 }
 
-// write sends queued frames. It flushes whenever the queue is empty, so that a single frame is sent
-// immediately while frames from concurrent callers are batched.
-func (c *conn) write() error {
-	w := bufio.NewWriterSize(c.stream, 64<<10)
+// write is the writer goroutine. It sends pings, and flushes the queue for the goroutines that must not block.
+func (c *conn) write() {
 	pings := time.NewTicker(pingInterval)
 	defer pings.Stop()
 
-	var head [frameHead]byte
-	var frames []frame
 	for {
 		select {
 		case <-c.wake:
+			c.flush()
 		case <-pings.C:
 			c.ping()
 		case <-c.ctx.Done():
-			return nil
-		}
-
-		for {
-			frames = c.dequeue(frames[:0])
-			if len(frames) == 0 {
-				break
-			}
-
-			for i := range frames {
-				_, _ = w.Write(appendFrameHead(head[:0], &frames[i])) // Flush reports any error
-				_, _ = w.Write(frames[i].payload)
-				c.held.Add(-frames[i].held)
-			}
-
-			clear(frames)
-			runtime.Gosched() // let other callers add their frames first
-		}
-
-		if err := w.Flush(); err != nil {
-			return err
+			return
 		}
 	}
 }
 
-// dequeueBytes is the size at which the writer stops taking frames. The others stay in the queue, from
-// which their callers can withdraw them.
-var dequeueBytes = knob.New("raftnet.dequeueBytes", 64<<10, 1)
-
-// dequeue moves the next frames from the queue to an empty slice, and sets their budgets.
-func (c *conn) dequeue(frames []frame) []frame {
+// queue adds a frame to the queue. The caller must then call flush or flushLater. If receive is not nil, the
+// frame is a request: it is assigned an ID, and the reader calls receive with its response.
+func (c *conn) queue(f frame, receive func(frame)) (id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	room := dequeueBytes.Get()
-	for _, f := range c.mu.queue {
-		if !f.deadline.IsZero() {
-			f.budget = min(max(time.Until(f.deadline), time.Microsecond), maxBudget)
-		}
-		frames = append(frames, f)
-		room -= len(f.payload)
-		if room <= 0 {
-			break
-		}
-	}
-
-	c.mu.queue = slices.Delete(c.mu.queue, 0, len(frames))
-	return frames
-}
-
-// queue adds a frame to the writer's queue. If the response channel is not nil, the frame is a
-// request: it is assigned an ID, and its response is delivered to that channel.
-func (c *conn) queue(f frame, response chan frame) (id uint64) {
-	c.mu.Lock()
-	if response != nil {
+	if receive != nil {
 		c.mu.last++
 		f.id = c.mu.last
-		c.mu.waiting[f.id] = response
+		c.mu.waiting[f.id] = receive
 	}
-
 	c.mu.queue = append(c.mu.queue, f)
-	c.mu.Unlock()
+	return f.id
+}
+
+// flushLater makes the writer goroutine call flush. It does not block.
+func (c *conn) flushLater() {
 	select {
 	case c.wake <- struct{}{}:
 	default:
 	}
-	return f.id
+}
+
+// flush sends frames until the queue is empty, unless another goroutine is already doing that. It can block
+// until the connection closes.
+func (c *conn) flush() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.mu.flushing {
+		return
+	}
+	c.mu.flushing = true
+	defer func() { c.mu.flushing = false }()
+
+	for len(c.mu.queue) > 0 && c.ctx.Err() == nil {
+		frames := c.dequeue()
+		c.mu.Unlock()
+		if err := c.writeFrames(frames); err != nil {
+			c.close(err)
+		}
+		c.mu.Lock()
+	}
+}
+
+// dequeueBytes is the size at which flush stops taking frames. The others stay in the queue, from
+// which their callers can withdraw them.
+var dequeueBytes = knob.New("raftnet.dequeueBytes", 64<<10, 1)
+
+// dequeue removes the next frames from the queue. c.mu must be held.
+func (c *conn) dequeue() []frame {
+	count := 0
+	for room := dequeueBytes.Get(); room > 0 && count < len(c.mu.queue); count++ {
+		room -= len(c.mu.queue[count].payload)
+	}
+
+	frames := slices.Clone(c.mu.queue[:count])
+	c.mu.queue = slices.Delete(c.mu.queue, 0, count)
+	return frames
+}
+
+// writeFrames sets the budgets of the frames, and writes them to the network.
+func (c *conn) writeFrames(frames []frame) error {
+	w := c.writer
+	for i := range frames {
+		f := &frames[i]
+		if !f.deadline.IsZero() {
+			f.budget = min(max(time.Until(f.deadline), time.Microsecond), maxBudget)
+		}
+		_, _ = w.Write(appendFrameHead(w.AvailableBuffer(), f)) // Flush reports any error
+		_, _ = w.Write(f.payload)
+		c.held.Add(-f.held)
+	}
+	return w.Flush()
 }
 
 // call is an in-flight request.
@@ -304,7 +320,8 @@ func (c *conn) send(ctx context.Context, method uint8, req []byte) call {
 	f := frame{typ: frameRequest, method: method, payload: req}
 	f.deadline, _ = ctx.Deadline()
 	response := make(chan frame, 1)
-	id := c.queue(f, response)
+	id := c.queue(f, func(f frame) { response <- f })
+	c.flushLater()
 	return call{conn: c, id: id, method: method, response: response}
 }
 
@@ -312,10 +329,7 @@ func (c *conn) send(ctx context.Context, method uint8, req []byte) call {
 func (k call) wait(ctx context.Context) ([]byte, error) {
 	select {
 	case f := <-k.response:
-		if f.typ == frameError {
-			return nil, &remoteError{directory: k.conn.peer.Directory, message: string(f.payload)}
-		}
-		return f.payload, nil
+		return k.conn.resultOf(f)
 	case <-ctx.Done():
 	case <-k.conn.ctx.Done():
 		ctx = k.conn.ctx
@@ -324,8 +338,17 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 	withdrawn := k.withdraw()
 	if !withdrawn && isCancelable(k.method) && errors.Is(ctx.Err(), context.Canceled) {
 		k.conn.queue(frame{typ: frameCancel, id: k.id}, nil)
+		k.conn.flushLater()
 	}
 	return nil, &PeerError{Directory: k.conn.peer.Directory, MaybeSent: !withdrawn, Err: context.Cause(ctx)}
+}
+
+// resultOf returns the payload of a response frame, or the error of an error frame.
+func (c *conn) resultOf(f frame) ([]byte, error) {
+	if f.typ == frameError {
+		return nil, &remoteError{directory: c.peer.Directory, message: string(f.payload)}
+	}
+	return f.payload, nil
 }
 
 // withdraw stops waiting for the response, and reports whether the request was still unsent.

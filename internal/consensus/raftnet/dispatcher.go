@@ -39,13 +39,31 @@ type dispatcher struct {
 
 // message is an RPC that is waiting to be passed to Raft.
 type message struct {
-	rpc      raft.RPC        // the RPC's response channel delivers the response to the sender
-	from     string          // directory ID
-	gone     <-chan struct{} // if not nil, closed when the sender stops waiting
-	offered  bool            // whether the offer method has already rewritten the message
-	term     uint64          // the term in which a TimeoutNow request is valid, or 0 for any term
-	until    time.Time       // when a delayed request is released
-	transfer *conn           // the connection of a snapshot, or nil for other messages
+	rpc  raft.RPC // without a response channel
+	from string   // directory ID
+	// respond passes the response to the sender. It does not block. The dispatcher calls it exactly once.
+	respond  func(response any, err error)
+	conn     *conn     // nil if this node has created the message
+	deadline time.Time // when the sender stops waiting, or zero
+	offered  bool      // whether the offer method has already rewritten the message
+	term     uint64    // the term in which a TimeoutNow request is valid, or 0 for any term
+	until    time.Time // when a delayed request is released
+}
+
+// deliverOwn passes a message that this node has created to the dispatcher, and discards the response.
+func (t *Transport) deliverOwn(m *message) {
+	m.respond = func(any, error) {}
+	select {
+	case t.received <- m:
+	case <-t.ctx.Done():
+	}
+}
+
+// isAbandoned reports whether the sender has stopped waiting.
+func (m *message) isAbandoned() bool {
+	closed := m.conn != nil && m.conn.ctx.Err() != nil
+	expired := !m.deadline.IsZero() && !time.Now().Before(m.deadline)
+	return closed || expired
 }
 
 // heartbeat returns the request if the message is a heartbeat, and nil otherwise.
@@ -97,8 +115,19 @@ func (d *dispatcher) run() {
 			d.respondToHeartbeats()
 			d.releasePreVotes()
 		case <-d.transport.ctx.Done():
+			d.rejectAll()
 			return
 		}
+	}
+}
+
+// rejectAll fails the messages that have no response yet. Their connections may outlive the transport.
+func (d *dispatcher) rejectAll() {
+	if d.current != nil {
+		d.current.respond(nil, errClosed)
+	}
+	for _, m := range slices.Concat(d.waiting, d.delayed) {
+		m.respond(nil, errClosed)
 	}
 }
 
@@ -107,16 +136,11 @@ func (d *dispatcher) run() {
 func (d *dispatcher) receive(m *message) {
 	for _, queue := range []*[]*message{&d.waiting, &d.delayed} {
 		*queue = slices.DeleteFunc(*queue, func(old *message) bool {
-			if m.supersedes(old) {
-				old.rpc.Respond(nil, errSuperseded)
-				return true
+			obsolete := m.supersedes(old) || old.isAbandoned()
+			if obsolete {
+				old.respond(nil, errSuperseded)
 			}
-			select {
-			case <-old.gone:
-				return true
-			default:
-				return false
-			}
+			return obsolete
 		})
 	}
 
@@ -132,7 +156,7 @@ func (d *dispatcher) receive(m *message) {
 	d.respondToHeartbeats()
 
 	if d.current != nil && m.interrupts(d.current) {
-		d.current.transfer.close(errSuperseded)
+		d.current.conn.close(errSuperseded)
 	}
 }
 
@@ -140,7 +164,7 @@ func (d *dispatcher) receive(m *message) {
 // other message until the snapshot has arrived, which can take minutes from a leader with a narrow link.
 func (m *message) interrupts(current *message) bool {
 	snapshot, ok := current.rpc.Command.(*raft.InstallSnapshotRequest)
-	if !ok || current.transfer == nil {
+	if !ok {
 		return false
 	}
 
@@ -152,7 +176,7 @@ func (m *message) interrupts(current *message) bool {
 	case *raft.TimeoutNowRequest:
 		return m.term == snapshot.Term // from Transport.Campaign
 	case *raft.RequestPreVoteRequest:
-		c := current.transfer
+		c := current.conn
 		return !c.progress.isWithin(raftStallAfter + stallRoundTrips*c.link.Load().rtt())
 	}
 	return false
@@ -171,7 +195,7 @@ func (d *dispatcher) next() *message {
 				return m
 			}
 			// hashicorp/raft would skip the pre-vote and increment its term immediately.
-			m.rpc.Respond(nil, errNoCandidate)
+			m.respond(nil, errNoCandidate)
 		case *raft.InstallSnapshotRequest:
 			if m.offered {
 				return m
@@ -184,7 +208,7 @@ func (d *dispatcher) next() *message {
 			// library would install the snapshot regardless of this node's role, and delete the log
 			// entries that follow it.
 			resp := &raft.InstallSnapshotResponse{RPCHeader: d.transport.header(), Term: s.term, Success: req.Term >= s.term}
-			m.rpc.Respond(resp, nil)
+			m.respond(resp, nil)
 		default:
 			return m
 		}
@@ -223,7 +247,7 @@ func (d *dispatcher) offer(m *message) raft.RPC {
 func (d *dispatcher) finish(resp raft.RPCResponse) {
 	m := d.current
 	d.current = nil
-	m.rpc.Respond(resp.Response, resp.Error)
+	m.respond(resp.Response, resp.Error)
 }
 
 // arm starts the timer if a heartbeat or a delayed request is waiting.
@@ -255,7 +279,7 @@ func (d *dispatcher) respondToHeartbeats() {
 
 		fromLeader := s.follower && m.from == s.leader && h.Term == s.term
 		if fromLeader {
-			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.transport.header(), Term: s.term, Success: true}, nil)
+			m.respond(&raft.AppendEntriesResponse{RPCHeader: d.transport.header(), Term: s.term, Success: true}, nil)
 		}
 		return fromLeader
 	})

@@ -345,7 +345,7 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 }
 
 // A response that acknowledges entry 12 waits until that entry is on disk, even if an earlier message
-// stored it. Other responses do not wait.
+// stored it. Other responses do not wait, and a heartbeat overtakes a response that does.
 func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 	appendAfter := func(prev, last uint64) func(sender) error {
 		return func(l sender) error {
@@ -364,60 +364,60 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 		}, new(raft.InstallSnapshotResponse), strings.NewReader("data"))
 	}
 
-	synctest.Test(t, func(t *testing.T) {
-		synced := make(chan struct{})
-		tr, l, stop := transportPair(t, testOwner{
-			snapshotEnd: func() uint64 { return 10 },
-			covers:      func(_, _ uint64) bool { return true },
-			unsynced: func(index uint64) <-chan struct{} {
-				if index < 12 {
-					return nil
+	for _, tt := range []struct {
+		name  string
+		send  func(sender) error
+		waits bool
+	}{
+		{"append", appendAfter(11, 12), true},
+		{"empty append", appendAfter(12, 12), true},
+		{"append from within the snapshot", appendAfter(3, 12), true},
+		{"covered snapshot", snapshot, true},
+		{"synced entries", appendAfter(10, 11), false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			synced := make(chan struct{})
+			tr, l, stop := transportPair(t, testOwner{
+				snapshotEnd: func() uint64 { return 10 },
+				covers:      func(_, _ uint64) bool { return true },
+				unsynced: func(index uint64) <-chan struct{} {
+					if index < 12 {
+						return nil
+					}
+					return synced
+				},
+			})
+			defer stop()
+
+			// exchange sends a request, lets Raft accept it, and leaves time for the response.
+			exchange := func(send func(sender) error) <-chan error {
+				done := make(chan error, 1)
+				go func() { done <- send(l) }()
+				select {
+				case rpc := <-tr.Consumer():
+					rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+				case <-time.After(time.Second): // the dispatcher responds itself
 				}
-				return synced
-			},
+				time.Sleep(time.Second)
+				return done
+			}
+
+			first := exchange(tt.send)
+			duplicate := exchange(tt.send)
+			heartbeat := exchange(appendAfter(0, 0))
+			for _, done := range []<-chan error{first, duplicate} {
+				if waits := len(done) == 0; waits != tt.waits {
+					t.Errorf("%s: waits for the sync: %t, want %t", tt.name, waits, tt.waits)
+				}
+			}
+			if len(heartbeat) == 0 {
+				t.Errorf("%s: a heartbeat waits for the sync", tt.name)
+			}
+
+			close(synced)
+			if err := errors.Join(<-first, <-duplicate, <-heartbeat); err != nil {
+				t.Errorf("%s: %v", tt.name, err)
+			}
 		})
-		defer stop()
-
-		done := make(chan error, 8)
-		waiting := 0
-		for _, tt := range []struct {
-			name  string
-			send  func(sender) error
-			waits bool
-		}{
-			{"append", appendAfter(11, 12), true},
-			{"duplicate", appendAfter(11, 12), true},
-			{"empty append", appendAfter(12, 12), true},
-			{"append from within the snapshot", appendAfter(3, 12), true},
-			{"covered snapshot", snapshot, true},
-			{"synced entries", appendAfter(10, 11), false},
-			{"heartbeat", appendAfter(0, 0), false},
-		} {
-			go func() { done <- tt.send(l) }()
-			select {
-			case rpc := <-tr.Consumer():
-				rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
-			case <-time.After(time.Second): // the dispatcher responds itself
-			}
-
-			select {
-			case err := <-done:
-				if tt.waits || err != nil {
-					t.Errorf("%s: returned before the sync with error %v", tt.name, err)
-				}
-			case <-time.After(time.Second):
-				waiting++
-				if !tt.waits {
-					t.Errorf("%s: waits for a later entry", tt.name)
-				}
-			}
-		}
-
-		close(synced)
-		for range waiting {
-			if err := <-done; err != nil {
-				t.Error(err)
-			}
-		}
-	})
+	}
 }

@@ -4,7 +4,7 @@
 //
 //	Raft and its owner   the owner
 //	  |                    |
-//	Transport              |        dispatcher and pipeline; Raft messages are ordinary requests
+//	Transport              |        pipeline, dispatcher and responder; Raft messages are ordinary requests
 //	  |                    |
 //	Mux.connect         Mux.Call, Mux.QueryIdentity
 //	  +---------+----------+
@@ -36,9 +36,10 @@
 //
 // After the handshake, the dialing side sends requests. A request has a method, an ID, and a
 // budget, which is the caller's remaining time in microseconds. The response or error carries the
-// request's ID, and responses can arrive in any order. Each side sends a ping every second, and
-// sends progress frames while it is receiving a large frame. A connection that makes no progress is
-// closed; see stallAfter. A caller that gives up before its deadline sends a cancel frame.
+// request's ID, and responses can arrive in any order, except that Raft responds to appends in order.
+// Each side sends a ping every second, and sends progress frames while it is receiving a large frame. A
+// connection that makes no progress is closed; see stallAfter. A caller that gives up before its deadline
+// sends a cancel frame.
 //
 // Hello and Welcome payloads are the structs, encoded by internal/base/codec. For the
 // payloads of Raft messages, see methodAppend.

@@ -16,7 +16,7 @@ var (
 	errMalformed = errors.New("raftnet: malformed frame")
 	// errTooLarge is returned when a message exceeds its size limit. No part of it was sent.
 	errTooLarge = errors.New("raftnet: message too large")
-	// errSuperseded is the response to a request that was replaced by a later one from the same sender.
+	// errSuperseded is the response to a request that its sender has abandoned or replaced by a later one.
 	errSuperseded = errors.New("raftnet: superseded by a later request")
 	// errBlocked is returned for every Raft message while outbound messages are blocked. The
 	// message was not sent, or was only partially sent.

@@ -82,8 +82,5 @@ func (t *Transport) repeatHeartbeat(from string) {
 	if age := time.Since(h.at); age < t.heartbeatWait() || age > t.cfg.Mux.link(from).stallLimit() {
 		return
 	}
-	select {
-	case t.received <- &message{rpc: raft.RPC{Command: new(h.req), RespChan: make(chan raft.RPCResponse, 1)}, from: from}:
-	case <-t.ctx.Done():
-	}
+	t.deliverOwn(&message{rpc: raft.RPC{Command: new(h.req)}, from: from})
 }

@@ -68,12 +68,27 @@ func decode(b []byte, message any) error {
 	return nil
 }
 
-// decodeRequest decodes a Raft request into command, and validates it.
-func decodeRequest(b []byte, command any) error {
-	if err := decode(b, command); err != nil {
-		return err
+// decodeRequest decodes and validates a Raft request.
+func decodeRequest(method uint8, b []byte) (command any, err error) {
+	switch method {
+	case methodAppend:
+		command = new(raft.AppendEntriesRequest)
+	case methodVote:
+		command = new(raft.RequestVoteRequest)
+	case methodPreVote:
+		command = new(raft.RequestPreVoteRequest)
+	case methodTimeoutNow:
+		command = new(raft.TimeoutNowRequest)
+	case methodInstallSnapshot:
+		command = new(raft.InstallSnapshotRequest)
+	default:
+		return nil, errNoMethod
 	}
-	return validate(command)
+
+	if err := decode(b, command); err != nil {
+		return nil, err
+	}
+	return command, validate(command)
 }
 
 // post sends a Raft message without waiting for the response.
@@ -122,99 +137,6 @@ func (t *Transport) connect(ctx context.Context, id raft.ServerID, kind connKind
 	return c, err
 }
 
-// receive passes a message from a connection to the dispatcher, preserving the order in which
-// messages were sent. The returned function waits for Raft's response.
-func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []byte) func() ([]byte, error) {
-	if t.cfg.Trusts != nil && !t.cfg.Trusts(c.peer) {
-		return func() ([]byte, error) { return nil, fmt.Errorf("node %s is not a member of this cluster", c.peer.Node) }
-	}
-
-	response := make(chan raft.RPCResponse, 1)
-	m := &message{rpc: raft.RPC{RespChan: response}, from: c.peer.Directory, gone: ctx.Done()}
-	switch method {
-	case methodAppend:
-		m.rpc.Command = new(raft.AppendEntriesRequest)
-	case methodVote:
-		m.rpc.Command = new(raft.RequestVoteRequest)
-	case methodPreVote:
-		m.rpc.Command = new(raft.RequestPreVoteRequest)
-	case methodTimeoutNow:
-		m.rpc.Command = new(raft.TimeoutNowRequest)
-	case methodInstallSnapshot:
-		m.rpc.Command = new(raft.InstallSnapshotRequest)
-	case methodSnapshotPart:
-		return c.snapshot.take(ctx, req)
-	}
-
-	if err := decodeRequest(req, m.rpc.Command); err != nil {
-		return func() ([]byte, error) { return nil, fmt.Errorf("invalid Raft message: %w", err) }
-	}
-	if h := m.heartbeat(); h != nil {
-		t.lastHeartbeat.Store(&receivedHeartbeat{from: m.from, at: time.Now(), req: *h})
-	}
-
-	if is, ok := m.rpc.Command.(*raft.InstallSnapshotRequest); ok {
-		c.snapshot = &snapshotBody{conn: c, parts: make(chan []byte), gone: ctx.Done()}
-		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
-		m.transfer = c
-	}
-
-	acknowledges := acknowledgedBy(m.rpc.Command) // the dispatcher may rewrite the message
-	select {
-	case t.received <- m:
-	case <-t.ctx.Done():
-	}
-
-	return func() ([]byte, error) {
-		select {
-		case a := <-response:
-			if a.Error != nil {
-				return nil, a.Error
-			}
-			if err := t.awaitSynced(ctx, acknowledges); err != nil {
-				return nil, err
-			}
-			if r, ok := a.Response.(*raft.RequestPreVoteResponse); ok && r.Granted {
-				t.beforeGrantingPreVote(r.Term)
-			}
-			return encode(a.Response)
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		case <-t.ctx.Done():
-			return nil, errClosed
-		}
-	}
-}
-
-// acknowledgedBy returns the last log index that a successful response to a request acknowledges.
-func acknowledgedBy(request any) uint64 {
-	switch r := request.(type) {
-	case *raft.AppendEntriesRequest:
-		return lastIndex(r)
-	case *raft.InstallSnapshotRequest: // the log may stand in for the snapshot; see Owner.Covers
-		return r.LastLogIndex
-	}
-	return 0
-}
-
-// awaitSynced delays a response until the log is on disk up to the given index. Raft responds as soon
-// as the log store has accepted the entries. The store writes entries, terms and votes in order, so
-// the delayed response is the same as one that was sent after the sync and delayed by the network.
-func (t *Transport) awaitSynced(ctx context.Context, index uint64) error {
-	synced := t.cfg.Owner.Unsynced(index)
-	if synced == nil {
-		return nil
-	}
-	select {
-	case <-synced:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-t.ctx.Done():
-		return errClosed
-	}
-}
-
 // snapshotPart is the number of snapshot bytes sent at a time.
 var snapshotPart = knob.New("raftnet.snapshotPart", 512<<10, 4<<10)
 
@@ -223,22 +145,19 @@ var snapshotPart = knob.New("raftnet.snapshotPart", 512<<10, 4<<10)
 type snapshotBody struct {
 	conn  *conn
 	parts chan []byte
-	rest  []byte          // unread bytes of the current part
-	gone  <-chan struct{} // closed when the sender stops waiting
+	rest  []byte // unread bytes of the current part
 }
 
-// take returns a function that passes one part of the snapshot to Raft.
-func (s *snapshotBody) take(ctx context.Context, part []byte) func() ([]byte, error) {
-	return func() ([]byte, error) {
-		if s == nil {
-			return nil, fmt.Errorf("snapshot part without a snapshot header: %w", errMalformed)
-		}
-		select {
-		case s.parts <- part:
-			return nil, nil
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		}
+// take is the Handler that passes one part of the snapshot to Raft.
+func (s *snapshotBody) take(ctx context.Context, _ Peer, part []byte) ([]byte, error) {
+	if s == nil {
+		return nil, fmt.Errorf("snapshot part without a snapshot header: %w", errMalformed)
+	}
+	select {
+	case s.parts <- part:
+		return nil, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
 	}
 }
 
@@ -248,7 +167,7 @@ func (s *snapshotBody) Read(p []byte) (int, error) {
 		limit := s.conn.link.Load().stallLimit()
 		select {
 		case s.rest = <-s.parts:
-		case <-s.gone:
+		case <-s.conn.ctx.Done():
 			return 0, io.ErrUnexpectedEOF
 		case <-time.After(limit):
 			if !s.conn.transfer.isWithin(limit) { // the sender responds to pings, but its disk may be hung

@@ -194,7 +194,7 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 	c.mux = m
 	c.ready = make(chan struct{})
 	c.wake = make(chan struct{}, 1)
-	c.mu.waiting = map[uint64]chan frame{}
+	c.mu.waiting = map[uint64]func(frame){}
 	c.mu.serving = map[uint64]context.CancelFunc{}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	if m.mu.closed {

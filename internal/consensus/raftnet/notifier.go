@@ -79,5 +79,6 @@ func (n *notifier) notify() {
 	n.notice.LeaderCommitIndex = commit
 	if b, err := encode(&n.notice); err == nil {
 		n.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: b}, nil)
+		n.conn.flushLater()
 	}
 }

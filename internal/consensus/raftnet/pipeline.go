@@ -2,6 +2,8 @@ package raftnet
 
 import (
 	"context"
+	"fmt"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,15 +20,18 @@ type pipeline struct {
 	transport *Transport
 	id        raft.ServerID
 	conn      *conn            // closed when the pipeline is closed
-	sent      chan *appendCall // the appends in flight, except for the one at either end of the channel
-	out       chan raft.AppendFuture
+	sent      chan *appendCall // the appends in flight, except for one that is waiting for room
+
+	mu      sync.Mutex // held to send on out, and to use failure
+	out     chan raft.AppendFuture
+	failure *appendCall // the append that has stopped the pipeline, or nil
 
 	notifier notifier
 }
 
 // appendCall is an append that has been sent. It implements raft.AppendFuture.
 type appendCall struct {
-	call
+	id    uint64 // of the request
 	start time.Time
 	args  *raft.AppendEntriesRequest
 	resp  *raft.AppendEntriesResponse
@@ -47,12 +52,12 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	}
 	p := &pipeline{
 		transport: t, id: id, conn: c,
-		sent: make(chan *appendCall, maxAppendsInFlight-2), out: make(chan raft.AppendFuture, 1),
+		sent: make(chan *appendCall, maxAppendsInFlight-1), out: make(chan raft.AppendFuture, 1),
 		notifier: notifier{transport: t, conn: c},
 	}
 	p.notifier.timer = time.AfterFunc(notifyAfter, p.notifier.notify)
 	t.pipelines.Store(id, p)
-	go p.receive()
+	context.AfterFunc(c.ctx, p.stop)
 	return p, nil
 }
 
@@ -60,11 +65,12 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 func (p *pipeline) AppendEntries(
 	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) (raft.AppendFuture, error) {
-	k, err := p.post(args)
-	if err != nil {
+	a := &appendCall{start: time.Now(), args: args, resp: resp}
+	if err := p.queue(a); err != nil {
 		return nil, err
 	}
-	a := &appendCall{call: k, start: time.Now(), args: args, resp: resp}
+	p.conn.flush()
+
 	select {
 	case p.sent <- a:
 		return a, nil
@@ -73,19 +79,28 @@ func (p *pipeline) AppendEntries(
 	}
 }
 
-func (p *pipeline) post(args *raft.AppendEntriesRequest) (call, error) {
+// queue adds an append to the connection's queue. It does not block.
+func (p *pipeline) queue(a *appendCall) error {
 	if p.conn.ctx.Err() != nil { // p.sent may still have room
-		return call{}, context.Cause(p.conn.ctx)
+		return context.Cause(p.conn.ctx)
 	}
+
 	p.notifier.mu.Lock()
 	defer p.notifier.mu.Unlock()
+
 	// A commit since the library built the append was announced only up to the previous append.
-	args.LeaderCommitIndex = max(args.LeaderCommitIndex, p.transport.commitIndex(args.Term))
-	if err := p.transport.prepare(p.id, args); err != nil {
-		return call{}, err
+	a.args.LeaderCommitIndex = max(a.args.LeaderCommitIndex, p.transport.commitIndex(a.args.Term))
+	if err := p.transport.prepare(p.id, a.args); err != nil {
+		return err
 	}
-	p.notifier.recordAppend(args)
-	return p.conn.post(p.transport.ctx, methodAppend, args)
+	payload, err := encode(a.args)
+	if err != nil {
+		return err
+	}
+
+	p.notifier.recordAppend(a.args)
+	a.id = p.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: payload}, p.receive)
+	return nil
 }
 
 // Consumer returns a channel that delivers the responses in the order of the appends.
@@ -97,42 +112,81 @@ func (p *pipeline) Close() error {
 	return nil
 }
 
-// receive passes the responses to Raft in order. The last response is always a failure, which stops
+// receive passes the response to the oldest append to Raft. It runs on the connection's reader.
+func (p *pipeline) receive(f frame) {
+	var a *appendCall
+	select {
+	case a = <-p.sent:
+	case <-p.conn.ctx.Done():
+		return
+	}
+
+	a.err = p.decodeResponse(f, a)
+	acknowledged := a.err == nil && a.resp.Success
+	p.recordOutcome(a, acknowledged)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.conn.ctx.Err() != nil { // nothing may follow the final failure
+		return
+	}
+	if !acknowledged {
+		p.failure = a
+		p.conn.close(errClosed)
+		return
+	}
+
+	select {
+	case p.out <- a:
+	case <-p.conn.ctx.Done():
+	}
+}
+
+func (p *pipeline) decodeResponse(f frame, a *appendCall) error {
+	payload, err := p.conn.resultOf(f)
+	if err != nil {
+		return err
+	}
+	if f.id != a.id {
+		return fmt.Errorf("response to append %d, expected append %d: %w", f.id, a.id, errMalformed)
+	}
+	return decode(payload, a.resp)
+}
+
+func (p *pipeline) recordOutcome(a *appendCall, acknowledged bool) {
+	p.transport.recordReplication(p.id, a.args.Term, lastIndex(a.args), a.start, acknowledged)
+}
+
+// stop is called once the connection is closed. It delivers a final failure, which stops
 // the library's response reader. Normally the library's sending goroutine stops the reader, but
 // that goroutine may have been terminated when the log store was closed. Without the final failure,
 // Raft would then never shut down.
-func (p *pipeline) receive() {
-	last := &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
-	defer func() {
-		p.conn.close(errClosed)
-		p.transport.pipelines.CompareAndDelete(p.id, p)
-		p.notifier.timer.Stop()
-		select {
-		case <-p.out: // make room for the final response (only this goroutine sends on the channel)
-		default:
-		}
-		p.out <- last
-	}()
+func (p *pipeline) stop() {
+	p.transport.pipelines.CompareAndDelete(p.id, p)
+	p.notifier.timer.Stop()
 
-	for {
-		var a *appendCall
-		select {
-		case a = <-p.sent:
-		case <-p.conn.ctx.Done():
-			return
-		}
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-		a.err = a.read(p.transport.ctx, a.resp)
-		p.transport.recordReplication(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
-		if a.err != nil || !a.resp.Success {
-			last = a
-			return
-		}
+	if p.failure == nil {
+		p.failure = p.interrupted()
+	}
+	select {
+	case <-p.out: // make room
+	default:
+	}
+	p.out <- p.failure
+}
 
-		select {
-		case p.out <- a:
-		case <-p.conn.ctx.Done():
-			return
-		}
+// interrupted fails the oldest append in flight. If there is none, it returns an empty append that has failed.
+func (p *pipeline) interrupted() *appendCall {
+	select {
+	case a := <-p.sent:
+		a.err = context.Cause(p.conn.ctx)
+		p.recordOutcome(a, false)
+		return a
+	default:
+		return &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
 	}
 }

@@ -196,11 +196,8 @@ func (t *Transport) cannotLead() bool { return t.blocked.Load() || t.noCandidate
 // the given leader in the given term. It has the same effect as a TimeoutNow request from that
 // leader. The owner calls Campaign when it knows that the leader's process has exited.
 func (t *Transport) Campaign(leader string, term uint64) {
-	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: t.header()}, RespChan: make(chan raft.RPCResponse, 1)}
-	select {
-	case t.received <- &message{rpc: rpc, from: leader, term: term}:
-	case <-t.ctx.Done():
-	}
+	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: t.header()}}
+	t.deliverOwn(&message{rpc: rpc, from: leader, term: term})
 }
 
 // StartElection sends TimeoutNow to a follower of this node, which makes the follower start an
