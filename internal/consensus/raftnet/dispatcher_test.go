@@ -39,10 +39,10 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 			voter := newMux(t, net, "n2", nil)
 			tr := newTransport(voter, testOwner{})
 			go func() {
-				for range 2 {
+				for _, response := range []any{&raft.RequestVoteResponse{Granted: true}, &raft.AppendEntriesResponse{}} {
 					select {
 					case rpc := <-tr.Consumer():
-						rpc.Respond(&raft.RequestVoteResponse{Granted: true}, nil)
+						rpc.Respond(response, nil)
 					case <-tr.ctx.Done():
 					}
 				}
@@ -123,12 +123,17 @@ func TestTransport_Superseded(t *testing.T) {
 
 		for range calls {
 			rpc := <-tr.Consumer()
-			if is, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
-				if k, err := io.Copy(io.Discard, rpc.Reader); k != is.Size || err != nil {
+			switch req := rpc.Command.(type) {
+			case *raft.InstallSnapshotRequest:
+				if k, err := io.Copy(io.Discard, rpc.Reader); k != req.Size || err != nil {
 					t.Errorf("Raft received an unexpected snapshot: %d bytes, error %v", k, err)
 				}
+				rpc.Respond(&raft.InstallSnapshotResponse{}, nil)
+			case *raft.RequestVoteRequest:
+				rpc.Respond(&raft.RequestVoteResponse{}, nil)
+			default:
+				rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 			}
-			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 			if err := <-results; err != nil {
 				t.Errorf("the last request failed: %v", err)
 			}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -15,8 +14,8 @@ import (
 )
 
 // Raft methods. The numbers are part of protocol version 1 and must not change. Requests and
-// responses are the hashicorp/raft structs encoded with msgpack, except that methodSnapshotPart has
-// a raw request and an empty response.
+// responses are the hashicorp/raft structs encoded with msgpack, except that methodAppend has the encoding of
+// encodeAppend, and methodSnapshotPart has a raw request and an empty response.
 const (
 	methodAppend          uint8 = 0xF8 + iota // must be the lowest Raft method number
 	methodVote                                // vote request
@@ -28,44 +27,27 @@ const (
 
 var handle codec.MsgpackHandle // never modified
 
-// Encoders and decoders are pooled, because creating one costs more than a small message does.
-var (
-	encoders = sync.Pool{New: func() any { return codec.NewEncoderBytes(new([]byte), &handle) }}
-	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, &handle) }}
-)
-
-func encode(message any) ([]byte, error) {
-	const overhead = 256 // of a message and of each entry
-	size := overhead
-	if a, ok := message.(*raft.AppendEntriesRequest); ok {
-		for _, e := range a.Entries {
-			if e != nil {
-				size += overhead + len(e.Data) + len(e.Extensions)
-			}
-		}
+func encode(message any) (b []byte, err error) {
+	switch m := message.(type) {
+	case *raft.AppendEntriesRequest:
+		return encodeAppend(m), nil
+	case *raft.AppendEntriesResponse:
+		return encodeAppendResponse(m), nil
+	default:
+		err = codec.NewEncoderBytes(&b, &handle).Encode(message)
+		return b, err
 	}
-
-	b := make([]byte, 0, size)
-	enc := encoders.Get().(*codec.Encoder) // the only type in the pool
-	defer encoders.Put(enc)
-
-	enc.ResetBytes(&b)
-	err := enc.Encode(message)
-	return b, err
 }
 
 func decode(b []byte, message any) error {
-	if len(b) == 0 { // the decoder would keep its previous input
-		return io.ErrUnexpectedEOF
+	switch m := message.(type) {
+	case *raft.AppendEntriesRequest:
+		return decodeAppend(b, m)
+	case *raft.AppendEntriesResponse:
+		return decodeAppendResponse(b, m)
+	default:
+		return codec.NewDecoderBytes(b, &handle).Decode(message)
 	}
-	dec := decoders.Get().(*codec.Decoder) // the only type in the pool
-	dec.ResetBytes(b)
-	if err := dec.Decode(message); err != nil {
-		return err
-	}
-
-	decoders.Put(dec)
-	return nil
 }
 
 // decodeRequest decodes and validates a Raft request.

@@ -77,8 +77,6 @@ func (n *notifier) notify() {
 		return
 	}
 	n.notice.LeaderCommitIndex = commit
-	if b, err := encode(&n.notice); err == nil {
-		n.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: b}, nil)
-		n.conn.flushLater()
-	}
+	n.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: encodeAppend(&n.notice)}, nil)
+	n.conn.flushLater()
 }

@@ -93,13 +93,9 @@ func (p *pipeline) queue(a *appendCall) error {
 	if err := p.transport.prepare(p.id, a.args); err != nil {
 		return err
 	}
-	payload, err := encode(a.args)
-	if err != nil {
-		return err
-	}
 
 	p.notifier.recordAppend(a.args)
-	a.id = p.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: payload}, p.receive)
+	a.id = p.conn.queue(frame{typ: frameRequest, method: methodAppend, payload: encodeAppend(a.args)}, p.receive)
 	return nil
 }
 
@@ -151,7 +147,7 @@ func (p *pipeline) decodeResponse(f frame, a *appendCall) error {
 	if f.id != a.id {
 		return fmt.Errorf("response to append %d, expected append %d: %w", f.id, a.id, errMalformed)
 	}
-	return decode(payload, a.resp)
+	return decodeAppendResponse(payload, a.resp)
 }
 
 func (p *pipeline) recordOutcome(a *appendCall, acknowledged bool) {

@@ -200,7 +200,6 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 		c := newCluster(t, 1, clusterOptions{})
 		l := c.sender("l")
 		tests := map[string][]*raft.Log{
-			"nil entry":         {nil},
 			"gap":               {{Index: 3, Term: 2}},
 			"no term":           {{Index: 2}},
 			"unknown type":      {{Index: 2, Term: 2, Type: 99}},

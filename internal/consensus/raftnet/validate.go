@@ -34,8 +34,8 @@ func validateAppend(a *raft.AppendEntriesRequest) error {
 	}
 
 	for i, e := range a.Entries {
-		if e == nil || e.Term == 0 {
-			return fmt.Errorf("append entry %d of %d is missing or has no term: %w", i, len(a.Entries), errMalformed)
+		if e.Term == 0 {
+			return fmt.Errorf("append entry %d of %d has no term: %w", i, len(a.Entries), errMalformed)
 		}
 		if want := a.PrevLogEntry + 1 + uint64(i); e.Index != want {
 			return fmt.Errorf("append contains entry %d, expected entry %d: %w", e.Index, want, errMalformed)
@@ -93,9 +93,6 @@ func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
 func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.Term != 0 && a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
-
-// entryOverhead is the size of an encoded entry without its data, rounded up.
-const entryOverhead = 128
 
 var (
 	// maxAppend limits the total size of the entries in one append, although an append always keeps
