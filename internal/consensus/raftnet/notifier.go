@@ -44,8 +44,10 @@ type notifier struct {
 	frequent   bool // whether the latest entries were sent less than notifyAfter after a commit
 }
 
-// recordAppend records an append. n.mu must be held.
+// recordAppend records an append, which has the latest commit index and thus replaces a delayed notice.
+// n.mu must be held.
 func (n *notifier) recordAppend(a *raft.AppendEntriesRequest) {
+	n.timer.Stop()
 	n.notice = *a
 	if k := len(a.Entries); k > 0 {
 		n.notice.PrevLogEntry = a.Entries[k-1].Index
