@@ -37,7 +37,8 @@ import (
 var ErrClosed = raftnode.ErrClosed
 
 const (
-	// closeTimeout is how long Close waits for in-flight calls.
+	// closeTimeout is how long Close waits for in-flight calls. It is one deadline for all ports and
+	// connections.
 	closeTimeout = 5 * time.Second
 	// readyInterval is how often Ready checks the node.
 	readyInterval = 10 * time.Millisecond
@@ -415,8 +416,8 @@ func (s *Server) release() error {
 }
 
 // Close stops the node, closes its Client and listeners, and releases its directory. It waits up to
-// 5 s for in-flight calls, and transfers leadership if the node is the leader. Later calls return
-// the same error.
+// 5 s in total for in-flight calls, and transfers leadership if the node is the leader. It does not wait
+// for connections that have not authenticated. Later calls return the same error.
 //
 // After 5 s, Close cancels any running handlers of the services from Config.RegisterServices, and
 // waits for them to return. A handler that stops the node must therefore call Close in a new

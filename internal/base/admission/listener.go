@@ -29,18 +29,40 @@ type Listener struct {
 	net.Listener
 	limit     int
 	onReplace func()
+	expired   context.Context // see AbortAfter
 
 	mu      sync.Mutex
 	pending list.List      // holds *Conn values ordered by Conn.replaceableAt, and is protected by mu
 	hosts   map[string]int // the number of pending connections of each host; protected by mu
 	room    chan struct{}  // signaled when a connection is removed from the pending list
+	closed  bool           // protected by mu
 }
 
 // NewListener returns a listener whose connections are of type *Conn. It invokes the callback each
 // time it closes a pending connection to make room for a new one. Accept must be called by one
 // goroutine at a time.
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
-	return &Listener{Listener: l, limit: limit, onReplace: replaced, hosts: map[string]int{}, room: make(chan struct{}, 1)}
+	return &Listener{
+		Listener: l, limit: limit, onReplace: replaced, expired: context.Background(),
+		hosts: map[string]int{}, room: make(chan struct{}, 1),
+	}
+}
+
+// AbortAfter makes the listener abort all its connections when ctx is done. A server cannot do that in
+// time by itself, because closing a TLS connection waits for the peer to read. Call it before Accept.
+func (l *Listener) AbortAfter(ctx context.Context) { l.expired = ctx }
+
+// Close stops accepting, and aborts the pending connections. They have no work that is worth waiting for,
+// and a server's graceful shutdown would wait for their handshakes to time out.
+func (l *Listener) Close() error {
+	l.mu.Lock()
+	l.closed = true
+	for e := l.pending.Front(); e != nil; e = e.Next() {
+		e.Value.(*Conn).Abort()
+	}
+	l.mu.Unlock()
+
+	return l.Listener.Close()
 }
 
 // Accept implements net.Listener.
@@ -55,11 +77,16 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 	c := &Conn{Conn: raw, listener: l, host: hostOf(raw), replaceableAt: time.Now().Add(minPending)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	stop := context.AfterFunc(l.expired, c.Abort)
+	c.AfterClose(func() { stop() })
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	c.pending = l.pending.PushBack(c)
 	l.hosts[c.host]++
+	if l.closed {
+		c.Abort()
+	}
 	return c, nil
 }
 

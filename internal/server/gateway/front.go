@@ -32,6 +32,8 @@ type Front struct {
 	hosts    hostServers
 	handler  atomic.Pointer[http.Handler]
 	rejected atomic.Pointer[func()] // called for each connection beyond the limit
+	expired  context.Context        // canceled at the deadline of Close
+	expire   context.CancelFunc
 }
 
 // NewFront returns a Front for a node that is not open yet. The Front responds to /livez with 200.
@@ -39,6 +41,7 @@ type Front struct {
 // other paths get 503 with the code UNAVAILABLE. The Front uses TLS if c is not nil.
 func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 	f := &Front{tls: c}
+	f.expired, f.expire = context.WithCancel(context.Background())
 	f.setHandler(startupHandler(reason), func() {})
 	f.http = &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -111,7 +114,7 @@ func (f *Front) setHandler(h http.Handler, rejected func()) {
 // Serve serves requests on l. It returns nil after Close.
 func (f *Front) Serve(l net.Listener) error {
 	countRejected := func() { (*f.rejected.Load())() }
-	l = rpc.Listen(idleTimeoutListener{l}, countRejected)
+	l = rpc.Listen(f.expired, idleTimeoutListener{l}, countRejected)
 
 	var err error
 	if f.http.TLSConfig != nil {
@@ -135,6 +138,9 @@ func (f *Front) Close(ctx context.Context) error {
 	f.setHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusServiceUnavailable, server.ClosingError())
 	}), func() {})
+
+	stop := context.AfterFunc(ctx, f.expire)
+	defer stop()
 	err := f.http.Shutdown(ctx)
 	if err != nil {
 		err = errors.Join(err, f.http.Close())

@@ -233,7 +233,10 @@ func (c *Call) responsePriority() admission.Priority {
 	return admission.Normal
 }
 
-// Listen wraps l to limit its number of unauthenticated connections.
-func Listen(l net.Listener, replaced func()) net.Listener {
-	return admission.NewListener(l, maxPending(), replaced)
+// Listen wraps l to limit its number of unauthenticated connections, and to abort all connections when
+// the shutdown deadline has expired.
+func Listen(expired context.Context, l net.Listener, replaced func()) net.Listener {
+	limited := admission.NewListener(l, maxPending(), replaced)
+	limited.AbortAfter(expired)
+	return limited
 }

@@ -58,6 +58,9 @@ type Server struct {
 	hosted   map[string]bool            // the methods registered by Config.RegisterServices
 	scans    scanSlots
 
+	expired context.Context // canceled at the deadline of Close
+	expire  context.CancelFunc
+
 	hostedCalls atomic.Int64 // number of in-flight calls to the methods registered by Config.RegisterServices
 	draining    atomic.Bool
 	once        sync.Once
@@ -80,6 +83,7 @@ func New(cfg Config) (*Server, error) {
 		node: cfg.Node, id: st.ID, scans: newScanSlots(), calls: calls{set: map[*Call]struct{}{}},
 		budgets: newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes())),
 	}
+	s.expired, s.expire = context.WithCancel(context.Background())
 	s.metrics = newMetrics(s.budgets.memory)
 	inner := cfg.Config
 	inner.Registerer = s.metrics.all
@@ -242,7 +246,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 // Serve serves gRPC on l, with TLS if the node has certificates. It blocks until l fails or Close
 // is called, and returns nil after Close. It closes l.
 func (s *Server) Serve(l net.Listener) error {
-	l = Listen(l, s.handlers.Rejected("pending_connections"))
+	l = Listen(s.expired, l, s.handlers.Rejected("pending_connections"))
 	if s.node.TLS() != nil {
 		l = admission.LimitHandshakes(l)
 	}
@@ -281,6 +285,7 @@ func (s *Server) Close(ctx context.Context) error {
 		case <-ended:
 		case <-ctx.Done():
 			err = context.Cause(ctx)
+			s.expire()
 			s.grpc.Stop()
 			<-ended
 		}
