@@ -501,3 +501,11 @@ func (e *streamError) verdictForCall(stream verdict) verdict {
 		return stream
 	}
 }
+
+// notify signals a channel that has a capacity of one. It does not block.
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

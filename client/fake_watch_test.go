@@ -1,9 +1,6 @@
 package client
 
 import (
-	"errors"
-
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
@@ -13,79 +10,8 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// Watches serves watches without flow control. If a watch fails with errLost, the whole stream fails.
-func (n *fakeWatch) Watches(s grpc.BidiStreamingServer[pb.WatchesRequest, pb.WatchesResponse]) error {
-	failed := make(chan error, 1)
-	fail := func(err error) {
-		select {
-		case failed <- err:
-		default:
-		}
-	}
-
-	outputs := make(chan *pb.WatchOutput)
-	serve := func(w fakeWatchStream, r *pb.WatchRequest) {
-		last := &pb.WatchOutput{Id: w.id, Closed: true}
-		if err := n.watch(r, w); errors.Is(err, errLost) {
-			fail(err)
-			return
-		} else if err != nil {
-			last.Error = api.ErrorToProto(errorOf(err))
-		}
-		_ = w.output(last)
-	}
-
-	go func() {
-		for {
-			m, err := s.Recv()
-			if err != nil {
-				fail(err)
-				return
-			}
-			for _, c := range m.GetControls() {
-				if c.GetStart() != nil {
-					go serve(fakeWatchStream{s, c.GetId(), outputs}, c.GetStart())
-				}
-			}
-		}
-	}()
-
-	for {
-		select {
-		case o := <-outputs:
-			_ = s.Send(&pb.WatchesResponse{Outputs: []*pb.WatchOutput{o}})
-		case err := <-failed:
-			return err
-		}
-	}
-}
-
-// fakeWatchStream is one watch on a Watches stream.
-type fakeWatchStream struct {
-	grpc.ServerStream
-	id      uint64
-	outputs chan<- *pb.WatchOutput
-}
-
-func (w fakeWatchStream) Send(m *pb.WatchResponse) error {
-	b, err := proto.Marshal(m)
-	if err != nil {
-		return err
-	}
-	return w.output(&pb.WatchOutput{Id: w.id, Response: b})
-}
-
-func (w fakeWatchStream) output(o *pb.WatchOutput) error {
-	select {
-	case w.outputs <- o:
-		return nil
-	case <-w.Context().Done():
-		return w.Context().Err()
-	}
-}
-
-// watch streams the fake's events, with one change per message.
-func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
+// Watch streams the fake's events, with one change per message.
+func (n *fakeWatch) Watch(r *pb.WatchRequest, s pb.Watch_WatchServer) error {
 	w := fakeWatching{n: n.fakeNode, s: s, left: -1, grouped: r.GetGrouped()}
 	f := n.f
 	f.mu.Lock()
@@ -132,7 +58,7 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 
 type fakeWatching struct {
 	n    *fakeNode
-	s    fakeWatchStream
+	s    pb.Watch_WatchServer
 	left int
 	// held buffers the messages that will be sent together.
 	grouped bool

@@ -37,7 +37,7 @@ const (
 // buffers at most streamWindow bytes, and a stream can transfer that much per round trip. The
 // connection's window limits only the data in flight, because gRPC replenishes it on receipt.
 var (
-	streamWindow = knob.New[int32]("client.streamWindow", 4<<20, 64<<10)
+	streamWindow = knob.New[int32]("client.streamWindow", 2<<20, 64<<10)
 	connWindow   = knob.New[int32]("client.connWindow", 16<<20, 64<<10)
 )
 
@@ -73,7 +73,6 @@ type link struct {
 	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
 	// read or a read with a maximum age.
 	reads, staleReads, maxAgeReads *readBatcher
-	watches                        sharedWatches
 }
 
 // trackedConn records when data last arrived and when the connection was closed.

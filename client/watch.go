@@ -84,10 +84,12 @@ type Watcher struct {
 // watch runs until ctx is done, Close is called or it fails. Watch returns an error if the options
 // are invalid.
 //
-// A client's watches share one stream per node, but each has its own flow control. A watch that is
-// not read does not delay the others. It buffers 16 batches and a limited number of bytes: 64 KiB
-// at first, and up to 4 MiB if it has needed that much to keep up. It continues without a gap when
-// it is read again, provided that a node still has the events.
+// Each watch has its own stream, so a watch that is not read does not delay the others. It buffers 16
+// batches and up to 2 MiB. It continues without a gap when it is read again, provided that a node
+// still has the events.
+//
+// Streams take turns of 16 KiB on a connection. If hundreds of watches replay history over a slow link,
+// the client's other calls wait for a turn of each, so use another client for those watches.
 func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	return c.watch(ctx, o, false)
 }

@@ -24,20 +24,28 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 
 	canResume := f.hasPosition && !f.needSnapshot
 	wantSnapshot := f.options.Snapshot && !canResume
-	opened := time.Now()
-	w, err := f.client.openWatch(ctx, l, f.request(wantSnapshot))
+	a := &assembly{cursor: f, ctx: ctx, out: out, opened: time.Now()}
+	s, err := l.request(ctx, pb.Watch_Watch_FullMethodName, f.request(wantSnapshot))
 	if err != nil {
 		return err
 	}
 
-	err = w.serve(ctx, &assembly{cursor: f, ctx: ctx, out: out, opened: opened})
-	if !errors.Is(err, io.EOF) {
-		return err
+	for {
+		m := &pb.WatchResponse{}
+		err := s.RecvMsg(m)
+		switch {
+		case errors.Is(err, io.EOF) && f.hasReachedEnd():
+			return nil
+		case errors.Is(err, io.EOF):
+			return errStreamClosed
+		case err != nil:
+			return errorOf(err)
+		}
+
+		if err := a.deliver(m); err != nil {
+			return err
+		}
 	}
-	if !f.hasReachedEnd() {
-		return errStreamClosed
-	}
-	return nil
 }
 
 // advance moves the cursor past a delivered batch.
@@ -65,15 +73,7 @@ type assembly struct {
 	snap     *pb.WatchSnapshot
 }
 
-// room implements watchSink. Each message completes at most one batch.
-func (a *assembly) room() int {
-	if a.batch != nil || a.snap != nil {
-		return 0 // the last fragment may be small, but converting the whole batch can take seconds
-	}
-	return cap(a.out) - len(a.out)
-}
-
-// deliver implements watchSink.
+// deliver processes a response and its nested responses.
 func (a *assembly) deliver(m *pb.WatchResponse) error {
 	if err := a.deliverOne(m); err != nil {
 		return err

@@ -140,8 +140,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetZnodeImportRequest](): {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.RepairZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
 
-	typeOf[pb.WatchRequest]():   {role: catalog.Reader, scope: filterScope},
-	typeOf[pb.WatchesRequest](): {}, // each watch is authorized individually
+	typeOf[pb.WatchRequest](): {role: catalog.Reader, scope: filterScope},
 
 	typeOf[pb.StatusRequest]():      {},
 	typeOf[pb.ActivityRequest]():    {},

@@ -82,7 +82,7 @@ func New(cfg Config) (*Server, error) {
 }
 
 // Register calls register for each service of the API and for the health service. The transport
-// must pass unary calls through Unary, and must implement Watch.Watches on top of Watch.Watch.
+// must pass unary calls through Unary.
 func (s *Server) Register(register func(*grpc.ServiceDesc, any)) {
 	for _, d := range Services {
 		register(d, &service{Server: s})

@@ -8,7 +8,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -288,25 +287,20 @@ func unread(method string, req proto.Message) attempt {
 	}
 }
 
-// manyWatches starts a burst of watches on one stream, grants them unlimited credit, and never reads
-// the stream.
+// manyWatches starts a burst of watches on one connection, and never reads them.
 func manyWatches(start *pb.WatchRequest) attempt {
 	return func(ctx context.Context, a *attacker, i int) error {
-		stream, err := pb.NewWatchClient(a.conn(i)).Watches(ctx)
-		if err != nil {
-			return err
-		}
-
-		for id := uint64(0); id < 1024; {
-			r := &pb.WatchesRequest{}
-			for ; len(r.Controls) < 128; id++ {
-				r.Controls = append(r.Controls, &pb.WatchControl{Id: id, Start: start, Credit: math.MaxUint32})
+		watches := make([]pb.Watch_WatchClient, 1024)
+		for j := range watches {
+			var err error
+			watches[j], err = pb.NewWatchClient(a.conn(i)).Watch(ctx, start)
+			if err != nil {
+				return err
 			}
-			stream.Send(r) // the next Recv reports the error
 		}
 
-		if header, _ := stream.Header(); header == nil {
-			_, err := stream.Recv()
+		if header, _ := watches[0].Header(); header == nil {
+			_, err := watches[0].Recv()
 			return err
 		}
 

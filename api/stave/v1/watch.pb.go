@@ -729,262 +729,11 @@ func (*WatchResponse_Bookmark) isWatchResponse_Message() {}
 
 func (*WatchResponse_Snapshot) isWatchResponse_Message() {}
 
-// WatchesRequest contains up to 128 control messages, which are applied in order.
-type WatchesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Controls      []*WatchControl        `protobuf:"bytes,1,rep,name=controls,proto3" json:"controls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchesRequest) Reset() {
-	*x = WatchesRequest{}
-	mi := &file_stave_v1_watch_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchesRequest) ProtoMessage() {}
-
-func (x *WatchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_watch_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchesRequest.ProtoReflect.Descriptor instead.
-func (*WatchesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_watch_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *WatchesRequest) GetControls() []*WatchControl {
-	if x != nil {
-		return x.Controls
-	}
-	return nil
-}
-
-// WatchControl starts a watch, grants it credit or cancels it. A control for a watch that is
-// already closed is ignored.
-type WatchControl struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is chosen by the client. Starting a watch with the ID of an open watch closes the stream
-	// with INVALID_ARGUMENT.
-	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// start, if set, starts a watch, which initially has no credit.
-	Start *WatchRequest `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
-	// credit is added to the number of bytes that the watch may send. The server sends a response
-	// only while the credit is positive, and then subtracts the response's size. The credit can
-	// therefore be exceeded by one response.
-	Credit uint32 `protobuf:"varint,3,opt,name=credit,proto3" json:"credit,omitempty"`
-	// If cancel is true, the server closes the watch.
-	Cancel        bool `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchControl) Reset() {
-	*x = WatchControl{}
-	mi := &file_stave_v1_watch_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchControl) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchControl) ProtoMessage() {}
-
-func (x *WatchControl) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_watch_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchControl.ProtoReflect.Descriptor instead.
-func (*WatchControl) Descriptor() ([]byte, []int) {
-	return file_stave_v1_watch_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *WatchControl) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *WatchControl) GetStart() *WatchRequest {
-	if x != nil {
-		return x.Start
-	}
-	return nil
-}
-
-func (x *WatchControl) GetCredit() uint32 {
-	if x != nil {
-		return x.Credit
-	}
-	return 0
-}
-
-func (x *WatchControl) GetCancel() bool {
-	if x != nil {
-		return x.Cancel
-	}
-	return false
-}
-
-// WatchesResponse contains the outputs that were ready at the same time. The outputs of each watch
-// are in order.
-type WatchesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Outputs       []*WatchOutput         `protobuf:"bytes,1,rep,name=outputs,proto3" json:"outputs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchesResponse) Reset() {
-	*x = WatchesResponse{}
-	mi := &file_stave_v1_watch_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchesResponse) ProtoMessage() {}
-
-func (x *WatchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_watch_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchesResponse.ProtoReflect.Descriptor instead.
-func (*WatchesResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_watch_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *WatchesResponse) GetOutputs() []*WatchOutput {
-	if x != nil {
-		return x.Outputs
-	}
-	return nil
-}
-
-// WatchOutput is one response of a watch, or reports that the watch was closed.
-type WatchOutput struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// exhausted is true if this response used up the watch's credit. A client that then has to wait
-	// for the next response can increase its throughput by granting more credit at a time.
-	Exhausted bool `protobuf:"varint,2,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
-	// response is an encoded WatchResponse, so that a client can buffer it without decoding it.
-	Response []byte `protobuf:"bytes,3,opt,name=response,proto3" json:"response,omitempty"`
-	// closed is true in the last output of a watch, which has no response and needs no credit.
-	Closed bool `protobuf:"varint,4,opt,name=closed,proto3" json:"closed,omitempty"`
-	// error is the reason why the watch was closed. It is unset if the watch reached
-	// until_revision. Ignore it after canceling the watch.
-	Error         *Error `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchOutput) Reset() {
-	*x = WatchOutput{}
-	mi := &file_stave_v1_watch_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchOutput) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchOutput) ProtoMessage() {}
-
-func (x *WatchOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_watch_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchOutput.ProtoReflect.Descriptor instead.
-func (*WatchOutput) Descriptor() ([]byte, []int) {
-	return file_stave_v1_watch_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *WatchOutput) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *WatchOutput) GetExhausted() bool {
-	if x != nil {
-		return x.Exhausted
-	}
-	return false
-}
-
-func (x *WatchOutput) GetResponse() []byte {
-	if x != nil {
-		return x.Response
-	}
-	return nil
-}
-
-func (x *WatchOutput) GetClosed() bool {
-	if x != nil {
-		return x.Closed
-	}
-	return false
-}
-
-func (x *WatchOutput) GetError() *Error {
-	if x != nil {
-		return x.Error
-	}
-	return nil
-}
-
 var File_stave_v1_watch_proto protoreflect.FileDescriptor
 
 const file_stave_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x14stave/v1/watch.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x8a\x01\n" +
+	"\x14stave/v1/watch.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x8a\x01\n" +
 	"\vWatchFilter\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12*\n" +
@@ -1034,31 +783,15 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\bbookmark\x18\x03 \x01(\v2\x17.stave.v1.WatchBookmarkH\x00R\bbookmark\x125\n" +
 	"\bsnapshot\x18\x04 \x01(\v2\x17.stave.v1.WatchSnapshotH\x00R\bsnapshot\x12+\n" +
 	"\x04more\x18\x05 \x03(\v2\x17.stave.v1.WatchResponseR\x04moreB\t\n" +
-	"\amessage\"D\n" +
-	"\x0eWatchesRequest\x122\n" +
-	"\bcontrols\x18\x01 \x03(\v2\x16.stave.v1.WatchControlR\bcontrols\"|\n" +
-	"\fWatchControl\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12,\n" +
-	"\x05start\x18\x02 \x01(\v2\x16.stave.v1.WatchRequestR\x05start\x12\x16\n" +
-	"\x06credit\x18\x03 \x01(\rR\x06credit\x12\x16\n" +
-	"\x06cancel\x18\x04 \x01(\bR\x06cancel\"B\n" +
-	"\x0fWatchesResponse\x12/\n" +
-	"\aoutputs\x18\x01 \x03(\v2\x15.stave.v1.WatchOutputR\aoutputs\"\x96\x01\n" +
-	"\vWatchOutput\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1c\n" +
-	"\texhausted\x18\x02 \x01(\bR\texhausted\x12\x1a\n" +
-	"\bresponse\x18\x03 \x01(\fR\bresponse\x12\x16\n" +
-	"\x06closed\x18\x04 \x01(\bR\x06closed\x12%\n" +
-	"\x05error\x18\x05 \x01(\v2\x0f.stave.v1.ErrorR\x05error*t\n" +
+	"\amessage*t\n" +
 	"\n" +
 	"ChangeType\x12\x1b\n" +
 	"\x17CHANGE_TYPE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13CHANGE_TYPE_CREATED\x10\x01\x12\x17\n" +
 	"\x13CHANGE_TYPE_UPDATED\x10\x02\x12\x17\n" +
-	"\x13CHANGE_TYPE_DELETED\x10\x032\x9a\x01\n" +
+	"\x13CHANGE_TYPE_DELETED\x10\x032V\n" +
 	"\x05Watch\x12M\n" +
-	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01\x12B\n" +
-	"\aWatches\x12\x18.stave.v1.WatchesRequest\x1a\x19.stave.v1.WatchesResponse(\x010\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_watch_proto_rawDescOnce sync.Once
@@ -1073,54 +806,43 @@ func file_stave_v1_watch_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_watch_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_stave_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_stave_v1_watch_proto_goTypes = []any{
-	(ChangeType)(0),         // 0: stave.v1.ChangeType
-	(*WatchFilter)(nil),     // 1: stave.v1.WatchFilter
-	(*WatchRequest)(nil),    // 2: stave.v1.WatchRequest
-	(*WatchHello)(nil),      // 3: stave.v1.WatchHello
-	(*Change)(nil),          // 4: stave.v1.Change
-	(*EventBatch)(nil),      // 5: stave.v1.EventBatch
-	(*WatchBookmark)(nil),   // 6: stave.v1.WatchBookmark
-	(*WatchSnapshot)(nil),   // 7: stave.v1.WatchSnapshot
-	(*WatchResponse)(nil),   // 8: stave.v1.WatchResponse
-	(*WatchesRequest)(nil),  // 9: stave.v1.WatchesRequest
-	(*WatchControl)(nil),    // 10: stave.v1.WatchControl
-	(*WatchesResponse)(nil), // 11: stave.v1.WatchesResponse
-	(*WatchOutput)(nil),     // 12: stave.v1.WatchOutput
-	(ObjectKind)(0),         // 13: stave.v1.ObjectKind
-	(*Incarnation)(nil),     // 14: stave.v1.Incarnation
-	(*Object)(nil),          // 15: stave.v1.Object
-	(*Error)(nil),           // 16: stave.v1.Error
+	(ChangeType)(0),       // 0: stave.v1.ChangeType
+	(*WatchFilter)(nil),   // 1: stave.v1.WatchFilter
+	(*WatchRequest)(nil),  // 2: stave.v1.WatchRequest
+	(*WatchHello)(nil),    // 3: stave.v1.WatchHello
+	(*Change)(nil),        // 4: stave.v1.Change
+	(*EventBatch)(nil),    // 5: stave.v1.EventBatch
+	(*WatchBookmark)(nil), // 6: stave.v1.WatchBookmark
+	(*WatchSnapshot)(nil), // 7: stave.v1.WatchSnapshot
+	(*WatchResponse)(nil), // 8: stave.v1.WatchResponse
+	(ObjectKind)(0),       // 9: stave.v1.ObjectKind
+	(*Incarnation)(nil),   // 10: stave.v1.Incarnation
+	(*Object)(nil),        // 11: stave.v1.Object
 }
 var file_stave_v1_watch_proto_depIdxs = []int32{
-	13, // 0: stave.v1.WatchFilter.kinds:type_name -> stave.v1.ObjectKind
-	14, // 1: stave.v1.WatchRequest.incarnation:type_name -> stave.v1.Incarnation
+	9,  // 0: stave.v1.WatchFilter.kinds:type_name -> stave.v1.ObjectKind
+	10, // 1: stave.v1.WatchRequest.incarnation:type_name -> stave.v1.Incarnation
 	1,  // 2: stave.v1.WatchRequest.filter:type_name -> stave.v1.WatchFilter
-	14, // 3: stave.v1.WatchHello.incarnation:type_name -> stave.v1.Incarnation
+	10, // 3: stave.v1.WatchHello.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 4: stave.v1.Change.type:type_name -> stave.v1.ChangeType
-	15, // 5: stave.v1.Change.before:type_name -> stave.v1.Object
-	15, // 6: stave.v1.Change.after:type_name -> stave.v1.Object
+	11, // 5: stave.v1.Change.before:type_name -> stave.v1.Object
+	11, // 6: stave.v1.Change.after:type_name -> stave.v1.Object
 	4,  // 7: stave.v1.EventBatch.changes:type_name -> stave.v1.Change
-	15, // 8: stave.v1.WatchSnapshot.rows:type_name -> stave.v1.Object
+	11, // 8: stave.v1.WatchSnapshot.rows:type_name -> stave.v1.Object
 	3,  // 9: stave.v1.WatchResponse.hello:type_name -> stave.v1.WatchHello
 	5,  // 10: stave.v1.WatchResponse.batch:type_name -> stave.v1.EventBatch
 	6,  // 11: stave.v1.WatchResponse.bookmark:type_name -> stave.v1.WatchBookmark
 	7,  // 12: stave.v1.WatchResponse.snapshot:type_name -> stave.v1.WatchSnapshot
 	8,  // 13: stave.v1.WatchResponse.more:type_name -> stave.v1.WatchResponse
-	10, // 14: stave.v1.WatchesRequest.controls:type_name -> stave.v1.WatchControl
-	2,  // 15: stave.v1.WatchControl.start:type_name -> stave.v1.WatchRequest
-	12, // 16: stave.v1.WatchesResponse.outputs:type_name -> stave.v1.WatchOutput
-	16, // 17: stave.v1.WatchOutput.error:type_name -> stave.v1.Error
-	2,  // 18: stave.v1.Watch.Watch:input_type -> stave.v1.WatchRequest
-	9,  // 19: stave.v1.Watch.Watches:input_type -> stave.v1.WatchesRequest
-	8,  // 20: stave.v1.Watch.Watch:output_type -> stave.v1.WatchResponse
-	11, // 21: stave.v1.Watch.Watches:output_type -> stave.v1.WatchesResponse
-	20, // [20:22] is the sub-list for method output_type
-	18, // [18:20] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	2,  // 14: stave.v1.Watch.Watch:input_type -> stave.v1.WatchRequest
+	8,  // 15: stave.v1.Watch.Watch:output_type -> stave.v1.WatchResponse
+	15, // [15:16] is the sub-list for method output_type
+	14, // [14:15] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_watch_proto_init() }
@@ -1128,7 +850,6 @@ func file_stave_v1_watch_proto_init() {
 	if File_stave_v1_watch_proto != nil {
 		return
 	}
-	file_stave_v1_errors_proto_init()
 	file_stave_v1_header_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_watch_proto_msgTypes[1].OneofWrappers = []any{}
@@ -1145,7 +866,7 @@ func file_stave_v1_watch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_watch_proto_rawDesc), len(file_stave_v1_watch_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,8 +19,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Watch_Watch_FullMethodName   = "/stave.v1.Watch/Watch"
-	Watch_Watches_FullMethodName = "/stave.v1.Watch/Watches"
+	Watch_Watch_FullMethodName = "/stave.v1.Watch/Watch"
 )
 
 // WatchClient is the client API for Watch service.
@@ -37,11 +36,6 @@ type WatchClient interface {
 	// the cluster was restored), BUSY (the caller is reading too slowly, and must resume from the
 	// last revision that it received).
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
-	// Watches multiplexes any number of watches on one stream. Each watch is authorized, limited and
-	// closed like a separate Watch call, and has its own flow control, so a watch that fails or is
-	// not read does not affect the others. Closing either direction of the stream cancels all its
-	// watches.
-	Watches(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WatchesRequest, WatchesResponse], error)
 }
 
 type watchClient struct {
@@ -71,19 +65,6 @@ func (c *watchClient) Watch(ctx context.Context, in *WatchRequest, opts ...grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Watch_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 
-func (c *watchClient) Watches(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WatchesRequest, WatchesResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Watch_ServiceDesc.Streams[1], Watch_Watches_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[WatchesRequest, WatchesResponse]{ClientStream: stream}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Watch_WatchesClient = grpc.BidiStreamingClient[WatchesRequest, WatchesResponse]
-
 // WatchServer is the server API for Watch service.
 // All implementations must embed UnimplementedWatchServer
 // for forward compatibility.
@@ -98,11 +79,6 @@ type WatchServer interface {
 	// the cluster was restored), BUSY (the caller is reading too slowly, and must resume from the
 	// last revision that it received).
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
-	// Watches multiplexes any number of watches on one stream. Each watch is authorized, limited and
-	// closed like a separate Watch call, and has its own flow control, so a watch that fails or is
-	// not read does not affect the others. Closing either direction of the stream cancels all its
-	// watches.
-	Watches(grpc.BidiStreamingServer[WatchesRequest, WatchesResponse]) error
 	mustEmbedUnimplementedWatchServer()
 }
 
@@ -115,9 +91,6 @@ type UnimplementedWatchServer struct{}
 
 func (UnimplementedWatchServer) Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error {
 	return status.Error(codes.Unimplemented, "method Watch not implemented")
-}
-func (UnimplementedWatchServer) Watches(grpc.BidiStreamingServer[WatchesRequest, WatchesResponse]) error {
-	return status.Error(codes.Unimplemented, "method Watches not implemented")
 }
 func (UnimplementedWatchServer) mustEmbedUnimplementedWatchServer() {}
 func (UnimplementedWatchServer) testEmbeddedByValue()               {}
@@ -151,13 +124,6 @@ func _Watch_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Watch_WatchServer = grpc.ServerStreamingServer[WatchResponse]
 
-func _Watch_Watches_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(WatchServer).Watches(&grpc.GenericServerStream[WatchesRequest, WatchesResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Watch_WatchesServer = grpc.BidiStreamingServer[WatchesRequest, WatchesResponse]
-
 // Watch_ServiceDesc is the grpc.ServiceDesc for Watch service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -170,12 +136,6 @@ var Watch_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "Watch",
 			Handler:       _Watch_Watch_Handler,
 			ServerStreams: true,
-		},
-		{
-			StreamName:    "Watches",
-			Handler:       _Watch_Watches_Handler,
-			ServerStreams: true,
-			ClientStreams: true,
 		},
 	},
 	Metadata: "stave/v1/watch.proto",

@@ -66,6 +66,8 @@ func callOf(ctx context.Context) *Call { return server.CallOf(ctx).Meter.(*Call)
 
 func (c *Call) isUnary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
 
+func (c *Call) isWatch() bool { return c.Method == pb.Watch_Watch_FullMethodName }
+
 // hold keeps the call's memory charged until release is called. It returns false if the stream is
 // already closed.
 func (c *Call) hold() bool {
@@ -78,8 +80,12 @@ func (c *Call) hold() bool {
 }
 
 func (c *Call) release() {
-	if c.holders.Add(-1) == 0 {
-		c.memory.Release()
+	if c.holders.Add(-1) > 0 {
+		return
+	}
+	c.memory.Release()
+	if c.isWatch() {
+		c.conn.watches.Add(-1)
 	}
 }
 
@@ -150,17 +156,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 		return s.tapHosted(ctx, c)
 	}
 
-	size := int64(streamBytes)
-	priority := admission.Normal
-	switch {
-	case c.isUnary():
-		size = callBytes
-	case c.Method == pb.Watch_Watch_FullMethodName, c.Method == pb.Watch_Watches_FullMethodName,
-		c.Method == healthpb.Health_Watch_FullMethodName:
-		priority = admission.Low
-	}
-
-	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {
+	if err := s.admitStream(c, headerSize(info.Header)); err != nil {
 		err = s.handlers.StatusError(err)
 		if _, own := s.methods[c.Method]; own { // unknown method names would make the metric's cardinality unbounded
 			s.metrics.count(c.Method, err)
@@ -170,6 +166,25 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 
 	c.conn.open(c)
 	return server.WithCall(ctx, &c.Call), nil
+}
+
+// admitStream charges for a new gRPC call and its headers, and enforces the connection's limit on watches.
+func (s *Server) admitStream(c *Call, headers int64) error {
+	if c.isWatch() && c.conn.watches.Load() >= maxWatches {
+		s.handlers.Rejected("connection_watches")()
+		return server.Busy(maxWatches,
+			"this connection has reached the limit of %d watches: close some, or use another client", maxWatches)
+	}
+
+	size := int64(streamBytes)
+	priority := admission.Normal
+	switch {
+	case c.isUnary():
+		size = callBytes
+	case c.isWatch(), c.Method == healthpb.Health_Watch_FullMethodName:
+		priority = admission.Low
+	}
+	return s.admit(c, c.conn.socket, c.conn.anonymous, size+headers, priority)
 }
 
 // tapHosted admits a call to a service registered by the embedding application.
@@ -209,7 +224,7 @@ const (
 	// abandoned a stream still responds to gRPC pings.
 	//
 	// A peer makes progress when it reads a whole message or a quarter of its flow control window
-	// (usually 16 KiB, but 1 MiB for the Go client), whichever is larger. A peer that keeps making
+	// (usually 16 KiB, but 512 KiB for the Go client), whichever is larger. A peer that keeps making
 	// progress is never disconnected, no matter how long the response takes. After a stream is
 	// closed, gRPC buffers the last message or two until the peer reads them or disconnects.
 	StallTimeout = time.Minute

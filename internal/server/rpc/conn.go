@@ -55,7 +55,7 @@ type meteredConn struct {
 	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
 	anonymous *admission.Budget
 	socket    *admission.Conn // nil for the gateway
-	watches   atomic.Int32    // number of open watches
+	watches   atomic.Int32    // number of watches whose stream or handler is open
 
 	// Only gRPC's reading goroutine uses these fields. A single Read never spans two frames.
 	// Therefore, when gRPC calls the tap handler, m.headers is the header of the frame that opened
@@ -107,6 +107,10 @@ func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStr
 func (m *meteredConn) open(c *Call) {
 	if m.headers.endsStream() {
 		c.in.finish()
+	}
+
+	if c.isWatch() {
+		m.watches.Add(1)
 	}
 
 	c.holders.Store(1)

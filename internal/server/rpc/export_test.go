@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -13,15 +12,14 @@ import (
 )
 
 const (
-	CallBytes        = callBytes
-	ConnectionBytes  = connectionBytes
-	MaxFrameBytes    = maxFrameBytes
-	MaxStreams       = maxStreams
-	MaxWatchControls = maxWatchControls
-	MessageValues    = messageValues
-	PollInterval     = pollInterval
-	SharedWait       = sharedWait
-	SmallResponse    = smallResponse
+	CallBytes       = callBytes
+	ConnectionBytes = connectionBytes
+	MaxFrameBytes   = maxFrameBytes
+	MaxWatches      = maxWatches
+	MessageValues   = messageValues
+	PollInterval    = pollInterval
+	SharedWait      = sharedWait
+	SmallResponse   = smallResponse
 )
 
 var (
@@ -56,7 +54,5 @@ func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, erro
 }
 
 func (c *Call) CheckStalled(waited time.Duration) error { return c.checkStalled(waited) }
-
-func (c *Call) Watches() *atomic.Int32 { return &c.conn.watches }
 
 func (s *Server) CloseConnections() { s.grpc.Stop() }

@@ -10,7 +10,6 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/proto"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
@@ -166,23 +165,13 @@ func (s *Server) interceptStream(
 	return err
 }
 
-// serveStream authenticates the caller, enforces the connection's limit on watches, and runs the handler.
+// serveStream authenticates the caller and runs the handler.
 func (s *Server) serveStream(srv any, stream *authorizedStream, handler grpc.StreamHandler) error {
 	c := stream.call
 	defer c.stopScan()
 
 	if err := s.authenticate(stream.Context(), c); err != nil {
 		return err
-	}
-
-	if c.Method == pb.Watch_Watch_FullMethodName {
-		watches := c.conn.watches.Add(1)
-		defer c.conn.watches.Add(-1)
-		if watches > maxStreams {
-			s.handlers.Rejected("connection_watches")()
-			return server.Busy(maxStreams,
-				"this connection has reached the limit of %d watches: close some, or use another client", maxStreams)
-		}
 	}
 	return handler(srv, stream)
 }

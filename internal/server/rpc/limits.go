@@ -4,9 +4,11 @@ package rpc
 const (
 	// HeaderBytes limits the size of the headers of a gRPC or HTTP request.
 	HeaderBytes = 64 << 10
-	// maxStreams limits the number of gRPC streams per connection. It also limits the number of
-	// watches per connection, whether or not they share streams.
-	maxStreams = 16_384
+	// maxWatches limits the number of watches per connection.
+	maxWatches = 16_384
+	// maxStreams limits the number of gRPC streams per connection. A client waits at this limit, so it must
+	// leave room for other calls when the watches are at theirs.
+	maxStreams = 2 * maxWatches
 	// messageBytes limits the size of a gRPC message.
 	messageBytes = 4 << 20
 	// messageValues limits the number of messages nested in a gRPC message. An empty message takes

@@ -2,9 +2,11 @@ package rpc_test
 
 import (
 	"bytes"
+	"context"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
@@ -73,6 +75,48 @@ func TestLimits_Headers(t *testing.T) {
 		if _, err := s.Cluster.Status(ctx, &pb.StatusRequest{}); err == nil ||
 			!strings.Contains(err.Error(), "header list size") {
 			t.Errorf("a call with oversized headers returned %v, want a header size error", err)
+		}
+	})
+}
+
+// A connection that has all the watches that it may have still serves other calls.
+func TestLimits_WatchesPerConnection(t *testing.T) {
+	testkit.FullOnly(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := testserver.NewNode(t, func(c *testserver.Config) { c.RequestBytes = 4 << 30 })
+		watch := func(ctx context.Context) error {
+			_, err := testkit.Must(s.Watch.Watch(ctx, &pb.WatchRequest{}))(t).Recv()
+			return err
+		}
+
+		first, closeFirst := context.WithCancel(t.Context())
+		testkit.NoError(t, watch(first))
+		for range rpc.MaxWatches - 1 {
+			testkit.NoError(t, watch(t.Context()))
+		}
+		_ = wantCode(t, watch(s.Ctx()), catalog.ErrBusy)
+		testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+
+		closeFirst()
+		synctest.Wait()
+		testkit.NoError(t, watch(s.Ctx()))
+	})
+}
+
+// A watch that the server closes during its snapshot must stop, and thereby release the old rows,
+// although its stream stays blocked.
+func TestLimits_WatchReleasesPinnedState(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
+		unread := pb.NewWatchClient(s.DialFixed())
+		for range 4 {
+			s.Fill(70) // 7 MB
+			testkit.Must(unread.Watch(t.Context(), &pb.WatchRequest{Snapshot: true}))(t)
+			time.Sleep(2 * rpc.PollInterval)
+		}
+		if n := len(s.Srv.API.Calls()); n == 0 || n > 3 {
+			t.Errorf("%d watches are running, want 1 to 3, because the oldest of 4 must stop", n)
 		}
 	})
 }

@@ -103,11 +103,13 @@ func TestScan_OtherCallsDoNotWait(t *testing.T) {
 			slots <- struct{}{}
 		}
 
-		c := newMuxClient(s.Ctx(), t, s.Watch)
-		c.start(1, &pb.WatchRequest{BeforeValues: true, Filter: &pb.WatchFilter{KeyPrefix: "k"}})
+		request := &pb.WatchRequest{BeforeValues: true, Filter: &pb.WatchFilter{KeyPrefix: "k"}}
+		watch := testkit.Must(s.Watch.Watch(s.Ctx(), request))(t)
+		testkit.Must(watch.Recv())(t)
 		for range server.FreeWork / 8 { // twice the free work, because converting a row counts as 16
 			s.Put("k")
-			c.event(1)
+			for testkit.Must(watch.Recv())(t).GetBatch() == nil { // skip bookmarks
+			}
 			synctest.Wait()
 		}
 

@@ -21,7 +21,6 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/test/bufconn"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
@@ -119,9 +118,6 @@ func (s *Server) Handlers() *server.Server { return s.handlers }
 // register registers the node's own services, and then those of the embedding application.
 func (s *Server) register(hosted func(grpc.ServiceRegistrar)) error {
 	s.handlers.Register(func(d *grpc.ServiceDesc, impl any) {
-		if d == &pb.Watch_ServiceDesc {
-			impl = &watchService{WatchServer: impl.(pb.WatchServer), Server: s}
-		}
 		s.grpc.RegisterService(s.withAdmission(*d), impl)
 	})
 

@@ -18,7 +18,6 @@ import (
 var exemptions = map[string]string{
 	"Cluster/Commands":      "carries Client.Do",
 	"Cluster/Reads":         "carries the Go client's reads of single objects",
-	"Watch/Watches":         "carries the Go client's watches",
 	"Cluster/Diagnostics":   "describes one node, sick or not, and would profile the whole simulation",
 	"Client.Invoke":         "carries every unary RPC through the Go client",
 	"Client.NewStream":      "carries every streaming RPC through the Go client",

@@ -11,8 +11,11 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/stavedb/stave"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // total returns the sum of a counter or gauge over all nodes. If method is not empty, it includes
@@ -74,7 +77,7 @@ func wantKeys(t *testing.T, w *client.Watcher, n int) {
 	}
 }
 
-func TestCluster_WatchesShareStream(t *testing.T) {
+func TestCluster_WatchesFailIndividually(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -108,12 +111,6 @@ func TestCluster_WatchesShareStream(t *testing.T) {
 		if n := c.total("stave_server_watches", ""); n != 2 {
 			t.Errorf("the nodes serve %v watches, want 2", n)
 		}
-
-		_ = cl.Close()
-		time.Sleep(time.Second)
-		if n := c.total("stave_server_requests_total", "Watch/Watches"); n != 3 {
-			t.Errorf("%v streams were used, want a shared one, one for the large request and one for the metadata", n)
-		}
 	})
 }
 
@@ -125,7 +122,7 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 		c := newCluster(t)
 		cl := c.client()
 		writer := c.client(client.WithTimeout(time.Minute))
-		const keys, size, each = 150, 4000, 5
+		const keys, size, each = 150, 60_000, 5
 		var unread []*client.Watcher
 		var readers sync.WaitGroup
 		for range each {
@@ -164,5 +161,61 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 			c.Restart(id)
 		}
 		readers.Wait()
+	})
+}
+
+// Watches that fill the client's share of the request budget, and are not read, leave room for its other calls.
+func TestCluster_WatchesDoNotStarveCalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, func(cfg *stave.Config) { cfg.MemoryBytes = 256 << 20 })
+		c.net.SetLatency(time.Millisecond)
+		cl := c.client()
+		putKeys(t, cl, 0, 1, 1)
+
+		const watches = 3000
+		for range watches {
+			o := client.WatchOptions{From: catalog.Some[catalog.Revision](0), Filter: client.WatchFilter{KeyPrefix: "k"}}
+			testkit.Must(cl.Watch(t.Context(), o))(t)
+		}
+
+		for i := range 20 {
+			start := time.Now()
+			putKeys(t, cl, i, i+1, 1)
+			_, _, getErr := cl.Get(t.Context(), "k0")
+			_, statusErr := pb.NewClusterClient(cl).Status(t.Context(), &pb.StatusRequest{})
+			if err := errors.Join(getErr, statusErr); err != nil || time.Since(start) > 100*time.Millisecond {
+				t.Fatalf("three calls returned %v after %s, want success within 100ms", err, time.Since(start))
+			}
+		}
+
+		synctest.Wait()
+		if n := c.total("stave_server_watches", ""); n < 800 || n >= watches {
+			t.Errorf("the nodes serve %v watches, want their budgets to be full", n)
+		}
+	})
+}
+
+// The stream window limits what an unread watch buffers, but must not make a distant client slow.
+func TestCluster_DistantWatchCatchesUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		cl := c.client()
+		const keys, size, bitsPerSecond = 100, 100_000, 100_000_000
+		putKeys(t, cl, 0, keys, size)
+		for _, id := range c.IDs() {
+			// A delay in the other direction would make the network's own buffer the limit.
+			c.net.Delay("client", id, 100*time.Millisecond)
+			c.net.Throttle(id, "client", bitsPerSecond)
+		}
+
+		start := time.Now()
+		o := client.WatchOptions{From: catalog.Some[catalog.Revision](0), Filter: client.WatchFilter{KeyPrefix: "k"}}
+		wantKeys(t, testkit.Must(cl.Watch(t.Context(), o))(t), keys)
+		transferTime := keys * size * 8 * time.Second / bitsPerSecond
+		if took := time.Since(start); took > transferTime*5/4 {
+			t.Errorf("catching up took %s, but the link needs only %s", took, transferTime)
+		}
 	})
 }
