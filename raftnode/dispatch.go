@@ -19,27 +19,30 @@ type dispatcher struct {
 
 // submit implements Node.Submit.
 func (d *dispatcher) submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
-	o := d.submitPublic(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
+	o := d.beginPublic(ctx, []Submission{{Envelope: env, Command: cmd}})()[0]
 	return o.Result, o.Err
 }
 
-// submitPublic implements Node.SubmitAll.
-func (d *dispatcher) submitPublic(ctx context.Context, list []Submission) []Outcome {
+// beginPublic implements Node.Begin.
+func (d *dispatcher) beginPublic(ctx context.Context, list []Submission) func() []Outcome {
 	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
 	if !slices.ContainsFunc(list, rejected) {
-		return d.submitAll(ctx, list)
+		return d.begin(ctx, list)
 	}
 
-	submitted := d.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
-	out := make([]Outcome, len(list))
-	for i, s := range list {
-		out[i].Err = checkPublic(s.Envelope, s.Command)
-		if out[i].Err == nil {
-			out[i] = submitted[0]
-			submitted = submitted[1:]
+	wait := d.begin(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
+	return func() []Outcome {
+		submitted := wait()
+		out := make([]Outcome, len(list))
+		for i, s := range list {
+			out[i].Err = checkPublic(s.Envelope, s.Command)
+			if out[i].Err == nil {
+				out[i] = submitted[0]
+				submitted = submitted[1:]
+			}
 		}
+		return out
 	}
-	return out
 }
 
 // submitInternal is like Submit, but for the node's internal commands.
@@ -50,11 +53,16 @@ func (d *dispatcher) submitInternal(ctx context.Context, cmd catalog.Command) (c
 
 // submitAll is like SubmitAll, but skips checkPublic.
 func (d *dispatcher) submitAll(ctx context.Context, list []Submission) []Outcome {
+	return d.begin(ctx, list)()
+}
+
+// begin is like Node.Begin, but skips checkPublic.
+func (d *dispatcher) begin(ctx context.Context, list []Submission) func() []Outcome {
 	if l := d.role.currentLeadership(); l != nil {
-		return d.proposer.submitLocal(ctx, l, list)
+		return d.proposer.begin(ctx, l, list, 0)
 	}
 	if err := d.replica.Err(); err != nil {
-		return failAll(len(list), err)
+		return known(failAll(len(list), err))
 	}
-	return d.forward(ctx, list)
+	return func() []Outcome { return d.forward(ctx, list) }
 }

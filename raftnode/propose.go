@@ -46,7 +46,14 @@ type Outcome struct {
 // proposed and fail with the same error. The whole batch counts toward the account of its first
 // command; see state.Envelope.Account.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
-	return n.dispatcher.submitPublic(ctx, list)
+	return n.Begin(ctx, list)()
+}
+
+// Begin is like SubmitAll, but in two steps, so that one goroutine can have several batches in flight. On the
+// leader, it queues the commands and returns. On other nodes, they are forwarded by the wait function. The
+// caller must call that function exactly once, and must not modify list until it has returned.
+func (n *Node) Begin(ctx context.Context, list []Submission) (wait func() []Outcome) {
+	return n.dispatcher.beginPublic(ctx, list)
 }
 
 // proposer executes commands on the leader. The caller provides the leadership, so that a decision from
@@ -66,8 +73,13 @@ func (p *proposer) submitLocal(ctx context.Context, l *leadership, list []Submis
 // submit is like submitLocal, but charges the overhead to Config.MaxInFlightBytes in addition to the size of
 // the commands.
 func (p *proposer) submit(ctx context.Context, l *leadership, list []Submission, overhead int64) []Outcome {
+	return p.begin(ctx, l, list, overhead)()
+}
+
+// begin queues commands, and returns a function that waits for their outcomes.
+func (p *proposer) begin(ctx context.Context, l *leadership, list []Submission, overhead int64) func() []Outcome {
 	if ctx.Err() != nil {
-		return failAll(len(list), outcomeUnknown("propose", context.Cause(ctx)))
+		return known(failAll(len(list), outcomeUnknown("propose", context.Cause(ctx))))
 	}
 
 	out := make([]Outcome, len(list))
@@ -82,7 +94,7 @@ func (p *proposer) submit(ctx context.Context, l *leadership, list []Submission,
 
 	valid := c.commands
 	if len(valid) == 0 {
-		return out
+		return known(out)
 	}
 
 	key := p.queueOf(list[valid[0].index:])
@@ -96,10 +108,17 @@ func (p *proposer) submit(ctx context.Context, l *leadership, list []Submission,
 		copy(out[first:], failAll(len(list)-first, p.callError(err)))
 	}
 	if queued == 0 {
-		return out
+		return known(out)
 	}
+	return func() []Outcome { return p.collect(ctx, l, c, out) }
+}
 
-	err = p.wait(ctx, l, c)
+// known returns the wait function of a batch that has already ended.
+func known(out []Outcome) func() []Outcome { return func() []Outcome { return out } }
+
+// collect waits for a queued call, and adds the outcomes of its commands to out.
+func (p *proposer) collect(ctx context.Context, l *leadership, c *call, out []Outcome) []Outcome {
+	err := p.wait(ctx, l, c)
 	for _, index := range c.dropped {
 		out[index].Err = errDropped
 	}

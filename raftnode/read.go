@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -20,6 +21,7 @@ type Consistency struct {
 	revision       catalog.Revision
 	inc            catalog.Opt[catalog.Incarnation]
 	administrative bool
+	abort          <-chan struct{} // see Prompt
 }
 
 type consistencyKind uint8
@@ -53,6 +55,14 @@ func (c Consistency) In(inc catalog.Incarnation) Consistency {
 // cluster, but not to serve applications, which would take the empty state for their data.
 func (c Consistency) Administrative() Consistency {
 	c.administrative = true
+	return c
+}
+
+// Prompt returns a copy of c with which a linearizable read makes a single attempt. It fails with ErrUnavailable
+// after two election timeouts at the latest, or when abort, which must not be nil, is closed. Concurrent
+// readers share the timer, because a context with a timeout for each would cost more than the read.
+func (c Consistency) Prompt(abort <-chan struct{}) Consistency {
+	c.abort = abort
 	return c
 }
 
@@ -132,8 +142,12 @@ func (r *reader) read(ctx context.Context, consistency Consistency) (*state.Stat
 			err = r.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)",
 				consistency.revision, r.fsm.State().Revision()), err)
 		}
-	default:
-		st, err = r.readLinearizable(ctx)
+	case kindLinearizable:
+		if consistency.abort != nil {
+			st, err = r.readPromptly(ctx, consistency.abort)
+		} else {
+			st, err = r.readLinearizable(ctx)
+		}
 	}
 
 	if err != nil {
@@ -167,6 +181,41 @@ func (r *reader) readLinearizable(ctx context.Context) (*state.State, error) {
 		return st, nil
 	}
 }
+
+// readPromptly implements Consistency.Prompt.
+func (r *reader) readPromptly(ctx context.Context, abort <-chan struct{}) (*state.State, error) {
+	round, err := r.rounds.enter(true)
+	if err != nil {
+		return nil, err
+	}
+
+	select {
+	case <-round.done:
+	case <-round.late:
+		return nil, errNotPrompt
+	case <-abort:
+		return nil, errNotPrompt
+	case <-ctx.Done():
+		return nil, errNotPrompt
+	}
+	if round.err != nil {
+		return nil, errNotPrompt
+	}
+
+	if r.fsm.Index() < round.index {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.replica.ElectionTimeout())
+		defer cancel()
+	}
+	st, err := r.awaitIndex(ctx, round.index)
+	if err != nil {
+		return nil, err
+	}
+	r.markUpToDate(st, round.started)
+	return st, nil
+}
+
+var errNotPrompt = unavailable("read: leadership was not confirmed in time")
 
 // leaderIndex requests a read index from the leader on behalf of all waiting readers.
 func (r *reader) leaderIndex() (uint64, error) {
@@ -228,29 +277,24 @@ type readRounds struct {
 }
 
 type readRound struct {
-	done  chan struct{}
-	index uint64
-	err   error
+	done    chan struct{} // closed once the next three fields are set
+	started time.Time
+	index   uint64
+	err     error
+
+	// These fields are for the readers of Consistency.Prompt.
+	prompt atomic.Int32  // their number
+	late   chan struct{} // closed by the timer, an election timeout after the first of them has entered
+	timer  *time.Timer
 }
 
 // join waits for a round that starts after join is called, and returns that round's read index. The
 // index covers every write that was acknowledged before the call.
 func (r *readRounds) join(ctx context.Context) (uint64, error) {
-	r.mu.Lock()
-	if r.mu.next == nil {
-		r.mu.next = &readRound{done: make(chan struct{})}
+	own, err := r.enter(false)
+	if err != nil {
+		return 0, err
 	}
-
-	own := r.mu.next
-	if !r.mu.running {
-		r.mu.running = true
-		if !r.replica.Go(r.run) {
-			r.mu.running = false
-			r.mu.Unlock()
-			return 0, ErrClosed
-		}
-	}
-	r.mu.Unlock()
 
 	select {
 	case <-own.done:
@@ -260,19 +304,49 @@ func (r *readRounds) join(ctx context.Context) (uint64, error) {
 	}
 }
 
+// enter returns a round that has not started yet.
+func (r *readRounds) enter(prompt bool) (*readRound, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if !r.mu.running && !r.replica.Go(r.run) {
+		return nil, ErrClosed
+	}
+	r.mu.running = true
+
+	if r.mu.next == nil {
+		r.mu.next = &readRound{done: make(chan struct{})}
+	}
+	round := r.mu.next
+	if prompt && round.prompt.Add(1) == 1 {
+		round.late = make(chan struct{})
+		round.timer = time.AfterFunc(r.replica.ElectionTimeout(), func() { close(round.late) })
+	}
+	return round, nil
+}
+
 // run executes rounds until no readers are waiting.
 func (r *readRounds) run() {
 	for {
 		r.mu.Lock()
 		cur := r.mu.next
-		r.mu.next = nil
+		r.mu.running = cur != nil
+		r.mu.Unlock()
 		if cur == nil {
-			r.mu.running = false
-			r.mu.Unlock()
 			return
 		}
+
+		// Prompt readers are goroutines of this process, and the previous round has just woken them.
+		latency.Gather(func() int { return int(cur.prompt.Load()) })
+		r.mu.Lock()
+		r.mu.next = nil
 		r.mu.Unlock()
+
+		cur.started = time.Now()
 		cur.index, cur.err = r.fetchIndex()
+		if cur.timer != nil {
+			cur.timer.Stop()
+		}
 		close(cur.done)
 	}
 }
