@@ -39,10 +39,9 @@ type sequencedCommand struct {
 // Field numbers of the messages that are assembled from encoded parts.
 const (
 	// pb.CommandsRequest
-	fieldClientID  = 1
-	fieldAck       = 2
-	fieldCommands  = 3
-	fieldUnordered = 4
+	fieldClientID = 1
+	fieldAck      = 2
+	fieldCommands = 3
 
 	// pb.SequencedCommand
 	fieldSequence       = 1
@@ -133,7 +132,6 @@ func (s commandStream) send(list []*batchedCall[sequencedCommand, *pb.CommandOut
 	b := make([]byte, 0, size+(len(list)+2)*framingBytes)
 	b = appendVarint(b, fieldClientID, uint64(s.reg.id))
 	b = appendVarint(b, fieldAck, s.reg.watermark())
-	b = appendVarint(b, fieldUnordered, 1) // concurrent calls have no order
 
 	now := time.Now()
 	var scratch [framingBytes]byte

@@ -185,20 +185,22 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		s.OK(ann.Grant("bob admin shop"))
 		c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 		m := &pb.CommandsRequest{}
-		for range server.MessageCommands - 1 { // the responses to these commands fill the flow control window
+		for range server.MessageCommands { // the responses to these commands fill the flow control window
 			m.Commands = append(m.Commands, &pb.SequencedCommand{
 				Command: testwire.Command(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
 			})
 		}
 
-		m.Commands = append(m.Commands, &pb.SequencedCommand{
-			Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"}),
-		})
-		s.OK(c.Send(m))
+		const fillers = 3
+		for range fillers {
+			s.OK(c.Send(m))
+		}
+		create := &pb.SequencedCommand{Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"})}
+		s.OK(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{create}}))
 		time.Sleep(time.Second)
 		s.OK(ann.Revoke("bob admin shop"))
 		var last *pb.CommandOutcome
-		for n := 0; n < server.MessageCommands; {
+		for n := 0; n <= fillers*server.MessageCommands; {
 			out := testkit.Must(c.Recv())(t).GetOutcomes()
 			n += len(out)
 			last = out[len(out)-1]

@@ -88,7 +88,7 @@ func (s *Server) Authenticate(c *Caller) (*catalog.Principal, error) {
 // isMember reports whether the caller has the certificate of a current member or of this node. This
 // node's certificate is accepted separately because the node may not know any members yet.
 func (s *Server) isMember(c *Caller) bool {
-	return slices.Contains(c.Nodes, s.id) || slices.ContainsFunc(c.Nodes, s.node.HasMember)
+	return s.isSelf(c) || slices.ContainsFunc(c.Nodes, s.node.HasMember)
 }
 
 // hasToken reports whether one of a principal's unexpired tokens has the given hash.
@@ -303,13 +303,9 @@ func (s *Server) basisOf(st *state.State, c *Caller) raftnode.Caller {
 // confirmWithoutRead reports whether the stored authorization of a call stands. It returns false if
 // only the latest state can tell.
 func (s *Server) confirmWithoutRead(ctx context.Context, c *Call, needed confirmation) (bool, error) {
-	// The leader accepts nothing from a removed node, so this node's own certificate cannot be outdated.
-	isSelf := slices.Contains(c.Nodes, s.id)
 	switch {
-	case needed == confirmNothing, isSelf:
+	case needed == confirmNothing, s.isSelf(&c.Caller):
 		return true, nil
-	case needed == confirmInLog:
-		return s.node.Leads(), nil // see commandAccessState
 	case needed == confirmByRead:
 		return false, nil
 	}
@@ -395,12 +391,19 @@ func (s *Server) latestAccessState(ctx context.Context) (*state.State, error) {
 // commandAccessState returns the state in which to authorize commands. The leader saves a round trip:
 // the state machine catches a revocation that it has missed, and if it has missed the removal of a member,
 // it has been replaced and cannot commit.
-func (s *Server) commandAccessState(ctx context.Context) (*state.State, error) {
-	if st := s.node.State(); s.node.Leads() && s.node.HasAge(st) {
-		return st, nil
+func (s *Server) commandAccessState(ctx context.Context, c *Caller) (*state.State, error) {
+	if s.isSelf(c) || s.leadsWithAge() {
+		return s.node.State(), nil
 	}
 	return s.latestAccessState(ctx)
 }
+
+// leadsWithAge reports whether this node is the leader, and its state has all changes from before its start.
+func (s *Server) leadsWithAge() bool { return s.node.Leads() && s.node.HasAge(s.node.State()) }
+
+// isSelf reports whether the caller has this node's certificate. The leader accepts nothing from a removed
+// node, so that certificate cannot be outdated.
+func (s *Server) isSelf(c *Caller) bool { return slices.Contains(c.Nodes, s.id) }
 
 // reauthorize authorizes the request again, this time against the state that is used to build the
 // response.

@@ -59,7 +59,7 @@ type Call struct {
 	// contents.
 	operatorOnly bool
 	authorized   atomic.Pointer[authorization]
-	writing      atomic.Bool
+	writes       atomic.Int32 // see Writing
 	sub          atomic.Pointer[watch.Subscription]
 	// responseBytes is the memory that ChargeResponse has charged.
 	responseBytes int64
@@ -74,7 +74,7 @@ func (c *Call) basis() raftnode.Caller {
 }
 
 // Writing reports whether a write on the stream has been submitted but has no response yet.
-func (c *Call) Writing() bool { return c.writing.Load() }
+func (c *Call) Writing() bool { return c.writes.Load() > 0 }
 
 // Subscription returns the subscription of a watch or feed, and nil for other calls.
 func (c *Call) Subscription() *watch.Subscription { return c.sub.Load() }

@@ -3,443 +3,254 @@ package server
 import (
 	"context"
 	"errors"
-	"slices"
-	"sync"
+	"io"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/raftnode"
 )
 
 const (
 	// messageCommands limits the number of commands per message.
 	messageCommands = 4096
-	// minCommandBytes is the minimum size that a command counts as, even if it is smaller. It
-	// limits a batch to 1024 commands.
-	minCommandBytes = 512
-	goroutineBytes  = 32 << 10
+	// goroutineBytes is the charge for a batch that needs a goroutine.
+	goroutineBytes = 32 << 10
+	// windowBatches is the number of batches that fit in the window, however small they are.
+	windowBatches = 64
 )
 
-var (
-	// batchBytes limits the size of a batch, so that a follower can forward the batch in one message.
-	batchBytes = knob.New("server.batchBytes", 1024*minCommandBytes, 1)
-	// queueBytes limits the total size of the items that a stream buffers before it stops reading.
-	queueBytes = knob.New("server.queueBytes", 4<<20, 1)
-	// maxStreamBatches limits the unordered batches that a stream has in flight. Each batch after the
-	// first is charged goroutineBytes.
-	maxStreamBatches = knob.New("server.maxStreamBatches", 64, 1)
-	// maxStreamBytes limits the total size of those batches. A larger backlog must wait on the stream,
-	// where its timeout has not started and its permissions have not been checked yet.
-	maxStreamBytes = knob.New("server.maxStreamBytes", 2<<20, 1)
-)
+// commandWindow limits the charged memory of the batches that a stream has in flight. A larger backlog waits
+// in gRPC's flow control, where its timeout has not started and its permissions have not been checked yet.
+var commandWindow = knob.New[int64]("server.commandWindow", 8<<20, windowBatches)
 
-// queuedCommand is a command that was received on a stream. If the command was rejected, err is
-// set.
-type queuedCommand struct {
-	sequence uint64
-	sub      raftnode.Submission
-	size     int
-	err      error
-	req      wire.Request
-	// unordered is copied from the enclosing message.
-	unordered bool
-	// charged is the memory charged for the enclosing message. It is set only on the
-	// message's last command.
-	charged int64
-}
-
-// commandStream serves one Commands stream. Commands that arrive while no batch can start are submitted
-// together as the next batch. Only unordered batches are in flight at the same time.
+// commandStream serves one Commands stream. Each message is a batch. One goroutine receives the batches and
+// submits them, and the handler's goroutine sends their outcomes in the same order.
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	server *Server
 	call   *Call
-	// client is the client ID in the first message. Only the receive method uses it.
-	client catalog.Opt[uint64]
-	// running holds the batches that have no response yet, oldest first.
-	running      []*commandBatch
-	runningBytes int
+	client catalog.Opt[uint64] // the client ID in the first message; only the receiving goroutine uses it
+
+	window     *semaphore.Weighted
+	windowSize int64
+	submitted  chan *commandBatch // closed once end is set
+	end        error              // why nothing more is received, or nil if the client closed the stream
 }
 
-// commandBatch is a batch in flight.
+// commandBatch is a message whose commands are in flight.
 type commandBatch struct {
-	unordered bool
-	bytes     int
-	charged   int64         // the memory to release after the response
-	done      chan struct{} // closed once the fields below are set
-	response  *pb.CommandsResponse
-	end       error // closes the stream
+	message  pb.CommandsRequest
+	commands []command // parallel to message.Commands
+	charged  int64     // the memory to release after the response
+	weight   int64     // the batch's part of the window
+	finish   func() error
 }
 
 // Commands implements pb.ClusterServer.
 func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]) error {
-	ctx := stream.Context()
-	b := &commandStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(ctx)}
-	in := receive(ctx, s.Server, queueBytes.Get(), b.receive)
-	ctx, cancel := beforeDeadline(ctx)
-	defer cancel()
-	end := b.serve(ctx, in)
-	for len(b.running) > 0 {
-		err := b.respond()
-		if end == nil {
-			end = err
-		}
+	c := &commandStream{
+		BidiStreamingServer: stream, server: s.Server, call: CallOf(stream.Context()),
+		windowSize: commandWindow.Get() / windowBatches * windowBatches, submitted: make(chan *commandBatch, windowBatches),
 	}
-	return end
+	c.window = semaphore.NewWeighted(c.windowSize)
+	ctx, cancel := beforeDeadline(stream.Context())
+	defer cancel()
+
+	s.group.Go(func() {
+		defer close(c.submitted)
+		c.end = s.Recovering(c.call.Method, func() error { return c.submitAll(ctx) })
+	})
+	// The receiving goroutine exits only after the handler has returned. Its last batches must still be audited.
+	defer s.group.Go(func() {
+		for b := range c.submitted {
+			_ = b.finish() // a panic has been logged
+		}
+	})
+	return c.respondAll()
 }
 
-// serve starts batches and responds to them until the stream has to be closed.
-func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedCommand]) error {
-	var list []queuedCommand
+// submitAll receives and submits batches until the stream is closed.
+func (c *commandStream) submitAll(ctx context.Context) error {
 	for {
-		for len(list) > 0 {
-			n := batchSize(list)
-			if !b.start(ctx, list[:n:n]) {
-				break
-			}
-			list = list[n:]
+		b, err := c.receive()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if len(b.commands) == 0 {
+			continue
 		}
 
-		var oldest <-chan struct{}
-		if len(b.running) > 0 {
-			oldest = b.running[0].done
+		b.weight = min(max(b.charged, c.windowSize/windowBatches), c.windowSize)
+		if err := c.window.Acquire(c.Context(), b.weight); err != nil {
+			return err
 		}
 
-		waiting := in.waiting
-		if len(list) > 0 || !b.hasRoomForBatch() {
-			waiting = nil // the queue merges what arrives meanwhile
-		}
-
-		select {
-		case <-oldest:
-			if err := b.respond(); err != nil {
-				return err
-			}
-		case next, open := <-waiting:
-			list = next
-			if !open {
-				return in.end
-			}
-		case <-b.server.closing.Done():
+		// Count the batch first, so that a server that is stopping either waits for it or prevents it.
+		c.call.writes.Add(1)
+		if c.server.isClosing() {
+			c.call.writes.Add(-1)
 			return ClosingError()
 		}
+		c.submit(ctx, b)
+		c.submitted <- b
 	}
-}
-
-// hasRoomForBatch reports whether the batches in flight allow another one to start. An ordered batch
-// always runs alone.
-func (b *commandStream) hasRoomForBatch() bool {
-	if len(b.running) == 0 {
-		return true
-	}
-	return b.running[0].unordered && len(b.running) < maxStreamBatches.Get()
-}
-
-// start executes a batch in the background. It returns false if the batch has to wait for an earlier one.
-func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
-	hasOrdered := slices.ContainsFunc(list, func(c queuedCommand) bool { return !c.unordered })
-	batch := &commandBatch{unordered: !hasOrdered}
-	for i := range list {
-		batch.bytes += list[i].size
-		batch.charged += list[i].charged
-	}
-
-	if len(b.running) > 0 {
-		mayOverlap := batch.unordered && b.hasRoomForBatch()
-		if !mayOverlap || b.runningBytes+batch.bytes > maxStreamBytes.Get() {
-			return false
-		}
-		if err := b.call.Meter.Charge(goroutineBytes); err != nil {
-			return false
-		}
-		batch.charged += goroutineBytes
-	}
-
-	b.runningBytes += batch.bytes
-	batch.done = make(chan struct{})
-	b.running = append(b.running, batch)
-	// Set the flag before authorizing, because a permission may be revoked before the batch is
-	// submitted.
-	b.call.writing.Store(true)
-	b.server.group.Go(func() {
-		defer close(batch.done)
-		defer clear(list) // drop the references, because these commands will no longer be charged
-		batch.end = b.server.Recovering(b.call.Method, func() (end error) {
-			batch.response, end = b.execute(ctx, list)
-			return end
-		})
-	})
-	return true
-}
-
-// respond waits for the oldest batch and sends its response. An error closes the stream.
-func (b *commandStream) respond() error {
-	batch := b.running[0]
-	<-batch.done
-	b.running = slices.Delete(b.running, 0, 1)
-	b.runningBytes -= batch.bytes
-	err := batch.end
-	if batch.response != nil {
-		err = b.Send(batch.response)
-	}
-	if err != nil { // any later response would be mistaken for this one
-		for _, later := range b.running {
-			<-later.done
-		}
-		b.running = nil
-		return err
-	}
-
-	b.call.writing.Store(len(b.running) > 0)
-	b.call.Meter.Release(batch.charged)
-	return batch.end
-}
-
-// batchSize returns the number of leading commands in list that fit in one batch.
-func batchSize(list []queuedCommand) int {
-	size := list[0].size
-	for i := 1; i < len(list); i++ {
-		size += list[i].size
-		if size > batchBytes.Get() {
-			return i
-		}
-	}
-	return len(list)
 }
 
 // receive reads the next message and converts its commands. An invalid command is rejected
 // individually. A message that violates the stream protocol closes the stream.
-func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
-	m := &pb.CommandsRequest{}
+func (c *commandStream) receive() (*commandBatch, error) {
+	b := &commandBatch{}
+	m := &b.message
 	in := Batch{Message: m, Items: "commands", Limit: messageCommands}
-	if err := b.RecvMsg(&in); err != nil {
-		return nil, 0, err
+	if err := c.RecvMsg(&in); err != nil {
+		return nil, err
 	}
-	if b.client.Set && m.GetClientId() != b.client.V {
-		return nil, 0, Reject(catalog.ErrInvalidArgument,
-			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
+	if c.client.Set && m.GetClientId() != c.client.V {
+		return nil, Reject(catalog.ErrInvalidArgument,
+			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), c.client.V)
 	}
+	c.client = catalog.Some(m.GetClientId())
 
 	now := time.Now()
-	b.client = catalog.Some(m.GetClientId())
-	out = make([]queuedCommand, 0, len(m.GetCommands()))
-	for i, c := range m.GetCommands() {
-		item := queuedCommand{
-			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
-			unordered: m.GetUnordered(),
-		}
-		item.err = in.Failed[i]
-		if item.err == nil {
-			item.sub, item.err = b.newSubmission(m, c, item.req)
-			item.sub.Deadline = deadline.FromMillis(c.GetTimeoutMs(), now)
-		}
-
-		out = append(out, item)
-		size += item.size
-	}
-
-	if len(out) > 0 {
-		out[len(out)-1].charged = in.Charged
-	}
-	return out, size, nil
-}
-
-// newSubmission validates and converts req, which is the request of command c in message m.
-func (b *commandStream) newSubmission(
-	m *pb.CommandsRequest, c *pb.SequencedCommand, req wire.Request,
-) (raftnode.Submission, error) {
-	ref, err := wire.StreamRef(m, c)
-	if err != nil {
-		return raftnode.Submission{}, err
-	}
-	cmd, err := wire.CommandOf(req)
-	if err != nil {
-		return raftnode.Submission{}, err
-	}
-	return raftnode.Submission{Envelope: b.call.envelope(ref), Command: cmd}, nil
-}
-
-// execute submits the authorized commands of a batch, and returns what buildResponse returns.
-// Permissions are checked here rather than on receipt, because a client that does not read its
-// responses can keep commands queued for minutes.
-func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
-	dropExpired(list)
-
-	var st *state.State
-	serving, release, stateErr := b.server.startWrite(ctx)
-	if stateErr == nil {
-		defer release()
-		ctx = serving
-		st, stateErr = b.server.commandAccessState(ctx)
-	}
-
-	var access catalog.Opt[catalog.Revision]
-	if stateErr == nil {
-		access = b.server.basisOf(st, &b.call.Caller).Access
-	}
-
-	subs := make([]raftnode.Submission, 0, len(list))
-	for i := range list {
-		c := &list[i]
-		if c.err != nil {
-			continue
-		}
-		if stateErr != nil {
-			c.err = stateErr
+	b.charged = in.Charged
+	b.commands = make([]command, len(m.GetCommands()))
+	for i, item := range m.GetCommands() {
+		cmd := &b.commands[i]
+		cmd.Err = in.Failed[i]
+		if cmd.Err != nil {
 			continue
 		}
 
-		c.err = b.server.authorizeItem(st, &b.call.Caller, c.req)
-		if c.err == nil {
-			c.sub.Envelope.Access = access
-			subs = append(subs, c.sub)
+		cmd.req = wire.RequestOf(item.GetCommand())
+		cmd.deadline = deadline.FromMillis(item.GetTimeoutMs(), now)
+		cmd.ref, cmd.invalid = wire.StreamRef(m, item)
+		if cmd.invalid == nil {
+			cmd.cmd, cmd.invalid = wire.CommandOf(cmd.req)
 		}
 	}
-	if access.Set && len(subs) < len(list) {
-		b.confirmDenials(ctx, list, access)
-	}
-
-	bounded, cancel := context.WithTimeout(ctx, b.batchTimeout(list))
-	outcomes := b.server.node.SubmitAll(bounded, subs)
-	cancel()
-	b.server.metrics.commands.Add(float64(len(list)))
-	return b.buildResponse(list, outcomes)
+	return b, nil
 }
 
-// errExpired is the outcome of a command or read whose caller no longer waits.
-var errExpired = Reject(catalog.ErrRequestTimeOut,
-	"timeout_ms elapsed while the request was queued; retry with a longer timeout")
-
-// dropExpired fails the commands whose deadline has passed.
-func dropExpired(list []queuedCommand) {
-	now := time.Now()
-	for i := range list {
-		if c := &list[i]; c.err == nil && deadline.HasPassed(c.sub.Deadline, now) {
-			c.err = errExpired
-		}
+// submit starts executing a batch, and sets its finish function.
+func (c *commandStream) submit(ctx context.Context, b *commandBatch) {
+	s := c.server
+	s.metrics.commands.Add(float64(len(b.commands)))
+	ctx, cancel := context.WithTimeout(ctx, s.batchTimeout(b.commands))
+	complete := func(finish func()) error {
+		defer cancel()
+		return s.Recovering(c.call.Method, func() error {
+			finish()
+			return nil
+		})
 	}
+
+	// Any other node has to wait for the leader, which takes a goroutine. Without the memory for one, the
+	// stream's batches take turns.
+	if s.leadsWithAge() || c.call.Meter.Charge(goroutineBytes) != nil {
+		finish := s.execute(ctx, c.call, b.commands)
+		b.finish = func() error { return complete(finish) }
+		return
+	}
+
+	b.charged += goroutineBytes
+	done := make(chan error, 1)
+	s.group.Go(func() { done <- complete(func() { s.execute(ctx, c.call, b.commands)() }) })
+	b.finish = func() error { return <-done }
 }
 
-// batchTimeout returns how long the outcomes of a batch are needed. That of an ordered or audited command
-// is needed even if its caller has stopped waiting.
-func (b *commandStream) batchTimeout(list []queuedCommand) time.Duration {
-	limit := b.server.cfg.RequestTimeout
+// batchTimeout returns how long the outcomes of a batch are needed. That of an audited command is needed even
+// if its caller has stopped waiting.
+func (s *Server) batchTimeout(list []command) time.Duration {
+	limit := s.cfg.RequestTimeout
 	var latest time.Time
 	for i := range list {
 		c := &list[i]
-		if c.err != nil {
+		if c.Err != nil {
 			continue
 		}
-		if c.sub.Deadline.IsZero() || !c.unordered || isAudited(c.req) {
+		if c.deadline.IsZero() || isAudited(c.req) {
 			return limit
 		}
-		if c.sub.Deadline.After(latest) {
-			latest = c.sub.Deadline
+		if c.deadline.After(latest) {
+			latest = c.deadline
 		}
 	}
 	return min(time.Until(latest), limit)
 }
 
-// closesStream reports whether the command's error closes the stream. Neither BUSY nor one caller's
-// timeout does, because other callers share the stream.
-func (c *queuedCommand) closesStream(err error) bool {
-	if !raftnode.EndsBatch(err) || errors.Is(err, catalog.ErrBusy) {
-		return false
-	}
-	abandoned := c.unordered && deadline.HasPassed(c.sub.Deadline, time.Now())
-	return !abandoned
-}
-
-// confirmDenials makes the denials of a batch retryable unless the caller's permissions are still those
-// of the given version. A leader that is slow or has been replaced may have missed a grant.
-func (b *commandStream) confirmDenials(
-	ctx context.Context, list []queuedCommand, access catalog.Opt[catalog.Revision],
-) {
-	readLatest := sync.OnceValues(func() (*state.State, error) { return b.server.latestAccessState(ctx) })
-	for i := range list {
-		c := &list[i]
-		_, isHidden := errors.AsType[*hiddenError](c.err)
-		if !isHidden && !errors.Is(c.err, catalog.ErrAuthorization) {
-			continue
+// respondAll sends a response for each batch. A server that is stopping first finishes those in flight.
+func (c *commandStream) respondAll() error {
+	for {
+		var b *commandBatch
+		select {
+		case b = <-c.submitted:
+		case <-c.server.closing.Done():
+			if !c.call.Writing() {
+				return ClosingError()
+			}
+			b = <-c.submitted
+		}
+		if b == nil {
+			return c.end
 		}
 
-		latest, err := readLatest()
-		if err != nil {
-			c.err = b.server.wrapUnconfirmed(c.err)
-		} else if changed := latest.CheckAccess(state.Envelope{Actor: b.call.Name, Access: access}); changed != nil {
-			c.err = changed
+		if err := b.finish(); err != nil {
+			return err
 		}
+		if err := c.Send(c.server.buildResponse(b)); err != nil {
+			return err
+		}
+		c.call.writes.Add(-1)
+		c.call.Meter.Release(b.charged)
+		c.window.Release(b.weight)
 	}
 }
 
-// buildResponse returns the response to a batch, with outcomes in command order. It also returns
-// the first error, if any, that prevents further commands from being proposed on the stream.
-func (b *commandStream) buildResponse(
-	list []queuedCommand, outcomes []raftnode.Outcome,
-) (msg *pb.CommandsResponse, end error) {
-	msg = &pb.CommandsResponse{Outcomes: make([]*pb.CommandOutcome, len(list))}
+// buildResponse returns the response to a finished batch.
+func (s *Server) buildResponse(b *commandBatch) *pb.CommandsResponse {
+	msg := &pb.CommandsResponse{Outcomes: make([]*pb.CommandOutcome, len(b.commands))}
 	var highest catalog.Revision
-	for i := range list {
-		c := &list[i]
-		err := c.err
-		var result *catalog.Result
-		if err == nil { // only submitted commands have an outcome
-			o := &outcomes[0]
-			outcomes = outcomes[1:]
-			if wasExecuted(o) {
-				result = &o.Result
-				highest = max(highest, o.Result.Revision)
-			} else {
-				err = o.Err
-			}
+	for i := range b.commands {
+		c := &b.commands[i]
+		if c.wasExecuted() {
+			highest = max(highest, c.Result.Revision)
 		}
-
-		err = b.server.clientError(err)
-		if end == nil && c.closesStream(err) {
-			end = err
-		}
-		if c.req != nil {
-			why := err
-			if result != nil {
-				why = result.Err()
-			}
-			b.server.Audit(b.call, c.req, why)
-		}
-		msg.Outcomes[i] = wire.OutcomeToProto(c.sequence, result, err)
+		msg.Outcomes[i] = s.commandOutcome(b.message.GetCommands()[i].GetSequence(), c)
 	}
 
-	msg.Header = b.server.headerAt(highest)
-	return msg, end
+	msg.Header = s.header(s.node.State())
+	if highest != 0 { // this node may not have applied that revision yet
+		msg.Header.Revision = uint64(highest)
+	}
+	return msg
+}
+
+func (s *Server) commandOutcome(sequence uint64, c *command) *pb.CommandOutcome {
+	if c.wasExecuted() {
+		return wire.OutcomeToProto(sequence, &c.Result, nil)
+	}
+	return wire.OutcomeToProto(sequence, nil, s.clientError(c.Err))
 }
 
 // wasExecuted reports whether a command has a result, even if that result is a rejection.
 // A command was not executed if its result has no revision, or if the command was rejected because
 // of its client record.
-func wasExecuted(o *raftnode.Outcome) bool {
-	if o.Err == nil {
+func (c *command) wasExecuted() bool {
+	if c.Err == nil {
 		return true
 	}
-	switch o.Result.Rejection.Code {
+	switch c.Result.Rejection.Code {
 	case catalog.Done, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 		return false
 	}
-	return o.Result.Revision != 0 && !errors.Is(o.Result.Err(), catalog.ErrClientExpired)
-}
-
-// headerAt returns a response header for revision rev, which this node may not have applied yet. If
-// rev is 0, it uses the node's current revision.
-func (s *Server) headerAt(rev catalog.Revision) *pb.ResponseHeader {
-	h := s.header(s.node.State())
-	if rev != 0 {
-		h.Revision = uint64(rev)
-	}
-	return h
+	return c.Result.Revision != 0 && !errors.Is(c.Result.Err(), catalog.ErrClientExpired)
 }

@@ -38,7 +38,7 @@ func outcomes(t *testing.T, s pb.Cluster_CommandsClient, n int) []*pb.CommandOut
 	return out
 }
 
-// Commands on a stream are executed in order, and each has an outcome. A rejected or malformed
+// The commands of a message are executed in order, and each has an outcome. A rejected or malformed
 // command does not close the stream, and a retry gets the same result.
 func TestCommands_OrderAndOutcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -84,6 +84,9 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 					if o.GetSequence() != uint64(j+1) {
 						t.Fatalf("outcome at index %d has sequence %d, want outcomes in order", j, o.GetSequence())
 					}
+					if j%100 == 0 { // a new message
+						last = 0
+					}
 					if r := o.GetResult(); r != nil {
 						if r.GetRevision() <= last {
 							t.Fatalf("sequence %d has revision %d, want more than %d", j+1, r.GetRevision(), last)
@@ -109,8 +112,7 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 	})
 }
 
-// Without a leader, a node closes the command stream. The outcomes report that no command was
-// executed.
+// Without a leader, each command fails with an error that makes the client try another node.
 func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		cluster := testserver.Start(
@@ -141,12 +143,8 @@ func TestCommands_NoLeader(t *testing.T) {
 		for _, o := range outcomes(t, stream, 2) {
 			err := api.ErrorFromProto(o.GetError())
 			if !raftnode.EndsBatch(err) {
-				t.Errorf("outcome of sequence %d = %v, want an error that closes the stream", o.GetSequence(), err)
+				t.Errorf("outcome of sequence %d = %v, want a retryable error", o.GetSequence(), err)
 			}
-		}
-
-		if _, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
-			t.Errorf("Recv() error = %v, want the stream to fail", err)
 		}
 	})
 }

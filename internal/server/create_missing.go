@@ -10,7 +10,6 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // maxCreationWait limits the wait for an identical creation, whose caller may be throttled.
@@ -132,7 +131,7 @@ func (s *service) createInParts(ctx context.Context, cmd catalog.CreatePartition
 	for len(remaining) > 0 {
 		size = min(size, len(remaining))
 		cmd.Specs = remaining[:size]
-		res, err := s.propose(ctx, CallOf(ctx).envelope(wire.Ref{}), cmd)
+		res, err := s.propose(ctx, command{cmd: cmd, partOfCall: true})
 		done.revision = max(done.revision, res.Revision)
 		done.changed = done.changed || res.Changed
 

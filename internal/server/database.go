@@ -1,8 +1,6 @@
 package server
 
 import (
-	"context"
-
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -10,11 +8,6 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
-
-// GetDatabase implements pb.CatalogServer.
-func (s *service) GetDatabase(ctx context.Context, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error) {
-	return serveRead(ctx, s.Server, r, checkDatabase, getDatabase)
-}
 
 func checkDatabase(r *pb.GetDatabaseRequest) error { return catalog.CheckDatabaseName(r.GetName()) }
 

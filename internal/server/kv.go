@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"strings"
 	"unicode/utf8"
 
@@ -11,11 +10,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
-
-// Get implements pb.KVServer.
-func (s *service) Get(ctx context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
-	return serveRead(ctx, s.Server, r, checkKey, getKey)
-}
 
 func checkKey(r *pb.GetRequest) error {
 	if r.GetKey() == "" {

@@ -19,11 +19,6 @@ const maxLayout = 4096
 // responses of at most 64 MiB.
 const maxLayoutBuckets = 1 << 20
 
-// GetLayout implements pb.CatalogServer.
-func (s *service) GetLayout(ctx context.Context, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
-	return serveRead(ctx, s.Server, r, checkLayout, getLayout)
-}
-
 // EnsureLayout implements pb.CatalogServer.
 func (s *service) EnsureLayout(ctx context.Context, r *pb.EnsureLayoutRequest) (*pb.GetLayoutResponse, error) {
 	read := &pb.GetLayoutRequest{

@@ -12,8 +12,8 @@ import (
 // take part in admission control. The transport charges for the call itself, its requests and its
 // encoded responses, and releases everything when the call finishes.
 //
-// Release is safe for concurrent use. Only the goroutine that sends the call's responses may use
-// the other methods.
+// Release is safe for concurrent use, and so is Charge on a client stream. Only the goroutine that sends
+// the call's responses may use the other methods.
 type Meter interface {
 	// Charge reserves n bytes of memory, or returns BUSY or TOO_LARGE.
 	Charge(n int64) error

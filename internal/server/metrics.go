@@ -25,7 +25,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "stave_server_stream_reads_total", Help: "Reads received on read streams or in process.",
 		}),
 		rounds: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_read_batches_total", Help: "Batches of reads served on read streams or in process.",
+			Name: "stave_server_stream_read_batches_total", Help: "Batches of reads served on read streams.",
 		}),
 		watches: with.NewGauge(prometheus.GaugeOpts{
 			Name: "stave_server_watches", Help: "Number of open watches.",

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"slices"
 	"strings"
 
@@ -62,11 +61,6 @@ func partitionBytes(p *catalog.Partition) int64 {
 		n += ValueBytes * int64(p.Placement.Len())
 	}
 	return n
-}
-
-// GetPartition implements pb.CatalogServer.
-func (s *service) GetPartition(ctx context.Context, r *pb.GetPartitionRequest) (*pb.PartitionResponse, error) {
-	return serveRead(ctx, s.Server, r, checkPartition, getPartition)
 }
 
 func checkPartition(r *pb.GetPartitionRequest) error {

@@ -33,25 +33,16 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 }
 
 // readView serves a request for consistency c with the given read of the node.
-func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode.Consistency) (_ view, err error) {
+func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode.Consistency) (view, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-
-	if c.Level != wire.Stale {
-		var release context.CancelFunc
-		ctx, release, err = s.startServing(ctx)
-		if err != nil {
-			return view{}, err
-		}
-		defer release()
-	}
 
 	var age *uint64
 	if c.Level == wire.Stale {
 		age = s.age(ctx, c.MaxAge)
 	}
 
-	st, err := s.readState(ctx, read)
+	st, err := s.readServing(ctx, c.Level, read)
 	if err != nil {
 		return view{}, err
 	}
@@ -64,6 +55,20 @@ func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode
 	}
 	err = s.reauthorize(ctx, st)
 	return v, err
+}
+
+// readServing is like readState, but applies the serving rule unless the level is stale.
+func (s *Server) readServing(ctx context.Context, level wire.Level, read raftnode.Consistency) (*state.State, error) {
+	if level == wire.Stale {
+		return s.readState(ctx, read)
+	}
+
+	ctx, release, err := s.startServing(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return s.readState(ctx, read)
 }
 
 // startServing applies the serving rule to an operation; see raftnode.Node.CheckServing. It returns an
@@ -104,7 +109,7 @@ func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 	}
 }
 
-// serveRead serves a unary read at the requested consistency level. It validates the request before
+// serveRead serves a unary read that is not a point read. It validates the request before
 // it waits for a suitable state.
 func serveRead[R wire.Read, A any](
 	ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error),
@@ -171,16 +176,41 @@ func nodeConsistency(c wire.Consistency) raftnode.Consistency {
 	return l
 }
 
-// header returns the response header for st, including the leader if it is known.
+// header returns the response header for st, including the leader if it is known. The caller must not
+// modify its nested messages, which responses share.
 func (s *Server) header(st *state.State) *pb.ResponseHeader {
-	h := wire.Header(st.Incarnation(), st.Revision())
-	if id := s.node.Leader(); id != "" {
-		h.Leader = &pb.LeaderHint{NodeId: id}
-		if m, ok := st.Member(id); ok {
+	shared := s.sharedHeader(st)
+	return &pb.ResponseHeader{Incarnation: shared.Incarnation, Revision: shared.Revision, Leader: shared.Leader}
+}
+
+// sharedHeader is like header, but the caller must not modify the result at all.
+func (s *Server) sharedHeader(st *state.State) *pb.ResponseHeader {
+	key := headerKey{incarnation: st.Incarnation(), revision: st.Revision(), leader: s.node.Leader()}
+	if last := s.lastHeader.Load(); last != nil && last.key == key {
+		return last.header
+	}
+
+	h := wire.Header(key.incarnation, key.revision)
+	if key.leader != "" {
+		h.Leader = &pb.LeaderHint{NodeId: key.leader}
+		if m, ok := st.Member(key.leader); ok {
 			h.Leader.Address = m.APIAddr
 		}
 	}
+	s.lastHeader.Store(&cachedHeader{key: key, header: h})
 	return h
+}
+
+type cachedHeader struct {
+	key    headerKey
+	header *pb.ResponseHeader
+}
+
+// headerKey is everything that a header depends on.
+type headerKey struct {
+	incarnation catalog.Incarnation
+	revision    catalog.Revision
+	leader      string
 }
 
 // apiAddr returns the API address that a node has announced, or "" if there is none.

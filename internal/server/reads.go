@@ -2,8 +2,9 @@ package server
 
 import (
 	"context"
+	"errors"
+	"io"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -12,11 +13,9 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/raftnode"
 )
 
 const (
@@ -34,57 +33,81 @@ type readStream struct {
 	call   *Call
 }
 
-// queuedRead is a read that was received on a stream. If the read was rejected, err is set.
-type queuedRead struct {
-	req      wire.Read
-	want     wire.Consistency
-	deadline time.Time
-	err      error
-	// charged is the memory charged for the enclosing message. It is set only on the
-	// message's last read.
-	charged int64
-}
-
-// Reads implements pb.ClusterServer.
+// Reads implements pb.ClusterServer. Each message is a batch.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
 	r := &readStream{BidiStreamingServer: stream, server: s.Server, call: CallOf(stream.Context())}
-	in := receive(stream.Context(), s.Server, queueBytes.Get(), r.receive)
+	stop := context.AfterFunc(s.closing, func() { r.call.Abort(ClosingError()) })
+	defer stop()
+
 	for {
-		batch, err := in.take(s.closing.Done())
-		if len(batch) == 0 {
+		m := &pb.ReadsRequest{}
+		in := Batch{Message: m, Items: "reads", Limit: maxReadsPerMessage}
+		err := r.RecvMsg(&in)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
 			return err
 		}
-		if err := r.run(stream.Context(), batch); err != nil {
+
+		if err := r.serve(m.GetReads(), in.Failed); err != nil {
 			return err
 		}
+		r.call.Meter.Release(in.Charged)
 	}
 }
 
-func (r *readStream) receive() ([]queuedRead, int, error) {
-	m := &pb.ReadsRequest{}
-	in := Batch{Message: m, Items: "reads", Limit: maxReadsPerMessage}
-	if err := r.RecvMsg(&in); err != nil {
-		return nil, 0, err
+// serve responds to the reads of one message. The failed argument is Batch.Failed. An error closes the stream.
+func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
+	if len(items) == 0 {
+		return nil
 	}
-	if len(m.GetReads()) == 0 {
-		return nil, 0, nil
+	s := r.server
+	s.metrics.reads.Add(float64(len(items)))
+	s.metrics.rounds.Inc()
+
+	received := time.Now()
+	reads := make([]pointRead, len(items))
+	for i, item := range items {
+		reads[i] = newStreamRead(requestOf(item), failed[i])
 	}
 
+	ctx, cancel := s.withFailoverTimeout(r.Context())
+	res, err := s.query(ctx, r.call, reads, nil)
+	cancel()
+	if err != nil {
+		return r.failBatch(len(reads), s.clientError(err))
+	}
+
+	v := view{State: res.state, call: r.call, ctx: r.Context()}
+	header := s.headerOf(res)
+	outs := make([]*pb.ReadOutcome, 0, len(reads))
+	size := 0
 	now := time.Now()
-	out := make([]queuedRead, len(m.GetReads()))
-	for i, read := range m.GetReads() {
-		q := &out[i]
-		q.req = requestOf(read)
-		q.deadline = deadline.FromMillis(read.GetTimeoutMs(), now)
-		q.err = in.Failed[i]
-		if q.err == nil {
-			q.want, q.err = streamConsistency(q.req)
+	for i := range reads {
+		if deadline.HasPassed(deadline.FromMillis(items[i].GetTimeoutMs(), received), now) {
+			reads[i].err = errExpired
+		}
+
+		out, n := r.buildOutcome(v, &reads[i])
+		size += n
+		outs = append(outs, out)
+		if size >= readResponseBytes.Get() || i == len(reads)-1 {
+			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
+				return err
+			}
+			r.call.ReleaseResponse()
+			outs = make([]*pb.ReadOutcome, 0, len(reads)-1-i)
+			size = 0
+			now = time.Now() // the send may have blocked
 		}
 	}
-
-	out[len(out)-1].charged = in.Charged
-	return out, int(in.Charged), nil
+	return nil
 }
+
+// errExpired is the outcome of a read whose caller no longer waits.
+var errExpired = Reject(catalog.ErrRequestTimeOut,
+	"timeout_ms elapsed while the request was queued; retry with a longer timeout")
 
 // requestOf returns the request inside r, or nil if none is set.
 func requestOf(r *pb.Read) wire.Read {
@@ -103,135 +126,31 @@ func requestOf(r *pb.Read) wire.Read {
 	return nil
 }
 
-// streamConsistency validates and returns the consistency of a read on a stream. An at-least read is
-// rejected, because it may wait indefinitely and would block the reads behind it.
-func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
-	if req == nil {
-		return c, Reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
+// newStreamRead returns a read on a stream. An at-least read is rejected, because it may wait indefinitely
+// and would block the reads behind it.
+func newStreamRead(req wire.Read, failed error) pointRead {
+	if failed != nil {
+		return pointRead{err: failed}
 	}
-	c, err = wire.ConsistencyFromProto(req.GetConsistency())
-	if err != nil {
-		return c, err
-	}
-	if c.Level == wire.AtLeast {
-		return c, Reject(catalog.ErrInvalidArgument,
+
+	r := newPointRead(req)
+	if r.invalid == nil && r.want.Level == wire.AtLeast {
+		r.invalid = Reject(catalog.ErrInvalidArgument,
 			"consistency.level is %s, but a read stream supports only linearizable and stale reads",
 			req.GetConsistency().GetLevel())
 	}
-	return c, nil
+	return r
 }
 
-// chooseState returns the state that serves a batch. If any read is linearizable, the state includes
-// everything that had been committed when the batch's last read arrived. Like Server.Authorize, it
-// checks with the leader before denying a stale read based on this node's local state.
-func (r *readStream) chooseState(ctx context.Context, batch []queuedRead) (*state.State, error) {
-	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
-		return r.server.readLatest(ctx, raftnode.Linearizable)
-	}
-
-	st, err := r.server.readState(ctx, raftnode.Stale)
-	if err != nil || r.call.Name == "" {
-		return st, err
-	}
-
-	latest := sync.OnceValues(func() (*state.State, error) { return r.server.latestAccessState(ctx) })
-	for i := range batch {
-		q := &batch[i]
-		if q.err != nil {
-			continue
-		}
-		_, denial := r.server.authorizeAt(st, &r.call.Caller, q.req)
-		if denial == nil {
-			continue
-		}
-
-		newest, err := latest()
-		if err != nil {
-			q.err = r.server.wrapUnconfirmed(denial)
-			continue
-		}
-		return newest, nil // admitRead checks every read again in this state
-	}
-
-	// A failed attempt to reach the leader can take seconds, so st may be out of date by now.
-	return r.server.node.State(), nil
-}
-
-// age returns the age to report for a batch, or nil if the batch has no stale read.
-func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
-	stale := false
-	limit := time.Duration(0)
-	for i := range batch {
-		want := &batch[i].want
-		if want.Level == wire.Stale {
-			stale = true
-		}
-		stricter := limit == 0 || want.MaxAge < limit
-		if want.MaxAge > 0 && stricter {
-			limit = want.MaxAge
-		}
-	}
-
-	if !stale {
-		return nil
-	}
-	return r.server.age(ctx, limit)
-}
-
-// run serves a batch of reads from a single state. An error closes the stream.
-func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
-	r.server.metrics.reads.Add(float64(len(batch)))
-	r.server.metrics.rounds.Inc()
-	age := r.age(ctx, batch)
-	st, err := r.chooseState(ctx, batch)
-	if err != nil {
-		return r.failBatch(batch, r.server.clientError(err))
-	}
-
-	r.server.node.CountReads(len(batch))
-	v := view{State: st, call: r.call, ctx: ctx}
-	header := r.server.header(st)
-	header.AgeMs = age
-	outs := make([]*pb.ReadOutcome, 0, len(batch))
-	size := 0
-	now := time.Now()
-	for i := range batch {
-		if deadline.HasPassed(batch[i].deadline, now) {
-			batch[i].err = errExpired
-		}
-
-		out, n := r.execute(v, header.AgeMs, &batch[i])
-		size += n
-		outs = append(outs, out)
-		if size >= readResponseBytes.Get() || i == len(batch)-1 {
-			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
-				return err
-			}
-			r.call.ReleaseResponse()
-			outs = make([]*pb.ReadOutcome, 0, len(batch)-1-i)
-			size = 0
-			now = time.Now() // the send may have blocked
-		}
-	}
-
-	for _, read := range batch {
-		r.call.Meter.Release(read.charged)
-	}
-	return nil
-}
-
-// execute returns the outcome of a read and the outcome's size. If the fixed ItemBytes charge does
-// not cover the outcome, execute charges the call for more memory.
-func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
+// buildOutcome returns the outcome of a read and the outcome's size. If the fixed ItemBytes charge does
+// not cover the outcome, it charges the call for more memory.
+func (r *readStream) buildOutcome(v view, read *pointRead) (*pb.ReadOutcome, int) {
 	if read.err != nil {
 		return r.server.errorOutcome(read.err), outcomeOverhead
 	}
-	if err := r.server.admitRead(v, ageMs, read); err != nil {
-		return r.server.errorOutcome(err), outcomeOverhead
-	}
 
 	chargedBefore := r.call.responseBytes
-	out := r.server.dispatchRead(v, read.req)
+	out := r.server.readOutcome(v, read.req)
 	chargedByHandler := r.call.responseBytes - chargedBefore
 
 	size := outcomeSize(out)
@@ -244,27 +163,11 @@ func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadO
 	return out, size
 }
 
-// admitRead checks that the caller may send a read, and that the view has the requested consistency.
-func (s *Server) admitRead(v view, ageMs *uint64, read *queuedRead) error {
-	if err := s.authorizeItem(v.State, &v.call.Caller, read.req); err != nil {
-		s.Audit(v.call, read.req, err)
-		return err
-	}
-	if want := read.want.Incarnation; !want.IsZero() && want != v.Incarnation() {
-		return &catalog.RestoredError{Incarnation: v.Incarnation()}
-	}
-	return s.checkAge(ageMs, read.want.MaxAge)
-}
-
-// failBatch fails every read in a batch with err, and returns err to close the stream.
-func (r *readStream) failBatch(batch []queuedRead, err error) error {
-	out := r.server.errorOutcome(err)
-	msg := &pb.ReadsResponse{Header: r.server.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
-	for i := range msg.Outcomes {
-		msg.Outcomes[i] = out
-	}
-	if serr := r.Send(msg); serr != nil {
-		return serr
+// failBatch fails n reads with err, and returns err to close the stream.
+func (r *readStream) failBatch(n int, err error) error {
+	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, n)
+	if sendErr := r.Send(&pb.ReadsResponse{Header: r.server.header(r.server.node.State()), Outcomes: outs}); sendErr != nil {
+		return sendErr
 	}
 	return err
 }
@@ -278,48 +181,29 @@ func outcomeSize(o *pb.ReadOutcome) int {
 	return proto.Size(o)
 }
 
-// dispatchRead dispatches one read to its handler.
-func (s *Server) dispatchRead(v view, req wire.Read) *pb.ReadOutcome {
-	out := &pb.ReadOutcome{}
-	var err error
-	switch q := req.(type) {
-	case *pb.GetRequest:
-		o := &pb.ReadOutcome_Get{}
-		o.Get, err = readFrom(v, q, checkKey, getKey)
-		out.Outcome = o
-	case *pb.GetDatabaseRequest:
-		o := &pb.ReadOutcome_Database{}
-		o.Database, err = readFrom(v, q, checkDatabase, getDatabase)
-		out.Outcome = o
-	case *pb.GetTableRequest:
-		o := &pb.ReadOutcome_Table{}
-		o.Table, err = readFrom(v, q, checkGetTable, getTable)
-		out.Outcome = o
-	case *pb.GetPartitionRequest:
-		o := &pb.ReadOutcome_Partition{}
-		o.Partition, err = readFrom(v, q, checkPartition, getPartition)
-		out.Outcome = o
-	case *pb.GetLayoutRequest:
-		o := &pb.ReadOutcome_Layout{}
-		o.Layout, err = readFrom(v, q, checkLayout, getLayout)
-		out.Outcome = o
-	}
-
+// readOutcome is like dispatchRead, but returns the response as an item of a batch.
+func (s *Server) readOutcome(v view, req wire.Read) *pb.ReadOutcome {
+	response, err := dispatchRead(v, req)
 	if err != nil {
 		return s.errorOutcome(err)
+	}
+
+	out := &pb.ReadOutcome{}
+	switch r := response.(type) {
+	case *pb.GetResponse:
+		out.Outcome = &pb.ReadOutcome_Get{Get: r}
+	case *pb.DatabaseResponse:
+		out.Outcome = &pb.ReadOutcome_Database{Database: r}
+	case *pb.TableResponse:
+		out.Outcome = &pb.ReadOutcome_Table{Table: r}
+	case *pb.PartitionResponse:
+		out.Outcome = &pb.ReadOutcome_Partition{Partition: r}
+	case *pb.GetLayoutResponse:
+		out.Outcome = &pb.ReadOutcome_Layout{Layout: r}
 	}
 	return out
 }
 
 func (s *Server) errorOutcome(err error) *pb.ReadOutcome {
 	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(s.clientError(err))}}
-}
-
-// readFrom validates a read and serves it from the given view.
-func readFrom[R, A any](v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
-	if err := check(r); err != nil {
-		var none A
-		return none, err
-	}
-	return from(v, r)
 }

@@ -32,8 +32,6 @@ type confirmation uint8
 const (
 	// confirmByRead authorizes the request in the result of a linearizable read. It is the default.
 	confirmByRead confirmation = iota
-	// confirmInLog is for commands, which the state machine checks again; see state.Envelope.Access.
-	confirmInLog
 	// confirmByLeader is for reads that only operators may make. They must work on a node whose state
 	// cannot advance, because they serve to examine it.
 	confirmByLeader
@@ -45,7 +43,6 @@ const (
 // wire.Mutates or its requirement says otherwise.
 func confirmationOf(req any) confirmation {
 	required := requirements[reflect.TypeOf(req)]
-	_, isCommand := req.(wire.Request)
 	_, isUpload := req.(*pb.SnapshotRestoreRequest) // only the last chunk has an effect
 	read, isRead := req.(wire.Read)
 	isStale := isRead && read.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
@@ -53,8 +50,6 @@ func confirmationOf(req any) confirmation {
 	switch {
 	case req == nil, required.local:
 		return confirmNothing
-	case isCommand:
-		return confirmInLog
 	case wire.Mutates(req):
 		return confirmByRead
 	case required.role == catalog.Operator && !isStale && !isUpload:

@@ -31,6 +31,8 @@ type Server struct {
 	creations creations
 	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
 	auditErr atomic.Pointer[error]
+	// lastHeader saves building the same header for each response.
+	lastHeader atomic.Pointer[cachedHeader]
 	// requests limits the requests of each principal.
 	requests *rateLimiter
 	// rejections limits the audit records of each principal's rejected requests.
@@ -45,8 +47,7 @@ var Services = []*grpc.ServiceDesc{
 	&pb.Access_ServiceDesc, &pb.Znodes_ServiceDesc,
 }
 
-// service implements the handlers for all API calls except writes. Server.Unary executes writes
-// directly.
+// service implements the handlers for all API calls except those for which IsItem returns true.
 type service struct {
 	*Server
 	pb.UnimplementedCatalogServer
@@ -90,8 +91,15 @@ func (s *Server) Register(register func(*grpc.ServiceDesc, any)) {
 	register(&healthpb.Health_ServiceDesc, &healthService{server: s})
 }
 
-// Unary authorizes a unary call and passes it to its handler, with a timeout. It executes writes
-// directly, so write methods have no handlers.
+// IsItem reports whether req is a command or a point read, which can also be an item of a batch. Unary
+// authorizes and audits it in the same way as a stream would.
+func IsItem(req any) bool {
+	_, isCommand := req.(wire.Request)
+	return isCommand || isPointRead(req)
+}
+
+// Unary serves a unary call, with a timeout. A command or a point read is a batch of one, and has no handler.
+// Any other call is authorized and passed to its handler.
 func (s *Server) Unary(ctx context.Context, req any, handler grpc.UnaryHandler) (any, error) {
 	cancel := func() {}
 	if _, ok := ctx.Deadline(); !ok {
@@ -101,11 +109,15 @@ func (s *Server) Unary(ctx context.Context, req any, handler grpc.UnaryHandler) 
 	}
 	defer cancel()
 
-	if err := s.AuthorizeMessage(ctx, CallOf(ctx), req, false); err != nil {
-		return nil, err
-	}
 	if w, ok := req.(wire.Request); ok {
 		return s.write(ctx, w)
+	}
+	if isPointRead(req) {
+		return s.queryOne(ctx, req.(wire.Read))
+	}
+
+	if err := s.AuthorizeMessage(ctx, CallOf(ctx), req, false); err != nil {
+		return nil, err
 	}
 	if wire.Mutates(req) {
 		ctx = raftnode.WithCaller(ctx, CallOf(ctx).basis())

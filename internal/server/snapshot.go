@@ -165,11 +165,11 @@ func (s *service) SnapshotRestore(
 		return spoolError(err)
 	}
 
-	CallOf(in.Context()).writing.Store(true)
+	CallOf(in.Context()).writes.Add(1)
 	caller := CallOf(in.Context()).basis()
 	outcome, err := s.node.RestoreWithOutcome(raftnode.WithCaller(in.Context(), caller), f, opts...)
 	if err != nil {
-		CallOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
+		CallOf(in.Context()).writes.Add(-1) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
 

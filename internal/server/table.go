@@ -1,8 +1,6 @@
 package server
 
 import (
-	"context"
-
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -22,11 +20,6 @@ func (w writeResult) writtenTable(path string, id *uint64) *pb.Table {
 		return nil
 	}
 	return wire.TableToProto(t)
-}
-
-// GetTable implements pb.CatalogServer.
-func (s *service) GetTable(ctx context.Context, r *pb.GetTableRequest) (*pb.TableResponse, error) {
-	return serveRead(ctx, s.Server, r, checkGetTable, getTable)
 }
 
 func checkGetTable(r *pb.GetTableRequest) error { return checkTable(r.GetTable(), r.TableId) }

@@ -7,11 +7,11 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
@@ -27,74 +27,49 @@ type writeResult struct {
 // write submits the command of a unary call once and builds the response. A rejected command is
 // returned as an error.
 func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, error) {
-	cmd, ref, err := wire.CommandFromRequest(req)
-	if err != nil {
-		return nil, err
-	}
-	w, err := s.submit(ctx, CallOf(ctx).envelope(ref), cmd)
+	c := command{req: req}
+	c.cmd, c.ref, c.invalid = wire.CommandFromRequest(req)
+	w, err := s.submit(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	return w.response(req), nil
 }
 
-func (c *Caller) envelope(r wire.Ref) state.Envelope {
-	env := state.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.Name}
-	if c.Name == "" {
-		env.Account = c.Account()
-	}
-	return env
-}
-
 // submit submits a command once, and then reads a state that includes the command.
-func (s *Server) submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (writeResult, error) {
-	res, err := s.propose(ctx, env, cmd)
+func (s *Server) submit(ctx context.Context, c command) (writeResult, error) {
+	res, err := s.propose(ctx, c)
 	if err != nil {
-		return writeResult{}, s.withLayout(ctx, cmd, res, err)
+		return writeResult{}, s.withLayout(ctx, c.cmd, res, err)
 	}
 	v, err := s.readAtLeast(ctx, res.Revision)
 	if err != nil {
 		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w",
-			cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
+			c.cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
 	return writeResult{view: v, result: wire.ResultToProto(&res)}, nil
 }
 
-// startWrite is like startServing, but for a command. It costs nothing on the leader, whose commands
-// fail when it is replaced.
-func (s *Server) startWrite(ctx context.Context) (context.Context, context.CancelFunc, error) {
-	switch {
-	case s.node.Leads():
-		return ctx, func() {}, nil
-	case s.node.Leader() == "":
-		return nil, nil, &catalog.NotLeaderError{}
-	default:
-		return s.startServing(ctx)
-	}
-}
-
-// propose submits a command once. If tracing is enabled, the command gets its own span. The span
+// propose executes one command of a unary call. If tracing is enabled, the command gets its own span. The span
 // lasts until the outcome is known, regardless of which node is the leader.
-func (s *Server) propose(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
-	ctx, release, err := s.startWrite(ctx)
-	if err != nil {
-		return catalog.Result{}, err
+func (s *Server) propose(ctx context.Context, c command) (res catalog.Result, err error) {
+	if s.cfg.TracerProvider != nil && c.invalid == nil {
+		var span trace.Span
+		tracer := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server")
+		ctx, span = tracer.Start(ctx, "propose "+c.cmd.Kind().String())
+		defer func() {
+			span.SetAttributes(attribute.Int64("stave.revision", int64(res.Revision)))
+			if err != nil {
+				span.SetStatus(codes.Error, err.Error())
+			}
+			span.End()
+		}()
 	}
-	defer release()
 
-	env.Access = CallOf(ctx).basis().Access
-	if s.cfg.TracerProvider == nil {
-		return s.node.Submit(ctx, env, cmd)
-	}
-	ctx, span := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server").Start(ctx,
-		"propose "+cmd.Kind().String())
-	defer span.End()
-	res, err := s.node.Submit(ctx, env, cmd)
-	span.SetAttributes(attribute.Int64("stave.revision", int64(res.Revision)))
-	if err != nil {
-		span.SetStatus(codes.Error, err.Error())
-	}
-	return res, err
+	list := []command{c}
+	finish := s.execute(ctx, CallOf(ctx), list)
+	finish()
+	return list[0].Result, list[0].Err
 }
 
 // readAtLeast returns a state at revision rev or later.

@@ -108,14 +108,13 @@ type ClusterClient interface {
 	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (there is
 	// no leader; send the snapshot again).
 	SnapshotRestore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRestoreRequest, SnapshotRestoreResponse], error)
-	// Commands proposes batches of writes and returns one outcome per command, in order. The first
-	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
-	// proposed unless it is unordered. BUSY and TOO_LARGE do not close the stream, so a later command
-	// may be executed even though an earlier one was not. If a registered client receives no outcome
-	// for a command, it resends the command with the same sequence number.
+	// Commands proposes batches of writes, and responds to each message with one outcome per command,
+	// in order. The messages of a stream are executed concurrently. The failure of a command does not
+	// close the stream. If a registered client receives no outcome for a command, it resends the
+	// command with the same sequence number.
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
-	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
+	// Messages are served one at a time, and the reads of a message at a single revision. If a
 	// batch contains a linearizable read and no leader confirms the state in time, all its reads fail
 	// with UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not
 	// depend on a leader. Errors: TOO_LARGE.
@@ -397,14 +396,13 @@ type ClusterServer interface {
 	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (there is
 	// no leader; send the snapshot again).
 	SnapshotRestore(grpc.ClientStreamingServer[SnapshotRestoreRequest, SnapshotRestoreResponse]) error
-	// Commands proposes batches of writes and returns one outcome per command, in order. The first
-	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
-	// proposed unless it is unordered. BUSY and TOO_LARGE do not close the stream, so a later command
-	// may be executed even though an earlier one was not. If a registered client receives no outcome
-	// for a command, it resends the command with the same sequence number.
+	// Commands proposes batches of writes, and responds to each message with one outcome per command,
+	// in order. The messages of a stream are executed concurrently. The failure of a command does not
+	// close the stream. If a registered client receives no outcome for a command, it resends the
+	// command with the same sequence number.
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
-	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
+	// Messages are served one at a time, and the reads of a message at a single revision. If a
 	// batch contains a linearizable read and no leader confirms the state in time, all its reads fail
 	// with UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not
 	// depend on a leader. Errors: TOO_LARGE.

@@ -811,19 +811,16 @@ func (x *SequencedCommand) GetTimeoutMs() uint32 {
 	return 0
 }
 
-// CommandsRequest contains commands that are proposed together, in order.
+// CommandsRequest contains commands that are proposed together, in order. They may be executed before
+// those of an earlier message whose outcomes have not arrived yet.
 type CommandsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// client_id must be the same in all messages of a stream. If it is 0, commands are not
 	// deduplicated.
 	ClientId uint64 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
 	// ack acknowledges the results that the client has received, as in ClientRef.
-	Ack      uint64              `protobuf:"varint,2,opt,name=ack,proto3" json:"ack,omitempty"`
-	Commands []*SequencedCommand `protobuf:"bytes,3,rep,name=commands,proto3" json:"commands,omitempty"`
-	// unordered lets the node execute these commands before or at the same time as the stream's other
-	// commands, which saves up to a round trip. The outcomes still arrive in order. If an error closes
-	// the stream, later commands may already have been proposed; their outcomes are sent first.
-	Unordered     bool `protobuf:"varint,4,opt,name=unordered,proto3" json:"unordered,omitempty"`
+	Ack           uint64              `protobuf:"varint,2,opt,name=ack,proto3" json:"ack,omitempty"`
+	Commands      []*SequencedCommand `protobuf:"bytes,3,rep,name=commands,proto3" json:"commands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -877,13 +874,6 @@ func (x *CommandsRequest) GetCommands() []*SequencedCommand {
 		return x.Commands
 	}
 	return nil
-}
-
-func (x *CommandsRequest) GetUnordered() bool {
-	if x != nil {
-		return x.Unordered
-	}
-	return false
 }
 
 // CommandOutcome is the outcome of one command in the stream.
@@ -1273,12 +1263,11 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
 	"\acommand\x18\x02 \x01(\v2\x11.stave.v1.CommandR\acommand\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"\x96\x01\n" +
+	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"x\n" +
 	"\x0fCommandsRequest\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x10\n" +
 	"\x03ack\x18\x02 \x01(\x04R\x03ack\x126\n" +
-	"\bcommands\x18\x03 \x03(\v2\x1a.stave.v1.SequencedCommandR\bcommands\x12\x1c\n" +
-	"\tunordered\x18\x04 \x01(\bR\tunordered\"\x8c\x01\n" +
+	"\bcommands\x18\x03 \x03(\v2\x1a.stave.v1.SequencedCommandR\bcommands\"\x8c\x01\n" +
 	"\x0eCommandOutcome\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12*\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultH\x00R\x06result\x12'\n" +

@@ -102,11 +102,14 @@ func (s *Server) interceptUnary(
 	c := callOf(ctx)
 	defer c.stopScan()
 	defer func() {
-		if p := recover(); p != nil {
+		p := recover()
+		if p != nil {
 			res = nil
 			err = s.handlers.Panicked(info.FullMethod, p)
 		}
-		s.handlers.Audit(&c.Call, req, err)
+		if p != nil || !server.IsItem(req) {
+			s.handlers.Audit(&c.Call, req, err)
+		}
 		err = server.WriteStatus(req, s.handlers.StatusError(err))
 		s.metrics.observe(info.FullMethod, err, time.Since(start))
 	}()
@@ -245,7 +248,9 @@ func (p *authorizedStream) send(m any) error {
 	if err != nil {
 		return err
 	}
-	p.call.mustFinish = true
+	if !p.clientStream { // a shared stream has it already, and its receiving goroutine reads it
+		p.call.mustFinish = true
+	}
 	p.call.out.add(f.Size())
 	return p.ServerStream.SendMsg(f)
 }
