@@ -581,3 +581,39 @@ func BenchmarkFootprint(b *testing.B) {
 		})
 	}
 }
+
+// A client can retry a list that was rejected, but one that is cut off has wasted its work.
+func TestAdmission_ListsFailAtTheirStart(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, smallBudget)
+		s.Fill(20)
+		kv := pb.NewKVClient(s.DialFixed())
+		var complete, rejected, cut atomic.Int32
+		var readers sync.WaitGroup
+		for range 40 {
+			list := testkit.Must(kv.List(s.Ctx(), &pb.ListRequest{}))(t)
+			readers.Go(func() {
+				_, err := list.Recv()
+				if err != nil {
+					rejected.Add(1)
+					return
+				}
+				for err == nil {
+					time.Sleep(10 * time.Millisecond)
+					_, err = list.Recv()
+				}
+				if errors.Is(err, io.EOF) {
+					complete.Add(1)
+				} else {
+					cut.Add(1)
+				}
+			})
+		}
+
+		readers.Wait()
+		if complete.Load() == 0 || rejected.Load() == 0 || cut.Load() > 0 {
+			t.Errorf("%d lists completed, %d were rejected and %d were cut off; want none to be cut off",
+				complete.Load(), rejected.Load(), cut.Load())
+		}
+	})
+}

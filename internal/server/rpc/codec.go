@@ -251,8 +251,8 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 	if n > into.Limit {
 		return server.TooLarge(into.Limit, n, "a message has %d %s, above the limit of %d", n, into.Items, into.Limit)
 	}
-	if n == 0 {
-		return unmarshal(numericFields(b), into.Message)
+	if err := unmarshal(numericFields(b), into.Message); err != nil || n == 0 {
+		return err
 	}
 
 	into.Charged = int64(n) * server.ItemBytes
@@ -265,10 +265,8 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 		}
 	}
 
-	if c.tryDecodeWhole(b, into) {
-		return nil
-	}
-	return c.decodeEachItem(b, field, into)
+	c.decodeItems(b, field, into)
+	return nil
 }
 
 // countItems returns the number of elements of a repeated field in an encoded message.
@@ -288,33 +286,9 @@ func countItems(b []byte, field protoreflect.FieldDescriptor) (int, error) {
 	return n, nil
 }
 
-// tryDecodeWhole charges for a batch and decodes it in one step. If the batch is invalid or does not
-// fit in the budget, it returns false and leaves nothing charged.
-func (c *Call) tryDecodeWhole(b []byte, into *server.Batch) bool {
-	f := measure(into.Message.ProtoReflect().Descriptor(), b)
-	if err := f.check(); err != nil {
-		return false
-	}
-	if !c.tryCharge(f.bytes, admission.High) {
-		return false
-	}
-
-	if err := unmarshal(b, into.Message); err != nil {
-		c.memory.Shrink(f.bytes)
-		return false
-	}
-	into.Charged += f.bytes
-	return true
-}
-
-// decodeEachItem charges for and decodes the items of a batch separately, so that one item cannot fail
+// decodeItems charges for and decodes the items of a batch separately, so that one item cannot fail
 // the others. countItems must have accepted b.
-func (c *Call) decodeEachItem(b []byte, field protoreflect.FieldDescriptor, into *server.Batch) error {
-	if err := unmarshal(numericFields(b), into.Message); err != nil {
-		return err
-	}
-
-	into.Failed = map[int]error{}
+func (c *Call) decodeItems(b []byte, field protoreflect.FieldDescriptor, into *server.Batch) {
 	list := into.Message.ProtoReflect().Mutable(field).List()
 	for len(b) > 0 {
 		number, _, whole, value := firstField(b)
@@ -326,11 +300,13 @@ func (c *Call) decodeEachItem(b []byte, field protoreflect.FieldDescriptor, into
 		charged, err := c.decode(value, item, admission.High)
 		into.Charged += charged
 		if err != nil {
+			if into.Failed == nil {
+				into.Failed = map[int]error{}
+			}
 			into.Failed[list.Len()-1] = err
 			_ = unmarshal(numericFields(value), item) // the item has already failed
 		}
 	}
-	return nil
 }
 
 // numericFields returns the varint fields of an encoded message.
