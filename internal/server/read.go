@@ -185,7 +185,10 @@ func (s *Server) header(st *state.State) *pb.ResponseHeader {
 
 // sharedHeader is like header, but the caller must not modify the result at all.
 func (s *Server) sharedHeader(st *state.State) *pb.ResponseHeader {
-	key := headerKey{incarnation: st.Incarnation(), revision: st.Revision(), leader: s.node.Leader()}
+	key := headerKey{incarnation: st.Incarnation(), revision: st.Revision(), leader: s.id}
+	if !s.node.Leads() { // this is much cheaper than looking up the leader
+		key.leader = s.node.Leader()
+	}
 	if last := s.lastHeader.Load(); last != nil && last.key == key {
 		return last.header
 	}
