@@ -92,6 +92,14 @@ var slowRows = []row{
 		label: "ZooKeeper client: writes/s, 256 callers", workload: Slow + Write, size: 256, metric: Rate,
 		listener: true,
 	},
+	{
+		label: "ZooKeeper client: writes/s, 256 separate sessions", workload: Slow + WriteClients, size: 256, metric: Rate,
+		listener: true,
+	},
+	{
+		label: "ZooKeeper client: writes/s, 1,024 separate sessions", workload: Slow + WriteClients, size: 1024, metric: Rate,
+		listener: true,
+	},
 }
 
 // fastRows is the table for the machine's own disk.
@@ -184,6 +192,14 @@ var fastRows = []row{
 	},
 	{label: "ZooKeeper client: writes/s, 256 callers", workload: Write, size: 256, metric: Rate, listener: true},
 	{label: "ZooKeeper client: writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, listener: true},
+	{
+		label: "ZooKeeper client: writes/s, 256 separate sessions", workload: WriteClients, size: 256, metric: Rate,
+		listener: true,
+	},
+	{
+		label: "ZooKeeper client: writes/s, 1,024 separate sessions", workload: WriteClients, size: 1024, metric: Rate,
+		listener: true,
+	},
 	{label: "ZooKeeper client: sync and get/s, 1 caller", workload: Read, size: 1, metric: Rate, listener: true},
 	{label: "ZooKeeper client: sync and get/s, 256 callers", workload: Read, size: 256, metric: Rate, listener: true},
 	{label: "ZooKeeper client: gets/s, 256 callers", workload: StaleRead, size: 256, metric: Rate, listener: true},
@@ -218,12 +234,14 @@ func (r *Results) lines(rows []row) []line {
 
 func (r *Results) line(row row) line {
 	peerWorkload := cmp.Or(row.peers, row.workload)
-	l := line{row: row, zooKeeper: r.cell(row, peerWorkload, zooKeeper)}
-	if row.listener {
+	l := line{row: row}
+	if row.listener { // both systems have the same clients
 		l.stave = r.cell(row, row.workload, listener)
+		l.zooKeeper = r.cell(row, peerWorkload, zooKeeper)
 	} else {
 		l.stave = r.cell(row, row.workload, stave)
-		l.etcd = r.cell(row, peerWorkload, etcd)
+		l.etcd = r.peerCell(row, peerWorkload, etcd)
+		l.zooKeeper = r.peerCell(row, peerWorkload, zooKeeper)
 	}
 
 	for _, peer := range []Series{l.etcd, l.zooKeeper} {
@@ -236,6 +254,22 @@ func (r *Results) line(row row) line {
 		}
 	}
 	return l
+}
+
+// peerCell is like cell, but for a peer in its best configuration: callers that write may share clients, or
+// have one each.
+func (r *Results) peerCell(row row, workload, peer string) Series {
+	shared := r.cell(row, workload, peer)
+	if strings.TrimPrefix(workload, Slow) != Write {
+		return shared
+	}
+
+	separate := r.cell(row, strings.TrimSuffix(workload, Write)+WriteClients, peer)
+	isBetter := !shared.isMeasured() || advantage(row.metric, separate.Median(), shared.Median()) > 1
+	if separate.isMeasured() && isBetter {
+		return separate
+	}
+	return shared
 }
 
 // cell returns the series that a row shows for one system.

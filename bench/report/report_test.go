@@ -88,6 +88,17 @@ func TestResults_Table(t *testing.T) {
 	}
 }
 
+func TestResults_PeerUsesBestConfiguration(t *testing.T) {
+	r := sample()
+	r.Add(series(WriteClients, 256, zooKeeper, Spread, Rate, 10_000))
+	r.Add(series(WriteClients, 256, etcd, Spread, Rate, 2000))
+
+	l := r.line(row{workload: Write, size: 256, metric: Rate})
+	if l.zooKeeper.Median() != 10_000 || l.etcd.Median() != 4001 || l.lead != 2 {
+		t.Errorf("got ZooKeeper %v, etcd %v and lead %v, want 10000, 4001 and 2", l.zooKeeper.Median(), l.etcd.Median(), l.lead)
+	}
+}
+
 func TestResults_SlowDiskHasItsOwnFloor(t *testing.T) {
 	r := sample()
 	r.Add(series(Slow+Floor, 0, NoSystem, "", P50, 4))

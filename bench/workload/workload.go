@@ -125,7 +125,7 @@ var fast = []Workload{
 		sizes: []int{1, 16, 256, 1024}, topologies: true, run: measureWrites,
 	},
 	{
-		Name: report.WriteClients, Summary: "durable writes, each caller with its own client", systems: servers,
+		Name: report.WriteClients, Summary: "durable writes, each caller with its own client", systems: stores,
 		sizes: []int{256, 1024}, topologies: true, run: measureSeparateClients,
 	},
 	{
