@@ -34,6 +34,7 @@ bench  go         30m   -                                      the Go benchmarks
 bench  peers      35m   java,mvn,nft                           etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    10m   -                                      growing clusters; updates docs/guides/scaling.md
+bench  ladder     2m    -                                      what each layer adds to the cost of a write
 bench  leases     1m    -                                      10,000 tablet server leases
 bench  failover   10m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
@@ -175,6 +176,7 @@ smoke_test_benchmarks() {
 	build_benchmarks
 	bin/bench peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
+	bin/bench ladder -callers 8 -reps 1 -duration 200ms
 	bin/bench scaling -smoke -stave bin/stave
 	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
 	bin/bench failover -partitions 5000 -ttl 2s
@@ -279,6 +281,12 @@ bench_buckets() {
 	use_disk
 	build_benchmarks
 	bin/bench buckets $FLAGS
+}
+
+bench_ladder() {
+	use_disk
+	build_benchmarks
+	bin/bench ladder $FLAGS
 }
 
 bench_leases() {

@@ -130,6 +130,12 @@ func (c *Cluster) Endpoints() []string {
 	return out
 }
 
+// API returns a Stave node's gRPC address, even if Endpoints returns those of the ZooKeeper listeners.
+func (c *Cluster) API(i int) string { return loopback(c.nodes[i].clientPort) }
+
+// PID returns the ID of a node's process.
+func (c *Cluster) PID(i int) int { return c.nodes[i].pid }
+
 // HTTP returns a Stave node's HTTP address, at which the node serves profiles.
 func (c *Cluster) HTTP(i int) string { return loopback(c.nodes[i].auxPort) }
 
@@ -238,7 +244,7 @@ func (c *Cluster) memory(field string) ([]int64, error) {
 func (c *Cluster) CPUTime() ([]time.Duration, error) {
 	var out []time.Duration
 	for _, n := range c.nodes {
-		d, err := n.cpuTime()
+		d, err := ProcessCPUTime(n.pid)
 		if err != nil {
 			return nil, err
 		}

@@ -75,9 +75,9 @@ func statusField(path, field string) (int64, error) {
 	return 0, fmt.Errorf("read %s: no %s line", path, field)
 }
 
-// cpuTime returns the user and system CPU time that a process has used.
-func (n *node) cpuTime() (time.Duration, error) {
-	clock := int32(^n.pid<<3 | 2) // as computed by clock_getcpuclockid(3)
+// ProcessCPUTime returns the user and system CPU time that a process has used.
+func ProcessCPUTime(pid int) (time.Duration, error) {
+	clock := int32(^pid<<3 | 2) // as computed by clock_getcpuclockid(3)
 	var used unix.Timespec
 	if err := unix.ClockGettime(clock, &used); err != nil {
 		return 0, fmt.Errorf("read CPU time: %w", err)
