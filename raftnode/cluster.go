@@ -110,7 +110,7 @@ func (ms *membership) awaitCatchUp(ctx context.Context, id string) error {
 	member, _ := ms.replica.Member(id) // a node that has just been removed does not respond
 	var last MemberProgress
 	for {
-		a := ms.reporter.queryReportsOf(ctx, []consensus.Member{member}, 0)[0].MemberProgress
+		a := ms.reporter.queryReportsOf(ctx, []consensus.Member{member})[0].MemberProgress
 		if a.Reachable {
 			last = a
 		}
@@ -192,7 +192,7 @@ func (ms *membership) removeMember(ctx context.Context, id string) error {
 }
 
 // TransferLeadership transfers leadership to the voter with the given ID (Raft dissertation,
-// section 3.10). If id is empty, it chooses the first voter that has every log entry. When
+// section 3.10). If id is empty, it chooses a voter that has every log entry. When
 // TransferLeadership returns nil, that voter is the leader. The new leader serves requests once it
 // has committed the first command of its term.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {

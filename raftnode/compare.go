@@ -3,12 +3,15 @@ package raftnode
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 const checksumInterval = 10 * time.Minute
@@ -45,7 +48,6 @@ type comparer struct {
 	*core
 	role       *role
 	dispatcher *dispatcher
-	reporter   *reporter
 
 	marker atomic.Pointer[marker] // the last checksum marker applied
 	split  atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
@@ -96,8 +98,8 @@ func (c *comparer) compareStates() {
 // the voters agree on a hash that differs from this node's hash. It reports whether any hash had a
 // majority. A voter that does not respond is not counted toward any hash.
 func (c *comparer) compareAt(rev catalog.Revision) bool {
-	reports := c.reporter.queryReports(c.replica.Context(), rev)
-	votes, agreed, ok := countHashes(reports)
+	voters := consensus.Voters(c.replica.Members())
+	votes, agreed, ok := countHashes(c.queryHashes(voters, rev), len(voters))
 	if own, known := c.fsm.HashAt(rev); ok && known && own != agreed {
 		c.role.fence(&divergence{revision: rev, own: own, agreed: agreed})
 	}
@@ -114,18 +116,43 @@ func (c *comparer) compareAt(rev catalog.Revision) bool {
 	return false
 }
 
-// countHashes returns the number of voters that reported each hash. If a majority of all voters
-// agree on a hash, it also returns that hash.
-func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool) {
-	voters := 0
+// queryHashes returns the state hashes at a marker of those members that respond and have one.
+func (c *comparer) queryHashes(members []consensus.Member, rev catalog.Revision) (hashes []uint64) {
+	ctx, cancel := context.WithTimeout(c.replica.Context(), membersTimeout+c.replica.Slack())
+	defer cancel()
+
+	isMember := slices.ContainsFunc(members, func(m consensus.Member) bool { return m.ID == c.cfg.ID })
+	if own, known := c.fsm.HashAt(rev); known && isMember {
+		hashes = append(hashes, own)
+	}
+
+	req, _ := codec.Marshal(&rev) // a number always encodes
+	for response := range c.replica.Broadcast(ctx, members, methodHash, req) {
+		var hash catalog.Opt[uint64]
+		if err := codec.Unmarshal(response.Data, &hash); err == nil && hash.Set {
+			hashes = append(hashes, hash.V)
+		}
+	}
+	return hashes
+}
+
+func (c *comparer) serveHash(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+	var rev catalog.Revision
+	if err := codec.Unmarshal(req, &rev); err != nil {
+		return nil, fmt.Errorf("marker revision: %w", err)
+	}
+
+	var hash catalog.Opt[uint64]
+	hash.V, hash.Set = c.fsm.HashAt(rev)
+	return codec.Marshal(&hash)
+}
+
+// countHashes returns how often each hash occurs. If a majority of the given number of voters agree on a hash,
+// it also returns that hash.
+func countHashes(hashes []uint64, voters int) (votes map[uint64]int, agreed uint64, ok bool) {
 	votes = map[uint64]int{}
-	for _, r := range reports {
-		if r.Voter {
-			voters++
-		}
-		if r.Voter && r.HasHash {
-			votes[r.Hash]++
-		}
+	for _, hash := range hashes {
+		votes[hash]++
 	}
 
 	for hash, n := range votes {

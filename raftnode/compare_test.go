@@ -12,7 +12,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/consensus"
 )
 
 // withDivergence returns an option that makes the specified node apply a different command
@@ -121,28 +120,23 @@ func (c *cluster) writeRaw(n *Node, count int) {
 }
 
 func TestCountHashes(t *testing.T) {
-	a := func(hash uint64, voter, known bool) memberReport {
-		return memberReport{Member: consensus.Member{Voter: voter}, report: report{Hash: hash, HasHash: known}}
-	}
 	tests := []struct {
-		name    string
-		reports []memberReport
-		want    uint64
-		ok      bool
+		name   string
+		hashes []uint64
+		voters int
+		want   uint64
+		ok     bool
 	}{
-		{"all equal", []memberReport{a(1, true, true), a(1, true, true), a(1, true, true)}, 1, true},
-		{"two of three, one missing", []memberReport{a(1, true, true), a(1, true, true), a(0, true, false)}, 1, true},
-		{"one against one", []memberReport{a(1, true, true), a(2, true, true), a(0, true, false)}, 0, false},
-		{"one of three", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false)}, 0, false},
-		{"two of four", []memberReport{a(1, true, true), a(1, true, true), a(2, true, true), a(2, true, true)}, 0, false},
-		{"non-voters do not count", []memberReport{
-			a(1, true, true), a(0, true, false), a(0, true, false), a(1, false, true), a(1, false, true),
-		}, 0, false},
-		{"single voter", []memberReport{a(7, true, true)}, 7, true},
+		{"all equal", []uint64{1, 1, 1}, 3, 1, true},
+		{"two of three, one missing", []uint64{1, 1}, 3, 1, true},
+		{"one against one", []uint64{1, 2}, 3, 0, false},
+		{"one of three", []uint64{1}, 3, 0, false},
+		{"two of four", []uint64{1, 1, 2, 2}, 4, 0, false},
+		{"single voter", []uint64{7}, 1, 7, true},
 	}
 
 	for _, tt := range tests {
-		if _, got, ok := countHashes(tt.reports); got != tt.want || ok != tt.ok {
+		if _, got, ok := countHashes(tt.hashes, tt.voters); got != tt.want || ok != tt.ok {
 			t.Errorf("%s: countHashes() = %d, %t; want %d, %t", tt.name, got, ok, tt.want, tt.ok)
 		}
 	}

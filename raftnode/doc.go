@@ -41,7 +41,7 @@
 //	dispatcher        passes commands to the proposer, or forwards them to the leader
 //	clientSession     exactly-once retries for Propose
 //	keepalives        batches lease renewals
-//	reporter          exchanges progress, clocks and state hashes with the members
+//	reporter          adds progress, clocks and levels to the replica's status
 //	announcer         keeps this node's member record current
 //	comparer          compares state hashes, and fences a diverged node
 //	membership        changes the members, the leader and the feature level

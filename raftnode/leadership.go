@@ -79,7 +79,7 @@ func (d *leaderDuties) runTasks(ctx context.Context, l *leadership) (next *leade
 	own, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { // do not wait for the first tick
-		reports := d.reporter.queryReports(own, 0)
+		reports := d.reporter.queryReports(own)
 		d.reporter.compareClocks(l, reports)
 	})
 	for _, t := range d.leaderTasks() {

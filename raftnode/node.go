@@ -141,9 +141,9 @@ func (n *Node) createComponents() {
 	n.session = &clientSession{core: c, dispatcher: n.dispatcher, registering: make(chan struct{}, 1)}
 	n.keepalives = &keepalives{core: c, role: n.role, dispatcher: n.dispatcher, reader: n.reader, serving: n.serving}
 
-	n.reporter = &reporter{core: c, role: n.role}
+	n.reporter = &reporter{core: c, serving: n.serving}
 	n.announcer = &announcer{core: c, dispatcher: n.dispatcher}
-	n.comparer = &comparer{core: c, role: n.role, dispatcher: n.dispatcher, reporter: n.reporter}
+	n.comparer = &comparer{core: c, role: n.role, dispatcher: n.dispatcher}
 	n.membership = &membership{core: c, reader: n.reader, role: n.role, proposer: n.proposer, reporter: n.reporter}
 	restorer := &restorer{core: c, reader: n.reader, role: n.role, proposer: n.proposer, restoring: make(chan struct{}, 1)}
 	n.admin = &admin{core: c, serving: n.serving, reader: n.reader, membership: n.membership, restorer: restorer}
@@ -188,6 +188,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, applyHook: cfg.apply},
 		Verify:    fsm.VerifyEntry,
 		ClusterID: func() string { return n.State().Cluster().ID },
+		Report:    n.reporter.report,
 		Snapshots: n.snapshotPolicy(),
 		Lead:      n.duties.lead,
 		OnAppend:  n.metrics.appends.observe,
@@ -196,9 +197,8 @@ func (n *Node) replicaConfig() consensus.Config {
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
 		Handlers: map[uint8]consensus.Handler{
 			methodReadIndex:   n.reader.serveReadIndex,
-			methodAge:         n.serving.serveAge,
 			methodForward:     n.dispatcher.serveForward,
-			methodReport:      n.reporter.serveReport,
+			methodHash:        n.comparer.serveHash,
 			methodActivity:    n.activity.serveActivity,
 			methodNextChanges: n.membership.serveNextChanges,
 			methodConnections: n.connections.serveConnections,

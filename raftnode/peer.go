@@ -16,17 +16,17 @@ import (
 	"github.com/stavedb/stave/internal/protocol/deadline"
 )
 
-// Peer protocol methods. The numbers are part of peer protocol v1 and must not change.
+// Peer protocol methods. Package codec encodes their requests and responses. The numbers are part of peer
+// protocol v1 and must not change.
 const (
 	methodReadIndex   = 1 // takes an empty request and returns a Raft index
 	methodForward     = 2 // takes a forwardMessage and returns one result per command
-	methodReport      = 3 // takes the revision of a checksum marker (or 0) and returns a report
+	methodHash        = 3 // takes the revision of a checksum marker and returns an optional state hash
 	methodActivity    = 4 // takes an empty request and returns an Activity
 	methodNextChanges = 5 // takes an empty request and returns an outlook
 	methodConnections = 6 // takes a list of sessions and returns a list of Connections
 	methodAdmin       = 7 // takes an adminRequest and returns an adminResponse
 	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
-	methodAge         = 9 // takes an empty request and returns an ageReport
 )
 
 // maxForwarded limits the number of commands in one forwardMessage.

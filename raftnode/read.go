@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -227,10 +227,12 @@ func (r *reader) leaderIndex() (uint64, error) {
 	if err != nil {
 		return 0, r.notLeader() // the read is retried until its deadline
 	}
-	if len(data) != 8 {
-		return 0, unavailable("read index response from %s is %d bytes, want 8", leader.ID, len(data))
+
+	var index uint64
+	if err := codec.Unmarshal(data, &index); err != nil {
+		return 0, unavailable("read index response from %s: %s", leader.ID, err)
 	}
-	return binary.BigEndian.Uint64(data), nil
+	return index, nil
 }
 
 // awaitIndex waits until all entries up to the given Raft index have been applied.
@@ -369,7 +371,7 @@ func (r *reader) serveReadIndex(ctx context.Context, from consensus.Member, _ []
 	if err != nil {
 		return nil, err
 	}
-	return binary.BigEndian.AppendUint64(nil, index), nil
+	return codec.Marshal(&index)
 }
 
 // readIndexFor returns a read index for a follower. It returns 0 and an error if this node is not the leader.

@@ -83,7 +83,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 	return remove, next
 }
 
-// memberWatch is the leader task that polls the members.
+// memberWatch is the leader task that follows the members' reports.
 type memberWatch struct {
 	*membership
 
@@ -91,20 +91,13 @@ type memberWatch struct {
 }
 
 func (w *memberWatch) run(ctx context.Context, l *leadership) error {
-	reports := w.reporter.queryReports(ctx, 0)
-	if ctx.Err() != nil {
-		return ctx.Err() // the members did not have enough time to respond
-	}
-
+	reports := w.reporter.latestReports(ctx)
 	w.reporter.compareClocks(l, reports)
 	now, _ := l.clock.now() // excludes time during which this machine was suspended
 	st := w.fsm.State()
 	lost := map[string]catalog.Millis{}
 	var members []memberView
 	for _, r := range reports {
-		if _, known := w.replica.Member(r.ID); !known {
-			continue // the member was removed during the poll
-		}
 		m := memberView{Member: r.Member, diskBlocked: r.DiskBlocked}
 		if !r.Reachable {
 			since, known := w.lost[r.Directory]

@@ -1,13 +1,13 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
-	"encoding/binary"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -32,31 +32,29 @@ type MemberProgress struct {
 	LogTerm, LogIndex uint64
 }
 
-// report is the response to methodReport. Its encoding/binary layout is part of peer protocol v1
-// and must not change. Readers ignore any bytes that follow it.
+// report is what a node adds to the status of its replica. The fields are part of peer protocol v1.
 type report struct {
-	MemberProgress
-	Wall catalog.Millis // the member's wall clock
-	// HasHash is true if Hash is the state hash immediately after the requested checksum marker.
-	HasHash bool
-	Hash    uint64
-	// DiskBlocked is true if the member's disk is not accepting writes.
-	DiskBlocked  bool
+	Index        uint64
+	Revision     catalog.Revision
+	Wall         catalog.Millis       // the member's wall clock
 	Level        catalog.FeatureLevel // of the running build
 	AwaitRestore bool                 // see Config.AwaitRestore
 }
 
-// memberReport pairs a member with its report, which is zero if the member did not respond.
+// memberReport is what is known about a member. If it did not respond, only the Member is set.
 type memberReport struct {
 	consensus.Member
-	report
-	behind time.Duration // how far the member's wall clock is behind this node's wall clock
+	MemberProgress
+	Level        catalog.FeatureLevel
+	AwaitRestore bool
+	DiskBlocked  bool
+	behind       time.Duration // how far the member's wall clock is behind this node's wall clock
 }
 
-// reporter requests reports from the members, and responds to their requests.
+// reporter adds this node's report to the status of its replica, and decodes those of the members.
 type reporter struct {
 	*core
-	role *role
+	serving *serving
 }
 
 // QueryMembers concurrently queries all members of the latest configuration, including this node.
@@ -69,73 +67,85 @@ func (n *Node) QueryMembers(ctx context.Context) map[string]MemberProgress {
 // queryProgress implements Node.QueryMembers.
 func (rp *reporter) queryProgress(ctx context.Context) map[string]MemberProgress {
 	out := map[string]MemberProgress{}
-	for _, r := range rp.queryReports(ctx, 0) {
+	for _, r := range rp.queryReports(ctx) {
 		out[r.ID] = r.MemberProgress
 	}
 	return out
 }
 
-// queryReports is like QueryMembers, but also requests the state hash at a checksum marker.
-func (rp *reporter) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
-	return rp.queryReportsOf(ctx, rp.replica.Members(), marker)
+// queryReports returns a current report for each member.
+func (rp *reporter) queryReports(ctx context.Context) []memberReport {
+	return rp.queryReportsOf(ctx, rp.replica.Members())
 }
 
-// queryReportsOf returns one report for each of the given members.
-func (rp *reporter) queryReportsOf(
-	ctx context.Context, members []consensus.Member, marker catalog.Revision,
-) []memberReport {
+// queryReportsOf returns a current report for each of the given members.
+func (rp *reporter) queryReportsOf(ctx context.Context, members []consensus.Member) []memberReport {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+rp.replica.Slack())
 	defer cancel()
 
-	out := make([]memberReport, len(members))
-	for i, m := range members {
-		out[i].Member = m
-		if m.ID == rp.cfg.ID {
-			out[i].report = rp.report(marker)
-		}
+	samples := map[string]*consensus.Sample{}
+	for s := range rp.replica.QueryStatus(ctx, members) {
+		samples[s.Member.Directory] = s
 	}
 
-	start := rp.cfg.Clock.Monotonic()
-	req := binary.BigEndian.AppendUint64(nil, uint64(marker))
-	for a := range rp.replica.Broadcast(ctx, members, methodReport, req) {
-		r := &out[slices.Index(members, a.Member)]
-		if a.Err != nil {
-			continue
-		}
-		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err != nil {
-			continue
-		}
-
-		// The member read its clock about half a round trip ago.
-		roundTrip := rp.cfg.Clock.Monotonic() - start
-		theirs := time.UnixMilli(int64(r.Wall)).Add(roundTrip / 2)
-		r.behind = rp.cfg.Clock.Wall().Sub(theirs)
+	out := make([]memberReport, len(members))
+	for i, m := range members {
+		out[i] = rp.decodeReport(m, samples[m.Directory])
 	}
 	return out
 }
 
-func (rp *reporter) report(marker catalog.Revision) report {
-	s := rp.replica.Status()
-	r := report{Level: rp.cfg.featureLevel, DiskBlocked: s.DiskBlocked, AwaitRestore: rp.cfg.AwaitRestore}
-	r.Wall = catalog.Millis(rp.cfg.Clock.Wall().UnixMilli())
-	r.MemberProgress = MemberProgress{
-		Reachable: true, Index: rp.fsm.Index(), Revision: rp.fsm.State().Revision(), LastContact: -1,
-	}
-	if rp.role.isLeading() {
-		r.LastContact = 0
-	} else if !s.LastContact.IsZero() {
-		r.LastContact = max(0, time.Since(s.LastContact))
+// latestReports is like queryReports, but uses the replica's table instead of waiting for the other members.
+func (rp *reporter) latestReports(ctx context.Context) []memberReport {
+	table := rp.replica.Peers()
+	out := rp.queryReportsOf(ctx, []consensus.Member{table.Self.Member})
+	for _, p := range table.Others {
+		var sample *consensus.Sample
+		if table.IsResponsive(p) {
+			sample = p.Latest()
+		}
+		out = append(out, rp.decodeReport(p.Member, sample))
 	}
 
-	r.LogTerm, r.LogIndex = rp.replica.LogEnd()
-	r.Hash, r.HasHash = rp.fsm.HashAt(marker)
-	return r
+	slices.SortFunc(out, func(a, b memberReport) int { return cmp.Compare(a.ID, b.ID) })
+	return out
 }
 
-func (rp *reporter) serveReport(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
-	if len(req) != 8 {
-		return nil, fmt.Errorf("report request is %d bytes, want 8", len(req))
+// decodeReport converts a member's sample, which is nil if the member did not respond.
+func (rp *reporter) decodeReport(m consensus.Member, s *consensus.Sample) memberReport {
+	out := memberReport{Member: m}
+	if s == nil {
+		return out
 	}
-	marker := catalog.Revision(binary.BigEndian.Uint64(req))
-	return binary.Append(nil, binary.BigEndian, rp.report(marker))
+	var r report
+	if err := codec.Unmarshal(s.Report, &r); err != nil {
+		return out
+	}
+
+	out.MemberProgress = MemberProgress{
+		Reachable: true, Index: r.Index, Revision: r.Revision, LastContact: s.LastContact,
+		LogTerm: s.LastTerm, LogIndex: s.Last,
+	}
+	out.Level = r.Level
+	out.AwaitRestore = r.AwaitRestore
+	out.DiskBlocked = s.DiskBlocked
+
+	if m.ID != rp.cfg.ID {
+		halfway := s.Sent.Add(s.Arrived.Sub(s.Sent) / 2) // about when the member read its clock
+		theirs := time.UnixMilli(int64(r.Wall)).Add(time.Since(halfway))
+		out.behind = rp.cfg.Clock.Wall().Sub(theirs)
+	}
+	return out
+}
+
+// report implements consensus.Config.Report.
+func (rp *reporter) report() (age time.Duration, encoded []byte) {
+	encoded, _ = codec.Marshal(&report{ // numbers always encode
+		Index:        rp.fsm.Index(),
+		Revision:     rp.fsm.State().Revision(),
+		Wall:         catalog.Millis(rp.cfg.Clock.Wall().UnixMilli()),
+		Level:        rp.cfg.featureLevel,
+		AwaitRestore: rp.cfg.AwaitRestore,
+	})
+	return rp.serving.age(), encoded
 }

@@ -56,7 +56,7 @@ func (rp *reporter) anyAwaitsRestore(ctx context.Context) bool {
 	defer cancel()
 
 	for {
-		reports := rp.queryReports(ctx, 0)
+		reports := rp.queryReports(ctx)
 		if slices.ContainsFunc(reports, func(r memberReport) bool { return r.AwaitRestore }) {
 			return true
 		}

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,10 +23,13 @@ const (
 	resumeAgeTimeouts = 2
 	// maxSharedAgeTimeouts is the age at which a node stops serving even if no majority does better.
 	maxSharedAgeTimeouts = 60
-	// The finding that a majority is old too is valid for as long as that majority was old, within these
-	// limits. In a slow cluster, ages rise and fall at different times.
-	minSharedTimeouts = 3
-	maxSharedTimeouts = 6
+	// minComparedTimeouts is the lowest age that the node compares with those of the others. A healthy voter's age
+	// reaches one timeout, which must be less than half of it.
+	minComparedTimeouts = 2.5
+	// A comparison is valid for as long as the voter was old, within these limits. In a slow cluster, ages rise
+	// and fall at different times.
+	minValidTimeouts = 3
+	maxValidTimeouts = 6
 )
 
 // staleWarningInterval limits the log messages of a node that keeps falling behind.
@@ -83,8 +85,6 @@ type serving struct {
 	warnedAt time.Time  // when tooOld was last logged
 	// excusedAt is when the node last had no leader or could not advance. Both have their own log messages.
 	excusedAt time.Time
-	// sharedUntil is when the finding expires that a majority is about as old as this node.
-	sharedUntil time.Time
 }
 
 // servingPeriod is a period during which the node serves.
@@ -111,7 +111,6 @@ func (s *serving) start() {
 	s.opened = time.Now()
 	s.mu.Unlock()
 
-	s.replica.Go(s.compareAges)
 	s.replica.Go(func() {
 		for s.replica.Sleep(servingInterval) {
 			s.update()
@@ -185,15 +184,10 @@ func (s *serving) checkCanAdvance() error {
 }
 
 func (s *serving) checkAgeLocked() error {
-	limit := maxAgeTimeouts * s.timeout
-	switch {
-	case s.replica.Leads(), time.Now().Before(s.sharedUntil):
-		limit = maxSharedAgeTimeouts * s.timeout
-	case s.tooOld != nil:
-		limit = resumeAgeTimeouts * s.timeout
-	}
-
 	age := s.ageLocked()
+	limit := ageLimit(servingFacts{
+		age: age, timeout: s.timeout, leads: s.replica.Leads(), wasTooOld: s.tooOld != nil, peers: s.replica.Peers(),
+	})
 	if age <= limit {
 		return nil
 	}
@@ -227,79 +221,69 @@ func (s *serving) issues() []HealthIssue {
 	return []HealthIssue{{Code: "STALE", Message: causeMessage(s.tooOld)}}
 }
 
-// compareAges maintains sharedUntil while the node approaches the limit or exceeds it. The node's own
-// latencies must not raise the limit, because an unhealthy node would then excuse itself.
-func (s *serving) compareAges() {
-	for s.replica.Sleep(s.timeout / 2) {
-		// A healthy voter's age reaches one timeout, which must be less than half of this one.
-		age := s.age()
-		if age < 5*s.timeout/2 {
+// servingFacts is what the age limit depends on.
+type servingFacts struct {
+	age       time.Duration
+	timeout   time.Duration // serving.timeout
+	leads     bool
+	wasTooOld bool
+	peers     consensus.PeerTable
+}
+
+// ageLimit returns the age up to which a node serves. The node's own latencies do not raise it, because an unhealthy
+// node would then excuse itself.
+func ageLimit(f servingFacts) time.Duration {
+	switch {
+	case f.leads, f.isNeededByLeader(), !f.hasYoungerMajority():
+		return maxSharedAgeTimeouts * f.timeout
+	case f.wasTooOld:
+		return resumeAgeTimeouts * f.timeout
+	default:
+		return maxAgeTimeouts * f.timeout
+	}
+}
+
+// isNeededByLeader reports whether a leader has no quorum without this node.
+func (f servingFacts) isNeededByLeader() bool {
+	for _, p := range f.peers.Others {
+		latest := p.Latest()
+		if latest == nil || latest.Leader != p.Directory {
 			continue
 		}
-		// Comparisons overlap, so that neither a silent voter nor a long round trip lets a finding expire.
-		s.replica.Go(func() { s.compareAge(age) })
-	}
-}
-
-func (s *serving) compareAge(age time.Duration) {
-	shared, ok := s.findSharedAge(min(age/2, maxAgeTimeouts*s.timeout))
-	if !ok {
-		return
-	}
-	validity := min(max(shared, minSharedTimeouts*s.timeout), maxSharedTimeouts*s.timeout)
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sharedUntil = time.Now().Add(validity)
-}
-
-// findSharedAge reports whether so many voters are at least the given age that the others are not a
-// majority, and returns the lowest of their ages. A voter that does not respond may be healthy, unless the
-// leader cannot reach it either.
-func (s *serving) findSharedAge(least time.Duration) (time.Duration, bool) {
-	start := time.Now()
-	ctx, cancel := context.WithTimeout(s.replica.Context(), s.timeout+s.replica.Slack())
-	defer cancel()
-
-	voters := consensus.Voters(s.replica.Members())
-	younger := len(voters)
-	if self, _ := s.replica.Member(s.cfg.ID); self.Voter {
-		younger--
-	}
-	shared := s.age()
-	for response := range s.replica.Broadcast(ctx, voters, methodAge, nil) {
-		var report ageReport
-		if _, err := binary.Decode(response.Data, binary.BigEndian, &report); err != nil {
-			continue
-		}
-		if report.NeedsCaller {
-			return maxSharedTimeouts * s.timeout, true
-		}
-
-		age := report.Age
-		// If all links were this slow, the voter would be older. It may have caught up since it responded.
-		outdated := time.Since(start) > age
-		if age < least || outdated {
-			continue
-		}
-
-		shared = min(shared, age)
-		younger--
-		if younger <= len(voters)/2 {
-			return shared, true
+		if !f.peers.HasQuorumWithout(append([]string{f.peers.Self.ID}, latest.Unresponsive...)) {
+			return true
 		}
 	}
-	return 0, false
+	return false
 }
 
-// ageReport is the response to methodAge. The format is part of peer protocol v1.
-type ageReport struct {
-	Age time.Duration
-	// NeedsCaller is set by a leader that has no quorum without the caller.
-	NeedsCaller bool
+// hasYoungerMajority reports whether a majority of the voters may be within the limit and less than half as old as this
+// node. That includes the voters that do not respond, and those of a configuration that the node does not know yet.
+func (f servingFacts) hasYoungerMajority() bool {
+	younger := 0
+	for _, p := range f.peers.OtherVoters() {
+		if !f.isAboutAsOld(p) {
+			younger++
+		}
+	}
+
+	voters := f.peers.Voters()
+	return voters == 0 || younger > voters/2
 }
 
-func (s *serving) serveAge(_ context.Context, from consensus.Member, _ []byte) ([]byte, error) {
-	report := ageReport{Age: s.age(), NeedsCaller: s.replica.Leads() && !s.replica.HasQuorumWithout(from.ID)}
-	return binary.Append(nil, binary.BigEndian, report)
+// isAboutAsOld reports whether a voter is over the limit or at least half as old as this node, or has recently been.
+func (f servingFacts) isAboutAsOld(p consensus.Peer) bool {
+	isComparable := func(s *consensus.Sample, own time.Duration) bool {
+		own = max(own, time.Duration(minComparedTimeouts*float64(f.timeout)))
+		return s.Age >= min(own/2, maxAgeTimeouts*f.timeout)
+	}
+
+	for _, s := range p.Samples {
+		elapsed := f.peers.Now.Sub(s.Arrived)
+		validity := min(max(s.Age, minValidTimeouts*f.timeout), maxValidTimeouts*f.timeout)
+		if elapsed <= validity && isComparable(s, f.age-elapsed) {
+			return true
+		}
+	}
+	return p.Latest() != nil && isComparable(p.Latest(), f.age)
 }

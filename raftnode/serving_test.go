@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 // On an isolated node, subscriptions are closed, reads that use WhileServing are canceled, and new
@@ -89,4 +90,56 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAgeLimit(t *testing.T) {
+	const timeout = 500 * time.Millisecond
+	now := time.Now()
+	// peer returns a voter that has reported the given ages, one second apart.
+	peer := func(id string, ages ...time.Duration) consensus.Peer {
+		p := consensus.Peer{Member: consensus.Member{ID: id, Directory: id, Voter: true}}
+		for i, age := range ages {
+			s := &consensus.Sample{Arrived: now.Add(-time.Duration(len(ages)-1-i) * time.Second)}
+			s.Age = age
+			s.Leader = "n1"
+			p.Samples = append(p.Samples, s)
+		}
+		return p
+	}
+	leader := peer("n1", 0)
+	leaderWithoutN3 := peer("n1", 0)
+	leaderWithoutN3.Latest().Unresponsive = []string{"n3"}
+
+	for name, tc := range map[string]struct {
+		facts  servingFacts
+		others []consensus.Peer
+		want   time.Duration
+	}{
+		"healthy majority": {others: []consensus.Peer{leader, peer("n3", timeout)}, want: 2 * time.Second},
+		"resuming": {
+			facts: servingFacts{wasTooOld: true}, others: []consensus.Peer{leader, peer("n3", timeout)}, want: time.Second,
+		},
+		"leader": {
+			facts: servingFacts{leads: true}, others: []consensus.Peer{peer("n1"), peer("n3")}, want: 30 * time.Second,
+		},
+		"needed follower": {others: []consensus.Peer{leaderWithoutN3, peer("n3")}, want: 30 * time.Second},
+		"cut off":         {others: []consensus.Peer{peer("n1"), peer("n3")}, want: 2 * time.Second},
+		"another is half as old": {
+			others: []consensus.Peer{leader, peer("n3", 1500*time.Millisecond)}, want: 30 * time.Second,
+		},
+		"another was old just now": {
+			others: []consensus.Peer{leader, peer("n3", 2*time.Second, 0, 0)}, want: 30 * time.Second,
+		},
+		"another was old earlier": {
+			others: []consensus.Peer{leader, peer("n3", time.Minute, 0, 0, 0, 0)}, want: 2 * time.Second,
+		},
+	} {
+		facts := tc.facts
+		facts.age = 3 * time.Second
+		facts.timeout = timeout
+		facts.peers = consensus.PeerTable{Now: now, Self: peer("n2"), Others: tc.others}
+		if got := ageLimit(facts); got != tc.want {
+			t.Errorf("%s: ageLimit() = %s, want %s", name, got, tc.want)
+		}
+	}
 }

@@ -36,7 +36,7 @@ func (ms *membership) finalizeUpgrade(ctx context.Context) error {
 	defer cancel()
 
 	for {
-		reports := ms.reporter.queryReports(ctx, 0)
+		reports := ms.reporter.queryReports(ctx)
 		low, high := levelRange(reports)
 		if !low.Reachable {
 			if ms.pause(waiting) == nil {
@@ -81,7 +81,7 @@ func (ms *membership) autoFinalize(ctx context.Context, l *leadership) error {
 	if !ms.cfg.AutoFinalize || level <= st.Cluster().Level {
 		return nil
 	}
-	reports := ms.reporter.queryReports(ctx, 0)
+	reports := ms.reporter.queryReports(ctx)
 	if low, high := levelRange(reports); low.Level != level || high.Level != level {
 		return nil
 	}
@@ -108,7 +108,7 @@ func (ms *membership) initialLevel(ctx context.Context) catalog.FeatureLevel {
 	defer cancel()
 
 	for {
-		reports := ms.reporter.queryReports(ctx, 0)
+		reports := ms.reporter.queryReports(ctx)
 		if low, _ := levelRange(reports); low.Reachable {
 			return low.Level
 		}

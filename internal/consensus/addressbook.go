@@ -139,12 +139,12 @@ func (b *addressBook) witness(directory string) raftnet.Witness {
 }
 
 // learnStored records the indexes that a member has reported.
-func (b *addressBook) learnStored(indexes storedIndexes) {
+func (b *addressBook) learnStored(indexes []storedIndex) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for directory, index := range indexes {
-		if c := b.known[directory]; c != nil && index > c.Stored {
-			c.Stored = index
+	for _, stored := range indexes {
+		if c := b.known[stored.Directory]; c != nil && stored.Index > c.Stored {
+			c.Stored = stored.Index
 			b.advanced = true
 		}
 	}

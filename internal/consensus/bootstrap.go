@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -233,7 +233,7 @@ func (r *Replica) decide(responses map[string]introduction, missing []string) (d
 				r.replaceCommands(),
 			)
 		case i >= 0:
-			return decision{cluster: intro.Cluster, initial: intro.Initial}, nil
+			return decision{cluster: intro.Cluster, initial: intro.initialDirectories()}, nil
 		case len(intro.Members) == 0:
 			wait = "node " + peer + " to start"
 		case wait == "" && mustBeAdded:
@@ -319,21 +319,42 @@ func (r *Replica) bootstrap() error {
 // introduction describes a replica and its cluster. It is sent to current and former members, and
 // to new nodes that do not belong to a cluster yet. See greet.
 type introduction struct {
-	raftnet.Peer `json:"-"` // filled in from the handshake
+	raftnet.Peer `codec:"-"` // filled in from the handshake
 
-	Cluster   string            `json:"cluster"` // empty if the replica does not belong to a cluster yet
-	Initial   map[string]string `json:"initial"` // the initial directories by node ID, if known
-	HasLog    bool              `json:"has_log"` // whether the replica has log entries or a snapshot
-	HasLeader bool              `json:"led"`     // whether the replica knows a leader
+	Cluster   string    // empty if the replica does not belong to a cluster yet
+	Initial   []founder // empty if they are unknown
+	HasLog    bool      // whether the replica has log entries or a snapshot
+	HasLeader bool      // whether the replica knows a leader
 	// Members is the latest configuration that the replica knows, including addresses. Commit is
 	// its commit index. A replica with a higher commit index may know of later changes.
-	Members []raftnet.Peer `json:"members"`
-	Commit  uint64         `json:"commit"`
+	Members []raftnet.Peer
+	Commit  uint64
 	// PermanentID is the result of Config.ClusterID, whereas Cluster is the group ID.
-	PermanentID string `json:"permanent_id,omitempty"`
+	PermanentID string
 	// Approved is true if the directory is new and may create a cluster; see ApproveCreation.
-	Approved bool          `json:"approved,omitempty"`
-	Stored   storedIndexes `json:"stored"`
+	Approved bool
+	Stored   []storedIndex
+}
+
+// founder is an initial member of a cluster.
+type founder struct{ Node, Directory string }
+
+// initialDirectories returns the founders' directories by node ID, or nil if they are unknown.
+func (intro *introduction) initialDirectories() map[string]string {
+	if len(intro.Initial) == 0 {
+		return nil
+	}
+
+	directories := map[string]string{}
+	for _, f := range intro.Initial {
+		directories[f.Node] = f.Directory
+	}
+	return directories
+}
+
+// lists reports whether a directory is one of the members.
+func (intro *introduction) lists(directory string) bool {
+	return slices.ContainsFunc(intro.Members, func(p raftnet.Peer) bool { return p.Directory == directory })
 }
 
 func (r *Replica) introduce() ([]byte, error) {
@@ -344,7 +365,10 @@ func (r *Replica) introduce() ([]byte, error) {
 
 	// Until the log has been opened, assume that the directory has a log if it belongs to a
 	// cluster.
-	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.isBound()}
+	out := introduction{Cluster: id.Cluster, HasLog: id.isBound()}
+	for node, directory := range id.Initial {
+		out.Initial = append(out.Initial, founder{Node: node, Directory: directory})
+	}
 	out.Approved = !id.isBound() && IsCreationApproved(r.cfg.Dir)
 	if i != nil {
 		out.HasLog = r.lastIndex() > 0
@@ -358,7 +382,7 @@ func (r *Replica) introduce() ([]byte, error) {
 			out.Members = append(out.Members, r.addrs.peer(m))
 		}
 	}
-	return json.Marshal(out)
+	return codec.Marshal(&out)
 }
 
 // queryIdentity requests the introduction of the node at addr.
@@ -369,7 +393,8 @@ func (r *Replica) queryIdentity(ctx context.Context, addr string) (introduction,
 		return intro, err
 	}
 
-	err = json.Unmarshal(data, &intro)
+	err = codec.Unmarshal(data, &intro)
+	intro.Peer = clearRunToken(peer)
 	return intro, err
 }
 

@@ -39,6 +39,9 @@ type Config struct {
 	// Handlers maps each method number to the handler for requests from other members; see
 	// Replica.Broadcast. Methods 0xF0 and above are reserved for this package.
 	Handlers map[uint8]Handler
+	// Report is optional. It returns how old the owner's state is, and what else the owner wants to be in this
+	// replica's PeerStatus. It must not block.
+	Report func() (age time.Duration, report []byte)
 	// ClusterID is optional. It returns the ID in the state, which a replica reports to Replica.FindRunning.
 	ClusterID func() string
 	// MayBeSuccessor is optional. It reports whether this cluster may have been created to replace

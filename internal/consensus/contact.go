@@ -1,7 +1,10 @@
 package consensus
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -168,25 +171,10 @@ func (r *Replica) LacksMajority() bool {
 	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(anyBlocker) {
 		return false
 	}
-	return !r.HasQuorumWithout("")
+	return !r.Peers().HasQuorumWithout(r.unreachableNames())
 }
 
-// HasQuorumWithout reports whether this replica reaches a quorum even without the node with the given ID.
-func (r *Replica) HasQuorumWithout(id string) bool {
-	voters := Voters(r.Members())
-	missing := r.unreachableNames()
-	responsive := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool {
-		return m.ID == id || slices.Contains(missing, m.ID)
-	})
-	return len(responsive) > len(voters)/2
-}
-
-func (r *Replica) unreachableNames() []string {
-	if names := r.unreachable.Load(); names != nil {
-		return *names
-	}
-	return nil
-}
+func (r *Replica) unreachableNames() []string { return r.Peers().unresponsive() }
 
 // reachability tracks the outage of each node, by node ID. It is not safe for concurrent use.
 type reachability map[string]*outage
@@ -208,20 +196,21 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 	}
 }
 
-func (p reachability) isMissing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
+var errNoStatus = errors.New("no response")
 
-// toGreet returns the members that the greet method should contact now. It returns all members if
-// this replica is the leader, knows no leader, or is missing a member's address. Otherwise, it
-// returns the members that did not respond last time or have never been contacted. Followers have
-// no other reason to connect to each other, but they must do so, because only a handshake can
-// reveal that a directory was rolled back.
-func (p reachability) toGreet(r *Replica, members []Member) []Member {
-	leader := r.Leader()
-	if leader == "" || leader == r.cfg.ID {
-		return members
+// updateAll calls update for the members in a table. A follower leaves it to its leader to report an outage.
+func (p reachability) updateAll(r *Replica, t PeerTable) {
+	maps.DeleteFunc(p, func(node string, _ *outage) bool {
+		return !slices.ContainsFunc(t.Others, func(peer Peer) bool { return peer.ID == node })
+	})
+
+	_, isFollower := r.RemoteLeader()
+	for _, peer := range t.Others {
+		switch {
+		case t.IsResponsive(peer) && peer.Latest() != nil:
+			p.update(r, peer.ID, r.Address(peer.Member), nil)
+		case !isFollower:
+			p.update(r, peer.ID, r.Address(peer.Member), cmp.Or(peer.err, errNoStatus))
+		}
 	}
-	if slices.ContainsFunc(members, func(m Member) bool { return r.Address(m) == "" }) {
-		return members
-	}
-	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return p[m.ID] != nil && !p.isMissing(m.ID) })
 }

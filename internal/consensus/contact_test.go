@@ -132,28 +132,3 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 		t.Errorf("decide() for a member with another directory = %v, want ErrForgotten", err)
 	}
 }
-
-// The election that replaces a congested leader can fail. That leader's round trips must not delay the next one.
-func TestReplica_CongestedLeaderDoesNotDelayElections(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		leader := c.leader()
-		followers := c.followers(leader)
-		for _, id := range followers {
-			c.replicas[id].current.Load().trans.SetCandidacy(false)
-		}
-		c.net.Delay(followers[0], followers[1], time.Millisecond)
-		time.Sleep(2 * time.Second)
-
-		follower := c.replicas[followers[0]]
-		c.net.Delay(leader.cfg.ID, follower.cfg.ID, 250*time.Millisecond)
-		c.until("the timeout grows", func() bool { return follower.ElectionTimeout() > time.Second })
-
-		follower.current.Load().comparedTerm.Store(follower.Status().Term)
-		c.partition([]string{leader.cfg.ID}, followers)
-		c.until("the leader is lost", func() bool { return follower.Leader() == "" })
-		if got := follower.ElectionTimeout(); got > 600*time.Millisecond {
-			t.Errorf("election timeout = %s, want about 500ms", got)
-		}
-	})
-}

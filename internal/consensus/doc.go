@@ -32,14 +32,21 @@
 // serve as leader while its disk is not accepting writes, after ForbidLeading, or for a while after it
 // was much slower than its followers.
 //
+// # Health
+//
+// Every replica polls the PeerStatus of the other members, and keeps the responses in a PeerTable. Whether a leader
+// is too slow (slow_leader.go), whether it has failed, and who succeeds it (succession.go) are pure functions of that
+// table. The owner adds its own report to the status, and judges from the same table.
+//
 // # Goroutines and locks
 //
 //	goroutine            started by     exits                     waited for by
 //	runRaft              Open           with the replica          Close
 //	watchTerms           openRaft       with the replica          Close
-//	watchOwnSpeed        openRaft       with the replica          Close
-//	pingLeader           openRaft       with the replica          Close
-//	watchLeaderLink      openRaft       with the replica          Close
+//	exchangeStatus, poll openRaft       with the replica          Close
+//	shareStored          openRaft       with the replica          Close
+//	measureLeaderSilence openRaft       with the replica          Close
+//	replaceFailedLeaders openRaft       with the replica          Close
 //	timers.run           openRaft       with the replica          Close
 //	saveAddressBook      openRaft       with the replica          Close (up to 2 s)
 //	takeSnapshots        openRaft       with the replica          Close
@@ -47,7 +54,7 @@
 //	watchLeader          Open           with the replica          Close
 //	watchDirectory       Open           with the replica          nobody (may block on the disk)
 //	Lead                 watchTerms     soon after its term ends  the next Lead, Close
-//	Broadcast, campaign  their callers  with their context        Close
+//	Broadcast            its caller     with its context          Close
 //
 // Replica.current is nil before Raft has started and after the replica has stopped.
 //
@@ -57,4 +64,5 @@
 //	directory.saving, addressBook.writing, snapshotStore.mu   files
 //	terms.mu                                                  whether this replica is the leader
 //	addressBook.mu, instance.mu, leaderTracker.mu, tasks.mu   in-memory values
+//	peerRecords.mu                                            the PeerTable
 package consensus

@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -293,7 +293,7 @@ func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 		followers := c.followers(l)
 		for i, want := range []error{nil, ErrUnavailable} {
 			c.replicas[followers[i]].mux.Handle(methodTerm, func(context.Context, raftnet.Peer, []byte) ([]byte, error) {
-				return binary.BigEndian.AppendUint64(nil, term+1), nil
+				return codec.Marshal(new(term + 1))
 			})
 			if _, err := l.ReadIndex(t.Context(), term); !errors.Is(err, want) {
 				t.Errorf("with %d of 3 voters in a later term, ReadIndex() = %v, want %v", i+1, err, want)

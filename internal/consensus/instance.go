@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,7 +15,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/base/knob"
-	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -39,14 +39,15 @@ type instance struct {
 	recheck   chan struct{} // signals watchTerms to recheck leadership (capacity 1)
 	proposals chan proposal // queues proposals in submission order, with capacity for all in-flight proposals
 
-	followed     leaderTracker
-	pings        latency.Meter               // to the leader
-	pingFailed   atomic.Bool                 // the last one
-	suspectsLink atomic.Bool                 // another follower has reported congestion since the last ping
-	congestion   atomic.Pointer[congestion]  // nil if the last ping to the leader was prompt, and none is pending
-	comparedTerm atomic.Uint64               // the last term in which this replica and another one both saw congestion
-	stalled      atomic.Pointer[[]Condition] // the health conditions from replication.update
-	pending      atomic.Int64                // number of proposals whose outcome is not known yet
+	peers peerRecords
+	// leaderSilence is the total time, in nanoseconds, for which the leaders of this replica have been silent.
+	leaderSilence atomic.Int64
+	// These channels signal replaceFailedLeaders (capacity 1).
+	leaderSuspected, leaderDisconnected chan struct{}
+
+	followed leaderTracker
+	stalled  atomic.Pointer[[]Condition] // the health conditions from replication.update
+	pending  atomic.Int64                // number of proposals whose outcome is not known yet
 
 	gone chan struct{} // closed once no more proposals will complete
 
@@ -105,8 +106,9 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 
 	i := &instance{
 		replica: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024),
-		gone: make(chan struct{}),
+		gone: make(chan struct{}), leaderSuspected: make(chan struct{}, 1), leaderDisconnected: make(chan struct{}, 1),
 	}
+	i.peers.byDirectory = map[string]Peer{}
 	i.trans = raftnet.NewTransport(raftnet.TransportConfig{
 		Mux: r.mux, Owner: i, Trusts: r.trusts, PreVoteDelay: r.cfg.Timeout * 3 / 4, Lease: r.cfg.Timeout,
 		VoteLatency: r.voteLatency,
@@ -134,11 +136,10 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	i.trans.SetRaft(i.raft)
 	r.Go(func() { r.runAddressBookWriter(i) })
 	r.Go(i.watchTerms)
-	r.Go(func() { i.watchOwnSpeed(stageSync) })
-	r.Go(func() { i.watchOwnSpeed(stageApply) })
+	r.Go(i.exchangeStatus)
 	r.Go(i.shareStored)
-	r.Go(i.pingLeader)
-	r.Go(i.watchLeaderLink)
+	r.Go(i.measureLeaderSilence)
+	r.Go(i.replaceFailedLeaders)
 	timeouts := &timers{instance: i, overdue: time.Since(begin) > r.cfg.Timeout}
 	r.Go(timeouts.run)
 	r.Go(func() { i.takeSnapshots(m) })
@@ -200,6 +201,11 @@ func (i *instance) members() []Member {
 		out = append(out, Member{ID: string(s.Address), Directory: string(s.ID), Voter: s.Suffrage == raft.Voter})
 	}
 	return out
+}
+
+// otherMembers returns the members except this replica.
+func (i *instance) otherMembers() []Member {
+	return slices.DeleteFunc(i.members(), func(m Member) bool { return m.Directory == i.replica.DirectoryID() })
 }
 
 // view returns whether this replica is a follower, the current term, and the leader's directory ID.

@@ -232,19 +232,13 @@ func (r *Replica) checkQuorum(voters []Member, change string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout+r.Slack())
 	defer cancel()
 
-	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
-	responses := r.Broadcast(ctx, voters, methodPosition, nil)
-	for {
+	unhealthy := slices.Clone(voters)
+	for s := range r.QueryStatus(ctx, voters) {
+		if !s.DiskBlocked {
+			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == s.Member.ID })
+		}
 		if healthy := len(voters) - len(unhealthy); healthy > len(voters)/2 {
 			return nil
-		}
-
-		response, more := <-responses
-		if !more {
-			break
-		}
-		if p, ok := decodePosition(response); ok && !p.Held {
-			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == response.Member.ID })
 		}
 	}
 

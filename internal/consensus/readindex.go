@@ -2,9 +2,10 @@ package consensus
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // probeTimeout is the timeout for a term probe, before Slack is added. A voter that does not
@@ -18,7 +19,13 @@ func (r *Replica) serveTerm(context.Context, Member, []byte) ([]byte, error) {
 	if i == nil {
 		return nil, ErrUnavailable
 	}
-	return binary.BigEndian.AppendUint64(nil, i.raft.CurrentTerm()), nil
+	return codec.Marshal(new(i.raft.CurrentTerm()))
+}
+
+func confirmsTerm(response []byte, term uint64) bool {
+	var current uint64
+	err := codec.Unmarshal(response, &current)
+	return err == nil && current == term
 }
 
 // NotifyCommit sends the commit index to a follower now instead of with the next entry. Call it when
@@ -64,7 +71,7 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 			switch {
 			case a.Err != nil:
 				last = a.Err
-			case len(a.Data) != 8 || binary.BigEndian.Uint64(a.Data) != term:
+			case !confirmsTerm(a.Data, term):
 				last = fmt.Errorf("%s is not in term %d", a.Member.ID, term)
 			default:
 				have++

@@ -3,11 +3,9 @@ package consensus
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -16,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -34,7 +33,6 @@ type Replica struct {
 
 	current atomic.Pointer[instance] // nil while Raft is not running
 	terms   terms
-	lost    atomic.Int64 // number of lost connections to the leader that handleLostConnection has yet to handle
 	// stored is the last index of the log when it was opened, or the highest index that reportStored has reported.
 	stored atomic.Uint64
 	// installs counts the snapshots received from a leader.
@@ -42,8 +40,6 @@ type Replica struct {
 	removed  atomic.Pointer[string] // why this replica is no longer a member, or nil if it is one
 	// silentSince is when contact with the leader was lost, or nil while there is contact.
 	silentSince atomic.Pointer[time.Time]
-	// unreachable contains the IDs of the members that are not responding.
-	unreachable atomic.Pointer[[]string]
 	tasks
 	failOnce sync.Once
 	// shutdown calls the close method at most once.
@@ -146,7 +142,6 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		r.log.Warn("the configuration has no effect", "reason", ignored)
 	}
 
-	r.Broadcast(r.ctx, r.Members(), methodGreet, nil) // the handshakes reveal a rollback before the first election
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
 	go r.watchDirectory() // Close does not wait for this goroutine, which may be blocked on a hung disk
@@ -313,8 +308,8 @@ func (r *Replica) close() error {
 
 const maintainInterval = 500 * time.Millisecond
 
-// maintain periodically contacts other members (see reachability.toGreet). It uses the responses to
-// update the list of unreachable members and to detect whether this replica has been removed.
+// maintain periodically logs unreachable members. While something is missing, it greets the members, in order to
+// find their addresses and to detect whether this replica has been removed.
 func (r *Replica) maintain() {
 	peers := reachability{}
 	dnsFailing := false
@@ -341,7 +336,10 @@ func (r *Replica) maintain() {
 		}
 		dnsFailing = dnsErr != nil
 
-		removed := r.greet(i, peers, peers.toGreet(r, members))
+		var removed *string
+		if r.Leader() == "" || len(r.unreachableNames()) > 0 {
+			removed = r.greet(members)
+		}
 		if r.Leader() != "" {
 			removed = nil
 		}
@@ -350,12 +348,9 @@ func (r *Replica) maintain() {
 			r.log.Warn("node is no longer a member", "reason", *removed)
 		}
 
-		maps.DeleteFunc(peers, func(node string, _ *outage) bool {
-			return !slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
-		})
-
-		names := slices.DeleteFunc(slices.Sorted(maps.Keys(peers)), func(node string) bool { return !peers.isMissing(node) })
-		r.unreachable.Store(&names)
+		if removed == nil { // the members reject the polls of a former member
+			peers.updateAll(r, i.table())
+		}
 	}
 }
 
@@ -366,28 +361,25 @@ func (r *Replica) maintain() {
 // It also checks whether this replica is still a member, and returns the reason if it is not. The
 // check is necessary because the leader sends the removal entry to the removed member only once,
 // and a member that misses it receives nothing further.
-func (r *Replica) greet(i *instance, peers reachability, members []Member) (removed *string) {
-	ctx, cancel := context.WithTimeout(r.ctx, time.Second+r.Slack())
+func (r *Replica) greet(members []Member) (removed *string) {
+	ctx, cancel := context.WithTimeout(r.ctx, probeTimeout+r.Slack())
 	defer cancel()
 
 	self := r.self()
-	req, _ := json.Marshal(r.reportStored(i)) // numbers and strings always encode
-	for a := range r.Broadcast(ctx, members, methodGreet, req) {
+	for a := range r.Broadcast(ctx, members, methodGreet, nil) {
 		if r.ctx.Err() != nil {
 			return nil
 		}
 
-		peers.update(r, a.Member.ID, r.Address(a.Member), a.Err)
 		if a.Err != nil {
 			continue
 		}
 		var intro introduction
-		if err := json.Unmarshal(a.Data, &intro); err != nil {
+		if err := codec.Unmarshal(a.Data, &intro); err != nil {
 			continue
 		}
 
-		listed := slices.ContainsFunc(intro.Members, func(p raftnet.Peer) bool { return p.Directory == self.Directory })
-		if intro.HasLeader && !listed {
+		if intro.HasLeader && !intro.lists(self.Directory) {
 			message := fmt.Sprintf("node %s is no longer a member of the cluster (reported by %s) and receives no updates; "+
 				"stop it, or add it back with 'stave cluster add %s=%s'",
 				self.Node, a.Member.ID, self.Node, self.Addr)

@@ -9,26 +9,17 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// Peer methods reserved by this package. The numbers are part of peer protocol v1 and must not
-// change.
+// Peer methods reserved by this package. Package codec encodes their requests and responses. The numbers are part
+// of peer protocol v1 and must not change.
 const (
-	methodTerm      = 0xF0 // returns the current term as 8 bytes
-	methodPosition  = 0xF1 // returns a position
-	methodCampaign  = 0xF2 // takes a position and returns true if the sender should campaign
-	methodGreet     = 0xF3 // takes storedIndexes and returns an introduction, even to non-members
-	methodFinished  = 0xF4 // returns a workDone
-	methodPing      = 0xF5 // ignores its request and returns true
-	methodCongested = 0xF6 // takes a position and returns true if the sender should replace a congested leader
-	methodTakeOver  = 0xF7 // takes the term that the sender no longer leads
+	methodTerm   = 0xF0 // returns the current term
+	methodStatus = 0xF1 // takes a list of storedIndex and returns a PeerStatus
+	methodGreet  = 0xF2 // returns an introduction, even to non-members
 )
 
 func (r *Replica) registerHandlers() {
-	r.mux.Handle(methodGreet, r.serveGreet)
-	own := map[uint8]Handler{
-		methodTerm: r.serveTerm, methodPosition: r.servePosition, methodCampaign: r.serveCampaign,
-		methodFinished: r.serveFinished, methodPing: servePing, methodCongested: r.serveCongested,
-		methodTakeOver: r.serveTakeOver,
-	}
+	r.mux.Handle(methodGreet, func(context.Context, raftnet.Peer, []byte) ([]byte, error) { return r.introduce() })
+	own := map[uint8]Handler{methodTerm: r.serveTerm, methodStatus: r.serveStatus}
 	for _, handlers := range []map[uint8]Handler{own, r.cfg.Handlers} {
 		for method, h := range handlers {
 			r.mux.Handle(method, func(ctx context.Context, from raftnet.Peer, req []byte) ([]byte, error) {

@@ -1,12 +1,9 @@
 package consensus
 
 import (
-	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
-	"sync"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -99,59 +96,23 @@ func (r *Replica) findMissing(known raftnet.Witness) string {
 	return ""
 }
 
-// storedIndexes maps directory IDs to their raftnet.Witness.Stored. Members exchange it in greetings, in
+// storedIndex is the raftnet.Witness.Stored of a directory. Members exchange these indexes with their status, in
 // order to detect the copy of a running node's directory, which has all of its runs.
-type storedIndexes map[string]uint64
+type storedIndex struct {
+	Directory string
+	Index     uint64
+}
 
 // reportStored returns the indexes of all members.
-func (r *Replica) reportStored(i *instance) storedIndexes {
-	indexes := storedIndexes{}
-	for _, m := range i.members() {
-		indexes[m.Directory] = r.addrs.witness(m.Directory).Stored
-	}
-
+func (r *Replica) reportStored(i *instance) []storedIndex {
 	own := i.Synced(i.raft.AppliedIndex())
-	indexes[r.DirectoryID()] = own
 	r.raiseStored(own)
+
+	indexes := []storedIndex{{Directory: r.DirectoryID(), Index: own}}
+	for _, m := range i.otherMembers() {
+		indexes = append(indexes, storedIndex{Directory: m.Directory, Index: r.addrs.witness(m.Directory).Stored})
+	}
 	return indexes
-}
-
-// shareStored exchanges the indexes with each follower while this replica leads. Ordinary greetings are not
-// enough: their connection can hang while a follower replicates, and it would then accept a rolled-back directory.
-func (i *instance) shareStored() {
-	r := i.replica
-	var inFlight sync.Map // the directories that have yet to respond
-	for r.Sleep(maintainInterval) {
-		if !r.terms.leads() {
-			continue
-		}
-
-		req, _ := json.Marshal(r.reportStored(i)) // numbers and strings always encode
-		for _, m := range i.members() {
-			if m.ID == r.cfg.ID {
-				continue
-			}
-			_, isBusy := inFlight.LoadOrStore(m.Directory, nil)
-			if isBusy {
-				continue
-			}
-			r.Go(func() {
-				defer inFlight.Delete(m.Directory)
-				r.exchangeStored(m, req)
-			})
-		}
-	}
-}
-
-func (r *Replica) exchangeStored(m Member, req []byte) {
-	data, err := r.mux.CallWithAppends(r.ctx, m.Directory, methodGreet, req)
-	if err != nil {
-		return // Replica.greet reports unreachable members
-	}
-	var intro introduction
-	if err := json.Unmarshal(data, &intro); err == nil {
-		r.addrs.learnStored(intro.Stored)
-	}
 }
 
 func (r *Replica) raiseStored(index uint64) {
@@ -162,14 +123,4 @@ func (r *Replica) raiseStored(index uint64) {
 			return
 		}
 	}
-}
-
-// serveGreet also responds to former members, but does not believe them.
-func (r *Replica) serveGreet(_ context.Context, from raftnet.Peer, req []byte) ([]byte, error) {
-	var indexes storedIndexes
-	err := json.Unmarshal(req, &indexes)
-	if err == nil && hasMember(r.Members(), from.Directory) {
-		r.addrs.learnStored(indexes)
-	}
-	return r.introduce()
 }

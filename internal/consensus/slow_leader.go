@@ -1,251 +1,106 @@
 package consensus
 
-import (
-	"cmp"
-	"context"
-	"encoding/json"
-	"iter"
-	"maps"
-	"slices"
-	"time"
-
-	"github.com/stavedb/stave/internal/base/latency"
-)
+import "time"
 
 // A leader responds to a write only after it has synced and applied the entry itself. If it is slow at
 // either, the whole cluster is, although every heartbeat succeeds. A limit on the time of one entry would
 // miss a leader that is merely too slow for the load, and would depose one leader after another in a
-// cluster that is slow as a whole. The leader therefore steps down if it is the bottleneck: it is
+// cluster that is slow as a whole. The leader therefore resigns if it is the bottleneck: it is
 // saturated, while a quorum of other voters keeps up and is mostly idle.
 
-// These limits are multiples of Config.Timeout.
-const (
-	// saturationPeriod is how long a leader must be the bottleneck.
-	saturationPeriod = 2
-	// probation is how long a replica must keep up before it may lead again.
-	probation = 20
-)
+// probationTimeouts is how long a replica must keep up before it may lead again, as a multiple of Config.Timeout.
+const probationTimeouts = 20
 
-// stage is a step that every replica performs for every entry.
-type stage uint8
-
-// The numbers are part of peer protocol v1.
-const (
-	stageSync stage = iota
-	stageApply
-	stages
-)
-
-var stageNames = [stages]string{stageSync: "sync", stageApply: "apply"}
-
-// stageWork is a replica's work in one stage. The field names are JSON keys in the peer protocol.
-type stageWork struct {
-	latency.Usage
-	Last uint64 // the last index that has finished the stage
-}
-
-type workDone [stages]stageWork
-
-// applied returns the last index that the state machine has finished.
-func (i *instance) applied() uint64 {
-	queued := i.raft.AppliedIndex()
-	if first := i.machine.applying.Load(); first != 0 {
-		return first - 1
+// isSaturated reports whether a member's stage was busy for most of a period. Because of batching, a healthy disk is
+// busy all the time under load too, so only slow syncs count. More than half is enough, because a stage that limits
+// the cluster still pauses while the entries that it has released are replicated.
+func (t PeerTable) isSaturated(p Peer, s stage, period time.Duration) bool {
+	usage, covered := p.usage(s, period)
+	slowSync := t.timeout / 8
+	if s == stageSync && usage.Busy < time.Duration(usage.Operations)*slowSync {
+		return false
 	}
-	return queued
+	return usage.Busy > covered/2
 }
 
-func (i *instance) finished() workDone {
-	return workDone{
-		stageSync:  {Usage: i.replica.stores.AppendUsage(), Last: i.Synced(i.raft.LastIndex())},
-		stageApply: {Usage: i.machine.meter.Read(), Last: i.applied()},
+// hasSaturatedStage reports whether this replica is saturated in any stage.
+func (t PeerTable) hasSaturatedStage() bool {
+	return t.isSaturated(t.Self, stageSync, t.period()) || t.isSaturated(t.Self, stageApply, t.period())
+}
+
+// isBottleneck reports whether this replica is the leader, and holds the cluster up in a stage.
+func (t PeerTable) isBottleneck(s stage) bool {
+	leader := t.Self.underCurrentLeader()
+	own := leader.Latest()
+	if own.Leader != leader.Directory {
+		return false
 	}
-}
 
-func (r *Replica) serveFinished(context.Context, Member, []byte) ([]byte, error) {
-	i := r.current.Load()
-	if i == nil {
-		return nil, ErrUnavailable
+	// A long entry, such as a restore, is compared as a whole.
+	period := min(max(t.period(), own.Work[s].Latest), t.retention())
+	if !t.isSaturated(leader, s, period) {
+		return false
 	}
-	return json.Marshal(i.finished())
-}
 
-// watchOwnSpeed makes this replica step down if it is a slow leader.
-func (i *instance) watchOwnSpeed(s stage) {
-	r := i.replica
-	for r.ctx.Err() == nil {
-		term := r.terms.term()
-		appliedEarlier := i.applied()
-		if !i.isBottleneck(s, term) {
+	ownUsage, _ := leader.usage(s, period)
+	idleLimit := min(ownUsage.Busy/4, period/6)
+	better := 0
+	for _, p := range t.OtherVoters() {
+		if !t.IsResponsive(p) || len(p.Samples) < 2 {
 			continue
 		}
 
-		r.terms.forbid(blockerSlow)
-		r.log.Warn("leader is much slower than its followers; stepping down", "stage", stageNames[s])
-		i.appointSuccessor(term, appliedEarlier)
-		i.awaitProbation()
+		latest := p.Latest()
+		usage, _ := p.usage(s, period)
+		keepsUp := latest.Work[s].Last >= leader.sampleAt(latest.Sent).Work[s].Last
+		isMostlyIdle := usage.Busy < idleLimit
+		isFaster := usage.Latest < ownUsage.Latest/2 // it may be idle only because it started on a backlog earlier
+		if keepsUp && isMostlyIdle && isFaster {
+			better++
+		}
+	}
+	return better >= t.quorum()
+}
+
+// probation keeps a replica from leading after it was the bottleneck. The zero value is not on probation.
+type probation struct {
+	isActive    bool
+	saturatedAt time.Time
+	hadLeaderAt time.Time
+}
+
+// update starts or ends the probation. It ends once the replica has kept up for a while. It also ends if the
+// others cannot elect a leader, because a slow leader is better than none.
+func (p *probation) update(r *Replica, t PeerTable) {
+	if !p.isActive {
+		p.startIfBottleneck(r, t)
+		return
+	}
+
+	if t.hasSaturatedStage() {
+		p.saturatedAt = t.Now
+	}
+	if t.Self.Latest().Leader != "" {
+		p.hadLeaderAt = t.Now
+	}
+
+	hasKeptUp := t.Now.Sub(p.saturatedAt) >= probationTimeouts*t.timeout
+	isNeeded := t.Now.Sub(p.hadLeaderAt) >= r.isolationTimeout()
+	if hasKeptUp || isNeeded {
+		p.isActive = false
 		r.terms.allow(blockerSlow)
 	}
 }
 
-// isBottleneck observes a stage for a while, and reports whether this replica leads the term and holds the
-// cluster up. It sends no message unless the stage is saturated.
-func (i *instance) isBottleneck(s stage, term uint64) bool {
-	r := i.replica
-	start := time.Now()
-	own := i.finished()[s]
-	staysSaturated := func() bool {
-		if !r.Sleep(r.cfg.Timeout/4) || term == 0 || r.terms.term() != term {
-			return false
-		}
-		return r.isSaturated(s, i.finished()[s].Sub(own.Usage), time.Since(start))
-	}
-
-	var before map[Member]workDone
-	for before == nil {
-		if !staysSaturated() {
-			return false
-		}
-		before = i.findQuorum(func(_ Member, done workDone) bool { return done[s].Last > own.Last })
-	}
-
-	// A leader may always take twice as long as the others, which matters for a long entry such as a restore.
-	overtaken := time.Now()
-	patience := max(saturationPeriod*r.cfg.Timeout, overtaken.Sub(start))
-
-	// The first voters to respond may include one that is as slow as this replica, so the others are measured too.
-	for m, done := range i.queryProgress(r.cfg.Timeout / 2) {
-		if _, ok := before[m]; !ok {
-			before[m] = done
-		}
-	}
-	for time.Since(overtaken) < patience {
-		if !staysSaturated() {
-			return false
-		}
-	}
-
-	reached := i.finished()[s]
-	busyShare := float64(reached.Sub(own.Usage).Busy) / float64(time.Since(start))
-	idleLimit := time.Duration(min(busyShare/4, 1.0/6) * float64(time.Since(overtaken)))
-	better := i.findQuorum(func(m Member, done workDone) bool {
-		earlier, ok := before[m]
-		keepsUp := ok && done[s].Last >= reached.Last
-		mostlyIdle := done[s].Sub(earlier[s].Usage).Busy < idleLimit
-		faster := done[s].Latest < reached.Latest/2 // it may be idle only because it started on a backlog earlier
-		return keepsUp && mostlyIdle && faster
-	})
-	return better != nil
-}
-
-// isSaturated reports whether a stage was busy for most of a period. Because of batching, a healthy disk is
-// busy all the time under load too, so only slow syncs count. More than half is enough, because a stage that limits
-// the cluster still pauses while the entries that it has released are replicated.
-func (r *Replica) isSaturated(s stage, usage latency.Usage, period time.Duration) bool {
-	slowSync := r.cfg.Timeout / 8
-	if s == stageSync && usage.Busy < time.Duration(usage.Operations)*slowSync {
-		return false
-	}
-	return usage.Busy > period/2
-}
-
-// queryProgress yields the progress of each other voter that responds within the timeout.
-func (i *instance) queryProgress(timeout time.Duration) iter.Seq2[Member, workDone] {
-	return func(yield func(Member, workDone) bool) {
-		r := i.replica
-		ctx, cancel := context.WithTimeout(r.ctx, timeout)
-		defer cancel()
-
-		for response := range r.Broadcast(ctx, Voters(i.members()), methodFinished, nil) {
-			var done workDone
-			if err := json.Unmarshal(response.Data, &done); err != nil {
-				continue
-			}
-			if !yield(response.Member, done) {
-				return
-			}
-		}
-	}
-}
-
-// findQuorum returns the progress of a quorum of other voters that match, or nil.
-func (i *instance) findQuorum(match func(Member, workDone) bool) map[Member]workDone {
-	r := i.replica
-	quorum := len(Voters(i.members()))/2 + 1
-	found := map[Member]workDone{}
-	for m, done := range i.queryProgress(r.cfg.Timeout/2 + r.Slack()) {
-		if !match(m, done) {
+func (p *probation) startIfBottleneck(r *Replica, t PeerTable) {
+	for s := range stages {
+		if !t.isBottleneck(s) {
 			continue
 		}
-		found[m] = done
-		if len(found) == quorum {
-			return found
-		}
-	}
-	return nil
-}
 
-// appointSuccessor saves the followers their heartbeat timeout. An ordinary transfer would wait for this
-// replica's pending entries. If the attempt fails, the followers time out as usual.
-//
-// The successor must have applied minApplied. That index must not be recent, because the followers may
-// never learn the last commit index of this term.
-func (i *instance) appointSuccessor(term, minApplied uint64) {
-	r := i.replica
-	if !r.Sleep(r.cfg.Timeout / 10) { // for the last appends
+		*p = probation{isActive: true, saturatedAt: t.Now, hadLeaderAt: t.Now}
+		r.terms.forbid(blockerSlow)
+		r.log.Warn("leader is much slower than its followers; stepping down", "stage", stageNames[s])
 		return
-	}
-
-	quorum := i.findQuorum(func(_ Member, done workDone) bool { return done[stageApply].Last >= minApplied })
-	if quorum == nil {
-		return
-	}
-	successor := slices.MaxFunc(slices.Collect(maps.Keys(quorum)), func(a, b Member) int {
-		return cmp.Or(
-			cmp.Compare(quorum[a][stageSync].Last, quorum[b][stageSync].Last),
-			cmp.Compare(quorum[a][stageApply].Last, quorum[b][stageApply].Last))
-	})
-
-	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout)
-	defer cancel()
-	req, _ := json.Marshal(term) // a number always encodes
-	_, _ = r.Call(ctx, successor, methodTakeOver, req)
-}
-
-// serveTakeOver starts an election if the sender is the leader of the given term.
-func (r *Replica) serveTakeOver(_ context.Context, from Member, req []byte) ([]byte, error) {
-	var term uint64
-	if err := json.Unmarshal(req, &term); err != nil {
-		return nil, err
-	}
-	if i := r.current.Load(); i != nil && i.position().Follows {
-		i.trans.Campaign(from.Directory, term)
-	}
-	return nil, nil
-}
-
-// awaitProbation returns once this replica has kept up with another leader for a while. It also returns
-// if the others cannot elect a leader, because a slow leader is better than none.
-func (i *instance) awaitProbation() {
-	r := i.replica
-	healthySince := time.Now()
-	leaderSeen := time.Now()
-	for time.Since(healthySince) < probation*r.cfg.Timeout {
-		before := i.finished()
-		if !r.Sleep(r.cfg.Timeout) {
-			return
-		}
-		for s, work := range i.finished() {
-			if r.isSaturated(stage(s), work.Sub(before[s].Usage), r.cfg.Timeout) {
-				healthySince = time.Now()
-			}
-		}
-
-		if r.Leader() != "" {
-			leaderSeen = time.Now()
-		}
-		if time.Since(leaderSeen) >= r.isolationTimeout() {
-			return
-		}
 	}
 }

@@ -3,6 +3,7 @@ package consensus
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -69,7 +70,7 @@ const (
 
 // Condition is a health problem, with a message for the operator.
 type Condition struct {
-	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
+	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED, SLOW_LINK,
 	// DUPLICATE_CLUSTER, DNS, CONFIG, DATA_DIRECTORY, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
@@ -98,6 +99,9 @@ func (r *Replica) Conditions() []Condition {
 
 	if stalled := i.stalled.Load(); stalled != nil {
 		out = append(out, *stalled...)
+	}
+	if slow := i.table().describeSlowLinks(); slow != "" {
+		add("SLOW_LINK", "%s", slow)
 	}
 	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
 		out = append(out, other.condition)
@@ -138,4 +142,24 @@ func (r *Replica) Conditions() []Condition {
 			*err)
 	}
 	return out
+}
+
+// describeSlowLinks names the members that respond slowly, or returns "". If most of them do, it names this replica.
+func (t PeerTable) describeSlowLinks() string {
+	var slow []string
+	for _, p := range t.Others {
+		if t.isSlowToRespond(p) {
+			slow = append(slow, p.ID)
+		}
+	}
+	if len(slow) == 0 {
+		return ""
+	}
+
+	suspect := strings.Join(slow, ", ")
+	if len(slow) > max(1, len(t.Others)/2) {
+		suspect = t.Self.ID
+	}
+	return fmt.Sprintf("round trips from %s to %s take over %s; check the network and CPU of %s, "+
+		"and transfer leadership if it is the leader", t.Self.ID, strings.Join(slow, ", "), probeTimeout, suspect)
 }

@@ -17,7 +17,7 @@ const (
 	blockerDisk    blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
 	blockerFenced                      // set by Replica.ForbidLeading (the replica still votes and replicates)
 	blockerStopped                     // the replica has stopped
-	blockerSlow                        // the replica was a slow leader; see watchOwnSpeed
+	blockerSlow                        // the replica was a slow leader; see probation
 
 	anyBlocker = blockerDisk | blockerFenced | blockerStopped | blockerSlow
 )
@@ -64,10 +64,7 @@ func (t *terms) allow(f blocker) {
 	t.blockers &^= f
 	t.applyLocked()
 	if i := t.replica.current.Load(); i != nil {
-		select {
-		case i.recheck <- struct{}{}:
-		default:
-		}
+		notify(i.recheck)
 	}
 }
 

@@ -22,11 +22,8 @@ const (
 	maxBackoff = 7
 )
 
-// maxDistanceRoundTrip is a little over the longest round trip on Earth, and maxDistanceSlack is its slack.
-const (
-	maxDistanceRoundTrip = 320 * time.Millisecond
-	maxDistanceSlack     = 4 * maxDistanceRoundTrip
-)
+// maxDistanceSlack is the slack of a round trip that is a little over the longest on Earth.
+const maxDistanceSlack = 4 * 320 * time.Millisecond
 
 // Slack returns the time to add to the timeout of a broadcast. It is a few round trips to the most
 // distant reachable member, which is negligible on a local network. Beyond what distance can explain, only the
@@ -41,9 +38,7 @@ func (r *Replica) Slack() time.Duration {
 			mostDistant = max(mostDistant, slack)
 		}
 	}
-	if r.isReplacingCongestedLeader() {
-		mostDistant = 0
-	} else if slowest <= maxDistanceSlack {
+	if slowest <= maxDistanceSlack {
 		return slowest
 	}
 

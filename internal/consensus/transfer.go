@@ -11,7 +11,7 @@ import (
 )
 
 // TransferLeadership transfers leadership to the voter with the given ID. If id is empty, it
-// chooses the first voter that has every entry. When TransferLeadership returns nil, that voter is
+// chooses a voter that has every entry. When TransferLeadership returns nil, that voter is
 // the leader and this replica is not.
 //
 // It follows section 3.10 of the Raft dissertation. Proposals are rejected with ErrNotLeader for up
@@ -35,7 +35,7 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 		return ErrNotLeader
 	}
 
-	voters, err := r.candidates(ctx, id)
+	voters, err := r.candidates(ctx, i, id)
 	if err != nil {
 		return err
 	}
@@ -87,12 +87,12 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 // timeout, plus the time that slow disks and links add to an election.
 func (r *Replica) transferStep() time.Duration { return r.ElectionTimeout() - r.cfg.Timeout/2 }
 
-// candidates returns the possible transfer targets: the voter with the given ID, or all voters if
+// candidates returns the possible transfer targets: the voter with the given ID, or the other voters if
 // id is empty. An explicit target must be reachable, because no entries are accepted while the
 // transfer waits for it.
-func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
+func (r *Replica) candidates(ctx context.Context, i *instance, id string) ([]Member, error) {
 	if id == "" {
-		return Voters(r.Members()), nil
+		return Voters(i.otherMembers()), nil
 	}
 
 	m, known := r.Member(id)
@@ -106,10 +106,10 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
 
-	if _, err := r.Call(ctx, m, methodPosition, nil); err != nil && id != r.cfg.ID {
-		return nil, unavailable("node %s is not responding", id)
+	for range r.QueryStatus(ctx, []Member{m}) {
+		return []Member{m}, nil
 	}
-	return []Member{m}, nil
+	return nil, unavailable("node %s is not responding", id)
 }
 
 // transferTarget waits up to transferStep for one of the voters to have all of this leader's
@@ -129,35 +129,18 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 	}
 
 	for start := time.Now(); ; {
-		// A voter with a backlog could not serve until it has applied it, so it is the last resort.
-		acceptsBacklog := func() bool { return id != "" || time.Since(start) >= r.cfg.Timeout/10 }
-		var withBacklog *Member
-		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
-		for a := range r.Broadcast(round, voters, methodPosition, nil) {
-			p, ok := decodePosition(a)
-			if !ok {
-				continue
-			}
-
-			followsUs := p.Follows && p.Leader == r.DirectoryID()
-			caughtUp := p.Last >= i.raft.LastIndex() && p.LastTerm > 0 && !p.Unsynced
-			suitable := p.Applied >= applied || acceptsBacklog()
-			switch {
-			case followsUs && caughtUp && suitable:
-				cancel()
-				return a.Member, nil
-			case followsUs && caughtUp:
-				withBacklog = &a.Member
-			case !p.Follows && id != "":
-				cancel()
-				return Member{}, unavailable("node %s cannot become leader at this time", id)
-			}
+		ready, ineligible := i.findCaughtUp(ctx, voters, applied)
+		if id != "" && ineligible > 0 {
+			return Member{}, unavailable("node %s cannot become leader at this time", id)
 		}
 
-		cancel()
-		if withBacklog != nil && acceptsBacklog() { // a hung voter may have left no time for another round
-			return *withBacklog, nil
+		// A slow voter is the last resort.
+		best := bestSuccessor(ready)
+		acceptsSlow := id != "" || time.Since(start) >= r.cfg.Timeout/10
+		if best != nil && (!best.Slow || acceptsSlow) {
+			return best.Member, nil
 		}
+
 		if err := platform.Sleep(ctx, time.Millisecond); err != nil {
 			if id != "" {
 				return Member{}, unavailable("node %s is not responding or has not caught up", id)
@@ -165,4 +148,35 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 			return Member{}, unavailable("no other voter is reachable and caught up")
 		}
 	}
+}
+
+// findCaughtUp queries the voters once, until one of them is ready to lead and is not slow. It returns those that have
+// this leader's whole log on disk, and the number of those that may not lead. A voter that has not applied minApplied
+// counts as slow, because it could not serve until it has.
+func (i *instance) findCaughtUp(
+	ctx context.Context, voters []Member, minApplied uint64,
+) (ready []*Sample, ineligible int) {
+	r := i.replica
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
+	defer cancel()
+
+	for s := range r.QueryStatus(ctx, voters) {
+		if !s.Eligible {
+			ineligible++
+			continue
+		}
+
+		hasWholeLog := s.Work[stageSync].Last >= i.raft.LastIndex() && s.LastTerm > 0
+		if s.Leader != r.DirectoryID() || !hasWholeLog {
+			continue
+		}
+
+		candidate := *s
+		candidate.Slow = s.Slow || s.Work[stageApply].Last < minApplied
+		ready = append(ready, &candidate)
+		if !candidate.Slow {
+			break
+		}
+	}
+	return ready, ineligible
 }

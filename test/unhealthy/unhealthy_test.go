@@ -5,8 +5,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -127,6 +129,9 @@ func forEachFault(t *testing.T, f func(t *testing.T, c *cluster, victim, healthy
 	t.Helper()
 	for name, fault := range faults {
 		for _, role := range []string{"leader", "follower"} {
+			if role == "leader" && name == "narrow link" { // outside the fault model; see TestHealthNamesSlowMember
+				continue
+			}
 			run(t, role+" with "+name, func(t *testing.T, c *cluster) {
 				leader := c.Leader()
 				healthy := c.Followers()[0]
@@ -241,14 +246,31 @@ func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	})
 }
 
-// Only the follower that forwards a write notices that the leader's links are narrow.
-func TestNarrowLeaderOfIdleClusterIsReplaced(t *testing.T) {
+// A link below the guaranteed bandwidth is left to the operator, who must be able to find it.
+func TestHealthNamesSlowMember(t *testing.T) {
 	t.Parallel()
-	run(t, "one large write", func(t *testing.T, c *cluster) {
-		follower := c.Server(c.Followers()[0]).Node()
-		c.throttle(c.Leader(), 50_000)
-		testkit.Must(follower.Propose(c.timeout(guarantee), catalog.PutKV{Key: "k", Value: make([]byte, 60_000)}))(t)
-	})
+	for _, role := range []string{"leader", "follower"} {
+		for _, bandwidth := range []int64{50_000, 500_000} {
+			run(t, fmt.Sprintf("%s with %d bit/s", role, bandwidth), func(t *testing.T, c *cluster) {
+				leader := c.Leader()
+				healthy := c.Server(c.Followers()[0]).Node()
+				victim := c.Followers()[1]
+				if role == "leader" {
+					victim = leader
+				}
+				c.throttle(victim, bandwidth)
+				c.keepWriting(leader, int(bandwidth/4))
+
+				namesVictim := func(issue raftnode.HealthIssue) bool {
+					return issue.Code == "SLOW_LINK" && strings.Contains(issue.Message, "CPU of "+victim+",")
+				}
+				testkit.Poller{Interval: time.Second}.Await(t, "SLOW_LINK", func() bool {
+					issues := slices.Concat(healthy.Status().Health, c.Server(leader).Node().Status().Health)
+					return slices.ContainsFunc(issues, namesVictim)
+				})
+			})
+		}
+	}
 }
 
 func TestHealthyNodesKeepServing(t *testing.T) {

@@ -99,12 +99,28 @@ func (m *Mux) Slack(directory string) time.Duration {
 // from it last made progress. It returns the zero time if neither has happened.
 func (m *Mux) LastContact(directory string) time.Time { return m.link(directory).contact.get() }
 
-// Traffic returns the bytes that the open connections with a directory have sent and received.
-func (m *Mux) Traffic(directory string) (bytes int64) {
+// LastTransfer returns when a transfer to or from a directory last made progress, or the zero time.
+func (m *Mux) LastTransfer(directory string) time.Time { return m.link(directory).transfer.get() }
+
+// LastReceived returns when a request, a response or a part of either last arrived on an open connection with a
+// directory. It returns the zero time if there is no such connection.
+func (m *Mux) LastReceived(directory string) (last time.Time) {
 	for _, c := range m.connsOf(func(c *conn) bool { return c.peer.Directory == directory }) {
-		bytes += c.wire.traffic.Load()
+		if at := c.progress.get(); c.isReady() && at.After(last) {
+			last = at
+		}
 	}
-	return bytes
+	return last
+}
+
+// isReady reports whether the handshake has completed.
+func (c *conn) isReady() bool {
+	select {
+	case <-c.ready:
+		return true
+	default:
+		return false
+	}
 }
 
 // watch closes the connection if it stalls. It returns once the connection is closed.
@@ -145,13 +161,12 @@ func (c *conn) recordTransfer() {
 
 // wire is a network connection that reports the progress of incomplete frames. It sits below TLS,
 // because a single TLS record can take longer than a heartbeat timeout to arrive. Only the reader
-// goroutine may use its fields, except for traffic.
+// goroutine may use its fields.
 type wire struct {
 	net.Conn
 	onProgress func() // nil during the handshake
 	partial    bool   // whether bytes were read since the last complete frame
 	reported   time.Time
-	traffic    atomic.Int64 // bytes in both directions
 }
 
 // Read implements net.Conn.
@@ -161,14 +176,5 @@ func (w *wire) Read(p []byte) (int, error) {
 		w.onProgress()
 	}
 	w.partial = true
-	n, err := w.Conn.Read(p)
-	w.traffic.Add(int64(n))
-	return n, err
-}
-
-// Write implements net.Conn.
-func (w *wire) Write(p []byte) (int, error) {
-	n, err := w.Conn.Write(p)
-	w.traffic.Add(int64(n))
-	return n, err
+	return w.Conn.Read(p)
 }

@@ -1,0 +1,119 @@
+package consensus
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/internal/base/latency"
+)
+
+const sampleInterval = 250 * time.Millisecond
+
+// healthyTable returns a member's table after five seconds in an idle cluster that n1 leads.
+func healthyTable(self string, voters int) PeerTable {
+	const samples = 20
+	table := PeerTable{Now: time.Unix(1000, 0), timeout: 2 * sampleInterval}
+	for n := 1; n <= voters; n++ {
+		id := fmt.Sprint("n", n)
+		p := Peer{Member: Member{ID: id, Directory: id, Voter: true}}
+		for i := range samples {
+			at := table.Now.Add(-time.Duration(samples-1-i) * sampleInterval)
+			p.Samples = append(p.Samples, &Sample{PeerStatus: PeerStatus{Term: 1, Leader: "n1"}, Sent: at, Arrived: at})
+		}
+
+		if id == self {
+			table.Self = p
+		} else {
+			table.Others = append(table.Others, p)
+		}
+	}
+	return table
+}
+
+// keepBusy fills a share of a member's time with operations of the given duration.
+func keepBusy(p Peer, s stage, share float64, operation time.Duration) {
+	for i, sample := range p.Samples {
+		busy := time.Duration(share * float64(i) * float64(sampleInterval))
+		sample.Work[s].Usage = latency.Usage{Busy: busy, Operations: int64(busy / operation), Latest: operation}
+	}
+}
+
+// delayResponses gives a member's latest samples a round-trip time.
+func delayResponses(p Peer, count int, roundTrip time.Duration) {
+	for _, s := range p.Samples[len(p.Samples)-count:] {
+		s.Sent = s.Arrived.Add(-roundTrip)
+	}
+}
+
+func TestPeerTable_IsBottleneck(t *testing.T) {
+	const slow = 100 * time.Millisecond
+	for name, tc := range map[string]struct {
+		stage  stage
+		change func(PeerTable)
+		want   bool
+	}{
+		"slow applies":  {stage: stageApply, change: func(PeerTable) {}, want: true},
+		"slow syncs":    {stage: stageSync, change: func(PeerTable) {}, want: true},
+		"fast syncs":    {stage: stageSync, change: func(t PeerTable) { keepBusy(t.Self, stageSync, 1, time.Millisecond) }},
+		"often idle":    {stage: stageApply, change: func(t PeerTable) { keepBusy(t.Self, stageApply, 0.4, slow) }},
+		"just elected":  {stage: stageApply, change: func(t PeerTable) { t.Self.Latest().Term++ }},
+		"follower busy": {stage: stageApply, change: func(t PeerTable) { keepBusy(t.Others[0], stageApply, 0.3, slow/10) }},
+		"follower down": {stage: stageApply, change: func(t PeerTable) { t.Others[0].err = io.EOF }},
+		"follower behind": {stage: stageApply, change: func(t PeerTable) {
+			t.Self.Latest().Work[stageApply].Last = 1
+		}},
+		"follower as slow, but done": {stage: stageApply, change: func(t PeerTable) {
+			keepBusy(t.Others[0], stageApply, 0, slow)
+		}},
+	} {
+		table := healthyTable("n1", 3)
+		keepBusy(table.Self, tc.stage, 0.9, slow)
+		tc.change(table)
+		if got := table.isBottleneck(tc.stage); got != tc.want {
+			t.Errorf("%s: isBottleneck() = %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
+func TestPeerTable_IsSlow(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change func(PeerTable)
+		want   bool
+	}{
+		"healthy":           {change: func(PeerTable) {}},
+		"saturated":         {change: func(t PeerTable) { keepBusy(t.Self, stageApply, 0.9, time.Millisecond) }, want: true},
+		"one member stalls": {change: func(t PeerTable) { delayResponses(t.Others[0], 1, sampleInterval) }},
+		"it stalls itself": {want: true, change: func(t PeerTable) {
+			delayResponses(t.Others[0], 1, sampleInterval)
+			delayResponses(t.Others[1], 1, sampleInterval)
+		}},
+		"it is far away": {change: func(t PeerTable) {
+			delayResponses(t.Others[0], len(t.Others[0].Samples), sampleInterval)
+			delayResponses(t.Others[1], len(t.Others[1].Samples), sampleInterval)
+		}},
+	} {
+		table := healthyTable("n2", 3)
+		tc.change(table)
+		if got := table.isSlow(); got != tc.want {
+			t.Errorf("%s: isSlow() = %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
+func TestPeerTable_DescribeSlowLinks(t *testing.T) {
+	table := healthyTable("n2", 3)
+	delayResponses(table.Others[0], 1, time.Minute)
+	if got := table.describeSlowLinks(); got != "" {
+		t.Errorf("after one late response, describeSlowLinks() = %q, want none", got)
+	}
+
+	for i, suspect := range []string{"n1", "n2"} {
+		delayResponses(table.Others[i], 2, 2*time.Second)
+		if got := table.describeSlowLinks(); !strings.Contains(got, "CPU of "+suspect+",") {
+			t.Errorf("with %d slow members, describeSlowLinks() = %q, want %s as the suspect", i+1, got, suspect)
+		}
+	}
+}
