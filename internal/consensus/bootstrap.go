@@ -110,6 +110,8 @@ func (r *Replica) bindDirectory(cluster string, initial map[string]string) error
 // that has connected to this node, because the members of an existing cluster may have moved to new
 // addresses before they added this node. It returns the responses and a list of the initial members
 // that did not respond. The error is ErrOldBuild if a member rejected this build.
+//
+// A member that has a leader and lists this directory settles the matter, so the others are then not awaited.
 func (r *Replica) queryInitialMembers(
 	ctx context.Context, peers reachability,
 ) (responses map[string]introduction, missing []string, err error) {
@@ -168,6 +170,11 @@ func (r *Replica) queryInitialMembers(
 			responses[got.id] = got.intro
 		}
 		r.addrs.learn(append(got.intro.Members, got.intro.Peer)...)
+
+		isInCluster := got.intro.HasLog && got.intro.HasLeader // decide ignores a member without a log
+		if isInCluster && got.intro.lists(r.DirectoryID()) {
+			return map[string]introduction{got.id: got.intro}, nil, err
+		}
 	}
 
 	for id, addr := range r.cfg.InitialCluster {

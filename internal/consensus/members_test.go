@@ -192,3 +192,25 @@ func TestReplica_PromoteWhileRemoving(t *testing.T) {
 		}
 	})
 }
+
+// Each query of a silent member takes queryTimeout.
+func TestReplica_JoinDoesNotWaitForSilentMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		leader := c.leader()
+		c.net.SetPaused(c.followers(leader)[0], true)
+		defer c.net.SetPaused(c.followers(leader)[0], false)
+
+		start := time.Now()
+		awaitOpen := c.start("n4", "n4")
+		time.Sleep(queryInterval) // its first queries precede the addition
+		if err := leader.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
+			t.Fatal(err)
+		}
+
+		awaitOpen()
+		if took := time.Since(start); took >= 2*queryTimeout {
+			t.Errorf("joining took %s, want less than %s", took, 2*queryTimeout)
+		}
+	})
+}
