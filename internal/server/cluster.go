@@ -204,6 +204,7 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex,
 		AppliedIndex: st.AppliedIndex,
 		DirectoryId:  st.DirectoryID,
+		Unavailable:  s.node.CheckServing() != nil,
 		Usage:        &pb.Usage{UsedBytes: uint64(v.QuotaUsed()), QuotaBytes: uint64(v.Quota())},
 		ZnodeUsage:   &pb.Usage{UsedBytes: uint64(v.Usage().Znodes), QuotaBytes: uint64(v.ZnodeQuota())},
 		Counts: &pb.StateCounts{

@@ -622,7 +622,10 @@ type StatusResponse struct {
 	PlacementProblems []*Condition `protobuf:"bytes,20,rep,name=placement_problems,json=placementProblems,proto3" json:"placement_problems,omitempty"`
 	// lake_problems reports pending rescales, and expired partitions that have waited too long for the lake. It names only
 	// tables that the caller can read. It is included if query_members is set.
-	LakeProblems  []*Condition `protobuf:"bytes,21,rep,name=lake_problems,json=lakeProblems,proto3" json:"lake_problems,omitempty"`
+	LakeProblems []*Condition `protobuf:"bytes,21,rep,name=lake_problems,json=lakeProblems,proto3" json:"lake_problems,omitempty"`
+	// unavailable is true while the responding node serves only stale reads. A client that has reached it through a load
+	// balancer should open a new connection.
+	Unavailable   bool `protobuf:"varint,22,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -788,6 +791,13 @@ func (x *StatusResponse) GetLakeProblems() []*Condition {
 		return x.LakeProblems
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetUnavailable() bool {
+	if x != nil {
+		return x.Unavailable
+	}
+	return false
 }
 
 // BackupStatus describes the backup of this Raft group that has the highest revision.
@@ -2170,7 +2180,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\x80\a\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xa2\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2194,7 +2204,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
 	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12B\n" +
 	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblems\x128\n" +
-	"\rlake_problems\x18\x15 \x03(\v2\x13.stave.v1.ConditionR\flakeProblemsB\n" +
+	"\rlake_problems\x18\x15 \x03(\v2\x13.stave.v1.ConditionR\flakeProblems\x12 \n" +
+	"\vunavailable\x18\x16 \x01(\bR\vunavailableB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"\x96\x01\n" +

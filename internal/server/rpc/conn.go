@@ -50,6 +50,8 @@ const callFrames = 16
 //   - It takes large frame buffers from the server's buffer pool, and needs no more than
 //     frameOverhead for each buffered frame.
 //   - It drops a DATA frame for a stream that was never opened; see discard.
+//   - It returns credit after a quarter of the connection's window, and does not enforce that window;
+//     see extendWindow.
 type meteredConn struct {
 	net.Conn
 	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
@@ -69,9 +71,10 @@ type meteredConn struct {
 	ended *inbound
 
 	// These fields need no lock, because only one goroutine writes at a time.
-	outHeader [frameHeaderBytes]byte
-	headerLen int // number of header bytes collected so far
-	unwritten int // payload bytes of the current frame that have not been written yet
+	outHeader  [frameHeaderBytes]byte
+	headerLen  int  // number of header bytes collected so far
+	isExtended bool // whether extendWindow was called
+	unwritten  int  // payload bytes of the current frame that have not been written yet
 
 	mu    sync.Mutex
 	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)
@@ -198,7 +201,7 @@ func (m *meteredConn) inspect() error {
 }
 
 // discard makes gRPC drop a DATA frame of a rejected call. It is the only change that meteredConn
-// makes to a connection's bytes.
+// makes to the bytes that arrive.
 //
 // Closing the call is not enough. If the peer does not read, the call's status waits behind its
 // responses, and until then gRPC buffers up to streamWindow bytes that nobody is charged for.
@@ -214,7 +217,24 @@ func discard(frame []byte) { binary.BigEndian.PutUint32(frame[5:], 2) }
 func (m *meteredConn) Write(p []byte) (int, error) {
 	n, err := m.Conn.Write(p)
 	m.trackWritten(p[:n])
+
+	isBetweenFrames := m.headerLen == 0 && m.unwritten == 0
+	if err == nil && isBetweenFrames && !m.isExtended {
+		m.isExtended = true
+		err = m.extendWindow()
+	}
 	return n, err
+}
+
+// extendWindow raises the connection's window from baseConnWindow to connWindow, without telling gRPC. gRPC
+// therefore keeps returning credit for every full frame. That shows a client on a slow link that its request is
+// arriving, and that the node is not silent, while a large window lets a distant client send at full speed.
+func (m *meteredConn) extendWindow() error {
+	credit := uint32(connWindow.Get() - baseConnWindow)
+	if credit == 0 {
+		return nil
+	}
+	return http2.NewFramer(m.Conn, nil).WriteWindowUpdate(0, credit)
 }
 
 // trackWritten finds the frame headers in bytes that were written. A header may span several writes.

@@ -204,6 +204,8 @@ const (
 	// A unary handler waits for its whole message before reading it, so the message must fit in the
 	// window.
 	streamWindow = messageBytes + maxFrameBytes
+	// baseConnWindow is the part of connWindow that gRPC manages; see meteredConn.extendWindow.
+	baseConnWindow = 4 * maxFrameBytes
 )
 
 var connWindow = knob.New[int32]("rpc.connWindow", 4<<20, 64<<10)
@@ -219,7 +221,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		// Use static windows, because gRPC's BDP estimator would keep pinging the peer while data
 		// arrives.
 		grpc.StaticStreamWindowSize(streamWindow),
-		grpc.StaticConnWindowSize(connWindow.Get()),
+		grpc.StaticConnWindowSize(baseConnWindow),
 		grpc.ReadBufferSize(0), // meteredConn already buffers reads
 		// A pool would round frames up to sizes that gRPC or the embedding application chooses.
 		experimental.BufferPool(mem.NopBufferPool{}),
