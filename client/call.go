@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -48,9 +47,8 @@ type attemptFunc func(context.Context, *link) error
 type call struct {
 	client *Client
 	kind   callKind
-	class  callClass
-	// isAdministrative is set for a small unary call of kindOnce that is not a command, such as AddMember.
-	isAdministrative bool
+	// isOpenEnded is set if a healthy node may take any length of time to respond, as for a watch.
+	isOpenEnded bool
 	// classify maps the error of an attempt to a verdict. Watches have their own rules.
 	classify func(context.Context, *link, error) verdict
 
@@ -60,13 +58,10 @@ type call struct {
 	// target describes the node for the next attempt.
 	target linkChoice
 	trace  trace
-	// windowBytes is the part of the client's send window that a write holds.
-	windowBytes int
+	// requestBytes is the size of a write with a sequence number, and windowBytes its part of the client's send window.
+	requestBytes, windowBytes int
 
-	// The link's monitor also uses these fields; see takeMove.
-	moves         atomic.Int32
-	onDemotedNode bool
-
+	moves        int       // attempts that a monitor has interrupted
 	failures     int       // consecutive failed attempts
 	failingSince time.Time // time of the first of them
 	unclassified int       // how many of them had no specific error code
@@ -74,43 +69,18 @@ type call struct {
 
 func (c *Client) newCall(method string, kind callKind, target linkChoice) *call {
 	return &call{
-		client:   c,
-		kind:     kind,
-		class:    classOf(method, kind, target),
-		classify: func(ctx context.Context, _ *link, err error) verdict { return classify(ctx, err) },
-		target:   target,
-		trace:    newTrace(method),
+		client:      c,
+		kind:        kind,
+		isOpenEnded: isOpenEnded(method),
+		classify:    func(ctx context.Context, _ *link, err error) verdict { return classify(ctx, err) },
+		target:      target,
+		trace:       newTrace(method),
 	}
 }
 
-func classOf(method string, kind callKind, target linkChoice) callClass {
-	switch {
-	case method == pb.Watch_Watch_FullMethodName:
-		return classWatch
-	case method == pb.Cluster_SnapshotSave_FullMethodName: // the node writes the whole snapshot before it responds
-		return classWatch
-	case kind.isWrite():
-		return classWrite
-	case target.readOnly:
-		return classRead
-	case kind.isIdempotent():
-		return classIdempotent
-	default:
-		return classOther
-	}
-}
-
-// takeMove reports whether the current attempt may be moved to another link, and counts the move. Leaving
-// a node that the call used only as a last resort is always allowed.
-func (c *call) takeMove() bool {
-	if c.onDemotedNode {
-		return true
-	}
-	if c.moves.Load() >= maxMoves {
-		return false
-	}
-	c.moves.Add(1)
-	return true
+func isOpenEnded(method string) bool {
+	isSnapshot := method == pb.Cluster_SnapshotSave_FullMethodName // the node writes all of it before it responds
+	return method == pb.Watch_Watch_FullMethodName || isSnapshot
 }
 
 // run makes attempts until it gets a final response, another attempt would be unsafe, or ctx is done.
@@ -221,11 +191,13 @@ func (c *call) discardTicket() error {
 func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
-	c.onDemotedNode = l.timing.isDemoted()
 
-	group := l.traffic.start(c)
+	l.traffic.start(c)
 	err := attempt(ctx, l)
-	interrupted := l.traffic.finish(c, group, isResponse(ctx, err))
+	interrupted := l.traffic.finish(c, isResponse(ctx, err))
+	if interrupted {
+		c.moves++
+	}
 	if rpc, ok := errors.AsType[*api.RPCError](err); ok && interrupted && rpc.Status == codes.Canceled {
 		return errMoved
 	}
@@ -388,7 +360,7 @@ func (c *call) giveUp(ctx context.Context) error {
 func (c *call) resetFailures() {
 	c.failures = 0
 	c.unclassified = 0
-	c.moves.Store(0)
+	c.moves = 0
 	clear(c.target.avoid)
 }
 

@@ -168,24 +168,11 @@ func TestCall_LearnsLeaderFromRedirect(t *testing.T) {
 	})
 }
 
-func TestCall_MovesAreLimitedUntilProgress(t *testing.T) {
-	var c call
-	for range 2 {
-		for range maxMoves {
-			wantEqual(t, "move", c.takeMove(), true)
-		}
-		wantEqual(t, "move above the limit", c.takeMove(), false)
-
-		c.onDemotedNode = true
-		wantEqual(t, "move from a demoted node", c.takeMove(), true)
-		c.onDemotedNode = false
-
-		c.failures = 1
-		c.unclassified = 1
-		c.target.avoidAddress("a")
-		c.resetFailures()
-		wantEqual(t, "failures", c.failures+c.unclassified+len(c.target.avoid), 0)
-	}
+func TestCall_ProgressResetsItsLimits(t *testing.T) {
+	c := call{moves: maxMoves, failures: 1, unclassified: 1}
+	c.target.avoidAddress("a")
+	c.resetFailures()
+	wantEqual(t, "counts", c.moves+c.failures+c.unclassified+len(c.target.avoid), 0)
 }
 
 func TestCall_OnlyConclusiveAttemptIsResponse(t *testing.T) {
@@ -238,15 +225,9 @@ func TestClassify_Requests(t *testing.T) {
 		wantEqual(t, fmt.Sprintf("%T is stale", request), isStale(request), request == stale)
 	}
 
-	got := []callClass{
-		classOf(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{}),
-		classOf(pb.Cluster_SnapshotSave_FullMethodName, kindRepeatable, linkChoice{}),
-		classOf("m", kindWrite, linkChoice{}),
-		classOf("m", kindRepeatable, linkChoice{readOnly: true}),
-		classOf("m", kindIdempotentChange, linkChoice{}),
-		classOf("m", kindOnce, linkChoice{}),
-	}
-	wantEqual(t, "classes", got, []callClass{classWatch, classWatch, classWrite, classRead, classIdempotent, classOther})
+	wantEqual(t, "watch", isOpenEnded(pb.Watch_Watch_FullMethodName), true)
+	wantEqual(t, "snapshot", isOpenEnded(pb.Cluster_SnapshotSave_FullMethodName), true)
+	wantEqual(t, "read", isOpenEnded(pb.KV_Get_FullMethodName), false)
 }
 
 func TestInvoke_RejectsInvalidArguments(t *testing.T) {

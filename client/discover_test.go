@@ -113,7 +113,7 @@ func TestDiscover_OriginalClusterReturns(t *testing.T) {
 			t.Fatal(err)
 		}
 		original.net.HealAll()
-		time.Sleep(maxBackoff + probeEvery)
+		time.Sleep(maxBackoff + 2*monitorInterval)
 		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) {
 			t.Errorf("got %v, want RESTORED", err)
 		}

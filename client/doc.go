@@ -29,9 +29,13 @@
 //
 // # Slow nodes and overload
 //
-// If a node is silent, its link is narrow or calls hang in it, the client queries the other nodes. Once
-// one of them responds, calls and watches move there, and the client avoids the slow node for at least
-// 30 seconds, even if it is the leader. Until then, calls keep waiting on their connection.
+// If a node is silent for 750 ms, or a call waits in it for twice as long, the client avoids that node for 30 seconds,
+// even if it is the leader. Watches, and calls that can be repeated, are retried on another node as soon as one is
+// connected. Each call is retried in this way at most twice, and the limits double each time, up to four times their
+// initial values. A call whose bytes are moving is not interrupted.
+//
+// A connection is replaced after three seconds of silence. If its address may be that of a load balancer, because no
+// single node advertises it, the connection is replaced whenever its node is slow or does not serve.
 //
 // Nodes drop calls whose deadline has passed or whose context was canceled. If such calls pile up in the
 // network, the client sends fewer at a time, starting with those that have the most time left. Renewals

@@ -69,8 +69,8 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 	}
 }
 
-// A stream that its caller resumes is closed on a narrow link, as it would be on a broken one.
-func TestFailover_OpenStreamLeavesNarrowLink(t *testing.T) {
+// A stream that its caller resumes is closed on a silent link, as it would be on a broken one.
+func TestFailover_OpenStreamLeavesSilentLink(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -79,10 +79,10 @@ func TestFailover_OpenStreamLeavesNarrowLink(t *testing.T) {
 		testkit.Must(stream.Recv())(t)
 		for _, n := range cl.State().Nodes {
 			if n.Calls > 0 {
-				c.net.Throttle(n.Node, "client", 100_000)
+				c.net.Cut(n.Node, "client")
 			}
 		}
-		testkit.Must(c.Client().Put(t.Context(), "k", make([]byte, 200<<10)))(t)
+		defer c.net.HealAll()
 
 		start := time.Now()
 		_, err := stream.Recv()

@@ -79,7 +79,6 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, invocation, w, reply, opts)
 	}
-	invocation.isAdministrative = kind == kindOnce
 	return invocation.run(ctx, invocation.unary(req, reply, opts))
 }
 
@@ -109,9 +108,9 @@ func (c *Client) write(
 // enterWindow waits until the send window has room for a write. After it has succeeded, the caller must
 // call resolveOutcome.
 func (c *Client) enterWindow(ctx context.Context, write *call, size int) error {
-	size += writeOverhead
-	if admitted := c.window.acquire(ctx, size, c.pool.ctx.Done()); admitted {
-		write.windowBytes = size
+	if admitted := c.window.acquire(ctx, size+writeOverhead, c.pool.ctx.Done()); admitted {
+		write.requestBytes = size
+		write.windowBytes = size + writeOverhead
 		return nil
 	}
 

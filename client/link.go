@@ -23,11 +23,11 @@ import (
 )
 
 // Connection timeouts. An overloaded node may be slower than that, and reconnecting only adds to its
-// load. So helloTimeout doubles each time that it expires, and allows for the node's recent timing.
+// load. So helloTimeout doubles each time that it expires.
 const (
-	dialTimeout      = 2 * time.Second
-	helloTimeout     = 2 * time.Second
-	maxStatusTimeout = 8 * time.Second
+	dialTimeout     = 2 * time.Second
+	helloTimeout    = 2 * time.Second
+	maxHelloTimeout = 4 * helloTimeout
 
 	maxMessageBytes = 64 << 20
 )
@@ -58,13 +58,10 @@ type link struct {
 	// token is sent with every call, unless it is empty.
 	token   string
 	traffic linkTraffic
-	// needsProbe is set by a call that has run out of nodes. The node's status may list more of them.
+	// needsProbe requests a status probe, for example because a call has run out of nodes.
 	needsProbe atomic.Bool
-	// rivalQueries counts the status requests of other links' contests that are in flight.
-	rivalQueries atomic.Int32
-	rivalBackoff rivalBackoff
-	timing       *nodeTiming // set when the link joins the pool
-	identifyTook time.Duration
+	// probedAt is when the latest status request that the node has responded to was sent. It is protected by pool.mu.
+	probedAt time.Time
 	// window limits reads, and writes that have no sequence number; see enterLink.
 	window     sendWindow
 	roundTrips *coalescer[struct{}, *pb.StatusResponse]
@@ -75,22 +72,19 @@ type link struct {
 	reads, staleReads, maxAgeReads *readBatcher
 }
 
-// trackedConn records when data last arrived and when the connection was closed.
+// trackedConn counts the bytes that arrive, and records that the connection was closed.
 type trackedConn struct {
 	net.Conn
-	lastRead atomic.Int64 // nanoseconds since c.start
-	start    time.Time
+	received atomic.Int64
 	once     sync.Once
 	closed   chan struct{}
 	plain    bool // true if the connection does not use TLS
 	// protocolErr is set if the peer's first bytes show that it is not a gRPC server.
 	protocolErr atomic.Pointer[error]
-	// started is set once data has arrived. It needs no lock, because only one goroutine calls Read.
-	started bool
 }
 
 func trackConn(c net.Conn, plain bool) *trackedConn {
-	return &trackedConn{Conn: c, start: time.Now(), closed: make(chan struct{}), plain: plain}
+	return &trackedConn{Conn: c, closed: make(chan struct{}), plain: plain}
 }
 
 func (c *trackedConn) Read(p []byte) (int, error) {
@@ -99,11 +93,10 @@ func (c *trackedConn) Read(p []byte) (int, error) {
 		return n, err
 	}
 
-	if !c.started {
-		c.started = true
+	if c.received.Load() == 0 {
 		c.checkProtocol(p[:n])
 	}
-	c.lastRead.Store(int64(time.Since(c.start)))
+	c.received.Add(int64(n))
 	return n, err
 }
 
@@ -130,11 +123,6 @@ const (
 	frameTypeOffset = 3
 	settingsFrame   = 4
 )
-
-// silence returns the time since bytes last arrived.
-func (c *trackedConn) silence() time.Duration {
-	return time.Since(c.start) - time.Duration(c.lastRead.Load())
-}
 
 // errNotGRPC means that an endpoint is not an API address.
 var errNotGRPC = errors.New("not a gRPC endpoint; use the node's API address, not its HTTP or Raft address")
@@ -250,12 +238,11 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 
 // identify queries the node's status, and records its identity.
 func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
-	start := time.Now()
+	l.probedAt = time.Now()
 	st, err := l.status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	l.identifyTook = time.Since(start)
 
 	l.id = identity{group: groupOf(st), node: st.GetNodeId(), directory: st.GetDirectoryId()}
 	if l.id.group == "" || l.id.node == "" {

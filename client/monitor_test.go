@@ -85,10 +85,6 @@ func TestMonitor_RepeatedStallsCauseFewReconnects(t *testing.T) {
 func TestMonitor_CallsLeaveHalfAliveNode(t *testing.T) {
 	const valueBytes = 100 << 10
 	faults := map[string]func(*fake){
-		"narrow link": func(f *fake) {
-			f.net.Throttle("n1", "client", 100_000)
-			f.net.Throttle("client", "n1", 100_000)
-		},
 		"stalls":     func(f *fake) { f.stallRepeatedly("n1", 0, 4*time.Second) },
 		"calls hang": func(f *fake) { f.nodes[0].hung.Store(true) },
 	}
@@ -119,12 +115,12 @@ func TestMonitor_CallsLeaveHalfAliveNode(t *testing.T) {
 							time.Sleep(4 * time.Second)
 							start := time.Now()
 							testkit.NoError(t, call(t.Context(), c))
-							if time.Since(start) > probeEvery+probeTimeout {
+							if time.Since(start) > 3*minPatience {
 								delayed++
 							}
 						}
-						if delayed > 2 {
-							t.Errorf("%d calls were delayed by the node, want at most 2", delayed)
+						if delayed > 0 {
+							t.Errorf("%d calls were delayed by more than %s, want none", delayed, 3*minPatience)
 						}
 					})
 				})
@@ -222,47 +218,45 @@ func checkSlowCallMoves(t *testing.T, call func(context.Context, *Client) error)
 	}
 }
 
-// A call that cannot be repeated must not wait in the queue of a narrow link: a dead node would fail it at once.
-func TestMonitor_AdministrativeCallLeavesNarrowLink(t *testing.T) {
+// A call that cannot be repeated ends as if the node had died, once another node has responded.
+func TestMonitor_AdministrativeCallLeavesSilentNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 3)
-		f.putValue(200 << 10)
+		f := withKey(newFake(t, 3))
 		c := f.client(WithTimeout(progressLimit))
 		mustRead(t, c)
-		f.net.Throttle("n1", "client", 50_000)
-
-		var reader sync.WaitGroup
-		defer reader.Wait()
-		reader.Go(func() { _, _, _ = c.KeyValue(t.Context(), "k") })
-		time.Sleep(100 * time.Millisecond)
+		f.net.CutBoth("client", "n1")
 
 		start := time.Now()
 		_, err := pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
-		if took := time.Since(start); took >= progressLimit || !errors.Is(err, catalog.ErrOutcomeUnknown) {
-			t.Errorf("FinalizeUpgrade() = %v after %s, want an unknown outcome within %s", err, took, progressLimit)
+		if took := time.Since(start); took > maxPatience+2*monitorInterval || !errors.Is(err, catalog.ErrOutcomeUnknown) {
+			t.Errorf("FinalizeUpgrade() = %v after %s, want an unknown outcome after %s", err, took, maxPatience)
 		}
 		testkit.Must(pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{}))(t)
 	})
 }
 
-// narrowCurrentLink throttles the link that calls use if they do not need the leader.
-func (f *fake) narrowCurrentLink(c *Client) {
+// cutCurrentLink silences the link that calls use if they do not need the leader.
+func (f *fake) cutCurrentLink(c *Client) {
 	l := testkit.Must(c.pool.acquire(f.t.Context(), linkChoice{readOnly: true}))(f.t)
-	f.net.Throttle(l.id.node, "client", 100_000)
+	f.net.Cut(l.id.node, "client")
 }
 
-func TestMonitor_WatchLeavesNarrowLink(t *testing.T) {
+// A watch may be idle for any length of time, so its moves are not limited.
+func TestMonitor_WatchLeavesSilentLinks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 3)
+		f := newFake(t, 5)
 		c := f.client()
 		w := testkit.Must(c.Watch(t.Context(), WatchOptions{}))(t)
 		defer w.Close()
 		synctest.Wait()
 
-		f.narrowCurrentLink(c)
-		f.putValue(200 << 10)
+		for range maxMoves + 1 {
+			f.cutCurrentLink(c)
+			time.Sleep(minPatience + 2*monitorInterval)
+		}
+		f.putValue(1)
 
-		ctx, cancel := context.WithTimeout(t.Context(), progressLimit)
+		ctx, cancel := context.WithTimeout(t.Context(), monitorInterval)
 		defer cancel()
 		if b, err := w.Next(ctx); err != nil || b.Event == nil {
 			t.Errorf("Next() = %+v, %v, want an event", b, err)
@@ -272,13 +266,52 @@ func TestMonitor_WatchLeavesNarrowLink(t *testing.T) {
 
 func TestMonitor_StreamOpensOnBetterLink(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 3)
-		f.putValue(200 << 10)
-		c := f.client(WithTimeout(progressLimit))
-		f.narrowCurrentLink(c)
+		f := withKey(newFake(t, 3))
+		c := f.client(WithTimeout(2 * minPatience))
+		f.cutCurrentLink(c)
 
 		stream := testkit.Must(pb.NewKVClient(c).List(t.Context(), &pb.ListRequest{}))(t)
 		testkit.Must(stream.Recv())(t)
+	})
+}
+
+func TestLinkFacts_OverdueReason(t *testing.T) {
+	const patience = time.Second
+	for name, tc := range map[string]struct {
+		facts linkFacts
+		want  bool
+	}{
+		"short silence":              {facts: linkFacts{silence: patience - 1}},
+		"silence":                    {facts: linkFacts{silence: patience}, want: true},
+		"short wait":                 {facts: linkFacts{trafficSample: trafficSample{wait: 2*patience - 1}}},
+		"wait":                       {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience}}, want: true},
+		"large write":                {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience, replication: time.Second}}},
+		"unavailable node":           {facts: linkFacts{isUnavailable: true, isNodeAddress: true, age: time.Hour}},
+		"unavailable behind a proxy": {facts: linkFacts{isUnavailable: true, age: patience}, want: true},
+		"new connection to a proxy":  {facts: linkFacts{isUnavailable: true, age: patience - 1}},
+		"available behind a proxy":   {facts: linkFacts{age: time.Hour}},
+	} {
+		tc.facts.patience = patience
+		if reason := tc.facts.overdueReason(); (reason != "") != tc.want {
+			t.Errorf("%s: overdueReason() = %q, want overdue = %t", name, reason, tc.want)
+		}
+	}
+}
+
+// Every node is slow, so no retry can help.
+func TestMonitor_SlowCallIsRetriedAtMostTwice(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 5))
+		c := f.client(WithBatching(false), WithTimeout(time.Minute))
+		mustRead(t, c)
+		for _, n := range f.nodes {
+			n.hung.Store(true)
+		}
+
+		_, _, err := c.KeyValue(t.Context(), "k")
+		if failure, ok := errors.AsType[*CallError](err); !ok || failure.Attempts != 1+maxMoves {
+			t.Errorf("KeyValue() = %v, want a timeout after %d attempts", err, 1+maxMoves)
+		}
 	})
 }
 
@@ -298,8 +331,8 @@ func TestMonitor_FailoverFromSilentNodeIgnoresEarlierStalls(t *testing.T) {
 		f.net.CutBoth("client", "n1")
 		start := time.Now()
 		mustRead(t, c)
-		if took := time.Since(start); took > 2*probeEvery+probeTimeout {
-			t.Errorf("failover took %s, want at most %s", took, 2*probeEvery+probeTimeout)
+		if took := time.Since(start); took > 2*3*minPatience {
+			t.Errorf("failover took %s, want at most %s", took, 2*time.Second)
 		}
 	})
 }
@@ -335,7 +368,7 @@ func TestMonitor_ReplacesBlackHoledConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 1))
 		var dials atomic.Int64
-		c := f.client(WithTimeout(2*time.Second), WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		c := f.client(WithTimeout(progressLimit), WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return f.net.Host(fmt.Sprint("port", dials.Add(1))).Dial(ctx, addr)
 		}))
 		mustRead(t, c)
@@ -380,7 +413,7 @@ func checkProbesInOverload(t *testing.T, nodes int, delay time.Duration) {
 		t.Errorf("the client sent %d status requests in a minute, want at most %d", got, limit)
 	}
 
-	time.Sleep(maxContest)
+	time.Sleep(slowPeriod)
 	f.statusRequests.Store(0)
 	time.Sleep(time.Minute)
 	if got := f.statusRequests.Load(); got != 0 {
@@ -388,7 +421,7 @@ func checkProbesInOverload(t *testing.T, nodes int, delay time.Duration) {
 	}
 }
 
-// The pauses that spare slow rivals must not keep calls on a failed node, even if no rival is ever prompt.
+// The patience that an overload has taught the client must not keep calls on a failed node.
 func TestMonitor_FailoverFollowsOverload(t *testing.T) {
 	faults := map[string]func(*fake, *fakeNode){
 		"silent":     func(f *fake, n *fakeNode) { f.net.CutBoth("client", n.id) },
@@ -397,7 +430,7 @@ func TestMonitor_FailoverFollowsOverload(t *testing.T) {
 	for name, inject := range faults {
 		for _, roundTrip := range []time.Duration{0, 300 * time.Millisecond, 400 * time.Millisecond} {
 			t.Run(fmt.Sprintf("%s/%s", name, roundTrip), func(t *testing.T) {
-				for slowReads := 20; slowReads < 25; slowReads++ { // the fault meets different phases of a pause
+				for slowReads := 20; slowReads < 25; slowReads++ { // the fault meets different phases of the monitor
 					inBubble(t, func(t *testing.T) { checkFailoverAfterOverload(t, roundTrip, slowReads, inject) })
 				}
 			})

@@ -199,12 +199,8 @@ func (p *pool) choose(now time.Time, waited time.Duration, choice linkChoice) (*
 		}
 	}
 
-	untried := func(l *link) bool { return !choice.avoid[l.addr] }
-	if l := p.findLink(func(l *link) bool { return untried(l) && !l.timing.isDemoted() }); l != nil {
+	if l := p.bestLink(func(l *link) bool { return !choice.avoid[l.addr] }); l != nil {
 		p.mu.current = l
-		return l, 0
-	}
-	if l := p.findLink(untried); l != nil {
 		return l, 0
 	}
 	return p.connectAnother(now, waited, choice.avoid)
@@ -247,7 +243,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 	}
 
 	// As a last resort, use a node that failed before.
-	if l := p.findLink(func(*link) bool { return true }); l != nil {
+	if l := p.bestLink(func(*link) bool { return true }); l != nil {
 		l.needsProbe.Store(true)
 		return l, 0
 	}
@@ -262,7 +258,7 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 // leaderGrace.
 func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait time.Duration) {
 	h := p.mu.leader
-	if h == (hint{}) || p.timingOf(h.node).isDemoted() {
+	if h == (hint{}) || p.isDemoted(h.node) {
 		return nil, 0
 	}
 	// The address distinguishes the leader from a removed node with its ID, but the client may have another one.
@@ -295,11 +291,8 @@ func (p *pool) hasUntriedNode(done map[string]bool) bool {
 	defer p.mu.Unlock()
 
 	return slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
-		if q.timing != nil && q.timing.isDemoted() {
-			return false
-		}
 		if q.isConnected() {
-			return !done[q.link.id.node]
+			return !done[q.link.id.node] && !p.isDemoted(q.link.id.node)
 		}
 		return q.failures == 0 || q.connecting
 	})

@@ -28,11 +28,8 @@ type peer struct {
 	failures        int
 	notBefore       time.Time
 	err             error
-	// identifyTook is the duration of the last connection attempt, if the address accepted the connection but the
-	// node could not be identified.
+	// identifyTook is the duration of the last connection attempt, if the address accepted the connection.
 	identifyTook time.Duration
-	// timing belongs to the node that was last reached at this address, or is nil.
-	timing *nodeTiming
 	// otherCluster is non-nil if the last connection attempt reached a node of a different
 	// cluster.
 	otherCluster *otherCluster
@@ -81,11 +78,8 @@ type pool struct {
 		current      *link
 		resolving    bool
 		resolveAfter time.Time
-		changed      chan struct{} // closed and replaced at every change
-		// timings is keyed by node ID.
-		timings map[string]*nodeTiming
-		// stuck is the timeout after which stuck calls were last moved.
-		stuck recentDelay
+		changed      chan struct{}       // closed and replaced at every change
+		demotions    map[string]demotion // by node ID
 	}
 }
 
@@ -135,7 +129,7 @@ func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
 
 	p.ctx, p.stop = context.WithCancelCause(context.Background())
 	p.mu.changed = make(chan struct{})
-	p.mu.timings = map[string]*nodeTiming{}
+	p.mu.demotions = map[string]demotion{}
 	p.mu.Lock()
 	p.rebuild()
 	p.mu.Unlock()
@@ -222,10 +216,7 @@ func (p *pool) rebuild() {
 func (p *pool) connect(q *peer) {
 	name := cmp.Or(p.mu.resolved[q.addr], q.addr)
 	q.connectingSince = time.Now()
-	timeout := min(max(helloTimeout, 2*q.identifyTook), maxStatusTimeout)
-	if q.timing != nil {
-		timeout = q.timing.status.timeout(timeout, maxStatusTimeout)
-	}
+	timeout := min(max(helloTimeout, 2*q.identifyTook), maxHelloTimeout)
 
 	q.connecting = p.goLocked(func() {
 		l, st, err := openLink(p.ctx, q.addr, name, timeout, p.cfg)
@@ -264,7 +255,7 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 	q.identifyTook = 0
 	defer p.signal()
 
-	if _, ok := errors.AsType[*identifyError](err); ok {
+	if _, isUnidentified := errors.AsType[*identifyError](err); isUnidentified || l != nil {
 		q.identifyTook = time.Since(q.connectingSince)
 	}
 	if l == nil {
@@ -305,8 +296,6 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 
 	q.failures = 0
 	q.err = nil
-	q.timing = p.timingOf(l.id.node)
-	q.timing.status.observe(l.identifyTook)
 	q.link = p.findLink(func(o *link) bool { return o.id == l.id }) // two addresses of one node share a link
 	if q.link == nil {
 		q.link = l
@@ -319,27 +308,27 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 
 // startLink prepares a new link for calls, and starts its monitor. The caller must hold mu.
 func (p *pool) startLink(l *link) {
-	l.timing = p.timingOf(l.id.node)
 	p.addBatchers(l)
 	p.addWindow(l)
 	if l.direct != nil {
 		p.direct.Store(l)
 	}
 	p.cfg.logger.Debug("connected", slog.String("addr", l.addr), slog.String("node", l.id.node))
-	p.goLocked(func() { p.monitor(l) })
+	m := &monitor{pool: p, link: l, received: l.raw.received.Load()}
+	p.goLocked(m.run)
 }
 
-// forget removes a link from the pool, and returns the peers that had it. If cause is not nil, the pool
-// backs off before it reconnects.
-func (p *pool) forget(l *link, cause error) (owners []*peer) {
+// forget removes a link from the pool. If cause is not nil, the pool backs off before it reconnects.
+func (p *pool) forget(l *link, cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	wasPooled := false
 	for _, q := range p.mu.peers {
 		if q.link != l {
 			continue
 		}
-		owners = append(owners, q)
+		wasPooled = true
 		q.link = nil
 		if cause != nil {
 			q.recordFailure(cause)
@@ -350,8 +339,8 @@ func (p *pool) forget(l *link, cause error) (owners []*peer) {
 	if p.mu.current == l {
 		p.mu.current = nil
 	}
-	if owners == nil {
-		return nil
+	if !wasPooled {
+		return
 	}
 	if p.mu.leader.node == l.id.node {
 		p.mu.leader = hint{} // if the node is still the leader, other nodes will report that again
@@ -359,32 +348,17 @@ func (p *pool) forget(l *link, cause error) (owners []*peer) {
 
 	p.rebuild()
 	p.signal()
-	return owners
 }
 
-// restore undoes forget. It returns false if the pool has no use for the link anymore.
-func (p *pool) restore(l *link, owners []*peer) (restored bool) {
+// observeProbe records the response to a status request that was sent at the given time.
+func (p *pool) observeProbe(l *link, st *pb.StatusResponse, sent time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if l.id.group != p.mu.group {
-		return false
+	l.probedAt = sent
+	if l.id.group == p.mu.group {
+		p.observeStatus(st)
 	}
-	for _, q := range owners {
-		if q.link != nil || !slices.Contains(p.mu.peers, q) {
-			continue
-		}
-		q.link = l
-		q.failures = 0
-		q.err = nil
-		restored = true
-	}
-
-	if restored && l.direct != nil {
-		p.direct.Store(l)
-	}
-	p.signal()
-	return restored
 }
 
 // observeStatus updates the known members and the known leader from the status of a node. The

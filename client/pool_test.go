@@ -623,9 +623,9 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 func TestPool_BlackHole_ShortCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
-		c := f.client(WithTimeout(probeEvery / 2))
+		c := f.client(WithTimeout(monitorInterval / 2))
 		mustRead(t, c)
-		time.Sleep(probeEvery / 4)
+		time.Sleep(monitorInterval / 4)
 		f.net.CutBoth("client", "n1")
 		f.locked(func() { f.leader = "n2" })
 		var err error

@@ -156,7 +156,7 @@ func TestDo_BackPressure(t *testing.T) {
 		}
 
 		// The fake does not respond to probes while it blocks a call.
-		short, stop := context.WithTimeout(t.Context(), probeEvery/2)
+		short, stop := context.WithTimeout(t.Context(), monitorInterval)
 		defer stop()
 
 		_, err := allocate(short, c)

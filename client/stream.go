@@ -90,10 +90,9 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 		return err
 	}
 
-	s.call.class = classWatch
-	s.call.resetFailures()
-	group := s.link.traffic.start(s.call)
-	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, group, true) })
+	s.call.isOpenEnded = true
+	s.link.traffic.start(s.call)
+	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, true) })
 	return nil
 }
 
@@ -112,8 +111,7 @@ func (s *stream) updateMovable(received any) {
 
 	if resumable {
 		s.link.traffic.allowMove(s.call, s)
-	}
-	if !resumable || s.ctx.Err() != nil { // a canceled stream may have left the traffic already
+	} else {
 		s.link.traffic.pin(s.call)
 	}
 }
