@@ -112,10 +112,7 @@ suite_check() {
 	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server ./internal/server/rpc
 	step chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts"
-
-	# A leader that stalls again and again can still delay calls for over 5 s, so only the suite
-	# "simulate" runs that trial.
-	SEEDS=30 FLAGS="--except sick-stalls $FLAGS" suite_simulate
+	SEEDS=30 suite_simulate
 }
 
 suite_race() {

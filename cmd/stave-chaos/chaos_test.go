@@ -277,8 +277,7 @@ func TestRandom_Passes(t *testing.T) {
 				testkit.FullOnly(t)
 			}
 			t.Parallel()
-			// A stalling leader can still make calls late.
-			args := append([]string{"random", "--net=sim", "--seed=1", "--except=sick-stalls"}, args...)
+			args := append([]string{"random", "--net=sim", "--seed=1"}, args...)
 			dir := staveChaos(t, args, 0, `2 passed, 0 failed`, `\d+ calls, .*\d+ start`)
 			if reports, _ := os.ReadDir(dir); len(reports) > 0 {
 				t.Errorf("found reports %v, want none for seeds that pass", reports)

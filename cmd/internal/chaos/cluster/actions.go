@@ -178,7 +178,7 @@ func (c *Cluster) Resume(ids ...string) error { return c.setPaused(false, ids) }
 
 func (c *Cluster) setPaused(on bool, ids []string) error {
 	for _, id := range ids {
-		if c.IsDown(id) || c.isPaused(id) == on {
+		if c.IsDown(id) || c.IsPaused(id) == on {
 			continue
 		}
 
@@ -205,7 +205,8 @@ func (c *Cluster) setPaused(on bool, ids []string) error {
 	return nil
 }
 
-func (c *Cluster) isPaused(id string) bool {
+// IsPaused reports whether Pause is in effect for a host.
+func (c *Cluster) IsPaused(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.paused[id]
@@ -244,14 +245,14 @@ func (c *Cluster) Disk(mode testdisk.Mode, ids ...string) error {
 
 // acceptsHooks reports whether the disk and the clock of a node can be changed. Those of a process are in its memory.
 func (c *Cluster) acceptsHooks(id string) bool {
-	isSuspended := c.Kind() != Sim && c.isPaused(id)
+	isSuspended := c.Kind() != Sim && c.IsPaused(id)
 	return !c.IsDown(id) && !isSuspended
 }
 
 // awaitOpen reports whether a node has opened its directory within a few seconds. Until then, a disk fault would
 // make it exit, and only a simulation has a supervisor that starts it again.
 func (c *Cluster) awaitOpen(id string) bool {
-	if c.cfg.Simulation || c.isPaused(id) {
+	if c.cfg.Simulation || c.IsPaused(id) {
 		return true
 	}
 

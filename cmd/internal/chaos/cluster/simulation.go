@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"slices"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
@@ -56,11 +57,17 @@ func (c *Cluster) SetAddress(host, raftName, ip string) {
 // Issuer returns the cluster's CA. The principal ClientHost is its initial operator.
 func (c *Cluster) Issuer() certs.Issue { return c.cfg.issuer() }
 
-// ConnectDistant returns the dialer of a client host whose links have little bandwidth, until Heal.
-func (c *Cluster) ConnectDistant(bitsPerSecond int64) (func(context.Context, string) (net.Conn, error), error) {
+// ConnectDistant returns the dialer of a client host whose links have a bandwidth and a round-trip time, until Heal.
+func (c *Cluster) ConnectDistant(
+	bitsPerSecond int64, roundTrip time.Duration,
+) (func(context.Context, string) (net.Conn, error), error) {
 	const host = "distant-client"
-	err := c.inject(RateLimits, between(c.allNodes(), host), func(l *link) { l.rate = bitsPerSecond },
-		"throttle %s %dkbit", host, bitsPerSecond/1000)
+	narrow := func(l *link) {
+		l.rate = bitsPerSecond
+		l.delay = roundTrip / 2
+	}
+	err := c.inject(RateLimits, between(c.allNodes(), host), narrow,
+		"narrow %s %dkbit, round trip %s", host, bitsPerSecond/1000, roundTrip)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) {
 		return c.backend.(*sim).dialFrom(ctx, host, addr)
 	}

@@ -130,7 +130,7 @@ func (c *Cluster) whileSuspended(id string, do func() error) error {
 	}
 
 	const signalTime = 50 * time.Millisecond // signals are asynchronous
-	if c.IsDown(id) || c.isPaused(id) {
+	if c.IsDown(id) || c.IsPaused(id) {
 		time.Sleep(signalTime)
 		return do()
 	}

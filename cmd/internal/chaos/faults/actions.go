@@ -266,6 +266,10 @@ func tryClientStalls(ctx context.Context, t *Target, a args) error {
 	return t.Simulation.TryClientStalls(ctx, a.durations[0], a.durations[1])
 }
 
+func trySlowClient(ctx context.Context, t *Target, a args) error {
+	return t.Simulation.TrySlowClient(ctx, a.number<<10, a.durations[0])
+}
+
 func tryBurst(ctx context.Context, t *Target, a args) error {
 	return t.Simulation.TryBurst(ctx, simulation.Burst{
 		Via: a.word, Callers: a.number, Timeout: a.durations[0], Duration: a.durations[1],

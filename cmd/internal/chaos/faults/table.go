@@ -169,7 +169,7 @@ var Table = []*Fault{
 		Name:   "throttle",
 		Help:   "Limits the bandwidth of the links to the nodes, for example to `500kbit`.",
 		Needs:  features{cluster.RateLimits},
-		params: []param{oneVictim, rate(256e3, 2e6)},
+		params: []param{oneVictim, rate(10e3, 2e6)},
 		weight: weights{onNodes: 1},
 		do:     onEach(throttle),
 	},
@@ -790,8 +790,8 @@ var Table = []*Fault{
 		Help: "Runs a trial in which the nodes' links to the others, and optionally to the clients, have little " +
 			"bandwidth.",
 		Needs:  features{cluster.Simulation},
-		params: []param{option("-clients", 0.5), minority, rate(10e3, 1e6)},
-		weight: weights{asTrial: 3},
+		params: []param{option("-clients", 0.5), minority, rate(simulation.MinBandwidth, 4e6)},
+		weight: weights{asTrial: 2},
 		do:     tryNarrowLinks,
 	},
 	{
@@ -816,6 +816,14 @@ var Table = []*Fault{
 		},
 		weight: weights{asTrial: 1},
 		do:     tryClientStalls,
+	},
+	{
+		Name:   "slow-client",
+		Help:   "Runs a trial in which a client on a link of 1 Mbit/s writes and reads a large value.",
+		Needs:  features{cluster.Simulation},
+		params: []param{number("KIB", 100, 500), duration("RTT", 10*time.Millisecond, simulation.MaxRoundTrip)},
+		weight: weights{asTrial: 1},
+		do:     trySlowClient,
 	},
 	{
 		Name: "burst",

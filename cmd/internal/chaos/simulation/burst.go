@@ -67,7 +67,7 @@ func (s *Simulation) TryBurst(ctx context.Context, b Burst) error {
 func (u *user) overload(b Burst, path burstPath) {
 	write := catalog.PutKV{Key: burstKey}
 	if path.isDistant {
-		distant, err := u.sim.clients.newDistantClient(path.access == viaBatched)
+		distant, err := u.sim.clients.newDistantClient(path.access == viaBatched, 0)
 		if err != nil {
 			u.sim.must(err)
 			return
@@ -127,8 +127,8 @@ func (u *user) attemptWrite(ctx context.Context, write catalog.PutKV) {
 }
 
 // newDistantClient returns an administrator's client on the narrowest link for which progress is promised.
-func (c *clients) newDistantClient(isBatching bool) (*client.Client, error) {
-	dial, err := c.sim.cluster.ConnectDistant(MinBandwidth)
+func (c *clients) newDistantClient(isBatching bool, roundTrip time.Duration) (*client.Client, error) {
+	dial, err := c.sim.cluster.ConnectDistant(MinBandwidth, roundTrip)
 	if err != nil {
 		return nil, err
 	}

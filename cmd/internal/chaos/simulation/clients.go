@@ -10,7 +10,10 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -45,6 +48,7 @@ type clients struct {
 
 	batched   *client.Client // the administrator, with the default options
 	unbatched *client.Client // the administrator, with a token and one RPC per call
+	balanced  *client.Client // the administrator, who reaches only a load balancer
 	forgetful *client.Client // a writer, whose registration expires after a second of silence
 	http      *http.Client
 
@@ -78,6 +82,10 @@ func newClients(s *Simulation) (*clients, error) {
 		return nil, err
 	}
 	c.unbatched, err = c.newClient("unbatched", writerCert, client.WithToken(c.token), client.WithBatching(false))
+	if err != nil {
+		return nil, err
+	}
+	c.balanced, err = c.newBalancedClient()
 	if err != nil {
 		return nil, err
 	}
@@ -118,19 +126,43 @@ func (c *clients) issueNodeCert(m *machine) (*certs.Credentials, error) {
 }
 
 func (c *clients) newClient(name string, cert *certs.Credentials, options ...client.Option) (*client.Client, error) {
-	dial := func(ctx context.Context, addr string) (net.Conn, error) {
-		conn, err := c.sim.cluster.Dial(ctx, addr)
-		if err == nil {
-			c.countConnection(fmt.Sprintf("the %s client connected to %s", name, addr))
-		}
-		return conn, err
-	}
-
+	dial := func(ctx context.Context, addr string) (net.Conn, error) { return c.dialCounted(ctx, name, addr) }
 	defaults := []client.Option{
 		client.WithName(name), client.WithCertFiles(cert.Files()), client.WithDialer(dial),
 		client.WithResolver(c.resolveCluster), client.WithLogger(c.log.With("name", name)),
 	}
 	return client.New([]string{"dns:///" + clusterHost + apiPort}, append(defaults, options...)...)
+}
+
+func (c *clients) dialCounted(ctx context.Context, name, addr string) (net.Conn, error) {
+	conn, err := c.sim.cluster.Dial(ctx, addr)
+	if err == nil {
+		c.countConnection(fmt.Sprintf("the %s client connected to %s", name, addr))
+	}
+	return conn, err
+}
+
+// newBalancedClient returns a client whose only route is a TCP load balancer. That passes new connections to the
+// running members in turn, whether or not they serve, and never closes one.
+func (c *clients) newBalancedClient() (*client.Client, error) {
+	const (
+		name         = "balanced"
+		balancerHost = "balancer"
+	)
+	var turn atomic.Int64
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
+		running := slices.DeleteFunc(c.sim.members(), func(m *machine) bool {
+			return c.sim.cluster.IsDown(m.Name) || c.sim.cluster.IsPaused(m.Name)
+		})
+		if addr != balancerHost+apiPort || len(running) == 0 {
+			return nil, syscall.EHOSTUNREACH
+		}
+		next := running[int(turn.Add(1))%len(running)]
+		return c.dialCounted(ctx, name, next.Name+apiPort)
+	}
+
+	resolve := func(context.Context, string) ([]string, error) { return []string{balancerHost}, nil }
+	return c.newClient(name, c.cert, client.WithDialer(dial), client.WithResolver(resolve))
 }
 
 func (c *clients) logf(format string, args ...any) {
@@ -234,7 +266,7 @@ func everywhere(role catalog.Role) catalog.Permission {
 
 // close must be called after all callers have returned.
 func (c *clients) close() {
-	for _, remote := range []*client.Client{c.batched, c.unbatched, c.forgetful} {
+	for _, remote := range []*client.Client{c.batched, c.unbatched, c.balanced, c.forgetful} {
 		_ = remote.Close() // fails if the cluster has not recovered
 	}
 	for _, conn := range c.plain {

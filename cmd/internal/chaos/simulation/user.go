@@ -24,6 +24,7 @@ type access string
 const (
 	viaBatched   access = "the Go client"
 	viaUnbatched access = "the Go client without batching"
+	viaBalancer  access = "the Go client behind a load balancer"
 	viaEmbedded  access = "an embedded client"
 	viaGRPC      access = "plain gRPC"
 	viaHTTP      access = "HTTP"
@@ -31,7 +32,7 @@ const (
 )
 
 var (
-	goAccess    = []access{viaBatched, viaUnbatched, viaEmbedded}
+	goAccess    = []access{viaBatched, viaUnbatched, viaBalancer, viaEmbedded}
 	plainAccess = []access{viaGRPC, viaHTTP}
 	anyAccess   = slices.Concat(goAccess, plainAccess)
 )
@@ -92,6 +93,9 @@ type user struct {
 	// that returns a transient error. For an embedded client, the first one is the host.
 	nodes []*machine
 
+	// transferTime is the time that the bytes of each operation need, which the guarantee excludes.
+	transferTime time.Duration
+
 	phase       userPhase
 	incarnation uint64 // when the scenario started
 	tasks       sync.WaitGroup
@@ -114,6 +118,8 @@ func (s *Simulation) runScenario(ctx context.Context, run func(*user), via acces
 		u.client = s.clients.batched
 	case viaUnbatched:
 		u.client = s.clients.unbatched
+	case viaBalancer:
+		u.client = s.clients.balanced
 	case viaEmbedded:
 		host := u.nodes[0].process()
 		if host.openNode() == nil {
@@ -160,7 +166,7 @@ func (u *user) call(operation string, attempt func(context.Context) error, accep
 
 	started := u.sim.now()
 	if u.trial != nil { // once the operation has returned, it is too late to see what it was waiting for
-		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit, u.sim.CaptureStacks)
+		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit+u.transferTime, u.sim.CaptureStacks)
 		defer late.Stop()
 	}
 	err := u.retry(attempt)
@@ -220,8 +226,8 @@ func (u *user) checkProgress(operation string, started time.Duration, err error)
 		return
 	}
 	took := u.sim.now() - max(started, u.trial.start)
-	if took > progressLimit {
-		u.reportf("no progress: %s took %s, limit %s (error: %v)", operation, took, progressLimit, err)
+	if limit := progressLimit + u.transferTime; took > limit {
+		u.reportf("no progress: %s took %s, limit %s (error: %v)", operation, took, limit, err)
 	}
 }
 
@@ -242,7 +248,7 @@ func (u *user) reportf(format string, args ...any) {
 }
 
 func (u *user) describeAccess() string {
-	if u.access == viaBatched || u.access == viaUnbatched {
+	if u.client != nil && u.access != viaEmbedded {
 		return string(u.access)
 	}
 	return fmt.Sprintf("%s of %s", u.access, u.nodes[0].Name)
