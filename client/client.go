@@ -23,6 +23,8 @@ type Client struct {
 	registrar *registrar
 	metrics   *metrics
 	results   outcomes
+	// window limits the writes that have a sequence number. A link's window cannot, because an abandoned write stays
+	// in the log's queue after the link is rid of it, and keeps its sequence number until it is canceled.
 	window    sendWindow
 	closeOnce sync.Once
 	// failedUpload is the address of the node that was last unavailable for a client stream. Only the caller can repeat
