@@ -120,9 +120,9 @@ func connectCommands(ctx context.Context, s *server) (caller, error) {
 	return caller{close: conn.Close, call: func(_ context.Context, key string) error {
 		sequence++
 		put := &pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Key: key, Value: value}}}
+		item := &pb.SequencedCommand{Sequence: sequence, Command: put, TimeoutMs: uint32(callTimeout.Milliseconds())}
 		err := stream.Send(&pb.CommandsRequest{
-			ClientId: registration.GetClientId(), Ack: sequence - 1,
-			Commands: []*pb.SequencedCommand{{Sequence: sequence, Command: put, TimeoutMs: uint32(callTimeout.Milliseconds())}},
+			ClientId: registration.GetClientId(), Ack: sequence - 1, Commands: []*pb.SequencedCommand{item},
 		})
 		if err != nil {
 			return err

@@ -93,12 +93,12 @@ var slowRows = []row{
 		listener: true,
 	},
 	{
-		label: "ZooKeeper client: writes/s, 256 separate sessions", workload: Slow + WriteClients, size: 256, metric: Rate,
-		listener: true,
+		label: "ZooKeeper client: writes/s, 256 separate sessions", workload: Slow + WriteClients, size: 256,
+		metric: Rate, listener: true,
 	},
 	{
-		label: "ZooKeeper client: writes/s, 1,024 separate sessions", workload: Slow + WriteClients, size: 1024, metric: Rate,
-		listener: true,
+		label: "ZooKeeper client: writes/s, 1,024 separate sessions", workload: Slow + WriteClients, size: 1024,
+		metric: Rate, listener: true,
 	},
 }
 

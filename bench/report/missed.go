@@ -17,10 +17,9 @@ var missed = map[string]string{
 	"listener-follower": "Forwarding to the leader and the commit notification add 14 thread wakeups and 0.5 ms of " +
 		"CPU time to a write. The listener is behind ZooKeeper's follower even on the leader, where it needs " +
 		"neither, and bare Raft is only an eighth ahead.",
-	"clients-256": "The limit is CPU time. ZooKeeper and its clients use 92 µs per write, so the goal allows 71. " +
-		"A fully batched write takes 55 to 64 µs, and an empty gRPC round trip on a connection of its own another " +
-		"35 (`BenchmarkEcho` in `bench/inproc`). Stave is at about twice that sum, with a flat profile: system " +
-		"calls take 16% of the leader's time, allocations 8% and stack growth 5%.",
+	"clients-256": "The limit is CPU time. Compared with a plain TCP connection, a gRPC stream adds about 35 µs to " +
+		"a write on the leader, and as much on the client, which is a third of a write through the ZooKeeper port. " +
+		"See the [ladder](../docs/internals/performance.md#the-cost-of-each-layer).",
 	"clients-1024":      "The limit is the same as with 256 clients.",
 	"slow-clients-256":  "The limit is CPU time, as on the fast disk.",
 	"slow-clients-1024": "The limit is CPU time, as on the fast disk.",

@@ -95,7 +95,8 @@ func TestResults_PeerUsesBestConfiguration(t *testing.T) {
 
 	l := r.line(row{workload: Write, size: 256, metric: Rate})
 	if l.zooKeeper.Median() != 10_000 || l.etcd.Median() != 4001 || l.lead != 2 {
-		t.Errorf("got ZooKeeper %v, etcd %v and lead %v, want 10000, 4001 and 2", l.zooKeeper.Median(), l.etcd.Median(), l.lead)
+		t.Errorf("got ZooKeeper %v, etcd %v and lead %v, want 10000, 4001 and 2",
+			l.zooKeeper.Median(), l.etcd.Median(), l.lead)
 	}
 }
 

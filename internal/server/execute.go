@@ -45,7 +45,8 @@ func (s *Server) execute(ctx context.Context, call *Call, list []command) (finis
 	subs := make([]raftnode.Submission, 0, len(list))
 	for i := range list {
 		if c := &list[i]; c.Err == nil {
-			subs = append(subs, raftnode.Submission{Envelope: call.envelope(c.ref, access), Command: c.cmd, Deadline: c.deadline})
+			env := call.envelope(c.ref, access)
+			subs = append(subs, raftnode.Submission{Envelope: env, Command: c.cmd, Deadline: c.deadline})
 		}
 	}
 	wait := s.node.Begin(serving, subs)

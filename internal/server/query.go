@@ -45,7 +45,9 @@ type queryResult struct {
 //
 // A read with wire.AtLeast must be alone. If prompt is not nil, query does not wait for an election or a
 // revision; see raftnode.Consistency.Prompt.
-func (s *Server) query(ctx context.Context, call *Call, reads []pointRead, prompt <-chan struct{}) (queryResult, error) {
+func (s *Server) query(
+	ctx context.Context, call *Call, reads []pointRead, prompt <-chan struct{},
+) (queryResult, error) {
 	strictest, maxAge := strictestOf(reads)
 	var res queryResult
 	if maxAge.Set {

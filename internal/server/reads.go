@@ -166,7 +166,8 @@ func (r *readStream) buildOutcome(v view, read *pointRead) (*pb.ReadOutcome, int
 // failBatch fails n reads with err, and returns err to close the stream.
 func (r *readStream) failBatch(n int, err error) error {
 	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, n)
-	if sendErr := r.Send(&pb.ReadsResponse{Header: r.server.header(r.server.node.State()), Outcomes: outs}); sendErr != nil {
+	header := r.server.header(r.server.node.State())
+	if sendErr := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); sendErr != nil {
 		return sendErr
 	}
 	return err
