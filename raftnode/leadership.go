@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -18,6 +19,9 @@ type leadership struct {
 	fence state.Fence
 	clock *termClock
 	ended <-chan struct{} // closed when the term ends
+	// outcomeDeadline returns when the commands of an ended term stop waiting for their outcomes. They share it, because
+	// a caller of Node.Begin waits for one batch after another.
+	outcomeDeadline func() time.Time
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
 	// different terms never share an entry.
 	packer *packer
@@ -106,6 +110,8 @@ func (p *proposer) newLeadership(ctx context.Context, term uint64) *leadership {
 		ended:  ctx.Done(),
 		packer: &packer{replica: p.replica, budget: p.inFlight},
 		next:   make(chan *leadership, 1),
+
+		outcomeDeadline: sync.OnceValue(func() time.Time { return time.Now().Add(outcomeTimeout) }),
 	}
 }
 

@@ -210,7 +210,7 @@ func (p *proposer) wait(ctx context.Context, l *leadership, c *call) error {
 			return p.callError(c.err)
 		case <-ended:
 			ended = nil
-			late = time.After(outcomeTimeout)
+			late = time.After(time.Until(l.outcomeDeadline()))
 			continue
 		case <-late:
 			cause = errors.New("the node is no longer the leader")

@@ -246,6 +246,32 @@ func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	})
 }
 
+// A command stream waits for its batches one after another, so their waits must not add up.
+func TestFailedLeaderEndsAllBatches(t *testing.T) {
+	t.Parallel()
+	run(t, "full disk", func(t *testing.T, c *cluster) {
+		const syncTime = 10 * time.Millisecond
+		leader := c.Leader()
+		node := c.Server(leader).Node()
+		c.slowDisk(leader, syncTime)
+
+		var waits []func() []raftnode.Outcome
+		for range 30 {
+			waits = append(waits, node.Begin(t.Context(), []raftnode.Submission{{Command: catalog.PutKV{Key: "k"}}}))
+		}
+		time.Sleep(syncTime / 2)
+		faults["full disk"](c, leader)
+
+		start := time.Now()
+		for _, wait := range waits {
+			wait()
+		}
+		if took := time.Since(start); took > guarantee {
+			t.Errorf("the batches ended after %s, want at most %s", took, guarantee)
+		}
+	})
+}
+
 // A link below the guaranteed bandwidth is left to the operator, who must be able to find it.
 func TestHealthNamesSlowMember(t *testing.T) {
 	t.Parallel()
