@@ -153,6 +153,23 @@ func (t PeerTable) distance() time.Duration {
 	return slices.Min(roundTrips)
 }
 
+// distanceToQuorumWithout returns the round trip in which this voter reaches a quorum that does not include the given
+// directory, or 0 if it is unknown. The members that the quorum does not need cannot inflate it.
+func (t PeerTable) distanceToQuorumWithout(directory string) time.Duration {
+	roundTrips := []time.Duration{0} // to this replica
+	for _, p := range t.OtherVoters() {
+		if p.Directory != directory && p.Latest() != nil {
+			roundTrips = append(roundTrips, p.fastestRoundTrip())
+		}
+	}
+	if len(roundTrips) < t.quorum() {
+		return 0
+	}
+
+	slices.Sort(roundTrips)
+	return roundTrips[t.quorum()-1]
+}
+
 // isSlowToRespond reports whether two responses in a row have taken a member longer than probeTimeout, or whether the
 // next one has taken twice as long while the link is busy. An outage delays only one response, on an idle link.
 func (t PeerTable) isSlowToRespond(p Peer) bool {

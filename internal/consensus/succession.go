@@ -145,7 +145,7 @@ func (i *instance) campaign() {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/4+2*table.distance())
+	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/4+2*table.distanceToQuorumWithout(before.Leader))
 	defer cancel()
 	followers := slices.DeleteFunc(Voters(i.otherMembers()), func(m Member) bool { return m.Directory == before.Leader })
 	samples := slices.Collect(r.QueryStatus(ctx, followers))

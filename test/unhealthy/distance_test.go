@@ -3,6 +3,7 @@ package unhealthy_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave"
@@ -55,4 +56,53 @@ func TestLatencyOnAllLinksKeepsTheLeader(t *testing.T) {
 			}
 		})
 	}
+}
+
+// startInRegions starts five nodes: the leader in one region, and two followers in each of two others.
+func startInRegions(t *testing.T, roundTrip time.Duration) (c *cluster, leader string) {
+	t.Helper()
+	c = start(t, 5)
+	leader = c.Leader()
+	regions := map[string]int{leader: 0}
+	for i, id := range c.Followers() {
+		regions[id] = 1 + i/2
+	}
+
+	for _, delay := range []time.Duration{roundTrip / 4, roundTrip / 2} { // a larger jump would exceed the lease
+		for from := range regions {
+			for to := range regions {
+				if regions[from] != regions[to] {
+					c.Network.Delay(from, to, delay)
+				}
+			}
+		}
+		time.Sleep(11 * time.Second) // until the nodes have forgotten the shorter round trips
+	}
+	if current := c.Leader(); current != leader {
+		t.Fatalf("the leader is %s, want %s", current, leader)
+	}
+	return c, leader
+}
+
+func (c *cluster) keepStalling(id string) {
+	c.repeat(20*time.Millisecond, func() {
+		c.Network.SetPaused(id, true)
+		time.Sleep(400 * time.Millisecond)
+		c.Network.SetPaused(id, false)
+	})
+}
+
+// Each follower has a close neighbor, but needs the support of another region.
+func TestStallingLeaderIsReplacedAcrossRegions(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, leader := startInRegions(t, 150*time.Millisecond)
+		follower := c.Server(c.Followers()[0]).Node()
+
+		c.keepStalling(leader)
+		time.Sleep(guarantee)
+		if next := follower.Leader(); next == leader || next == "" {
+			t.Errorf("the leader is %q, want another one than %s", next, leader)
+		}
+	})
 }

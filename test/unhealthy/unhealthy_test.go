@@ -44,7 +44,7 @@ func run(t *testing.T, name string, f func(*testing.T, *cluster), configure ...f
 	})
 }
 
-// start starts a cluster of up to three nodes.
+// start starts a cluster with the given number of nodes.
 func start(t *testing.T, size int, configure ...func(*stave.Config)) *cluster {
 	t.Helper()
 	configure = append(configure, func(cfg *stave.Config) { cfg.ZooKeeper.Addr = cfg.ID + ":2181" })
@@ -88,6 +88,18 @@ func (c *cluster) keepWriting(id string, size int) {
 		for c.t.Context().Err() == nil {
 			_, _ = node.Propose(c.t.Context(), catalog.PutKV{Key: "load", Value: make([]byte, size)}) // faults fail it
 			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
+// repeat calls f in the background until the test ends, with a pause after each call.
+func (c *cluster) repeat(pause time.Duration, f func()) {
+	var caller sync.WaitGroup
+	c.t.Cleanup(caller.Wait)
+	caller.Go(func() {
+		for c.t.Context().Err() == nil {
+			f()
+			time.Sleep(pause)
 		}
 	})
 }
