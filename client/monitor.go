@@ -46,7 +46,7 @@ func (f linkFacts) overdueReason() string {
 		return fmt.Sprintf("no response for %s", f.silence)
 	case f.wait >= 2*f.patience+f.replication.Truncate(monitorInterval):
 		return fmt.Sprintf("a call has waited for %s", f.wait)
-	case f.isUnavailable && !f.isNodeAddress && f.age >= f.patience:
+	case f.isUnavailable && !f.isNodeAddress && f.age >= minPatience:
 		return "the node does not serve"
 	default:
 		return ""

@@ -287,8 +287,8 @@ func TestLinkFacts_OverdueReason(t *testing.T) {
 		"wait":                       {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience}}, want: true},
 		"large write":                {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience, replication: time.Second}}},
 		"unavailable node":           {facts: linkFacts{isUnavailable: true, isNodeAddress: true, age: time.Hour}},
-		"unavailable behind a proxy": {facts: linkFacts{isUnavailable: true, age: patience}, want: true},
-		"new connection to a proxy":  {facts: linkFacts{isUnavailable: true, age: patience - 1}},
+		"unavailable behind a proxy": {facts: linkFacts{isUnavailable: true, age: minPatience}, want: true},
+		"new connection to a proxy":  {facts: linkFacts{isUnavailable: true, age: minPatience - 1}},
 		"available behind a proxy":   {facts: linkFacts{age: time.Hour}},
 	} {
 		tc.facts.patience = patience
