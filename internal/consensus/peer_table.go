@@ -63,8 +63,8 @@ func (p Peer) sampleAt(at time.Time) *Sample {
 // underCurrentLeader returns the peer without the samples from before its latest term and leader.
 func (p Peer) underCurrentLeader() Peer {
 	latest := p.Latest()
-	first := slices.IndexFunc(p.Samples, func(s *Sample) bool { return s.Term == latest.Term && s.Leader == latest.Leader })
-	p.Samples = p.Samples[first:]
+	isCurrent := func(s *Sample) bool { return s.Term == latest.Term && s.Leader == latest.Leader }
+	p.Samples = p.Samples[slices.IndexFunc(p.Samples, isCurrent):]
 	return p
 }
 
@@ -137,20 +137,6 @@ func (t PeerTable) unresponsive() (ids []string) {
 	}
 	slices.Sort(ids)
 	return ids
-}
-
-// distance returns the round trip to the nearest member, or 0 if it is unknown. No single member can inflate it.
-func (t PeerTable) distance() time.Duration {
-	var roundTrips []time.Duration
-	for _, p := range t.Others {
-		if p.Latest() != nil {
-			roundTrips = append(roundTrips, p.fastestRoundTrip())
-		}
-	}
-	if len(roundTrips) == 0 {
-		return 0
-	}
-	return slices.Min(roundTrips)
 }
 
 // distanceToQuorumWithout returns the round trip in which this voter reaches a quorum that does not include the given

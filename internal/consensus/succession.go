@@ -231,7 +231,7 @@ func (r *Replica) awaitExit(leader string, isReplaced func() bool) bool {
 }
 
 // measureLeaderSilence adds to i.leaderSilence each gap in which nothing has arrived from the leader, unless two
-// heartbeat intervals and a retransmission explain it. It counts its own steps, and so omits the time in which this
+// heartbeat intervals and a round trip explain it. It counts its own steps, and so omits the time in which this
 // process did not run.
 func (i *instance) measureLeaderSilence() {
 	r := i.replica
@@ -258,7 +258,12 @@ func (i *instance) measureLeaderSilence() {
 		}
 
 		gap += step
-		if gap >= shortestGap && gap >= shortestGap+2*i.table().distance().Truncate(step) {
+		if gap < shortestGap {
+			continue
+		}
+
+		distance := i.table().distanceToQuorumWithout(leader.Directory)
+		if gap >= shortestGap+distance.Truncate(step) {
 			i.leaderSilence.Add(int64(gap - counted))
 			counted = gap
 		}

@@ -106,3 +106,19 @@ func TestStallingLeaderIsReplacedAcrossRegions(t *testing.T) {
 		}
 	})
 }
+
+// An election across these regions would take longer than the stalls do.
+func TestWritesContinueWhileDistantLeaderStalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, leader := startInRegions(t, 300*time.Millisecond)
+		cl := c.Client()
+		testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+
+		c.keepStalling(leader)
+		for start := time.Now(); time.Since(start) < 3*guarantee; {
+			testkit.Must(cl.Put(c.timeout(guarantee), "k", nil))(t)
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
