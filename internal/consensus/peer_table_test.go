@@ -112,8 +112,15 @@ func TestPeerTable_DescribeSlowLinks(t *testing.T) {
 
 	for i, suspect := range []string{"n1", "n2"} {
 		delayResponses(table.Others[i], 2, 2*time.Second)
-		if got := table.describeSlowLinks(); !strings.Contains(got, "CPU of "+suspect+",") {
+		if got := table.describeSlowLinks(); !strings.HasSuffix(got, "CPU of "+suspect) {
 			t.Errorf("with %d slow members, describeSlowLinks() = %q, want %s as the suspect", i+1, got, suspect)
 		}
+	}
+
+	table = healthyTable("n2", 3)
+	delayResponses(table.Others[0], 2, 2*time.Second)
+	delayResponses(table.Others[1], 1, 2*time.Second)
+	if got := table.describeSlowLinks(); !strings.HasSuffix(got, "CPU of n2") {
+		t.Errorf("while the second member is becoming slow, describeSlowLinks() = %q, want n2 as the suspect", got)
 	}
 }

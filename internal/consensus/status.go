@@ -100,7 +100,9 @@ func (r *Replica) Conditions() []Condition {
 	if stalled := i.stalled.Load(); stalled != nil {
 		out = append(out, *stalled...)
 	}
-	if slow := i.table().describeSlowLinks(); slow != "" {
+
+	// Only the leader's links all carry the same load. A follower could not tell which end of its link is at fault.
+	if slow := i.table().describeSlowLinks(); slow != "" && r.terms.leads() {
 		add("SLOW_LINK", "%s", slow)
 	}
 	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
@@ -144,22 +146,30 @@ func (r *Replica) Conditions() []Condition {
 	return out
 }
 
-// describeSlowLinks names the members that respond slowly, or returns "". If most of them do, it names this replica.
+// describeSlowLinks names the members that respond slowly, or returns "". If most members respond slowly or with
+// varying delays, it names this replica.
 func (t PeerTable) describeSlowLinks() string {
 	var slow []string
+	affected := 0
 	for _, p := range t.Others {
-		if t.isSlowToRespond(p) {
+		isSlow := t.isSlowToRespond(p)
+		if isSlow {
 			slow = append(slow, p.ID)
+		}
+
+		isDelayed := p.Latest() != nil && !t.isPrompt(p)
+		if isSlow || isDelayed {
+			affected++
 		}
 	}
 	if len(slow) == 0 {
 		return ""
 	}
 
-	suspect := strings.Join(slow, ", ")
-	if len(slow) > max(1, len(t.Others)/2) {
-		suspect = t.Self.ID
+	ids := strings.Join(slow, ", ")
+	advice := "check the network and CPU of " + ids
+	if affected > max(1, len(t.Others)/2) {
+		advice = "run 'stave cluster transfer', and check the network and CPU of " + t.Self.ID
 	}
-	return fmt.Sprintf("round trips from %s to %s take over %s; check the network and CPU of %s, "+
-		"and transfer leadership if it is the leader", t.Self.ID, strings.Join(slow, ", "), probeTimeout, suspect)
+	return fmt.Sprintf("round trips from %s to %s take over %s; %s", t.Self.ID, ids, probeTimeout, advice)
 }

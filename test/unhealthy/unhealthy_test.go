@@ -291,20 +291,22 @@ func TestHealthNamesSlowMember(t *testing.T) {
 		for _, bandwidth := range []int64{50_000, 500_000} {
 			run(t, fmt.Sprintf("%s with %d bit/s", role, bandwidth), func(t *testing.T, c *cluster) {
 				leader := c.Leader()
-				healthy := c.Server(c.Followers()[0]).Node()
+				healthy := c.Followers()[0]
 				victim := c.Followers()[1]
 				if role == "leader" {
 					victim = leader
 				}
 				c.throttle(victim, bandwidth)
 				c.keepWriting(leader, int(bandwidth/4))
+				c.keepWriting(healthy, int(bandwidth/4)) // the load stays if the leader is replaced
 
 				namesVictim := func(issue raftnode.HealthIssue) bool {
-					return issue.Code == "SLOW_LINK" && strings.Contains(issue.Message, "CPU of "+victim+",")
+					return issue.Code == "SLOW_LINK" && strings.HasSuffix(issue.Message, "CPU of "+victim)
 				}
 				testkit.Poller{Interval: time.Second}.Await(t, "SLOW_LINK", func() bool {
-					issues := slices.Concat(healthy.Status().Health, c.Server(leader).Node().Status().Health)
-					return slices.ContainsFunc(issues, namesVictim)
+					return slices.ContainsFunc(c.IDs(), func(id string) bool {
+						return slices.ContainsFunc(c.Server(id).Node().Status().Health, namesVictim)
+					})
 				})
 			})
 		}

@@ -66,7 +66,7 @@ func NodeProblems(r *pb.StatusResponse) (out []Problem) {
 			add(id, m.GetConditions())
 			continue
 		}
-		message := "no response to " + r.GetNodeId() + ": the node is down, or the network is partitioned"
+		message := "no response to " + r.GetNodeId() + ": the node is down or stalled, or the network is slow or partitioned"
 		out = append(out, Problem{Code: "UNREACHABLE", Node: id, Message: message})
 	}
 

@@ -108,7 +108,7 @@ function disk(a) {
 
 function conditions(status, activity) {
   const rows = status.members.flatMap(({ member: { node_id: node }, reachable }) => {
-    if (!reachable) return [{ node, sentence: `is unreachable from ${status.node_id}: it is down, or the network is partitioned` }];
+    if (!reachable) return [{ node, sentence: `is unreachable from ${status.node_id}: it is down or stalled, or the network is slow or partitioned` }];
     const own = node === status.node_id ? status.conditions : activity?.members.find((m) => m.node_id === node)?.conditions;
     return (own ?? []).map(({ code, message }) => ({ node, code, sentence: message.replace(`node ${node} `, '') }));
   });
