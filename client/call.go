@@ -321,6 +321,7 @@ func (c *call) awaitRetry(ctx context.Context, failed *link, v verdict, err erro
 	backoffLevel := c.failures
 	if v.needsOtherNode() {
 		c.target.avoidAddress(failed.addr)
+		failed.needsProbe.Store(true)
 		backoffLevel-- // the first retry on another node is not delayed
 	}
 

@@ -58,7 +58,9 @@ type link struct {
 	// token is sent with every call, unless it is empty.
 	token   string
 	traffic linkTraffic
-	// needsProbe requests a status probe, for example because a call has run out of nodes.
+	// streamed is set whenever a watch or another stream has received a message. The monitor clears it.
+	streamed atomic.Bool
+	// needsProbe requests a status probe, for example because the node has rejected a call.
 	needsProbe atomic.Bool
 	// probedAt is when the latest status request that the node has responded to was sent. It is protected by pool.mu.
 	probedAt time.Time

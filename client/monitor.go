@@ -31,15 +31,15 @@ type linkFacts struct {
 	// silence is how long nothing has arrived, although a response was due.
 	silence time.Duration
 	trafficSample
-	// isUnavailable is set if a call has run out of nodes, and this one has just reported that it does not serve.
+	// isUnavailable is set if the node has rejected a call, and has just reported that it does not serve.
 	isUnavailable bool
 	// isNodeAddress is set if the address leads to this node only. Otherwise, it may be that of a load balancer.
 	isNodeAddress bool
 }
 
 // overdueReason returns why the link is overdue, or "". A call gets more time than a silent link, because a node that
-// cannot complete a call usually says so itself. If the node has said so, its calls have already tried the other
-// addresses, and only a load balancer has more to offer.
+// cannot complete a call usually says so itself. If the node has said so, its calls try the other addresses, and only
+// a load balancer has more to offer.
 func (f linkFacts) overdueReason() string {
 	switch {
 	case f.silence >= f.patience:
@@ -158,12 +158,14 @@ func (m *monitor) observe() {
 	m.received = total
 
 	// A node acknowledges every frame that it receives. So if data keeps arriving ahead of a probe, that probe is
-	// queued behind a transfer in either direction.
+	// queued behind a transfer in either direction. Events are no such evidence, because they need no request.
 	isProbing := m.probe != nil
 	if isProbing {
 		m.probeAge += monitorInterval
 	}
-	isProbeQueued := isProbing && arrived > 0 && m.probeAge > monitorInterval
+	hasStreamed := l.streamed.Swap(false)
+	isAcknowledged := arrived > 0 && !hasStreamed
+	isProbeQueued := isProbing && isAcknowledged && m.probeAge > monitorInterval
 
 	f.trafficSample = l.traffic.advance(arrived >= transferBytes || isProbeQueued)
 

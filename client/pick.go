@@ -244,7 +244,6 @@ func (p *pool) connectAnother(now time.Time, waited time.Duration, avoid map[str
 
 	// As a last resort, use a node that failed before.
 	if l := p.bestLink(func(*link) bool { return true }); l != nil {
-		l.needsProbe.Store(true)
 		return l, 0
 	}
 	if tried != nil {

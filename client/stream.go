@@ -193,6 +193,7 @@ func (s *stream) RecvMsg(m any) error {
 		return err
 	}
 
+	s.link.streamed.Store(true)
 	s.updateMovable(m)
 	if h, ok := m.(hasHeader); ok {
 		s.client.pool.learnLeader(h.GetHeader().GetLeader())

@@ -42,6 +42,7 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 			return errorOf(err)
 		}
 
+		l.streamed.Store(true)
 		if err := a.deliver(m); err != nil {
 			return err
 		}

@@ -158,3 +158,52 @@ func TestClientBehindLoadBalancerLeavesTheNode(t *testing.T) {
 		}
 	}
 }
+
+// A load balancer can choose the same node again, and a firewall usually drops connections to the nodes' own addresses.
+func TestLoadBalancerRepeatsItsChoice(t *testing.T) {
+	t.Parallel()
+	run(t, "follower with no peers", func(t *testing.T, c *cluster) {
+		const addr = "balancer:7401"
+		victim := c.Followers()[0]
+		healthy := c.Followers()[1]
+		var connections atomic.Int64
+		dial := func(ctx context.Context, to string) (net.Conn, error) {
+			if to != addr {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			node := healthy
+			if connections.Add(1) <= 2 {
+				node = victim
+			}
+			return c.Network.Host("app").Dial(ctx, c.Configs[node].APIAddr)
+		}
+		cl := testkit.Must(client.New([]string{addr}, client.WithDialer(dial)))(t)
+		defer cl.Close()
+		testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+
+		for _, other := range c.IDs() {
+			c.Network.CutBoth(victim, other)
+		}
+		t.Cleanup(c.Network.HealAll)
+		const perRepeatedChoice = 1500 * time.Millisecond
+		testkit.Must(cl.Put(c.timeout(guarantee+perRepeatedChoice), "k", nil))(t)
+	})
+}
+
+// Events that keep arriving do not show that requests do. A path that drops large packets has this effect.
+func TestClientLeavesNodeThatReceivesNothing(t *testing.T) {
+	t.Parallel()
+	run(t, "beside a watch", func(t *testing.T, c *cluster) {
+		leader := c.Leader()
+		cl := c.clientAt(leader)
+		testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+		testkit.Must(cl.OpenCache(t.Context(), ""))(t)
+		c.keepWriting(leader, 10)
+		time.Sleep(2 * time.Second)
+
+		c.Network.Cut("app", leader)
+		t.Cleanup(c.Network.HealAll)
+		testkit.Must(cl.Put(c.timeout(guarantee), "k", nil))(t)
+	})
+}
