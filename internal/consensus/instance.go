@@ -42,6 +42,8 @@ type instance struct {
 	peers peerRecords
 	// leaderSilence is the total time, in nanoseconds, for which the leaders of this replica have been silent.
 	leaderSilence atomic.Int64
+	// campaignTerm is the last term whose leader this replica has tried to replace.
+	campaignTerm atomic.Uint64
 	// These channels signal replaceFailedLeaders (capacity 1).
 	leaderSuspected, leaderDisconnected chan struct{}
 

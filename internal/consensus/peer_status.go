@@ -28,6 +28,8 @@ type PeerStatus struct {
 
 	// Eligible is set by a follower that may lead.
 	Eligible bool
+	// Campaigning is set by a member that has started to replace its leader, but is still in that leader's term.
+	Campaigning bool
 	// Resigned is set by a member that sends no Raft messages, so that it cannot act as the leader.
 	Resigned    bool
 	DiskBlocked bool
@@ -97,6 +99,7 @@ func (i *instance) measure() *Sample {
 	var isFollower bool
 	isFollower, s.Term, s.Leader = i.view()
 	s.Eligible = isFollower && !r.terms.has(anyBlocker)
+	s.Campaigning = s.Leader == "" && s.Term != 0 && s.Term == i.campaignTerm.Load()
 	s.Resigned = r.terms.has(anyBlocker &^ blockerFenced)
 	s.DiskBlocked = r.terms.has(blockerDisk)
 

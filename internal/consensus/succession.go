@@ -109,7 +109,7 @@ func chooseReplacement(own *Sample, samples []*Sample, fault leaderFault, quorum
 	followsLeader := func(s *Sample) bool { return s.Term == own.Term && s.Leader == own.Leader }
 	var supporters []*Sample
 	for _, s := range samples {
-		if s.Term > own.Term {
+		if s.Term > own.Term || s.Campaigning {
 			return nil // an election has started
 		}
 
@@ -158,6 +158,7 @@ func (i *instance) campaign() {
 	}
 
 	r.log.Info("replacing the leader", "leader", r.Leader(), "term", own.Term, "reason", string(fault))
+	i.campaignTerm.Store(own.Term)
 	i.trans.Campaign(own.Leader, own.Term)
 }
 

@@ -24,6 +24,7 @@ func TestChooseReplacement(t *testing.T) {
 	isSlow := func(s *Sample) { s.Slow = true }
 	isBlocked := func(s *Sample) { s.Eligible = false }
 	hasNoLeader := func(s *Sample) { s.Leader = "" }
+	isCampaigning := func(s *Sample) { s.Campaigning = true }
 	isInNextTerm := func(s *Sample) { s.Term++ }
 
 	for name, tc := range map[string]struct {
@@ -42,6 +43,7 @@ func TestChooseReplacement(t *testing.T) {
 		"alone":             {samples: []*Sample{follower("n2", 5)}},
 		"other disagrees":   {samples: []*Sample{follower("n2", 6), follower("n3", 5, disagrees)}},
 		"election running":  {samples: []*Sample{follower("n2", 5), follower("n3", 5, hasNoLeader, isInNextTerm)}},
+		"election starting": {samples: []*Sample{follower("n3", 5), follower("n2", 5, hasNoLeader, isCampaigning)}},
 		"resignation needs no agreement": {
 			samples: []*Sample{follower("n2", 5), follower("n3", 5, disagrees)}, fault: faultResigned, want: "n2",
 		},
