@@ -167,7 +167,9 @@ func (m *monitor) observe() {
 	isAcknowledged := arrived > 0 && !hasStreamed
 	isProbeQueued := isProbing && isAcknowledged && m.probeAge > monitorInterval
 
-	f.trafficSample = l.traffic.advance(arrived >= transferBytes || isProbeQueued)
+	// The request ahead of the probe may be one that nobody waits for, and only another connection overtakes it.
+	isSending := isProbeQueued && !l.traffic.hasAbandoned()
+	f.trafficSample = l.traffic.advance(arrived >= transferBytes || isSending)
 
 	isSilent := arrived == 0 && (f.isInUse || isProbing)
 	if isSilent {

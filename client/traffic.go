@@ -133,6 +133,13 @@ func (t *linkTraffic) count() int {
 	return len(t.attempts)
 }
 
+// hasAbandoned reports whether an attempt has been abandoned since the last response.
+func (t *linkTraffic) hasAbandoned() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.abandoned || t.unanswered > 0
+}
+
 // resetWaits forgets how long the attempts have waited so far.
 func (t *linkTraffic) resetWaits() {
 	t.mu.Lock()
