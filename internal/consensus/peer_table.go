@@ -68,6 +68,19 @@ func (p Peer) underCurrentLeader() Peer {
 	return p
 }
 
+// sinceOtherLeader returns the peer without the samples up to the last one in which it had another leader than it
+// has now. The latest sample remains.
+func (p Peer) sinceOtherLeader() Peer {
+	leader := p.Latest().Leader
+	for i, s := range slices.Backward(p.Samples) {
+		if s.Leader != leader && s.Leader != "" {
+			p.Samples = p.Samples[i+1:]
+			break
+		}
+	}
+	return p
+}
+
 // usage returns the member's work in a stage during at least the given period, and the time that it covers. The
 // time before the oldest sample counts as idle.
 func (p Peer) usage(s stage, period time.Duration) (latency.Usage, time.Duration) {

@@ -84,7 +84,7 @@ func (t PeerTable) leaderFault() leaderFault {
 
 	leader := t.Others[index]
 	latest := leader.Latest()
-	earlier := self.sampleAt(t.Now.Add(-t.period()))
+	earlier := t.Self.sinceOtherLeader().sampleAt(t.Now.Add(-t.period())) // a stalling leader can win new terms
 	silence := own.leaderSilence - earlier.leaderSilence
 	following := t.Now.Sub(self.Samples[0].Arrived)
 	awaited := min(t.awaited(leader), t.Now.Sub(leader.transferredAt), following)

@@ -73,6 +73,11 @@ func TestPeerTable_LeaderFault(t *testing.T) {
 	}
 	overdue := func(table *PeerTable) { table.Others[0].awaitedSince = table.Now.Add(-2500 * time.Millisecond) }
 	justElected := func(table *PeerTable) { table.Self.Latest().Term++ }
+	followedAnother := func(table *PeerTable) {
+		for _, s := range table.Self.Samples[:len(table.Self.Samples)-1] {
+			s.Leader = table.Others[1].Directory
+		}
+	}
 	resigned := func(table *PeerTable) { table.Others[0].Latest().Resigned = true }
 	exited := func(table *PeerTable) { table.Others[0].hasExited = true }
 	transferring := func(table *PeerTable) { table.Others[0].transferredAt = table.Now }
@@ -88,7 +93,8 @@ func TestPeerTable_LeaderFault(t *testing.T) {
 		"exited":                      {changes: []func(*PeerTable){exited}, want: faultExited},
 		"often silent":                {changes: []func(*PeerTable){silentFor(0.4)}},
 		"mostly silent":               {changes: []func(*PeerTable){silentFor(0.6)}, want: faultSilent},
-		"silent predecessor":          {changes: []func(*PeerTable){silentFor(1), justElected}},
+		"silent predecessor":          {changes: []func(*PeerTable){silentFor(1), followedAnother, justElected}},
+		"silent in its previous term": {changes: []func(*PeerTable){silentFor(1), justElected}, want: faultSilent},
 		"unresponsive":                {changes: []func(*PeerTable){overdue}, want: faultUnresponsive},
 		"behind a transfer":           {changes: []func(*PeerTable){overdue, transferring}},
 		"far away":                    {changes: []func(*PeerTable){overdue, distant}},
