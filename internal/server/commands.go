@@ -46,7 +46,7 @@ type commandStream struct {
 // commandBatch is a message whose commands are in flight.
 type commandBatch struct {
 	message  pb.CommandsRequest
-	commands []command // parallel to message.Commands
+	commands []command // parallel to those of the message
 	charged  int64     // the memory to release after the response
 	weight   int64     // the batch's part of the window
 	finish   func() error
