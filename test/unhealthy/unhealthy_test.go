@@ -373,7 +373,8 @@ func TestCacheNeverReturnsOldValues(t *testing.T) {
 		bandwidth int64
 		available bool
 	}{
-		"one narrow link":   {narrow: []string{"n1"}, bandwidth: 100_000, available: true},
+		"slowest supported": {narrow: []string{"n1"}, bandwidth: 1_000_000, available: true},
+		"one narrow link":   {narrow: []string{"n1"}, bandwidth: 100_000}, // outside the fault model
 		"only narrow links": {narrow: []string{"n1", "n2", "n3"}, bandwidth: 100_000},
 		"silence":           {narrow: []string{"n1", "n2", "n3"}, bandwidth: 100},
 	} {
