@@ -73,7 +73,7 @@ const (
 )
 
 // leaderFault judges the leader that this replica follows. A leader behind a slow link is neither silent nor
-// unresponsive, because its messages keep making progress.
+// unresponsive while its messages to this replica keep making progress.
 func (t PeerTable) leaderFault() leaderFault {
 	self := t.Self.underCurrentLeader()
 	own := self.Latest()

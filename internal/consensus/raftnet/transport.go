@@ -194,7 +194,7 @@ func (t *Transport) cannotLead() bool { return t.blocked.Load() || t.noCandidate
 
 // Campaign makes this node start an election immediately, without a pre-vote, if it still follows
 // the given leader in the given term. It has the same effect as a TimeoutNow request from that
-// leader. The owner calls Campaign when it knows that the leader's process has exited.
+// leader. The owner calls Campaign when it has decided to replace a failed leader.
 func (t *Transport) Campaign(leader string, term uint64) {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: t.header()}}
 	t.deliverOwn(&message{rpc: rpc, from: leader, term: term})
