@@ -53,6 +53,8 @@ type fake struct {
 	late func() time.Duration
 	// overload delays every unary call, including status requests.
 	overload time.Duration
+	// backlog delays every unary call other than status requests, as a queue for the log does.
+	backlog time.Duration
 	// statusRequests includes the requests that the client has canceled.
 	statusRequests atomic.Int64
 }
@@ -168,12 +170,14 @@ func (f *fake) start(id, addr string) *fakeNode {
 }
 
 func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	if _, ok := req.(*pb.StatusRequest); ok {
-		f.statusRequests.Add(1)
-	}
-
 	var d time.Duration
 	f.locked(func() { d = f.overload })
+	if _, ok := req.(*pb.StatusRequest); ok {
+		f.statusRequests.Add(1)
+	} else {
+		f.locked(func() { d += f.backlog })
+	}
+
 	if d > 0 && platform.Sleep(ctx, d) != nil {
 		return nil, ctx.Err()
 	}

@@ -30,6 +30,10 @@ type linkFacts struct {
 	age      time.Duration
 	// silence is how long nothing has arrived, although a response was due.
 	silence time.Duration
+	// sinceProbe is how long ago the latest probe was sent.
+	sinceProbe time.Duration
+	// busyUntil is the age until which the node is known to be slow, because a waiting call has needed a probe.
+	busyUntil time.Duration
 	trafficSample
 	// isUnavailable is set if the node has rejected a call, and has just reported that it does not serve.
 	isUnavailable bool
@@ -41,8 +45,9 @@ type linkFacts struct {
 // cannot complete a call usually says so itself. If the node has said so, its calls try the other addresses, and only
 // a load balancer has more to offer.
 func (f linkFacts) overdueReason() string {
+	hasProbeHadTime := f.sinceProbe >= f.patience-monitorInterval
 	switch {
-	case f.silence >= f.patience:
+	case f.silence >= f.patience && hasProbeHadTime:
 		return fmt.Sprintf("no response for %s", f.silence)
 	case f.wait >= 2*f.patience+f.replication.Truncate(monitorInterval):
 		return fmt.Sprintf("a call has waited for %s", f.wait)
@@ -51,6 +56,18 @@ func (f linkFacts) overdueReason() string {
 	default:
 		return ""
 	}
+}
+
+// isProbeDue reports whether the facts are in doubt. A probe costs a node more than a call does. If every slow call
+// caused one, the probes of many clients would keep an overloaded node slow.
+func (f linkFacts) isProbeDue() bool {
+	delay := monitorInterval
+	if f.age < f.busyUntil {
+		delay = minPatience
+	}
+
+	isInDoubt := f.silence >= delay || f.wait > delay
+	return isInDoubt && f.sinceProbe >= delay
 }
 
 // isPresumedBroken reports whether the connection itself is in doubt, and not only its node.
@@ -74,9 +91,8 @@ type monitor struct {
 	facts linkFacts
 	// received is the link's byte count at the last tick.
 	received int64
-	// probe is nil unless a status request is in flight, which is probeAge old. It receives facts.isUnavailable.
-	probe    chan bool
-	probeAge time.Duration
+	// probe is nil unless a status request is in flight. It receives facts.isUnavailable.
+	probe chan bool
 }
 
 // run returns once the link is closed.
@@ -151,6 +167,7 @@ func (m *monitor) observe() {
 	l := m.link
 	f := &m.facts
 	f.age += monitorInterval
+	f.sinceProbe += monitorInterval
 	f.patience, f.isNodeAddress = m.pool.describe(l)
 
 	total := l.raw.received.Load()
@@ -160,12 +177,9 @@ func (m *monitor) observe() {
 	// A node acknowledges every frame that it receives. So if data keeps arriving ahead of a probe, that probe is
 	// queued behind a transfer in either direction. Events are no such evidence, because they need no request.
 	isProbing := m.probe != nil
-	if isProbing {
-		m.probeAge += monitorInterval
-	}
 	hasStreamed := l.streamed.Swap(false)
 	isAcknowledged := arrived > 0 && !hasStreamed
-	isProbeQueued := isProbing && isAcknowledged && m.probeAge > monitorInterval
+	isProbeQueued := isProbing && isAcknowledged && f.sinceProbe > monitorInterval
 
 	// The request ahead of the probe may be one that nobody waits for, and only another connection overtakes it.
 	isSending := isProbeQueued && !l.traffic.hasAbandoned()
@@ -180,7 +194,7 @@ func (m *monitor) observe() {
 
 	if !isProbing {
 		isRequested := l.needsProbe.Swap(false)
-		if isSilent || isRequested || f.wait > monitorInterval {
+		if isRequested || f.isProbeDue() {
 			m.startProbe(isRequested)
 		}
 	}
@@ -192,7 +206,10 @@ func (m *monitor) startProbe(isRequested bool) {
 	l := m.link
 	result := make(chan bool, 1)
 	m.probe = result
-	m.probeAge = 0
+	m.facts.sinceProbe = 0
+	if m.facts.wait > 0 {
+		m.facts.busyUntil = m.facts.age + slowPeriod
+	}
 
 	sent := time.Now()
 	p.goFunc(func() {

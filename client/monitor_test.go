@@ -281,8 +281,9 @@ func TestLinkFacts_OverdueReason(t *testing.T) {
 		facts linkFacts
 		want  bool
 	}{
-		"short silence":              {facts: linkFacts{silence: patience - 1}},
-		"silence":                    {facts: linkFacts{silence: patience}, want: true},
+		"short silence":              {facts: linkFacts{silence: patience - 1, sinceProbe: patience}},
+		"silence":                    {facts: linkFacts{silence: patience, sinceProbe: patience - monitorInterval}, want: true},
+		"silence, but a late probe":  {facts: linkFacts{silence: patience, sinceProbe: monitorInterval}},
 		"short wait":                 {facts: linkFacts{trafficSample: trafficSample{wait: 2*patience - 1}}},
 		"wait":                       {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience}}, want: true},
 		"large write":                {facts: linkFacts{trafficSample: trafficSample{wait: 2 * patience, replication: time.Second}}},
@@ -419,6 +420,57 @@ func checkProbesInOverload(t *testing.T, nodes int, delay time.Duration) {
 	if got := f.statusRequests.Load(); got != 0 {
 		t.Errorf("the idle client sent %d status requests, want none", got)
 	}
+}
+
+// A node with a backlog responds to probes at once. If it received one for each call, it would never catch up.
+func TestMonitor_BacklogCausesFewProbes(t *testing.T) {
+	for backlog, limit := range map[time.Duration]int64{
+		400 * time.Millisecond:  int64(1 + time.Minute/slowPeriod),
+		700 * time.Millisecond:  int64(1 + time.Minute/slowPeriod),
+		1200 * time.Millisecond: int64(time.Minute / time.Second),
+	} {
+		t.Run(backlog.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f, c := clientWithBacklog(t, backlog)
+				for start := time.Now(); time.Since(start) < time.Minute; {
+					mustRead(t, c)
+				}
+
+				if got := f.statusRequests.Load(); got > limit {
+					t.Errorf("the client sent %d status requests in a minute, want at most %d", got, limit)
+				}
+			})
+		})
+	}
+}
+
+// The client probes a busy node later, but still leaves it before a call has reached its own limit.
+func TestMonitor_CallLeavesBusyNodeThatFallsSilent(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f, c := clientWithBacklog(t, 2*monitorInterval+time.Millisecond)
+		mustRead(t, c)
+		f.locked(func() { f.backlog = 0 })
+		time.Sleep(minPatience)
+
+		f.net.CutBoth("client", "n1")
+		start := time.Now()
+		mustRead(t, c)
+		if took, limit := time.Since(start), minPatience+2*monitorInterval; took > limit {
+			t.Errorf("failover took %s, want at most %s", took, limit)
+		}
+	})
+}
+
+// clientWithBacklog returns a connected client, whose later calls are slow on every node.
+func clientWithBacklog(t *testing.T, backlog time.Duration) (*fake, *Client) {
+	f := withKey(newFake(t, 3))
+	c := f.client(WithBatching(false), WithTimeout(progressLimit))
+	mustRead(t, c)
+	time.Sleep(time.Second)
+
+	f.statusRequests.Store(0)
+	f.locked(func() { f.backlog = backlog })
+	return f, c
 }
 
 // The patience that an overload has taught the client must not keep calls on a failed node.
