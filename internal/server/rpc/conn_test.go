@@ -59,6 +59,29 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 	})
 }
 
+// A distant client needs a large window. A client on a slow link needs frequent credit, which shows that its
+// request is arriving. gRPC alone returns credit only after a quarter of the window.
+func TestConn_GrantsLargeWindowAndCreditsEachFrame(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const initialWindow = 65_535 // RFC 9113, section 6.9.2
+		h := newHostile(testserver.NewNode(t, smallBudget))
+		synctest.Wait()
+		if got, want := initialWindow+h.credit.Load(), int64(rpc.ConnWindow.Get()); got != want {
+			t.Errorf("the connection's window is %d bytes, want %d", got, want)
+		}
+
+		h.call(pb.KV_Put_FullMethodName, 1_000_000, nil)
+		for i := range 8 {
+			before := h.credit.Load()
+			h.check(h.framer.WriteData(1, false, make([]byte, rpc.MaxFrameBytes)))
+			synctest.Wait()
+			if got := h.credit.Load() - before; got < rpc.MaxFrameBytes {
+				t.Errorf("frame %d returned %d bytes of credit, want at least %d", i, got, rpc.MaxFrameBytes)
+			}
+		}
+	})
+}
+
 // However a client divides its messages into frames, the call is charged for what gRPC buffers. The
 // sizes are just above the powers of two that a buffer pool would round up from.
 func TestConn_ChargesForBufferedFrames(t *testing.T) {

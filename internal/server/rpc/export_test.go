@@ -23,6 +23,7 @@ const (
 )
 
 var (
+	ConnWindow = connWindow
 	MaxPending = maxPending
 	Unmarshal  = unmarshal
 )
