@@ -30,7 +30,8 @@ type PeerStatus struct {
 	Eligible bool
 	// Campaigning is set by a member that has started to replace its leader, but is still in that leader's term.
 	Campaigning bool
-	// Resigned is set by a member that sends no Raft messages, so that it cannot act as the leader.
+	// Resigned is set by a member that cannot act as the leader of its term: it has stepped down, or sends no Raft
+	// messages.
 	Resigned    bool
 	DiskBlocked bool
 
@@ -96,11 +97,13 @@ func (i *instance) measure() *Sample {
 	s := &Sample{leaderSilence: time.Duration(i.leaderSilence.Load())}
 	s.Member, _ = find(i.members(), func(m Member) bool { return m.Directory == r.DirectoryID() })
 
+	ledTerm := r.terms.lastTerm()
 	var isFollower bool
 	isFollower, s.Term, s.Leader = i.view()
+	hasSteppedDown := s.Leader == "" && s.Term != 0 && s.Term == ledTerm
 	s.Eligible = isFollower && !r.terms.has(anyBlocker)
 	s.Campaigning = s.Leader == "" && s.Term != 0 && s.Term == i.campaignTerm.Load()
-	s.Resigned = r.terms.has(anyBlocker &^ blockerFenced)
+	s.Resigned = hasSteppedDown || r.terms.has(anyBlocker&^blockerFenced)
 	s.DiskBlocked = r.terms.has(blockerDisk)
 
 	switch contact := i.raft.LastContact(); {
@@ -238,7 +241,7 @@ func (i *instance) poll(m Member) {
 	s, err := r.decodeStatus(Response{Member: m, Data: data, Err: err}, sent)
 	i.peers.finishPoll(m, s, err, retentionTimeouts*r.cfg.Timeout)
 
-	if err == nil && s.Resigned && s.Leader == m.Directory {
+	if err == nil && s.Resigned {
 		notify(i.leaderSuspected)
 	}
 }

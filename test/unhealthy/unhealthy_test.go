@@ -258,6 +258,28 @@ func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	})
 }
 
+// A stall costs the leader its lease, and its delayed heartbeats then restart the followers' timeouts. If they waited
+// for those, the same node could win the election, just in time for its next stall.
+func TestLeaderThatStepsDownIsReplacedAtOnce(t *testing.T) {
+	t.Parallel()
+	const exchangeInterval = 250 * time.Millisecond
+	for stall := 620 * time.Millisecond; stall < 750*time.Millisecond; stall += 40 * time.Millisecond {
+		run(t, stall.String(), func(t *testing.T, c *cluster) {
+			leader := c.Leader()
+			follower := c.Server(c.Followers()[0]).Node()
+
+			c.Network.SetPaused(leader, true)
+			time.Sleep(stall)
+			c.Network.SetPaused(leader, false)
+
+			time.Sleep(exchangeInterval + 50*time.Millisecond)
+			if next := follower.Leader(); next == leader || next == "" {
+				t.Errorf("the leader is %q, want another one than %s", next, leader)
+			}
+		})
+	}
+}
+
 // A command stream waits for its batches one after another, so their waits must not add up.
 func TestFailedLeaderEndsAllBatches(t *testing.T) {
 	t.Parallel()
