@@ -27,8 +27,8 @@ type Client struct {
 	// in the log's queue after the link is rid of it, and keeps its sequence number until it is canceled.
 	window    sendWindow
 	closeOnce sync.Once
-	// failedUpload is the address of the node that was last unavailable for a client stream. Only the caller can repeat
-	// such a stream, and its next one avoids that node.
+	// failedUpload is the address of the node at which a client stream last failed, if another node may do better. Only
+	// the caller can repeat such a stream, and its next one avoids that node.
 	failedUpload atomic.Pointer[string]
 }
 

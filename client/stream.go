@@ -183,7 +183,7 @@ func (s *stream) RecvMsg(m any) error {
 	}
 
 	s.client.learnLeaderFrom(err)
-	if s.desc.ClientStreams && errors.Is(err, catalog.ErrUnavailable) {
+	if s.desc.ClientStreams && classify(s.ctx, err).needsOtherNode() {
 		s.client.failedUpload.Store(&s.link.addr)
 	}
 	if err != nil || !s.desc.ServerStreams {

@@ -34,3 +34,30 @@ func TestRestore_RetryUsesAnotherNode(t *testing.T) {
 		}
 	})
 }
+
+// The client still takes this node for the leader, and the node knows of no other.
+func TestRestore_LeavesNodeWithoutLeader(t *testing.T) {
+	faults := map[string]func(c *cluster, id string){
+		"hung disk": func(c *cluster, id string) { c.t.Cleanup(c.Disk(id).Hang()) },
+		"cut off from its peers": func(c *cluster, id string) {
+			for _, peer := range c.Followers() {
+				c.Network.CutBoth(id, peer)
+			}
+		},
+	}
+	for name, inject := range faults {
+		run(t, name, func(t *testing.T, c *cluster) {
+			former := c.Leader()
+			admin := c.clientAt(former).Admin()
+			var snapshot bytes.Buffer
+			testkit.Must(admin.Backup(t.Context(), &snapshot))(t)
+
+			inject(c, former)
+			c.keepWriting(former, 1)
+			time.Sleep(guarantee)
+
+			_, err := admin.Restore(c.timeout(guarantee), bytes.NewReader(snapshot.Bytes()), client.RestoreOptions{})
+			testkit.NoError(t, err)
+		})
+	}
+}
