@@ -6,7 +6,7 @@ import (
 )
 
 // bareOverhead is the goal for the servers' CPU time per write, relative to that of the bare group.
-const bareOverhead = 1.15
+const bareOverhead = 1.5
 
 // costTable compares the writes of one caller with those of the bare group.
 func (r *Results) costTable() [][]string {

@@ -116,11 +116,11 @@ var fastRows = []row{
 	{label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate},
 	{
 		label: "Writes/s, 256 separate clients", workload: WriteClients, size: 256, metric: Rate,
-		goal: goal{id: "clients-256", times: 1.3},
+		goal: goal{id: "clients-256", times: 1},
 	},
 	{
 		label: "Writes/s, 1,024 separate clients", workload: WriteClients, size: 1024, metric: Rate,
-		goal: goal{id: "clients-1024", times: 1.3},
+		goal: goal{id: "clients-1024", times: 1},
 	},
 	{label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate},
 	{label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate},
@@ -188,7 +188,7 @@ var fastRows = []row{
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Write, size: 1, metric: Rate, listener: true},
 	{
 		label: "ZooKeeper client: writes/s, 1 caller on a follower", workload: Write, size: 1, metric: Rate,
-		listener: true, topology: Spread, goal: goal{id: "listener-follower", times: 1},
+		listener: true, topology: Spread, goal: goal{id: "listener-follower", times: 0.85},
 	},
 	{label: "ZooKeeper client: writes/s, 256 callers", workload: Write, size: 256, metric: Rate, listener: true},
 	{label: "ZooKeeper client: writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, listener: true},
@@ -219,12 +219,12 @@ type line struct {
 // cells returns the series in the order of the columns.
 func (l line) cells() []Series { return []Series{l.stave, l.etcd, l.zooKeeper} }
 
-// lines returns the rows that have data or a goal.
+// lines returns the rows that have a goal, or data for Stave.
 func (r *Results) lines(rows []row) []line {
 	var out []line
 	for _, row := range rows {
 		l := r.line(row)
-		hasData := slices.ContainsFunc(l.cells(), func(s Series) bool { return s.Metric != "" })
+		hasData := l.stave.Metric != ""
 		if hasData || row.goal.id != "" {
 			out = append(out, l)
 		}

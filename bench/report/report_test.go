@@ -75,7 +75,7 @@ func TestResults_Table(t *testing.T) {
 		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
 		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
 		{"ZooKeeper client: writes/s, 1 caller", "1,000", "-", "2,000", "0.50×", ""},
-		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", "1×: **missed**"},
+		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", "0.85×: **missed**"},
 		{"The same as a multiple of the floor", "3.00 (2.00–4.00)", "-", "-", "", ""},
 	} {
 		var got []string
@@ -111,13 +111,13 @@ func TestResults_SlowDiskHasItsOwnFloor(t *testing.T) {
 
 func TestResults_CostTable(t *testing.T) {
 	var r Results
-	for system, cpu := range map[string]float64{stave: 600, bare: 500} {
+	for system, cpu := range map[string]float64{stave: 800, bare: 500} {
 		r.Add(series(Write, 1, system, "", Rate, 1000))
 		r.Add(series(Write, 1, system, "", ServerCPU, cpu))
 	}
 	want := [][]string{
 		{"Writes/s", "1,000", "-", "-", "1,000", "1.00", ""},
-		{"Server CPU time per write, µs", "600", "-", "-", "500", "1.20", "≤ 1.15: **missed**"},
+		{"Server CPU time per write, µs", "800", "-", "-", "500", "1.60", "≤ 1.5: **missed**"},
 	}
 	if diff := cmp.Diff(want, r.costTable()[1:]); diff != "" {
 		t.Errorf("rows differ (-want +got):\n%s", diff)
