@@ -444,7 +444,8 @@ func TestMonitor_BacklogCausesFewProbes(t *testing.T) {
 	}
 }
 
-// The client probes a busy node later, but still leaves it before a call has reached its own limit.
+// The client probes a busy node later. It gives that probe its full time, and still leaves the node before a call has
+// reached its own limit.
 func TestMonitor_CallLeavesBusyNodeThatFallsSilent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := clientWithBacklog(t, 2*monitorInterval+time.Millisecond)
@@ -455,8 +456,12 @@ func TestMonitor_CallLeavesBusyNodeThatFallsSilent(t *testing.T) {
 		f.net.CutBoth("client", "n1")
 		start := time.Now()
 		mustRead(t, c)
-		if took, limit := time.Since(start), minPatience+2*monitorInterval; took > limit {
-			t.Errorf("failover took %s, want at most %s", took, limit)
+		took := time.Since(start)
+
+		const earliest = minPatience + monitorInterval
+		const latest = earliest + monitorInterval
+		if took < earliest || took > latest {
+			t.Errorf("failover took %s, want %s to %s", took, earliest, latest)
 		}
 	})
 }
