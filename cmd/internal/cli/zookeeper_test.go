@@ -81,15 +81,16 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	args := []string{"zookeeper", "copy", "zk://" + sourceAddr + "/app", "stave://" + target.endpoints[0], "--settle", "0"}
-	runner{}.fails(
+	args := []string{"zookeeper", "copy", "--from", sourceAddr, "/app", "--settle", "0"}
+	target.fails(
 		t,
 		command.ExitFailure,
 		[]string{"AUTHORIZATION_EXCEPTION: read the source: read znode /app/private"},
 		args...)
-	o := runner{}.run(t.Context(), append(args, "--zookeeper-digest-file", digests)...)
-	contains(o.out, "verified znodes  4", "written znodes  4", "not preserved  any container and TTL znodes")
-	contains(o.errs, "read source: 4 of 4 znodes\n", "write: 4 of 4 znodes\n", "verify: 4 of 4 znodes\n")
+	o := target.run(t.Context(), append(args, "--zookeeper-digest-file", digests)...)
+	contains(o.out, "serving clients  true", "znodes  8")
+	contains(o.errs, "read source: 4 of 4 znodes\n", "recheck source: 4 of 4 znodes\n",
+		"there is no ZooKeeper port on n1", "any container and TTL znodes")
 
 	contains(target.must(t, "zookeeper", "get", "/app"), "data  (null)", "acl  world:anyone:cdrwa",
 		"children  3 (version 3")
@@ -101,16 +102,14 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("--raw printed %d bytes and JSON has %d, want %d", len(raw), len(z.GetData()), len(large))
 	}
 
-	report := decode[zkmigrate.Report](t,
-		runner{}.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
-	if report.Znodes != 4 || len(report.NotPreserved) != 2 {
-		t.Fatalf("report = %+v, want 4 znodes and 2 warnings", report)
+	summary := decode[zkmigrate.Summary](t,
+		target.must(t, append(args, "--zookeeper-digest-file", digests, "-o", "json")...))
+	if !summary.Serving || summary.Znodes != 8 {
+		t.Fatalf("summary of the repeated copy = %+v, want 4 served znodes, and the 4 of every server", summary)
 	}
-	contains(report.NotPreserved[0].Message, "there is no ZooKeeper port on n1")
-	contains(report.NotPreserved[1].Message, "any container and TTL znodes")
 
 	target.fails(t, command.ExitUnavailable, []string{"connect to ZooKeeper"},
-		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
+		"zookeeper", "copy", "--from", testkit.Addrs(t, 1)[0], "/", "--timeout", "100ms")
 	for want, flags := range map[string][]string{
 		"--zookeeper-jaas-file " + digests + ": line": {"--zookeeper-jaas-file", digests},
 		"contains no PEM certificate":                 {"--zookeeper-tls-ca", digests},

@@ -45,7 +45,7 @@ type Situation struct {
 	Phase Phase
 	// IsManual is set if the operator, and not a fence, stops ZooKeeper.
 	IsManual bool
-	// IsFromFiles is set if Stave's copy does not come from a running ensemble.
+	// IsFromFiles is set if Stave's copy comes from files or copied subtrees, and not from a mirror.
 	IsFromFiles bool
 
 	// Leader is Up if ZooKeeper has a leader, or serves clients. Majority is Up if a majority of its voters is running,

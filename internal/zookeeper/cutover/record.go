@@ -49,7 +49,7 @@ func (p Phase) IsFinished() bool { return p == PhaseServing || p == PhaseDecommi
 // Record is what a migration stores in Stave, so that a later command can continue when ZooKeeper no longer serves.
 type Record struct {
 	Phase Phase `json:"phase,omitempty"`
-	// From has the addresses that ZooKeeper's clients use. It is empty after an import of files.
+	// From has the addresses that ZooKeeper's clients use. It is empty after an import of files, or a copy.
 	From []string `json:"from,omitempty"`
 	// Config is ZooKeeper's configuration, in which a wildcard address stands for Host.
 	Config string `json:"config,omitempty"`
@@ -68,8 +68,8 @@ type Record struct {
 	Sessions  uint64    `json:"sessions,omitempty"`
 	// UsedCredentials is set if the command that started the cut-over has authenticated to ZooKeeper.
 	UsedCredentials bool `json:"used_credentials,omitempty"`
-	// FilesDigest is the digest of the files that an import has written, by which it recognizes a repetition.
-	FilesDigest uint64 `json:"files_digest,omitempty"`
+	// ImportDigest is the digest of the tree that an import or a copy has written, by which it recognizes a repetition.
+	ImportDigest uint64 `json:"import_digest,omitempty"`
 	// DecommissionTime is when PhaseDecommissioned started.
 	DecommissionTime time.Time `json:"decommission_time,omitzero"`
 }

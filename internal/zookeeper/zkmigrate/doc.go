@@ -1,10 +1,11 @@
 // Package zkmigrate moves znodes between ZooKeeper and Stave. It is a separate package so that applications that
 // embed Stave do not link a ZooKeeper client.
 //
-// # Copy
+// # Sources
 //
-// A copy uses the client protocol and keeps no checkpoint. It reads both trees into memory, and fails if the
-// target has a znode that cannot have come from an earlier attempt. It then writes only what is missing.
+// There are three sources and one writer. [Migrate] follows a running ensemble, [Import] takes the files of a stopped
+// one, and [Copy] reads subtrees through a client connection. Each fills a zkdata.Tree. The replica (replica.go) writes
+// the differences between that tree and Stave, which keeps its ZooKeeper ports closed until it has verified the digest.
 //
 // # Steps
 //

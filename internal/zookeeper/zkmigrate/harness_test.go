@@ -45,24 +45,26 @@ type node struct {
 // newNodes starts two clusters. The configure functions apply to the clusters in order.
 func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to *node) {
 	t.Helper()
-	start := func(i int) *node {
-		c := testcluster.Start(t, testcluster.Options{Size: 1, Loopback: true}, func(cfg *stave.Config) {
-			cfg.APIAddr = "127.0.0.1:0"
-			cfg.ZooKeeper.Addr = testkit.Addrs(t, 1)[0]
-			if i < len(configure) {
-				configure[i](&cfg.ZooKeeper)
-			}
-		})
-
-		s := c.Server("n1")
-		cl := testkit.Must(client.New([]string{s.APIAddr()}, client.WithTimeout(testkit.Patience)))(t)
-		t.Cleanup(func() { _ = cl.Close() })
-		return &node{t: t, stave: &Stave{Client: cl}, addr: s.ZooKeeperAddr(), tlsAddr: s.ZooKeeperTLSAddr()}
+	if len(configure) == 0 {
+		return newNode(t), newNode(t)
 	}
+	return newNode(t, configure[0]), newNode(t, configure[1:]...)
+}
 
-	from = start(0)
-	to = start(1)
-	return from, to
+func newNode(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) *node {
+	t.Helper()
+	c := testcluster.Start(t, testcluster.Options{Size: 1, Loopback: true}, func(cfg *stave.Config) {
+		cfg.APIAddr = "127.0.0.1:0"
+		cfg.ZooKeeper.Addr = testkit.Addrs(t, 1)[0]
+		for _, f := range configure {
+			f(&cfg.ZooKeeper)
+		}
+	})
+
+	s := c.Server("n1")
+	cl := testkit.Must(client.New([]string{s.APIAddr()}, client.WithTimeout(testkit.Patience)))(t)
+	t.Cleanup(func() { _ = cl.Close() })
+	return &node{t: t, stave: &Stave{Client: cl}, addr: s.ZooKeeperAddr(), tlsAddr: s.ZooKeeperTLSAddr()}
 }
 
 // dial opens a session with the test's credentials.
@@ -146,18 +148,24 @@ func (n *node) dump(path string) (lines []string) {
 	return lines
 }
 
-func toStave(ctx context.Context, from, to *node, o Options) (*Report, error) {
+func toStave(ctx context.Context, from, to *node, o CopyOptions) (*Summary, error) {
 	k := from.dial()
 	defer k.Close()
-	return ToStave(ctx, k, to.stave, o)
+	return Copy(ctx, k, to.stave, o)
 }
 
-func options(root string) Options {
-	return Options{Root: root, Progress: func(string, int, int) {}}
+func options(roots ...string) CopyOptions {
+	return CopyOptions{Roots: roots, Progress: func(string, int, int) {}, Log: func(string, ...any) {}}
+}
+
+// logTo returns a copy of o that appends its log to text.
+func logTo(o CopyOptions, text *strings.Builder) CopyOptions {
+	o.Log = func(format string, args ...any) { fmt.Fprintf(text, format+"\n", args...) }
+	return o
 }
 
 // after returns a copy of o whose Progress callback calls f when the named step completes.
-func after(o Options, step string, f func()) Options {
+func after(o CopyOptions, step string, f func()) CopyOptions {
 	o.Progress = func(s string, done, total int) {
 		if s == step && done == total {
 			f()
@@ -165,6 +173,9 @@ func after(o Options, step string, f func()) Options {
 	}
 	return o
 }
+
+// summary describes the node's znodes, even while its ZooKeeper port is closed.
+func (n *node) summary() *Summary { return testkit.Must(n.stave.readSummary(n.t.Context()))(n.t) }
 
 func wantError(t *testing.T, err error, code catalog.Code, text string) {
 	t.Helper()

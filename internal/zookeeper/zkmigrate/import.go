@@ -68,18 +68,8 @@ func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOption
 	if err != nil {
 		return nil, err
 	}
-
-	isFinished := r.record.Phase.IsFinished()
-	isSameImport := r.record.FilesDigest == r.digest() && znode.Zxid(im.GetZxid()) >= files.Tree.Zxid
-	if isFinished && isSameImport {
-		s, err := to.readSummary(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if !s.isEmpty() {
-			o.Log("these files have already been imported; nothing was changed")
-			return s, nil
-		}
+	if summary, err := r.findEarlierImport(ctx, im); summary != nil || err != nil {
+		return summary, err
 	}
 
 	var config []byte
@@ -104,24 +94,49 @@ func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOption
 		return nil, err
 	}
 
+	if err := r.writeTree(ctx); err != nil {
+		return nil, err
+	}
+	return r.serveTree(ctx)
+}
+
+// findEarlierImport returns the summary if Stave has already imported the replica's tree, and otherwise nil.
+func (r *replica) findEarlierImport(ctx context.Context, im *pb.GetZnodeImportResponse) (*Summary, error) {
+	isSameTree := r.record.ImportDigest == r.digest() && znode.Zxid(im.GetZxid()) >= r.zxid()
+	if !r.record.Phase.IsFinished() || !isSameTree {
+		return nil, nil
+	}
+
+	summary, err := r.stave.readSummary(ctx)
+	if err != nil || summary.isEmpty() {
+		return nil, err
+	}
+	r.Log("these znodes have already been imported; nothing was changed")
+	return summary, nil
+}
+
+// writeTree closes Stave's ZooKeeper ports, and makes its znodes and sessions equal to a tree that no longer changes.
+func (r *replica) writeTree(ctx context.Context) error {
 	// The record of a cut-over is kept, so that it can still be aborted, and so that its source is watched.
 	if r.record.Phase.IsInterrupted() {
 		r.record.Phase = r.record.StoppingPhase()
 	} else if r.record.Phase != cutover.PhaseMirroring {
 		r.record = cutover.Record{Phase: cutover.PhaseMirroring}
 	}
-	r.record.FilesDigest = r.digest()
+	r.record.ImportDigest = r.digest()
 
-	if err := runSteps(ctx, r.claim, r.compare); err != nil {
-		return nil, err
-	}
+	return runSteps(ctx, r.claim, r.compare, r.flush)
+}
+
+// serveTree verifies the digest of what writeTree has written, and opens Stave's ZooKeeper ports.
+func (r *replica) serveTree(ctx context.Context) (*Summary, error) {
 	if _, err := r.flushAndStop(ctx); err != nil {
 		return nil, err
 	}
 	if err := r.advance(ctx, znode.StepFinish, cutover.PhaseServing); err != nil {
 		return nil, err
 	}
-	return to.readSummary(ctx)
+	return r.stave.readSummary(ctx)
 }
 
 // findGap returns why the files may lack acknowledged writes and what to do, or "" if there is no sign of that.

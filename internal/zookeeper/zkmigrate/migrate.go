@@ -136,8 +136,8 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 	case phase.IsFinished() && copiesSource:
 		r.record = cutover.Record{} // the claim fails unless Stave is empty
 	case phase.IsFinished() && len(r.record.From) == 0:
-		return nil, rejectf(catalog.ErrInvalidArgument, "Stave has imported files, and not a running ensemble; to return to "+
-			"ZooKeeper, use 'stave zookeeper export'")
+		return nil, rejectf(catalog.ErrInvalidArgument, "the znodes come from 'import' or 'copy', and not from a migration; "+
+			"to return to ZooKeeper, use 'stave zookeeper export'")
 	case phase.IsFinished() || phase.IsInterrupted():
 		return nil, rejectf(catalog.ErrInvalidArgument, "--from is %s, but the cut-over has used %s",
 			strings.Join(o.From, ","), strings.Join(r.record.From, ","))

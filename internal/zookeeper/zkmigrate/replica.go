@@ -108,7 +108,7 @@ func (r *replica) load(ctx context.Context) (*pb.GetZnodeImportResponse, error) 
 		}
 		r.record.Phase = cmp.Or(r.record.Phase, cutover.PhaseMirroring)
 	case pb.ImportPhase_IMPORT_PHASE_STOPPED:
-		if len(r.record.From) == 0 { // an import of files has no source to wait for
+		if len(r.record.From) == 0 { // an import of files or a copy has no source to wait for
 			r.record.Phase = cutover.PhaseMirroring
 		}
 	case pb.ImportPhase_IMPORT_PHASE_REVOCABLE, pb.ImportPhase_IMPORT_PHASE_FINISHED:
@@ -147,20 +147,14 @@ func sameNode(a, b *zkdata.Node) bool {
 	}
 
 	sameData := bytes.Equal(a.Data, b.Data) && (a.Data == nil) == (b.Data == nil)
+	return sameData && sameStat(a, b) && slices.Equal(a.ACL, b.ACL)
+}
+
+func sameStat(a, b *zkdata.Node) bool {
 	sameZxids := a.Czxid == b.Czxid && a.Mzxid == b.Mzxid && a.Pzxid == b.Pzxid
 	sameTimes := a.CreateTime == b.CreateTime && a.UpdateTime == b.UpdateTime
 	sameCounters := a.Version == b.Version && a.ACLVersion == b.ACLVersion && a.Sequence == b.Sequence
-	return sameData && sameZxids && sameTimes && sameCounters && a.Owner == b.Owner && slices.Equal(a.ACL, b.ACL)
-}
-
-func nodeFromProto(p *pb.Znode) *zkdata.Node {
-	z := znodeFromProto(p)
-	return &zkdata.Node{
-		Data: z.data, ACL: z.acl, Czxid: z.stat.Czxid, Mzxid: z.stat.Mzxid, Pzxid: z.stat.Pzxid,
-		CreateTime: z.stat.CreateTime, UpdateTime: z.stat.UpdateTime, Version: z.stat.Version,
-		ACLVersion: z.stat.ACLVersion, Sequence: z.sequence(),
-		Owner: znode.StoredOwner(int64(z.stat.Owner), p.GetMode() == pb.ZnodeMode_ZNODE_MODE_CONTAINER, p.GetTtlMs()),
-	}
+	return sameZxids && sameTimes && sameCounters && a.Owner == b.Owner
 }
 
 func importedNode(t *zkdata.Tree, path string, n *zkdata.Node) catalog.ImportedZnode {
@@ -297,7 +291,7 @@ func wasApplied(c catalog.MirrorZnodes, st *pb.GetZnodeImportResponse) bool {
 // compare reads what Stave has, and marks exactly the differences. It must follow claim, and precede flush.
 func (r *replica) compare(ctx context.Context) error {
 	return r.retry(ctx, func() error {
-		err := r.stave.listDescendants(ctx, "", func(chunk []*pb.Znode) {
+		err := r.stave.listZnodes(ctx, func(chunk []*pb.Znode) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			for _, z := range chunk {
@@ -461,6 +455,25 @@ func countItems(c catalog.MirrorZnodes) int {
 	return len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
 }
 
+const (
+	// batchBytes limits the estimated size of a step. A part of a znode's data of this size still fits in a log entry,
+	// even with the longest path and the largest ACL.
+	batchBytes = 512 << 10
+	// rowBytes is an upper bound on the encoded size of a row's fixed-size fields.
+	rowBytes = 128
+	// aclEntryBytes is the same bound for an ACL entry.
+	aclEntryBytes = 32
+)
+
+// rowSize is an upper bound on the encoded size of a row's other fields.
+func rowSize(row catalog.ImportedZnode) int {
+	size := len(row.Path) + len(row.Data)
+	for _, entry := range row.ACL {
+		size += aclEntryBytes + len(entry.Identity.ID)
+	}
+	return size
+}
+
 // cut splits off a step that has at most limit items and fits in a log entry.
 func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
 	first = catalog.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}
@@ -473,7 +486,12 @@ func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
 
 	oversized := len(rest.Znodes) > 0 && len(rest.Znodes[0].Data) > batchBytes
 	if oversized && budget.items == 0 {
-		first.Znodes, rest.Znodes = nextBatch(rest.Znodes) // one part of the data
+		part := rest.Znodes[0]
+		part.Data = part.Data[:batchBytes]
+		first.Znodes = []catalog.ImportedZnode{part}
+
+		rest.Znodes[0].Data = rest.Znodes[0].Data[batchBytes:]
+		rest.Znodes[0].Offset += batchBytes
 		return first, rest
 	}
 

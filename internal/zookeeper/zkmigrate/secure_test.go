@@ -73,12 +73,12 @@ func TestCopy_Secured(t *testing.T) {
 	testkit.Must(source.conn.Create("/in/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 
 	o := options("/in")
-	_, err := ToStave(t.Context(), source, to.stave, o)
+	_, err := Copy(t.Context(), source, to.stave, o)
 	wantError(t, err, catalog.ErrInvalidArgument, "node n1 does not accept a client without TLS that has no credentials")
 
 	o.Credentials = both
-	if r := testkit.Must(ToStave(t.Context(), source, to.stave, o))(t); r.Written != 2 {
-		t.Errorf("report = %+v, want 2 written znodes", r)
+	if s := testkit.Must(Copy(t.Context(), source, to.stave, o))(t); s.Znodes != systemZnodes+2 {
+		t.Errorf("summary = %+v, want 2 copied znodes", s)
 	}
 
 	target := testkit.Must(tryDial(t, time.Minute, both, to.tlsAddr))(t)
@@ -120,15 +120,15 @@ func TestCopy_Secured(t *testing.T) {
 	}
 }
 
-func TestToStave_RejectsUnusableACLs(t *testing.T) {
+func TestCopy_RejectsUnusableACLs(t *testing.T) {
 	t.Parallel()
 	configure, _ := secured(t)
-	from, to := newNodes(t, configure, func(z *stave.ZooKeeperConfig) {
-		configure(z)
+	from := newNode(t, configure)
+	withoutCA := func(z *stave.ZooKeeperConfig) {
 		files := z.TLS.Files()
 		files.CA = ""
 		z.TLS = testkit.Must(certs.OpenServer(files))(t)
-	})
+	}
 
 	rootLogin := Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}
 	k := testkit.Must(tryDial(t, time.Minute, rootLogin, from.addr))(t)
@@ -137,27 +137,29 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		{"sasl", "kafka/host@EXAMPLE.COM", "Kerberos"},
 		{"x509", "CN=app", "TLS port with their CA"},
 	} {
+		to := newNode(t, configure, withoutCA)
 		parent := fmt.Sprint("/", i)
 		testkit.Must(k.conn.Create(parent, nil, 0, append(zk.WorldACL(zk.PermRead), only(c.scheme, c.id)...)))(t)
 		testkit.Must(k.conn.Create(parent+"/child", nil, 0, only("ip", "10.0.0.0/8")))(t)
 		for _, root := range []string{parent, parent + "/child"} {
 			o := options(root)
 			o.Credentials = rootLogin
-			_, err := ToStave(t.Context(), k, to.stave, o)
+			_, err := Copy(t.Context(), k, to.stave, o)
 			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s has the ACL entry "%s:%s"`, parent, c.scheme, c.id))
 			wantError(t, err, catalog.ErrInvalidArgument, c.remedy)
 		}
 
-		if testkit.Must(to.stave.get(t.Context(), parent, false))(t) != nil {
-			t.Errorf("the rejected copy wrote %s", parent)
+		if s := to.summary(); !s.isEmpty() || !s.Serving {
+			t.Errorf("the rejected copy of %s left %+v", parent, s)
 		}
 
-		o := options(parent)
+		var log strings.Builder
+		o := logTo(options(parent), &log)
 		o.Credentials = rootLogin
 		o.AllowUnusableACLs = true
-		got := fmt.Sprint(testkit.Must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
-		if !strings.Contains(got, c.id) || !strings.Contains(got, "ip:10.0.0.0/8") {
-			t.Errorf("reported losses = %s, want both ACL entries", got)
+		testkit.Must(Copy(t.Context(), k, to.stave, o))(t)
+		if got := log.String(); !strings.Contains(got, c.id) || !strings.Contains(got, "ip:10.0.0.0/8") {
+			t.Errorf("log = %s, want both ACL entries", got)
 		}
 	}
 }

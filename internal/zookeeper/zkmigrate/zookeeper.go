@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 const (
@@ -61,60 +62,77 @@ func explainRead(path string, err error) error {
 	return explain("read", path, err)
 }
 
-func statOf(s *zk.Stat) znode.Stat {
-	return znode.Stat{
+func nodeFromStat(s *zk.Stat) *zkdata.Node {
+	return &zkdata.Node{
 		Czxid: znode.Zxid(s.Czxid), Mzxid: znode.Zxid(s.Mzxid), Pzxid: znode.Zxid(s.Pzxid),
-		CreateTime: s.Ctime, UpdateTime: s.Mtime, Version: s.Version,
-		ChildVersion: s.Cversion, ACLVersion: s.Aversion, DataLength: s.DataLength, Children: s.NumChildren,
-		Owner: uint64(s.EphemeralOwner),
+		CreateTime: s.Ctime, UpdateTime: s.Mtime, Version: s.Version, ACLVersion: s.Aversion,
+		Sequence: sequenceOf(s.Cversion, s.NumChildren), Owner: s.EphemeralOwner,
 	}
 }
 
+// sequenceOf returns a znode's sequence counter, which is the number of children that were ever created. The child version
+// counts creations and deletions, so the sum is twice that number. It is treated as unsigned because it can overflow int32.
+func sequenceOf(childVersion, children int32) int32 { return int32(uint32(childVersion+children) / 2) }
+
+// publishesAddrs reports whether the ensemble's configuration is readable, and has client addresses.
+func (k *ZooKeeper) publishesAddrs() (bool, error) {
+	config, _, err := k.conn.Get(configPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNoAuth) {
+		return false, explain("read", configPath, err)
+	}
+
+	e, _ := parseEnsemble(string(config), "") // it has the lines before an error
+	return len(e.clientAddrs()) > 0, nil
+}
+
 // get returns one znode, or nil if it does not exist. If content is false, it omits the data and ACL.
-func (k *ZooKeeper) get(path string, content bool) (*record, error) {
+func (k *ZooKeeper) get(path string, content bool) (n *zkdata.Node, hasChildren bool, _ error) {
 	if !content {
 		exists, stat, err := k.conn.Exists(path)
 		if !exists || err != nil {
-			return nil, explain("read", path, err)
+			return nil, false, explain("read", path, err)
 		}
-		return &record{path: path, stat: statOf(stat)}, nil
+		return nodeFromStat(stat), stat.NumChildren > 0, nil
 	}
 
 	// Keep the Stat from Get rather than from GetACL, so that the next comparison detects any
 	// change between the two requests.
 	data, stat, err := k.conn.Get(path)
 	if err != nil {
-		return nil, explainRead(path, err)
+		return nil, false, explainRead(path, err)
 	}
 	acl, _, err := k.conn.GetACL(path)
 	if err != nil {
-		return nil, explainRead(path, err)
+		return nil, false, explainRead(path, err)
 	}
 
-	z := &record{path: path, data: data, stat: statOf(stat)}
+	n = nodeFromStat(stat)
+	n.Data = data
 	for _, entry := range acl {
 		// ZooKeeper masks password digests unless the client has the admin permission. Copying a
 		// masked ACL would lock out the users that it lists.
 		if entry.Scheme == znode.SchemeDigest && strings.HasSuffix(entry.ID, ":x") {
-			return nil, explain("read the digests in the ACL of", path, zk.ErrNoAuth)
+			return nil, false, explain("read the digests in the ACL of", path, zk.ErrNoAuth)
 		}
-		z.acl = append(z.acl, znode.ACL{
+		n.ACL = append(n.ACL, znode.ACL{
 			Permissions: znode.Permissions(entry.Perms),
 			Identity:    znode.Identity{Scheme: entry.Scheme, ID: entry.ID},
 		})
 	}
-	return z, nil
+	return n, stat.NumChildren > 0, nil
 }
 
-// read reads the tree one level at a time. It omits znodes that are deleted during the read.
-func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *progress) (*tree, error) {
+// read returns the znodes of subtrees by path. It reads one level at a time, and omits znodes that are deleted meanwhile.
+func (k *ZooKeeper) read(
+	ctx context.Context, roots []string, content bool, p *progress,
+) (map[string]*zkdata.Node, error) {
 	if _, err := k.conn.Sync("/"); err != nil { // the server may be a lagging follower
 		return nil, explain("sync", "/", err)
 	}
 
-	t := newTree()
-	for level := []string{root}; len(level) > 0; {
-		found := make([]*record, len(level))
+	nodes := map[string]*zkdata.Node{}
+	for level := roots; len(level) > 0; {
+		found := make([]*zkdata.Node, len(level))
 		children := make([][]string, len(level))
 		if err := forEach(ctx, len(level), func(i int) (err error) {
 			found[i], children[i], err = k.readWithChildren(level[i], content)
@@ -126,21 +144,21 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 			return nil, err
 		}
 
-		for _, z := range found {
-			if z != nil {
-				t.add(z)
+		for i, n := range found {
+			if n != nil {
+				nodes[level[i]] = n
 			}
 		}
 		level = slices.Concat(children...)
 	}
-	return t, nil
+	return nodes, nil
 }
 
 // readWithChildren returns a znode and the sorted paths of its children.
-func (k *ZooKeeper) readWithChildren(path string, content bool) (*record, []string, error) {
-	z, err := k.get(path, content && !znode.IsZooKeeperPath(path))
-	if z == nil || z.stat.Children == 0 {
-		return z, nil, err
+func (k *ZooKeeper) readWithChildren(path string, content bool) (*zkdata.Node, []string, error) {
+	n, hasChildren, err := k.get(path, content && !znode.IsZooKeeperPath(path))
+	if !hasChildren {
+		return n, nil, err
 	}
 
 	children, _, err := k.conn.Children(path)
@@ -152,10 +170,36 @@ func (k *ZooKeeper) readWithChildren(path string, content bool) (*record, []stri
 	for i, name := range children {
 		children[i] = childPath(path, name)
 	}
-	return z, children, nil
+	return n, children, nil
 }
 
 func childPath(parent, name string) string { return strings.TrimSuffix(parent, "/") + "/" + name }
+
+// progress counts the znodes of one read. It is safe for concurrent use.
+type progress struct {
+	report func(step string, done, total int)
+	step   string
+
+	mu    sync.Mutex
+	done  int
+	total int
+}
+
+// read counts one znode as done, and adds its children to the total. It does not count /zookeeper.
+func (p *progress) read(path string, children int) {
+	if znode.IsZooKeeperPath(path) {
+		return
+	}
+	if path == "/" {
+		children--
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.done++
+	p.total += children
+	p.report(p.step, p.done, p.total)
+}
 
 // forEach calls f(i) concurrently for each i in [0, n). It stops at the first error and returns
 // that error.

@@ -139,7 +139,7 @@ func TestCopy_PreservesTree(t *testing.T) {
 	testkit.Must(c.Multi(ops...))(t)
 	c.Close()
 
-	in := []string{"zk://" + source.ConnectString(), "stave://" + stave.APIAddr(0), "--settle", "0"}
+	in := []string{"/", "--from", source.ConnectString(), "--endpoints", stave.APIAddr(0), "--settle", "0"}
 	wantRejectedCopy(t, "digests in the ACL of znode /app/private", in...)
 	testkit.Must(tryCopy(t, append(in, "--zookeeper-digest-file", digests)...))(t)
 	wantSame(t, source, stave, "/")
@@ -166,6 +166,6 @@ func TestCopy_LargeTree(t *testing.T) {
 	}
 
 	c.Close()
-	testkit.Must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
+	testkit.Must(tryCopy(t, "/", "--from", source.ConnectString(), "--endpoints", stave.APIAddr(0), "--settle", "0"))(t)
 	wantSame(t, source, stave, "/")
 }

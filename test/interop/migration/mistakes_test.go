@@ -212,7 +212,7 @@ func TestCheck_RejectsOtherDigestAlgorithms(t *testing.T) {
 
 	const want = "/owned has a digest ACL entry that is not a SHA-1 hash"
 	wantFailure(t, want)(l.migrate("", nil, "--once"))
-	wantFailure(t, want)(l.command(nil, "copy", "zk://"+l.source.ConnectString()+"/owned", "stave://", "--settle", "0",
+	wantFailure(t, want)(l.command(nil, "copy", "/owned", "--from", l.source.ConnectString(), "--settle", "0",
 		"--zookeeper-digest-file", l.superuserFile()))
 	l.stopSource()
 	wantFailure(t, want)(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1)))

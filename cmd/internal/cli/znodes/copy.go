@@ -1,11 +1,9 @@
 package znodes
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"fmt"
 	"os"
 	"strings"
 	"time"
@@ -20,21 +18,20 @@ import (
 )
 
 func zookeeperCopy(inv *command.Invocation) *cobra.Command {
-	var o zkmigrate.Options
+	o := zkmigrate.CopyOptions{Log: newLog(inv)}
+	var from []string
 	var files copyCredentialFiles
 	c := &cobra.Command{
-		Use: "copy FROM TO", Short: "Copy znodes from ZooKeeper to Stave",
-		Long: `Copy znodes from ZooKeeper to Stave. FROM is zk://HOST:PORT[,HOST:PORT...],
-and TO is stave://[HOST:PORT,...] with gRPC endpoints, which default to --endpoints.
-Append a path to FROM to copy only that subtree. It keeps its path in the target.
+		Use: "copy PATH...", Short: "Copy subtrees from a running ZooKeeper ensemble",
+		Long: `Copy subtrees from a running ZooKeeper ensemble, and serve them. The command only needs a
+client connection. Each subtree keeps its path, and / copies the whole tree. Stave must have
+no znodes or ZooKeeper sessions, so list all subtrees in one command.
 
-Stop all clients first. The command fails if the source changes or has ephemeral znodes, if
-the target has other znodes in the subtree, or if it has ZooKeeper sessions. It
-verifies the result, and prints what it could not preserve. To resume an interrupted copy,
-run the same command again. Do not start clients until it has succeeded.
-
-The copy preserves versions, sequence counters, times and zxids. To return to ZooKeeper, use
-'stave zookeeper export'.
+Stop the clients of the subtrees first. The command fails if a subtree changes or has
+ephemeral znodes. It preserves Stats, ACLs and sequence counters, but container and TTL znodes
+become persistent. Stave closes the connections of ZooKeeper clients from the first write
+until it has verified the copy. If the command is interrupted, run it again. To return to
+ZooKeeper, use 'stave zookeeper export'.
 
 The command also fails, before it writes anything, if a node does not accept a client that
 connects as it does to ZooKeeper, or if a client may be unable to satisfy an ACL entry.
@@ -42,12 +39,19 @@ connects as it does to ZooKeeper, or if a client may be unable to satisfy an ACL
 The command requires the operator role. The flags that start with --zookeeper apply
 to ZooKeeper, and the other certificate flags to Stave. Unusable ZooKeeper addresses are
 skipped. --timeout applies to connecting and to each request to Stave.`,
-		Example: `  stave zookeeper copy zk://zk1:2181,zk2:2181/fluss stave://stave1:7401
-  stave zookeeper copy zk://zk1:2181 stave:// --zookeeper-digest-file credentials.txt`,
-		RunE: func(c *cobra.Command, args []string) error {
-			from, to, err := parseCopyArgs(args[0], args[1])
-			if err != nil {
+		Example: `  stave zookeeper copy --from zk1:2181,zk2:2181 /fluss /kafka
+  stave zookeeper copy --from zk1:2181 --zookeeper-digest-file credentials.txt /`,
+		RunE: func(c *cobra.Command, paths []string) (err error) {
+			if len(from) == 0 {
+				return command.Usagef("--from is required: list the addresses that ZooKeeper's clients use")
+			}
+			if err := checkFrom(from, "pass the subtrees as arguments"); err != nil {
 				return err
+			}
+			for _, path := range paths {
+				if !znode.ValidPath(path) || znode.IsZooKeeperPath(path) {
+					return command.Usagef("PATH is %q, want an absolute znode path outside of /zookeeper", path)
+				}
 			}
 
 			o.Credentials, err = files.read()
@@ -55,12 +59,23 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 				return err
 			}
 
-			o.Root = cmp.Or(from.path, "/")
+			o.Roots = paths
 			o.Progress = inv.NewProgress("znodes")
-			return copyZnodes(c.Context(), inv, from, to, o)
+			return withImport(c.Context(), inv, func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
+				connecting, cancel := inv.WithTimeout(ctx)
+				defer cancel()
+
+				source, err := zkmigrate.DialZooKeeper(connecting, from, o.Credentials)
+				if err != nil {
+					return nil, err
+				}
+				defer source.Close()
+				return zkmigrate.Copy(ctx, source, s, o)
+			})
 		},
 	}
 
+	defineFrom(c.Flags(), &from)
 	files.define(c.Flags())
 	defineCheckOptions(c.Flags(), &o.CheckOptions)
 	c.Flags().DurationVar(&o.Settle, "settle", 3*time.Second,
@@ -68,60 +83,21 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 	return c
 }
 
-// copyLocation is the source or target of a copy.
-type copyLocation struct {
-	zookeeper bool
-	hosts     []string
-	// path is the znode path in the URL, or empty if the URL has no path.
-	path string
+func defineFrom(f *pflag.FlagSet, from *[]string) {
+	f.StringSliceVar(from, "from", nil, "the HOST:PORT addresses that ZooKeeper's clients use, separated by commas")
 }
 
-func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
-	from, err = parseCopyLocation("FROM", source)
-	if err != nil {
-		return from, to, err
+// checkFrom validates --from. Its error does not repeat the address, which may contain a password.
+func checkFrom(addrs []string, pathAdvice string) error {
+	for _, addr := range addrs {
+		switch {
+		case strings.Contains(addr, "@"):
+			return command.Usagef("--from must not contain credentials: use --zookeeper-digest-file or --zookeeper-jaas-file")
+		case addr == "" || strings.ContainsAny(addr, "/ "):
+			return command.Usagef("--from has an invalid address, want HOST:PORT without a path: %s", pathAdvice)
+		}
 	}
-
-	to, err = parseCopyLocation("TO", target)
-	if err != nil {
-		return from, to, err
-	}
-
-	switch {
-	case !from.zookeeper && to.zookeeper:
-		err = command.Usagef("copying from Stave to ZooKeeper is not supported: roll back with 'stave zookeeper export'")
-	case from.zookeeper == to.zookeeper:
-		err = command.Usagef("FROM must start with zk:// and TO with stave://")
-	case to.path != "" && to.path != cmp.Or(from.path, "/"):
-		err = command.Usagef("TO has the path %s, but a subtree keeps its path: append the path to FROM", to.path)
-	}
-	return from, to, err
-}
-
-func parseCopyLocation(name, arg string) (l copyLocation, err error) {
-	scheme, rest, _ := strings.Cut(arg, "://")
-	hosts, path, _ := strings.Cut(rest, "/")
-	l.zookeeper = scheme == "zk"
-	if hosts != "" {
-		l.hosts = strings.Split(hosts, ",")
-	}
-
-	path = strings.TrimSuffix(path, "/")
-	if path != "" {
-		l.path = "/" + path
-	}
-
-	copyable := znode.ValidPath(l.path) && !znode.IsZooKeeperPath(l.path)
-	switch {
-	case strings.Contains(hosts, "@"): // the message must not repeat the password
-		return l, command.Usagef("%s must not contain credentials: use --zookeeper-digest-file or --zookeeper-jaas-file",
-			name)
-	case l.zookeeper && hosts == "", !l.zookeeper && !strings.HasPrefix(arg, "stave://"):
-		return l, command.Usagef("%s is %q, want zk://HOST:PORT[/PATH] or stave://[HOST:PORT][/PATH]", name, arg)
-	case l.path != "" && !copyable:
-		return l, command.Usagef("%s has the path %q, want a valid znode path outside of /zookeeper", name, l.path)
-	}
-	return l, nil
+	return nil
 }
 
 // copyCredentialFiles holds the flags that secure the connection to ZooKeeper.
@@ -217,45 +193,4 @@ func readDigestFile(name string) (credentials []string, err error) {
 		}
 	}
 	return credentials, nil
-}
-
-func copyZnodes(ctx context.Context, inv *command.Invocation, from, to copyLocation, o zkmigrate.Options) error {
-	if len(to.hosts) > 0 {
-		inv.Endpoints = to.hosts
-	}
-
-	return inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
-		connecting, cancel := inv.WithTimeout(ctx)
-		defer cancel()
-
-		zookeeper, err := zkmigrate.DialZooKeeper(connecting, from.hosts, o.Credentials)
-		if err != nil {
-			return err
-		}
-		defer zookeeper.Close()
-
-		report, err := zkmigrate.ToStave(ctx, zookeeper, &zkmigrate.Stave{Client: conn.Client}, o)
-		if err != nil {
-			return err
-		}
-		return inv.Show(report, copyFacts(report))
-	})
-}
-
-func copyFacts(r *zkmigrate.Report) *command.Grid {
-	const shownZnodes = 20
-	g := command.NewGrid()
-	g.Add("verified znodes", r.Znodes)
-	g.Add("verified bytes", r.Bytes)
-	g.Add("written znodes", r.Written)
-	for _, loss := range r.NotPreserved {
-		g.Add("not preserved", loss.Message)
-		for _, path := range loss.Znodes[:min(len(loss.Znodes), shownZnodes)] {
-			g.Add(" ", "  "+path)
-		}
-		if more := len(loss.Znodes) - shownZnodes; more > 0 {
-			g.Add(" ", fmt.Sprintf("  and %d more; run the command again with -o json to list them all", more))
-		}
-	}
-	return g
 }

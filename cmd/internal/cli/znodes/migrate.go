@@ -136,12 +136,8 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				return inv.Confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
 			}
 
-			for i, addr := range o.From {
-				o.From[i] = strings.TrimPrefix(addr, "zk://") // as in 'stave zookeeper copy'
-				if o.From[i] == "" || strings.ContainsAny(o.From[i], "/@ ") {
-					return command.Usagef(
-						"--from has an invalid address: want HOST:PORT without a path, because the whole ensemble moves")
-				}
+			if err := checkFrom(o.From, "the whole ensemble moves"); err != nil {
+				return err
 			}
 
 			o.Credentials, err = files.read()
@@ -163,7 +159,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 	}
 
 	f := c.Flags()
-	f.StringSliceVar(&o.From, "from", nil, "the HOST:PORT addresses that ZooKeeper's clients use, separated by commas")
+	defineFrom(f, &o.From)
 	f.BoolVar(&goals.once, "once", false, "exit when Stave has caught up")
 	f.BoolVar(&goals.cutOver, "cut-over", false, "stop ZooKeeper and let Stave serve its clients")
 	f.BoolVar(&goals.decommission, "decommission", false, "check and record that every ZooKeeper server has stopped")
