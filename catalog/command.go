@@ -59,7 +59,6 @@ func (CommitLakeSnapshot) Kind() Kind { return opcode.CommitLakeSnapshot }
 func (Grant) Kind() Kind              { return opcode.Grant }
 func (Revoke) Kind() Kind             { return opcode.Revoke }
 func (AddToken) Kind() Kind           { return opcode.AddToken }
-func (ImportZnodes) Kind() Kind       { return opcode.ImportZnodes }
 func (MirrorZnodes) Kind() Kind       { return opcode.MirrorZnodes }
 func (RepairZnodes) Kind() Kind       { return opcode.RepairZnodes }
 
@@ -134,7 +133,6 @@ var kindNames = [256]string{
 	opcode.WriteZnodes:         "WriteZnodes",
 	opcode.WriteZnodesPart:     "WriteZnodesPart",
 	opcode.ExpireZnodes:        "ExpireZnodes",
-	opcode.ImportZnodes:        "ImportZnodes",
 	opcode.RepairZnodes:        "RepairZnodes",
 	opcode.MirrorZnodes:        "MirrorZnodes",
 }

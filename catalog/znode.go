@@ -2,33 +2,15 @@ package catalog
 
 import "github.com/stavedb/stave/catalog/znode"
 
-// MaxImportZnodes is the maximum number of znodes in one ImportZnodes command.
+// MaxImportZnodes is the maximum number of changes in one MirrorZnodes or RepairZnodes command.
 const MaxImportZnodes = 4096
-
-// ImportZnodes atomically adds persistent znodes, and preserves the metadata that they had in
-// ZooKeeper. All later changes get higher zxids than the imported znodes. Each znode's parent must
-// already exist or be listed earlier in the command.
-//
-// The command is idempotent. It fails with ErrZnodeConflict if a different znode already has the
-// same path. The only znode that it can replace is a root whose data and ACL were never set.
-//
-// The command also fails with ErrZnodeConflict while any ZooKeeper session is open. Clients must
-// not see incomplete data, and a reconnecting client's watches would miss the imported changes,
-// which have old zxids.
-type ImportZnodes struct {
-	// Zxid is the highest zxid in the source ensemble. It may belong to a znode that is not
-	// imported.
-	Zxid   znode.Zxid
-	Znodes []ImportedZnode
-}
 
 // ImportedZnode is a znode from ZooKeeper. It contains all or part of the znode's data. The fields
 // that it shares with Znode have the same meaning, except that ACL must not be empty.
 type ImportedZnode struct {
 	Path string
 	// Data is the part of the znode's data that starts at Offset. If the data does not fit in one
-	// command, its parts must be imported in order. If Offset is not 0, the command must not
-	// contain another znode.
+	// command, its parts must be imported in order.
 	Data                          []byte
 	Offset                        uint32
 	NullData                      bool
@@ -36,16 +18,13 @@ type ImportedZnode struct {
 	Czxid, Mzxid, Pzxid           znode.Zxid
 	CreateTime, UpdateTime        Millis
 	Version, ACLVersion, Sequence int32
-	// If NewChild is true, the parent's Sequence is incremented. Leave it false if the parent's
-	// imported Sequence already counts this znode.
-	NewChild bool
-	// At most one of these fields is set. Only MirrorZnodes accepts them.
+	// At most one of these fields is set.
 	Container bool
 	TTL       Millis
 	Owner     ClientID
 }
 
-// MirrorZnodes is one step of importing a whole ZooKeeper ensemble, with its sessions. From the first step
+// MirrorZnodes is one step of importing the znodes and sessions of a ZooKeeper ensemble. From the first step
 // until the last, the ZooKeeper ports close all connections. Each step is atomic.
 //
 // A step fails with ErrVersionConflict if its token is outdated, and with ErrZnodeConflict if the state does

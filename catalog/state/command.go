@@ -175,7 +175,6 @@ func init() {
 	define((*Txn).writeZnodes, public|quotaPrechecked)
 	define((*Txn).writeZnodesPart, public|quotaPrechecked)
 	define((*Txn).expireZnodes, quotaExempt)
-	define((*Txn).importZnodes, public)
 	define((*Txn).mirrorZnodes, public)
 	define((*Txn).repairZnodes, public|quotaPrechecked)
 }

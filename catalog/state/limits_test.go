@@ -362,7 +362,7 @@ func TestLimits_Ranges(t *testing.T) {
 			return catalog.StartRebalance{ID: "r", Moves: []catalog.Move{move}, InFlight: uint32(n)}
 		}},
 		"zxid of imported znodes": {0, maxImportedID, invalid, invalid, func(n int64) command {
-			return catalog.ImportZnodes{Zxid: znode.Zxid(n)}
+			return catalog.MirrorZnodes{Step: znode.StepClaim, Zxid: znode.Zxid(n)}
 		}},
 		"snapshots": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
 			return catalog.CommitSnapshots{Incarnation: lease, Snapshots: make([]catalog.SnapshotCommit, n)}

@@ -245,6 +245,23 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 	return nil
 }
 
+// ImportedSize returns the number of bytes that a znode would count toward the quota.
+func ImportedSize(in *catalog.ImportedZnode) int64 { return sizeOf(importedRow(in)) }
+
+func importedRow(in *catalog.ImportedZnode) *Znode {
+	z := &Znode{
+		Path: in.Path, Czxid: in.Czxid, Mzxid: in.Mzxid, Pzxid: in.Pzxid, CreateTime: in.CreateTime,
+		UpdateTime: in.UpdateTime, Version: in.Version, ACLVersion: in.ACLVersion, Sequence: in.Sequence,
+		Container: in.Container, TTL: in.TTL, Owner: in.Owner,
+	}
+	if !isOpen(in.ACL) {
+		z.ACL = in.ACL
+		z.access = znode.NewAccess(in.ACL)
+	}
+	z.setData(in.Data, in.NullData)
+	return z
+}
+
 // putMirrored stores z with the given number of children. ZooKeeper does not record when a container became
 // empty, so its retention starts now.
 func (tx *Txn) putMirrored(old *Znode, z Znode, children int32) {

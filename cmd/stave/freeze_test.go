@@ -230,6 +230,13 @@ func (r *recorder) samples() {
 func (r *recorder) mirror() {
 	r.do(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 1, Source: "zk1:2181"},
 		catalog.MirrorZnodes{Step: znode.StepAbort, Token: 1})
+
+	acl := []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
+	imported := []catalog.ImportedZnode{{Path: "/imported", Data: []byte("v"), ACL: acl}}
+	r.do(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 10},
+		catalog.MirrorZnodes{Step: znode.StepWrite, Token: 10, Zxid: 1 << 32, Znodes: imported})
+	r.do(catalog.MirrorZnodes{Step: znode.StepStop, Token: 11, Digest: r.State().Cluster().Import.Digest},
+		catalog.MirrorZnodes{Step: znode.StepFinish, Token: 12})
 }
 
 func (r *recorder) znodes() {

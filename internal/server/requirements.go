@@ -130,7 +130,6 @@ var requirements = map[reflect.Type]requirement{
 	// These requests bypass znode ACLs, and the responses contain password digests.
 	typeOf[pb.GetZnodeRequest]():       {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.ListZnodesRequest]():     {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.ImportZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.MirrorZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.GetZnodeImportRequest](): {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.RepairZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},

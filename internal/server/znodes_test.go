@@ -18,11 +18,12 @@ import (
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-func importRequest(paths ...string) *pb.ImportZnodesRequest {
-	r := &pb.ImportZnodesRequest{}
+func createRequest(paths ...string) *pb.RepairZnodesRequest {
+	r := &pb.RepairZnodesRequest{}
 	for _, path := range paths {
-		r.Znodes = append(r.Znodes, &pb.ImportedZnode{
-			Path: path, Data: []byte("secret data"), Acl: []*pb.ZnodeACL{{Scheme: "digest", Id: "ann:secret", Permissions: 1}},
+		r.Ops = append(r.Ops, &pb.ZnodeOp{
+			Type: pb.ZnodeOpType_ZNODE_OP_TYPE_CREATE, Path: path, Data: []byte("secret data"),
+			Acl: []*pb.ZnodeACL{{Scheme: "digest", Id: "ann:secret", Permissions: 1}},
 		})
 	}
 	return r
@@ -44,8 +45,8 @@ func TestListZnodes_Pages(t *testing.T) {
 		}
 
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
-		imported := append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)
-		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest(imported...)))(t)
+		created := append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)
+		testkit.Must(znodes.RepairZnodes(s.Ctx(), createRequest(created...)))(t)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
 			for limit := range uint64(len(below)) {
 				var got []string
@@ -87,7 +88,7 @@ func TestGetZnode_DataLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		znodes := pb.NewZnodesClient(s.Conn)
-		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest("/a")))(t)
+		testkit.Must(znodes.RepairZnodes(s.Ctx(), createRequest("/a")))(t)
 		for want, limit := range map[string]*uint32{"secret data": nil, "sec": new(uint32(3)), "": new(uint32)} {
 			z := testkit.Must(znodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/a", DataLimit: limit}))(t).GetZnode()
 			if string(z.GetData()) != want || z.GetStat().GetDataLength() != 11 {
@@ -109,7 +110,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		annZnodes := pb.NewZnodesClient(s.Conn(n, "ann"))
 		bobZnodes := pb.NewZnodesClient(s.Conn(n, "bob"))
 		start := uint64(n.Node.State().Revision())
-		testkit.Must(annZnodes.ImportZnodes(s.Ctx(), importRequest("/secret")))(t)
+		testkit.Must(annZnodes.RepairZnodes(s.Ctx(), createRequest("/secret")))(t)
 		session := testkit.Must(n.Node.Propose(s.Ctx(), state.AttachSession{
 			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
@@ -126,7 +127,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, err = testkit.Must(bobZnodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{Path: path}))(t).Recv()
 			wantCode(t, err, catalog.ErrAuthorization)
-			_, err = bobZnodes.ImportZnodes(s.Ctx(), importRequest(path))
+			_, err = bobZnodes.MirrorZnodes(s.Ctx(), &pb.MirrorZnodesRequest{Step: pb.ImportStep_IMPORT_STEP_CLAIM})
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, err = bobZnodes.RepairZnodes(s.Ctx(), deleteRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)

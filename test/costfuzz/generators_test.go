@@ -305,14 +305,6 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return c
 	},
-	opcode.ImportZnodes: func(g *gen) Command {
-		parents := g.znodes()
-		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {
-			z := ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
-			z.Path = strings.TrimSuffix(parents[i%len(parents)], "/") + "/" + g.name(znode.MaxPathBytes)
-			return z
-		})}
-	},
 }
 
 func (g *gen) member() string { return fmt.Sprint("n", g.at("member", 15)) }

@@ -60,7 +60,6 @@ type Command struct {
 	//	*Command_Grant
 	//	*Command_Revoke
 	//	*Command_AddToken
-	//	*Command_ImportZnodes
 	//	*Command_RepairZnodes
 	//	*Command_MirrorZnodes
 	//	*Command_ReportDamage
@@ -408,15 +407,6 @@ func (x *Command) GetAddToken() *AddTokenRequest {
 	return nil
 }
 
-func (x *Command) GetImportZnodes() *ImportZnodesRequest {
-	if x != nil {
-		if x, ok := x.Command.(*Command_ImportZnodes); ok {
-			return x.ImportZnodes
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetRepairZnodes() *RepairZnodesRequest {
 	if x != nil {
 		if x, ok := x.Command.(*Command_RepairZnodes); ok {
@@ -625,10 +615,6 @@ type Command_AddToken struct {
 	AddToken *AddTokenRequest `protobuf:"bytes,114,opt,name=add_token,json=addToken,proto3,oneof"`
 }
 
-type Command_ImportZnodes struct {
-	ImportZnodes *ImportZnodesRequest `protobuf:"bytes,132,opt,name=import_znodes,json=importZnodes,proto3,oneof"`
-}
-
 type Command_RepairZnodes struct {
 	RepairZnodes *RepairZnodesRequest `protobuf:"bytes,133,opt,name=repair_znodes,json=repairZnodes,proto3,oneof"`
 }
@@ -726,8 +712,6 @@ func (*Command_Grant) isCommand_Command() {}
 func (*Command_Revoke) isCommand_Command() {}
 
 func (*Command_AddToken) isCommand_Command() {}
-
-func (*Command_ImportZnodes) isCommand_Command() {}
 
 func (*Command_RepairZnodes) isCommand_Command() {}
 
@@ -1208,7 +1192,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xb1\x16\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xea\x15\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1249,7 +1233,6 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\x05grant\x18p \x01(\v2\x16.stave.v1.GrantRequestH\x00R\x05grant\x121\n" +
 	"\x06revoke\x18q \x01(\v2\x17.stave.v1.RevokeRequestH\x00R\x06revoke\x128\n" +
 	"\tadd_token\x18r \x01(\v2\x19.stave.v1.AddTokenRequestH\x00R\baddToken\x12E\n" +
-	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodes\x12E\n" +
 	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodes\x12E\n" +
 	"\rmirror_znodes\x18\x86\x01 \x01(\v2\x1d.stave.v1.MirrorZnodesRequestH\x00R\fmirrorZnodes\x12E\n" +
 	"\rreport_damage\x18\x87\x01 \x01(\v2\x1d.stave.v1.ReportDamageRequestH\x00R\freportDamage\x12E\n" +
@@ -1342,20 +1325,19 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*GrantRequest)(nil),              // 35: stave.v1.GrantRequest
 	(*RevokeRequest)(nil),             // 36: stave.v1.RevokeRequest
 	(*AddTokenRequest)(nil),           // 37: stave.v1.AddTokenRequest
-	(*ImportZnodesRequest)(nil),       // 38: stave.v1.ImportZnodesRequest
-	(*RepairZnodesRequest)(nil),       // 39: stave.v1.RepairZnodesRequest
-	(*MirrorZnodesRequest)(nil),       // 40: stave.v1.MirrorZnodesRequest
-	(*ReportDamageRequest)(nil),       // 41: stave.v1.ReportDamageRequest
-	(*ReportSealedRequest)(nil),       // 42: stave.v1.ReportSealedRequest
-	(*ReportServerRequest)(nil),       // 43: stave.v1.ReportServerRequest
-	(*ReportUnassignedRequest)(nil),   // 44: stave.v1.ReportUnassignedRequest
-	(*AckFeedRequest)(nil),            // 45: stave.v1.AckFeedRequest
-	(*ReportRollbackRequest)(nil),     // 46: stave.v1.ReportRollbackRequest
-	(*Result)(nil),                    // 47: stave.v1.Result
-	(*Error)(nil),                     // 48: stave.v1.Error
-	(*ResponseHeader)(nil),            // 49: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 50: stave.v1.ClientRef
-	(*Limits)(nil),                    // 51: stave.v1.Limits
+	(*RepairZnodesRequest)(nil),       // 38: stave.v1.RepairZnodesRequest
+	(*MirrorZnodesRequest)(nil),       // 39: stave.v1.MirrorZnodesRequest
+	(*ReportDamageRequest)(nil),       // 40: stave.v1.ReportDamageRequest
+	(*ReportSealedRequest)(nil),       // 41: stave.v1.ReportSealedRequest
+	(*ReportServerRequest)(nil),       // 42: stave.v1.ReportServerRequest
+	(*ReportUnassignedRequest)(nil),   // 43: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),            // 44: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),     // 45: stave.v1.ReportRollbackRequest
+	(*Result)(nil),                    // 46: stave.v1.Result
+	(*Error)(nil),                     // 47: stave.v1.Error
+	(*ResponseHeader)(nil),            // 48: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 49: stave.v1.ClientRef
+	(*Limits)(nil),                    // 50: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1391,30 +1373,29 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	35, // 30: stave.v1.Command.grant:type_name -> stave.v1.GrantRequest
 	36, // 31: stave.v1.Command.revoke:type_name -> stave.v1.RevokeRequest
 	37, // 32: stave.v1.Command.add_token:type_name -> stave.v1.AddTokenRequest
-	38, // 33: stave.v1.Command.import_znodes:type_name -> stave.v1.ImportZnodesRequest
-	39, // 34: stave.v1.Command.repair_znodes:type_name -> stave.v1.RepairZnodesRequest
-	40, // 35: stave.v1.Command.mirror_znodes:type_name -> stave.v1.MirrorZnodesRequest
-	41, // 36: stave.v1.Command.report_damage:type_name -> stave.v1.ReportDamageRequest
-	42, // 37: stave.v1.Command.report_sealed:type_name -> stave.v1.ReportSealedRequest
-	43, // 38: stave.v1.Command.report_server:type_name -> stave.v1.ReportServerRequest
-	44, // 39: stave.v1.Command.report_unassigned:type_name -> stave.v1.ReportUnassignedRequest
-	45, // 40: stave.v1.Command.ack_feed:type_name -> stave.v1.AckFeedRequest
-	46, // 41: stave.v1.Command.report_rollback:type_name -> stave.v1.ReportRollbackRequest
-	0,  // 42: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 43: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	47, // 44: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	48, // 45: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	49, // 46: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 47: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	50, // 48: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	50, // 49: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	51, // 50: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	50, // 51: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	38, // 33: stave.v1.Command.repair_znodes:type_name -> stave.v1.RepairZnodesRequest
+	39, // 34: stave.v1.Command.mirror_znodes:type_name -> stave.v1.MirrorZnodesRequest
+	40, // 35: stave.v1.Command.report_damage:type_name -> stave.v1.ReportDamageRequest
+	41, // 36: stave.v1.Command.report_sealed:type_name -> stave.v1.ReportSealedRequest
+	42, // 37: stave.v1.Command.report_server:type_name -> stave.v1.ReportServerRequest
+	43, // 38: stave.v1.Command.report_unassigned:type_name -> stave.v1.ReportUnassignedRequest
+	44, // 39: stave.v1.Command.ack_feed:type_name -> stave.v1.AckFeedRequest
+	45, // 40: stave.v1.Command.report_rollback:type_name -> stave.v1.ReportRollbackRequest
+	0,  // 41: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 42: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	46, // 43: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	47, // 44: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	48, // 45: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 46: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	49, // 47: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	49, // 48: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	50, // 49: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	49, // 50: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1466,7 +1447,6 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_Grant)(nil),
 		(*Command_Revoke)(nil),
 		(*Command_AddToken)(nil),
-		(*Command_ImportZnodes)(nil),
 		(*Command_RepairZnodes)(nil),
 		(*Command_MirrorZnodes)(nil),
 		(*Command_ReportDamage)(nil),

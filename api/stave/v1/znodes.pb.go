@@ -853,13 +853,10 @@ type ImportedZnode struct {
 	AclVersion   int32       `protobuf:"varint,12,opt,name=acl_version,json=aclVersion,proto3" json:"acl_version,omitempty"`
 	// sequence is the suffix of the next sequential child: (child_version + children) / 2.
 	Sequence int32 `protobuf:"varint,13,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// If new_child is true, the parent's sequence is incremented. Set it unless the parent's imported
-	// sequence already counts this znode.
-	NewChild bool `protobuf:"varint,14,opt,name=new_child,json=newChild,proto3" json:"new_child,omitempty"`
-	// At most one of these fields is set. Only MirrorZnodes accepts them.
-	Container      bool   `protobuf:"varint,15,opt,name=container,proto3" json:"container,omitempty"`
-	TtlMs          int64  `protobuf:"varint,16,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	EphemeralOwner uint64 `protobuf:"varint,17,opt,name=ephemeral_owner,json=ephemeralOwner,proto3" json:"ephemeral_owner,omitempty"`
+	// At most one of these fields is set.
+	Container      bool   `protobuf:"varint,14,opt,name=container,proto3" json:"container,omitempty"`
+	TtlMs          int64  `protobuf:"varint,15,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	EphemeralOwner uint64 `protobuf:"varint,16,opt,name=ephemeral_owner,json=ephemeralOwner,proto3" json:"ephemeral_owner,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -985,13 +982,6 @@ func (x *ImportedZnode) GetSequence() int32 {
 	return 0
 }
 
-func (x *ImportedZnode) GetNewChild() bool {
-	if x != nil {
-		return x.NewChild
-	}
-	return false
-}
-
 func (x *ImportedZnode) GetContainer() bool {
 	if x != nil {
 		return x.Container
@@ -1013,69 +1003,6 @@ func (x *ImportedZnode) GetEphemeralOwner() uint64 {
 	return 0
 }
 
-// ImportZnodesRequest adds up to 4,096 znodes. A parent must precede its children.
-type ImportZnodesRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	Znodes []*ImportedZnode       `protobuf:"bytes,2,rep,name=znodes,proto3" json:"znodes,omitempty"`
-	// zxid is the highest zxid in the source ensemble. All later changes get a zxid that is higher
-	// than both this value and the zxids of the imported znodes.
-	Zxid          int64 `protobuf:"varint,3,opt,name=zxid,proto3" json:"zxid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ImportZnodesRequest) Reset() {
-	*x = ImportZnodesRequest{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ImportZnodesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ImportZnodesRequest) ProtoMessage() {}
-
-func (x *ImportZnodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ImportZnodesRequest.ProtoReflect.Descriptor instead.
-func (*ImportZnodesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *ImportZnodesRequest) GetClient() *ClientRef {
-	if x != nil {
-		return x.Client
-	}
-	return nil
-}
-
-func (x *ImportZnodesRequest) GetZnodes() []*ImportedZnode {
-	if x != nil {
-		return x.Znodes
-	}
-	return nil
-}
-
-func (x *ImportZnodesRequest) GetZxid() int64 {
-	if x != nil {
-		return x.Zxid
-	}
-	return 0
-}
-
 // ZnodeOp is one operation on a znode.
 type ZnodeOp struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1093,7 +1020,7 @@ type ZnodeOp struct {
 
 func (x *ZnodeOp) Reset() {
 	*x = ZnodeOp{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[9]
+	mi := &file_stave_v1_znodes_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1032,7 @@ func (x *ZnodeOp) String() string {
 func (*ZnodeOp) ProtoMessage() {}
 
 func (x *ZnodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[9]
+	mi := &file_stave_v1_znodes_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1045,7 @@ func (x *ZnodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZnodeOp.ProtoReflect.Descriptor instead.
 func (*ZnodeOp) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ZnodeOp) GetType() ZnodeOpType {
@@ -1176,7 +1103,7 @@ type RepairZnodesRequest struct {
 
 func (x *RepairZnodesRequest) Reset() {
 	*x = RepairZnodesRequest{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[10]
+	mi := &file_stave_v1_znodes_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1115,7 @@ func (x *RepairZnodesRequest) String() string {
 func (*RepairZnodesRequest) ProtoMessage() {}
 
 func (x *RepairZnodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[10]
+	mi := &file_stave_v1_znodes_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1128,7 @@ func (x *RepairZnodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairZnodesRequest.ProtoReflect.Descriptor instead.
 func (*RepairZnodesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RepairZnodesRequest) GetClient() *ClientRef {
@@ -1238,7 +1165,7 @@ type ImportedSession struct {
 
 func (x *ImportedSession) Reset() {
 	*x = ImportedSession{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[11]
+	mi := &file_stave_v1_znodes_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1177,7 @@ func (x *ImportedSession) String() string {
 func (*ImportedSession) ProtoMessage() {}
 
 func (x *ImportedSession) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[11]
+	mi := &file_stave_v1_znodes_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1190,7 @@ func (x *ImportedSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedSession.ProtoReflect.Descriptor instead.
 func (*ImportedSession) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ImportedSession) GetSessionId() uint64 {
@@ -1312,7 +1239,7 @@ type MirrorZnodesRequest struct {
 
 func (x *MirrorZnodesRequest) Reset() {
 	*x = MirrorZnodesRequest{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[12]
+	mi := &file_stave_v1_znodes_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1324,7 +1251,7 @@ func (x *MirrorZnodesRequest) String() string {
 func (*MirrorZnodesRequest) ProtoMessage() {}
 
 func (x *MirrorZnodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[12]
+	mi := &file_stave_v1_znodes_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1337,7 +1264,7 @@ func (x *MirrorZnodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorZnodesRequest.ProtoReflect.Descriptor instead.
 func (*MirrorZnodesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MirrorZnodesRequest) GetClient() *ClientRef {
@@ -1420,7 +1347,7 @@ type GetZnodeImportRequest struct {
 
 func (x *GetZnodeImportRequest) Reset() {
 	*x = GetZnodeImportRequest{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[13]
+	mi := &file_stave_v1_znodes_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1359,7 @@ func (x *GetZnodeImportRequest) String() string {
 func (*GetZnodeImportRequest) ProtoMessage() {}
 
 func (x *GetZnodeImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[13]
+	mi := &file_stave_v1_znodes_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1372,7 @@ func (x *GetZnodeImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetZnodeImportRequest.ProtoReflect.Descriptor instead.
 func (*GetZnodeImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetZnodeImportRequest) GetConsistency() *Consistency {
@@ -1470,7 +1397,7 @@ type GetZnodeImportResponse struct {
 
 func (x *GetZnodeImportResponse) Reset() {
 	*x = GetZnodeImportResponse{}
-	mi := &file_stave_v1_znodes_proto_msgTypes[14]
+	mi := &file_stave_v1_znodes_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1409,7 @@ func (x *GetZnodeImportResponse) String() string {
 func (*GetZnodeImportResponse) ProtoMessage() {}
 
 func (x *GetZnodeImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_znodes_proto_msgTypes[14]
+	mi := &file_stave_v1_znodes_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1422,7 @@ func (x *GetZnodeImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetZnodeImportResponse.ProtoReflect.Descriptor instead.
 func (*GetZnodeImportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetZnodeImportResponse) GetHeader() *ResponseHeader {
@@ -1591,7 +1518,7 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x12ListZnodesResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12'\n" +
 	"\x06znodes\x18\x02 \x03(\v2\x0f.stave.v1.ZnodeR\x06znodes\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xf2\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xd5\x03\n" +
 	"\rImportedZnode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
@@ -1607,15 +1534,10 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\aversion\x18\v \x01(\x05R\aversion\x12\x1f\n" +
 	"\vacl_version\x18\f \x01(\x05R\n" +
 	"aclVersion\x12\x1a\n" +
-	"\bsequence\x18\r \x01(\x05R\bsequence\x12\x1b\n" +
-	"\tnew_child\x18\x0e \x01(\bR\bnewChild\x12\x1c\n" +
-	"\tcontainer\x18\x0f \x01(\bR\tcontainer\x12\x15\n" +
-	"\x06ttl_ms\x18\x10 \x01(\x03R\x05ttlMs\x12'\n" +
-	"\x0fephemeral_owner\x18\x11 \x01(\x04R\x0eephemeralOwner\"\x87\x01\n" +
-	"\x13ImportZnodesRequest\x12+\n" +
-	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12/\n" +
-	"\x06znodes\x18\x02 \x03(\v2\x17.stave.v1.ImportedZnodeR\x06znodes\x12\x12\n" +
-	"\x04zxid\x18\x03 \x01(\x03R\x04zxid\"\xe4\x01\n" +
+	"\bsequence\x18\r \x01(\x05R\bsequence\x12\x1c\n" +
+	"\tcontainer\x18\x0e \x01(\bR\tcontainer\x12\x15\n" +
+	"\x06ttl_ms\x18\x0f \x01(\x03R\x05ttlMs\x12'\n" +
+	"\x0fephemeral_owner\x18\x10 \x01(\x04R\x0eephemeralOwner\"\xe4\x01\n" +
 	"\aZnodeOp\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.stave.v1.ZnodeOpTypeR\x04type\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x12\n" +
@@ -1682,13 +1604,12 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x16IMPORT_PHASE_MIRRORING\x10\x01\x12\x18\n" +
 	"\x14IMPORT_PHASE_STOPPED\x10\x02\x12\x19\n" +
 	"\x15IMPORT_PHASE_FINISHED\x10\x03\x12\x1a\n" +
-	"\x16IMPORT_PHASE_REVOCABLE\x10\x042\xdf\x04\n" +
+	"\x16IMPORT_PHASE_REVOCABLE\x10\x042\xf9\x03\n" +
 	"\x06Znodes\x12T\n" +
 	"\bGetZnode\x12\x19.stave.v1.GetZnodeRequest\x1a\x1a.stave.v1.GetZnodeResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/znode\x12]\n" +
 	"\n" +
 	"ListZnodes\x12\x1b.stave.v1.ListZnodesRequest\x1a\x1c.stave.v1.ListZnodesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/znodes0\x01\x12d\n" +
-	"\fImportZnodes\x12\x1d.stave.v1.ImportZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:import\x12d\n" +
 	"\fRepairZnodes\x12\x1d.stave.v1.RepairZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:repair\x12d\n" +
 	"\fMirrorZnodes\x12\x1d.stave.v1.MirrorZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:mirror\x12n\n" +
 	"\x0eGetZnodeImport\x12\x1f.stave.v1.GetZnodeImportRequest\x1a .stave.v1.GetZnodeImportResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/znodes/importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
@@ -1706,7 +1627,7 @@ func file_stave_v1_znodes_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_znodes_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_stave_v1_znodes_proto_goTypes = []any{
 	(ZnodeMode)(0),                 // 0: stave.v1.ZnodeMode
 	(ZnodeOpType)(0),               // 1: stave.v1.ZnodeOpType
@@ -1720,59 +1641,54 @@ var file_stave_v1_znodes_proto_goTypes = []any{
 	(*ListZnodesRequest)(nil),      // 9: stave.v1.ListZnodesRequest
 	(*ListZnodesResponse)(nil),     // 10: stave.v1.ListZnodesResponse
 	(*ImportedZnode)(nil),          // 11: stave.v1.ImportedZnode
-	(*ImportZnodesRequest)(nil),    // 12: stave.v1.ImportZnodesRequest
-	(*ZnodeOp)(nil),                // 13: stave.v1.ZnodeOp
-	(*RepairZnodesRequest)(nil),    // 14: stave.v1.RepairZnodesRequest
-	(*ImportedSession)(nil),        // 15: stave.v1.ImportedSession
-	(*MirrorZnodesRequest)(nil),    // 16: stave.v1.MirrorZnodesRequest
-	(*GetZnodeImportRequest)(nil),  // 17: stave.v1.GetZnodeImportRequest
-	(*GetZnodeImportResponse)(nil), // 18: stave.v1.GetZnodeImportResponse
-	(*Consistency)(nil),            // 19: stave.v1.Consistency
-	(*ResponseHeader)(nil),         // 20: stave.v1.ResponseHeader
-	(*ClientRef)(nil),              // 21: stave.v1.ClientRef
-	(*WriteResponse)(nil),          // 22: stave.v1.WriteResponse
+	(*ZnodeOp)(nil),                // 12: stave.v1.ZnodeOp
+	(*RepairZnodesRequest)(nil),    // 13: stave.v1.RepairZnodesRequest
+	(*ImportedSession)(nil),        // 14: stave.v1.ImportedSession
+	(*MirrorZnodesRequest)(nil),    // 15: stave.v1.MirrorZnodesRequest
+	(*GetZnodeImportRequest)(nil),  // 16: stave.v1.GetZnodeImportRequest
+	(*GetZnodeImportResponse)(nil), // 17: stave.v1.GetZnodeImportResponse
+	(*Consistency)(nil),            // 18: stave.v1.Consistency
+	(*ResponseHeader)(nil),         // 19: stave.v1.ResponseHeader
+	(*ClientRef)(nil),              // 20: stave.v1.ClientRef
+	(*WriteResponse)(nil),          // 21: stave.v1.WriteResponse
 }
 var file_stave_v1_znodes_proto_depIdxs = []int32{
 	5,  // 0: stave.v1.Znode.stat:type_name -> stave.v1.ZnodeStat
 	4,  // 1: stave.v1.Znode.acl:type_name -> stave.v1.ZnodeACL
 	0,  // 2: stave.v1.Znode.mode:type_name -> stave.v1.ZnodeMode
-	19, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
-	20, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
+	18, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
+	19, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
 	6,  // 5: stave.v1.GetZnodeResponse.znode:type_name -> stave.v1.Znode
-	19, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
-	20, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
+	18, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
+	19, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
 	6,  // 8: stave.v1.ListZnodesResponse.znodes:type_name -> stave.v1.Znode
 	4,  // 9: stave.v1.ImportedZnode.acl:type_name -> stave.v1.ZnodeACL
-	21, // 10: stave.v1.ImportZnodesRequest.client:type_name -> stave.v1.ClientRef
-	11, // 11: stave.v1.ImportZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
-	1,  // 12: stave.v1.ZnodeOp.type:type_name -> stave.v1.ZnodeOpType
-	4,  // 13: stave.v1.ZnodeOp.acl:type_name -> stave.v1.ZnodeACL
-	21, // 14: stave.v1.RepairZnodesRequest.client:type_name -> stave.v1.ClientRef
-	13, // 15: stave.v1.RepairZnodesRequest.ops:type_name -> stave.v1.ZnodeOp
-	21, // 16: stave.v1.MirrorZnodesRequest.client:type_name -> stave.v1.ClientRef
-	2,  // 17: stave.v1.MirrorZnodesRequest.step:type_name -> stave.v1.ImportStep
-	15, // 18: stave.v1.MirrorZnodesRequest.sessions:type_name -> stave.v1.ImportedSession
-	11, // 19: stave.v1.MirrorZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
-	19, // 20: stave.v1.GetZnodeImportRequest.consistency:type_name -> stave.v1.Consistency
-	20, // 21: stave.v1.GetZnodeImportResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 22: stave.v1.GetZnodeImportResponse.phase:type_name -> stave.v1.ImportPhase
-	7,  // 23: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
-	9,  // 24: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
-	12, // 25: stave.v1.Znodes.ImportZnodes:input_type -> stave.v1.ImportZnodesRequest
-	14, // 26: stave.v1.Znodes.RepairZnodes:input_type -> stave.v1.RepairZnodesRequest
-	16, // 27: stave.v1.Znodes.MirrorZnodes:input_type -> stave.v1.MirrorZnodesRequest
-	17, // 28: stave.v1.Znodes.GetZnodeImport:input_type -> stave.v1.GetZnodeImportRequest
-	8,  // 29: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
-	10, // 30: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
-	22, // 31: stave.v1.Znodes.ImportZnodes:output_type -> stave.v1.WriteResponse
-	22, // 32: stave.v1.Znodes.RepairZnodes:output_type -> stave.v1.WriteResponse
-	22, // 33: stave.v1.Znodes.MirrorZnodes:output_type -> stave.v1.WriteResponse
-	18, // 34: stave.v1.Znodes.GetZnodeImport:output_type -> stave.v1.GetZnodeImportResponse
-	29, // [29:35] is the sub-list for method output_type
-	23, // [23:29] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	1,  // 10: stave.v1.ZnodeOp.type:type_name -> stave.v1.ZnodeOpType
+	4,  // 11: stave.v1.ZnodeOp.acl:type_name -> stave.v1.ZnodeACL
+	20, // 12: stave.v1.RepairZnodesRequest.client:type_name -> stave.v1.ClientRef
+	12, // 13: stave.v1.RepairZnodesRequest.ops:type_name -> stave.v1.ZnodeOp
+	20, // 14: stave.v1.MirrorZnodesRequest.client:type_name -> stave.v1.ClientRef
+	2,  // 15: stave.v1.MirrorZnodesRequest.step:type_name -> stave.v1.ImportStep
+	14, // 16: stave.v1.MirrorZnodesRequest.sessions:type_name -> stave.v1.ImportedSession
+	11, // 17: stave.v1.MirrorZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
+	18, // 18: stave.v1.GetZnodeImportRequest.consistency:type_name -> stave.v1.Consistency
+	19, // 19: stave.v1.GetZnodeImportResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 20: stave.v1.GetZnodeImportResponse.phase:type_name -> stave.v1.ImportPhase
+	7,  // 21: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
+	9,  // 22: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
+	13, // 23: stave.v1.Znodes.RepairZnodes:input_type -> stave.v1.RepairZnodesRequest
+	15, // 24: stave.v1.Znodes.MirrorZnodes:input_type -> stave.v1.MirrorZnodesRequest
+	16, // 25: stave.v1.Znodes.GetZnodeImport:input_type -> stave.v1.GetZnodeImportRequest
+	8,  // 26: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
+	10, // 27: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
+	21, // 28: stave.v1.Znodes.RepairZnodes:output_type -> stave.v1.WriteResponse
+	21, // 29: stave.v1.Znodes.MirrorZnodes:output_type -> stave.v1.WriteResponse
+	17, // 30: stave.v1.Znodes.GetZnodeImport:output_type -> stave.v1.GetZnodeImportResponse
+	26, // [26:31] is the sub-list for method output_type
+	21, // [21:26] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_znodes_proto_init() }
@@ -1783,14 +1699,14 @@ func file_stave_v1_znodes_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_znodes_proto_msgTypes[3].OneofWrappers = []any{}
-	file_stave_v1_znodes_proto_msgTypes[9].OneofWrappers = []any{}
+	file_stave_v1_znodes_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_znodes_proto_rawDesc), len(file_stave_v1_znodes_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   15,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,7 +21,6 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Znodes_GetZnode_FullMethodName       = "/stave.v1.Znodes/GetZnode"
 	Znodes_ListZnodes_FullMethodName     = "/stave.v1.Znodes/ListZnodes"
-	Znodes_ImportZnodes_FullMethodName   = "/stave.v1.Znodes/ImportZnodes"
 	Znodes_RepairZnodes_FullMethodName   = "/stave.v1.Znodes/RepairZnodes"
 	Znodes_MirrorZnodes_FullMethodName   = "/stave.v1.Znodes/MirrorZnodes"
 	Znodes_GetZnodeImport_FullMethodName = "/stave.v1.Znodes/GetZnodeImport"
@@ -39,16 +38,11 @@ type ZnodesClient interface {
 	// ListZnodes streams the children or all descendants of a znode at a single revision. They are
 	// ordered by depth and then by path. Errors: ZNODE_NOT_EXIST.
 	ListZnodes(ctx context.Context, in *ListZnodesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListZnodesResponse], error)
-	// ImportZnodes atomically adds persistent znodes, and preserves the versions, times and zxids
-	// that they had in ZooKeeper. A znode is skipped if an identical znode already exists. Errors:
-	// ZNODE_CONFLICT (a ZooKeeper session is open, or a different znode has the same path),
-	// ZNODE_NOT_EXIST (a parent is missing), INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
-	ImportZnodes(ctx context.Context, in *ImportZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// RepairZnodes atomically changes znodes, and triggers watches. After an error, row is the position
 	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
 	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	RepairZnodes(ctx context.Context, in *RepairZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// MirrorZnodes is one step of importing a whole ZooKeeper ensemble with its sessions. From the first step
+	// MirrorZnodes is one step of importing the znodes and sessions of a ZooKeeper ensemble. From the first step
 	// until the last, the ZooKeeper ports close all connections, and nothing expires. Errors: VERSION_CONFLICT
 	// (the token is outdated), ZNODE_CONFLICT, ZNODE_NOT_EXIST, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	MirrorZnodes(ctx context.Context, in *MirrorZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
@@ -93,16 +87,6 @@ func (c *znodesClient) ListZnodes(ctx context.Context, in *ListZnodesRequest, op
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Znodes_ListZnodesClient = grpc.ServerStreamingClient[ListZnodesResponse]
 
-func (c *znodesClient) ImportZnodes(ctx context.Context, in *ImportZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(WriteResponse)
-	err := c.cc.Invoke(ctx, Znodes_ImportZnodes_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *znodesClient) RepairZnodes(ctx context.Context, in *RepairZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
@@ -145,16 +129,11 @@ type ZnodesServer interface {
 	// ListZnodes streams the children or all descendants of a znode at a single revision. They are
 	// ordered by depth and then by path. Errors: ZNODE_NOT_EXIST.
 	ListZnodes(*ListZnodesRequest, grpc.ServerStreamingServer[ListZnodesResponse]) error
-	// ImportZnodes atomically adds persistent znodes, and preserves the versions, times and zxids
-	// that they had in ZooKeeper. A znode is skipped if an identical znode already exists. Errors:
-	// ZNODE_CONFLICT (a ZooKeeper session is open, or a different znode has the same path),
-	// ZNODE_NOT_EXIST (a parent is missing), INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
-	ImportZnodes(context.Context, *ImportZnodesRequest) (*WriteResponse, error)
 	// RepairZnodes atomically changes znodes, and triggers watches. After an error, row is the position
 	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
 	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error)
-	// MirrorZnodes is one step of importing a whole ZooKeeper ensemble with its sessions. From the first step
+	// MirrorZnodes is one step of importing the znodes and sessions of a ZooKeeper ensemble. From the first step
 	// until the last, the ZooKeeper ports close all connections, and nothing expires. Errors: VERSION_CONFLICT
 	// (the token is outdated), ZNODE_CONFLICT, ZNODE_NOT_EXIST, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	MirrorZnodes(context.Context, *MirrorZnodesRequest) (*WriteResponse, error)
@@ -175,9 +154,6 @@ func (UnimplementedZnodesServer) GetZnode(context.Context, *GetZnodeRequest) (*G
 }
 func (UnimplementedZnodesServer) ListZnodes(*ListZnodesRequest, grpc.ServerStreamingServer[ListZnodesResponse]) error {
 	return status.Error(codes.Unimplemented, "method ListZnodes not implemented")
-}
-func (UnimplementedZnodesServer) ImportZnodes(context.Context, *ImportZnodesRequest) (*WriteResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ImportZnodes not implemented")
 }
 func (UnimplementedZnodesServer) RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RepairZnodes not implemented")
@@ -237,24 +213,6 @@ func _Znodes_ListZnodes_Handler(srv interface{}, stream grpc.ServerStream) error
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Znodes_ListZnodesServer = grpc.ServerStreamingServer[ListZnodesResponse]
-
-func _Znodes_ImportZnodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ImportZnodesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ZnodesServer).ImportZnodes(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Znodes_ImportZnodes_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ZnodesServer).ImportZnodes(ctx, req.(*ImportZnodesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
 
 func _Znodes_RepairZnodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RepairZnodesRequest)
@@ -320,10 +278,6 @@ var Znodes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetZnode",
 			Handler:    _Znodes_GetZnode_Handler,
-		},
-		{
-			MethodName: "ImportZnodes",
-			Handler:    _Znodes_ImportZnodes_Handler,
 		},
 		{
 			MethodName: "RepairZnodes",

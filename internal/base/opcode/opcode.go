@@ -60,7 +60,6 @@ const (
 	WriteZnodes         = 129
 	WriteZnodesPart     = 130
 	ExpireZnodes        = 131
-	ImportZnodes        = 132
 	RepairZnodes        = 133
 	MirrorZnodes        = 134
 	ReportDamage        = 135

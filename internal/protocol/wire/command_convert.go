@@ -6,7 +6,6 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/znode"
 )
 
 // Every command that clients can send has one case in commandFromProto and one in commandToProto.
@@ -219,11 +218,6 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return c, nil
 	case *pb.AddTokenRequest:
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
-	case *pb.ImportZnodesRequest:
-		return catalog.ImportZnodes{
-			Zxid:   znode.Zxid(r.GetZxid()),
-			Znodes: convertEach(r.GetZnodes(), importedZnodeFromProto),
-		}, nil
 	case *pb.MirrorZnodesRequest:
 		return mirrorFromProto(r), nil
 	case *pb.RepairZnodesRequest:
@@ -402,8 +396,6 @@ func commandToProto(cmd catalog.Command) Request {
 		return r
 	case catalog.AddToken:
 		return &pb.AddTokenRequest{Principal: c.Principal, Hash: c.Hash, TtlMs: int64(c.TTL)}
-	case catalog.ImportZnodes:
-		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: convertEach(c.Znodes, importedZnodeToProto)}
 	case catalog.MirrorZnodes:
 		return mirrorToProto(c)
 	case catalog.RepairZnodes:

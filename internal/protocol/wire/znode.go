@@ -32,7 +32,7 @@ func importedZnodeFromProto(p *pb.ImportedZnode) catalog.ImportedZnode {
 		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: znode.Zxid(p.GetCzxid()), Mzxid: znode.Zxid(p.GetMzxid()),
 		Pzxid: znode.Zxid(p.GetPzxid()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), Version: p.GetVersion(), ACLVersion: p.GetAclVersion(),
-		Sequence: p.GetSequence(), NewChild: p.GetNewChild(), Container: p.GetContainer(),
+		Sequence: p.GetSequence(), Container: p.GetContainer(),
 		TTL: catalog.Millis(p.GetTtlMs()), Owner: catalog.ClientID(p.GetEphemeralOwner()),
 	}
 }
@@ -52,7 +52,6 @@ func importedZnodeToProto(z catalog.ImportedZnode) *pb.ImportedZnode {
 		Version:        z.Version,
 		AclVersion:     z.ACLVersion,
 		Sequence:       z.Sequence,
-		NewChild:       z.NewChild,
 		Container:      z.Container,
 		TtlMs:          int64(z.TTL),
 		EphemeralOwner: uint64(z.Owner),

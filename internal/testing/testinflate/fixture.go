@@ -237,7 +237,6 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.Grant{Principal: Principal, Permission: permission},
 		catalog.Revoke{Principal: Principal, TokenID: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
-		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
 		catalog.MirrorZnodes{
 			Step: znode.StepWrite, Token: 1, Source: "source", Deletes: []string{"/a1"}, Closed: []catalog.ClientID{8},
 			Sessions: []znode.ImportedSession{{ID: 7, TTL: 5000, PasswordHash: make([]byte, 32)}},

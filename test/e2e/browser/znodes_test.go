@@ -7,18 +7,30 @@ import (
 	"time"
 )
 
-// importZnode imports a znode with the open ACL, after applying the given fields.
-func (c *cluster) importZnode(path string, fields object) {
-	c.t.Helper()
+// importedZnode returns a znode with the open ACL, after applying the given fields.
+func importedZnode(path string, fields object) object {
 	now := time.Now().UnixMilli()
 	znode := object{
-		"path": path, "acl": []object{{"scheme": "world", "id": "anyone", "permissions": 31}}, "new_child": true,
+		"path": path, "acl": []object{{"scheme": "world", "id": "anyone", "permissions": 31}},
 		"czxid": 0x300000001, "mzxid": 0x30000002a, "pzxid": 0x300000001, "create_time_ms": now, "update_time_ms": now,
 	}
 	for name, value := range fields {
 		znode[name] = value
 	}
-	c.do("POST", "/v1/znodes:import", object{"znodes": []object{znode}}, nil)
+	return znode
+}
+
+// importZnodes executes all steps of an import.
+func (c *cluster) importZnodes(znodes []object) {
+	c.t.Helper()
+	const mirror = "/v1/znodes:mirror"
+	c.do("POST", mirror, object{"step": "IMPORT_STEP_CLAIM", "token": 1}, nil)
+	c.do("POST", mirror, object{"step": "IMPORT_STEP_WRITE", "token": 1, "znodes": znodes}, nil)
+
+	var written struct{ Digest string }
+	c.do("GET", "/v1/znodes/import", nil, &written)
+	c.do("POST", mirror, object{"step": "IMPORT_STEP_STOP", "token": 2, "digest": written.Digest}, nil)
+	c.do("POST", mirror, object{"step": "IMPORT_STEP_FINISH", "token": 3}, nil)
 }
 
 func TestConsole_Znodes(t *testing.T) {
@@ -27,8 +39,10 @@ func TestConsole_Znodes(t *testing.T) {
 	p.awaitText("main", "There are no znodes yet")
 
 	const markup = "<img src=x onerror=document.title=1> 100%?#" // must be shown as text, and escaped in links
-	c.importZnode("/fluss", nil)
-	c.importZnode("/fluss/tables", object{"version": 7, "data": []byte(`{"version":1,"owner":"shop"}`), "acl": []object{
+	var znodes []object
+	add := func(path string, fields object) { znodes = append(znodes, importedZnode(path, fields)) }
+	add("/fluss", object{"sequence": 4})
+	add("/fluss/tables", object{"version": 7, "sequence": 205, "data": []byte(`{"version":1,"owner":"shop"}`), "acl": []object{
 		{
 			"scheme":      "digest",
 			"id":          "fluss:c2VjcmV0",
@@ -38,12 +52,13 @@ func TestConsole_Znodes(t *testing.T) {
 	}})
 
 	for i := range 205 {
-		c.importZnode(fmt.Sprintf("/fluss/tables/t%03d", i), object{"null_data": true})
+		add(fmt.Sprintf("/fluss/tables/t%03d", i), object{"null_data": true})
 	}
 
-	c.importZnode("/fluss/"+markup, object{"data": []byte(markup)})
-	c.importZnode("/fluss/binary", object{"data": []byte{0, 1, 0xfe}})
-	c.importZnode("/fluss/large", object{"data": []byte(strings.Repeat("€", 10_000))})
+	add("/fluss/"+markup, object{"data": []byte(markup)})
+	add("/fluss/binary", object{"data": []byte{0, 1, 0xfe}})
+	add("/fluss/large", object{"data": []byte(strings.Repeat("€", 10_000))})
+	c.importZnodes(znodes)
 
 	p.click(".toolbar button")
 	p.awaitText("main", "fluss", "zookeeper")

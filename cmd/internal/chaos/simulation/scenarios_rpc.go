@@ -129,9 +129,7 @@ func useZnodeRPCs(u *user) {
 	u.rpc(&pb.RepairZnodesRequest{Ops: []*pb.ZnodeOp{create}})
 	u.rpcInAnyOrder(&pb.GetZnodeRequest{Path: path}, &pb.ListZnodesRequest{Path: "/"}, &pb.GetZnodeImportRequest{})
 
-	// Neither kind of import may touch a tree that is in use.
-	different := &pb.ImportedZnode{Path: path, Data: []byte("different"), Acl: openACL()}
-	u.rpcRejected(&pb.ImportZnodesRequest{Znodes: []*pb.ImportedZnode{different}}, catalog.ErrZnodeConflict)
+	// An import may not touch a tree that is in use.
 	mirror := &pb.MirrorZnodesRequest{Step: pb.ImportStep_IMPORT_STEP_WRITE, Token: 1, Deletes: []string{path}}
 	u.rpcRejected(mirror, catalog.ErrVersionConflict)
 

@@ -94,33 +94,6 @@ func request_Znodes_ListZnodes_0(ctx context.Context, marshaler runtime.Marshale
 	return stream, metadata, nil
 }
 
-func request_Znodes_ImportZnodes_0(ctx context.Context, marshaler runtime.Marshaler, client extStavev1.ZnodesClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
-	var (
-		protoReq extStavev1.ImportZnodesRequest
-		metadata runtime.ServerMetadata
-	)
-	if err := marshaler.NewDecoder(req.Body).Decode(&protoReq); err != nil && !errors.Is(err, io.EOF) {
-		return nil, metadata, status.Errorf(codes.InvalidArgument, "%v", err)
-	}
-	if req.Body != nil {
-		_, _ = io.Copy(io.Discard, req.Body)
-	}
-	msg, err := client.ImportZnodes(ctx, &protoReq, grpc.Header(&metadata.HeaderMD), grpc.Trailer(&metadata.TrailerMD))
-	return msg, metadata, err
-}
-
-func local_request_Znodes_ImportZnodes_0(ctx context.Context, marshaler runtime.Marshaler, server extStavev1.ZnodesServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
-	var (
-		protoReq extStavev1.ImportZnodesRequest
-		metadata runtime.ServerMetadata
-	)
-	if err := marshaler.NewDecoder(req.Body).Decode(&protoReq); err != nil && !errors.Is(err, io.EOF) {
-		return nil, metadata, status.Errorf(codes.InvalidArgument, "%v", err)
-	}
-	msg, err := server.ImportZnodes(ctx, &protoReq)
-	return msg, metadata, err
-}
-
 func request_Znodes_RepairZnodes_0(ctx context.Context, marshaler runtime.Marshaler, client extStavev1.ZnodesClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
 		protoReq extStavev1.RepairZnodesRequest
@@ -242,26 +215,6 @@ func RegisterZnodesHandlerServer(ctx context.Context, mux *runtime.ServeMux, ser
 		_, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
 		runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 		return
-	})
-	mux.Handle(http.MethodPost, pattern_Znodes_ImportZnodes_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
-		ctx, cancel := context.WithCancel(req.Context())
-		defer cancel()
-		var stream runtime.ServerTransportStream
-		ctx = grpc.NewContextWithServerTransportStream(ctx, &stream)
-		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/stave.v1.Znodes/ImportZnodes", runtime.WithHTTPPathPattern("/v1/znodes:import"))
-		if err != nil {
-			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
-			return
-		}
-		resp, md, err := local_request_Znodes_ImportZnodes_0(annotatedContext, inboundMarshaler, server, req, pathParams)
-		md.HeaderMD, md.TrailerMD = metadata.Join(md.HeaderMD, stream.Header()), metadata.Join(md.TrailerMD, stream.Trailer())
-		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
-		if err != nil {
-			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
-			return
-		}
-		forward_Znodes_ImportZnodes_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	mux.Handle(http.MethodPost, pattern_Znodes_RepairZnodes_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
@@ -397,23 +350,6 @@ func RegisterZnodesHandlerClient(ctx context.Context, mux *runtime.ServeMux, cli
 		}
 		forward_Znodes_ListZnodes_0(annotatedContext, mux, outboundMarshaler, w, req, func() (proto.Message, error) { return resp.Recv() }, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodPost, pattern_Znodes_ImportZnodes_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
-		ctx, cancel := context.WithCancel(req.Context())
-		defer cancel()
-		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/stave.v1.Znodes/ImportZnodes", runtime.WithHTTPPathPattern("/v1/znodes:import"))
-		if err != nil {
-			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
-			return
-		}
-		resp, md, err := request_Znodes_ImportZnodes_0(annotatedContext, inboundMarshaler, client, req, pathParams)
-		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
-		if err != nil {
-			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
-			return
-		}
-		forward_Znodes_ImportZnodes_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
-	})
 	mux.Handle(http.MethodPost, pattern_Znodes_RepairZnodes_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
@@ -471,7 +407,6 @@ func RegisterZnodesHandlerClient(ctx context.Context, mux *runtime.ServeMux, cli
 var (
 	pattern_Znodes_GetZnode_0       = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "znode"}, ""))
 	pattern_Znodes_ListZnodes_0     = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "znodes"}, ""))
-	pattern_Znodes_ImportZnodes_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "znodes"}, "import"))
 	pattern_Znodes_RepairZnodes_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "znodes"}, "repair"))
 	pattern_Znodes_MirrorZnodes_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "znodes"}, "mirror"))
 	pattern_Znodes_GetZnodeImport_0 = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1, 2, 2}, []string{"v1", "znodes", "import"}, ""))
@@ -480,7 +415,6 @@ var (
 var (
 	forward_Znodes_GetZnode_0       = runtime.ForwardResponseMessage
 	forward_Znodes_ListZnodes_0     = runtime.ForwardResponseStream
-	forward_Znodes_ImportZnodes_0   = runtime.ForwardResponseMessage
 	forward_Znodes_RepairZnodes_0   = runtime.ForwardResponseMessage
 	forward_Znodes_MirrorZnodes_0   = runtime.ForwardResponseMessage
 	forward_Znodes_GetZnodeImport_0 = runtime.ForwardResponseMessage

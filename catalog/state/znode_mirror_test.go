@@ -34,8 +34,15 @@ func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.
 	return z
 }
 
-func importOf(znodes ...catalog.ImportedZnode) catalog.ImportZnodes {
-	return catalog.ImportZnodes{Znodes: znodes}
+// claimed returns a history in which an import has just started.
+func claimed(t *testing.T) *history {
+	h := newHistory(t)
+	h.must(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 100})
+	return h
+}
+
+func (h *history) importOf(znodes ...catalog.ImportedZnode) catalog.MirrorZnodes {
+	return h.mirror(znode.StepWrite, catalog.MirrorZnodes{Znodes: znodes})
 }
 
 func (h *history) existingZnode(path string) *Znode {
@@ -47,12 +54,12 @@ func (h *history) existingZnode(path string) *Znode {
 	return z
 }
 
-func TestImportZnodes_PreservesMetadata(t *testing.T) {
-	h := newHistory(t)
+func TestMirrorZnodes_PreservesMetadata(t *testing.T) {
+	h := claimed(t)
 	secret := []znode.ACL{
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
 	}
-	cmd := importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
+	cmd := h.importOf(importedZnode("/a"),
 		importedZnode("/a/null", func(z *catalog.ImportedZnode) {
 			z.Data = nil
 			z.NullData = true
@@ -60,7 +67,7 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 		}),
 		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
-	h.mustNotChange(cmd)
+	h.finishImport()
 	want := znode.Stat{
 		Czxid: sourceZxid + 1, Mzxid: sourceZxid + 2, Pzxid: sourceZxid + 3, CreateTime: 100, UpdateTime: 200,
 		Version: 5, ChildVersion: 78, ACLVersion: 2, DataLength: 4, Children: 2,
@@ -75,9 +82,6 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	if !null.NullData || !slices.Equal(null.ACL, secret) || empty.NullData {
 		t.Errorf("null data, empty data or the ACL was not preserved: %+v, %+v", null, empty)
 	}
-	if root := h.existingZnode("/"); root.Sequence != 1 || root.Pzxid != sourceZxid+1 {
-		t.Errorf("the root has sequence %d and pzxid %#x, want it to count /a", root.Sequence, root.Pzxid)
-	}
 
 	h.attach(0).must(createOp("/a/n", znode.ModeSequential))
 	if z := h.existingZnode("/a/n0000000040"); z.Czxid <= sourceZxid+3 {
@@ -85,40 +89,30 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	}
 }
 
-func TestImportZnodes_NeverLowersZxid(t *testing.T) {
-	h := newHistory(t)
-	h.must(catalog.ImportZnodes{Zxid: 9 << 32})
-	h.must(importOf(importedZnode("/a")))
+func TestMirrorZnodes_NeverLowersZxid(t *testing.T) {
+	h := claimed(t)
+	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: 9 << 32}))
+	h.must(h.importOf(importedZnode("/a")))
 	if got := h.last.Zxid(); got != 9<<32+1 {
 		t.Errorf("zxid = %#x, want %#x", got, 9<<32+1)
 	}
 }
 
-func TestImportZnodes_Root(t *testing.T) {
-	h := newHistory(t)
-	h.must(importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true })))
-	root := importedZnode("/", func(z *catalog.ImportedZnode) {
-		z.Sequence = 0
-		z.Pzxid = 0
-	})
-
-	h.must(importOf(root))
-	h.mustNotChange(importOf(root))
+func TestMirrorZnodes_Root(t *testing.T) {
+	h := claimed(t)
+	h.must(h.importOf(importedZnode("/a"), importedZnode("/")))
 	z := h.existingZnode("/")
-	if string(z.Data) != "data" || z.Version != 5 || z.Sequence != 1 || z.Pzxid != sourceZxid+1 {
-		t.Errorf("root = %+v, want the imported data and version with its own sequence and pzxid", z)
+	if string(z.Data) != "data" || z.Version != 5 || z.Sequence != 40 || z.Children != 2 {
+		t.Errorf("root = %+v, want the imported data and counters, and the children /a and /zookeeper", z)
 	}
-
-	root.Version = 4
-	h.mustReject(catalog.ErrZnodeConflict, importOf(root), "differs")
 }
 
-func TestImportZnodes_DataInPieces(t *testing.T) {
-	h := newHistory(t)
+func TestMirrorZnodes_DataInPieces(t *testing.T) {
+	h := claimed(t)
 	const size = znode.MaxDataBytes / 4
 	data := bytes.Repeat([]byte("0123456"), znode.MaxDataBytes)[:znode.MaxDataBytes+1]
-	piece := func(from, to int) catalog.ImportZnodes {
-		return importOf(
+	piece := func(from, to int) catalog.MirrorZnodes {
+		return h.importOf(
 			importedZnode("/big", func(z *catalog.ImportedZnode) {
 				z.Data = data[from:to]
 				z.Offset = uint32(from)
@@ -126,12 +120,12 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 		)
 	}
 
-	h.mustReject(catalog.ErrZnodeNotExist, piece(size, 2*size), "offset")
+	h.mustReject(catalog.ErrZnodeConflict, piece(size, 2*size), "offset")
 	h.must(piece(0, size))
 	h.mustReject(catalog.ErrZnodeConflict, piece(2*size, 3*size), "offset")
 	h.must(piece(size, 2*size))
-	h.mustNotChange(piece(0, size))
-	h.must(piece(size+1, 4*size))
+	h.mustReject(catalog.ErrZnodeConflict, piece(size+1, 4*size), "offset")
+	h.must(piece(2*size, 4*size))
 	h.mustReject(catalog.ErrTooLarge, piece(4*size, 4*size+1), "limit 8388608")
 	if !bytes.Equal(h.existingZnode("/big").Data, data[:znode.MaxDataBytes]) {
 		t.Error("the imported data differs from the concatenation of its pieces")
@@ -140,10 +134,9 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 
 // If one znode is rejected, the valid znodes that precede it in the command are not imported
 // either.
-func TestImportZnodes_Rejections(t *testing.T) {
+func TestMirrorZnodes_Rejections(t *testing.T) {
 	type row = catalog.ImportedZnode
-	h := newHistory(t)
-	h.must(importOf(importedZnode("/old")))
+	h := claimed(t)
 	zxid := h.last.cluster.ZxidOffset
 	for _, c := range []struct {
 		code   catalog.Code
@@ -161,28 +154,17 @@ func TestImportZnodes_Rejections(t *testing.T) {
 		{catalog.ErrInvalidArgument, "0 ACL entries", "/a", func(z *row) { z.ACL = nil }},
 		{catalog.ErrInvalidArgument, "129 ACL entries", "/a", func(z *row) { z.ACL = slices.Repeat(z.ACL, znode.MaxACL+1) }},
 		{catalog.ErrInvalidArgument, `"custom"`, "/a", func(z *row) { z.ACL[0].Identity.Scheme = "custom" }},
-		{catalog.ErrInvalidArgument, "data offset", "/old", func(z *row) { z.Offset = 4 }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data = []byte("date") }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) {
-			z.Data = nil
-			z.NullData = true
-		}},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Version-- }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACLVersion-- }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Sequence-- }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Mzxid-- }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACL[0].Permissions = znode.PermRead }},
 	} {
-		h.mustReject(c.code, catalog.ImportZnodes{Zxid: 2 * sourceZxid, Znodes: []row{
-			importedZnode("/valid"), importedZnode(c.path, c.change),
-		}}, c.text)
+		cmd := h.importOf(importedZnode("/valid"), importedZnode(c.path, c.change))
+		cmd.Zxid = 2 * sourceZxid
+		h.mustReject(c.code, cmd, c.text)
 	}
 
-	h.mustReject(catalog.ErrInvalidArgument, catalog.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
-	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: maxImportedID + 1}), "zxid")
+	h.mustReject(catalog.ErrTooLarge, h.importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(catalog.ErrNoSpace,
-		importOf(importedZnode("/a", func(z *row) {
+		h.importOf(importedZnode("/a", func(z *row) {
 			z.Data = make([]byte, 1000)
 			z.Czxid = 1 << 50
 		})))
@@ -192,45 +174,34 @@ func TestImportZnodes_Rejections(t *testing.T) {
 	}
 }
 
-func TestImportZnodes_RejectedWhileSessionIsOpen(t *testing.T) {
+func TestMirrorZnodes_RejectedWhileSessionIsOpen(t *testing.T) {
 	h := newHistory(t)
 	id := h.firstID(AttachSession{PasswordHash: make([]byte, SessionHashBytes), TTL: catalog.MinClientTTL})
-	h.mustReject(catalog.ErrZnodeConflict, importOf(importedZnode("/a")), "sessions are open")
+	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim}, "1 ZooKeeper sessions")
 	session, _ := h.last.Client(catalog.ClientID(id))
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: []ClientActivity{{ID: session.ID, ActiveRevision: session.ActiveRevision}}})
-	h.must(importOf(importedZnode("/a")))
+	h.must(catalog.MirrorZnodes{Step: znode.StepClaim})
 }
 
-// FuzzImportZnodes checks that no sequence of imports lowers the zxid or a znode's counters. It
-// also checks the catalog invariants through history.try. Every four bytes of input describe one
-// znode.
-func FuzzImportZnodes(f *testing.F) {
+// FuzzMirrorZnodes checks that no sequence of imports lowers the zxid, or lets the digest differ from the znodes. It
+// also checks the catalog invariants through history.try. Every four bytes of input describe one znode.
+func FuzzMirrorZnodes(f *testing.F) {
 	f.Add([]byte("\x01\x00\x02\x01\x02\x00\x01\x03\x01\x00\x07\x01\x00\x11\x01\x01\x00\x11\x06\x01"))
 	f.Add([]byte("\x05\x00\x00\x03\x06\x00\x00\x03\x07\x00\x00\x01\x04\xff\xff\xff"))
-	paths := []string{"/", "/a", "/a/b", "/a/b/c", "/zookeeper/x", "/container/a", "/ttl/a", "/ttl", "a"}
+	paths := []string{"/", "/a", "/a/b", "/a/b/c", "/zookeeper/x", "/b", "/b/a", "/c", "a"}
 	f.Fuzz(func(t *testing.T, script []byte) {
-		h := newHistory(t)
-		s := h.attach(0)
-		ttl := createOp("/ttl", znode.ModeTTL)
-		ttl.TTL = 1000
-		s.must(createOp("/container", znode.ModeContainer), createOp("/container/a", znode.ModePersistent),
-			deleteOp("/container/a"), ttl)
-		for c := range h.last.Clients() {
-			h.env.Lease += catalog.ClientTTL
-			h.must(ExpireClients{Clients: []ClientActivity{{ID: c.ID, ActiveRevision: c.ActiveRevision}}})
-		}
-
-		var cmd catalog.ImportZnodes
+		h := claimed(t)
+		var znodes []catalog.ImportedZnode
 		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
 			n := int8(b[1])
-			cmd.Znodes = append(cmd.Znodes, catalog.ImportedZnode{
+			znodes = append(znodes, catalog.ImportedZnode{
 				Path:       paths[int(b[0])%len(paths)],
 				Data:       []byte(strings.Repeat("x", int(b[2]&3))),
 				Offset:     uint32(b[2] >> 2 & 3),
 				NullData:   b[2]&16 != 0,
 				ACL:        []znode.ACL{{Permissions: znode.PermAll - znode.Permissions(b[2]>>5), Identity: znode.Anyone}},
-				NewChild:   b[3]&2 != 0,
+				Container:  b[3]&2 != 0,
 				Czxid:      znode.Zxid(n) << 56,
 				Pzxid:      znode.Zxid(b[3] >> 4),
 				UpdateTime: catalog.Millis(n),
@@ -242,18 +213,14 @@ func FuzzImportZnodes(f *testing.F) {
 			}
 
 			before := h.last
-			h.try(cmd)
-			cmd = (catalog.ImportZnodes{})
+			h.try(h.importOf(znodes...))
+			znodes = nil
 			if h.last.Zxid() <= before.Zxid() {
 				t.Fatalf("the zxid went from %#x to %#x, want an increase", before.Zxid(), h.last.Zxid())
 			}
 
-			for was := range before.Znodes() {
-				z := h.existingZnode(was.Path)
-				if z.Version < was.Version || z.Sequence < was.Sequence || z.Pzxid < was.Pzxid ||
-					!bytes.HasPrefix(z.Data, was.Data) {
-					t.Fatalf("the znode lost data or one of its counters decreased: was %+v, is now %+v", was, z)
-				}
+			if got, want := h.last.Cluster().Import.Digest, h.last.scanDigest(); got != want {
+				t.Fatalf("the digest is %#x, but the znodes have %#x", got, want)
 			}
 
 			for z := range h.last.Znodes() {
@@ -279,8 +246,7 @@ func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.
 
 // importing returns a history in the middle of an import that has a session and a znode of every mode.
 func importing(t *testing.T) *history {
-	h := newHistory(t)
-	h.must(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 100})
+	h := claimed(t)
 	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
 		Zxid:     sourceZxid + 50,
 		Sessions: []znode.ImportedSession{{ID: uint64(importedSession), TTL: 5000, PasswordHash: hashOfPassword(1)}},
@@ -332,7 +298,6 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 		{catalog.ErrZnodeConflict, AttachSession{TTL: 5000, PasswordHash: hashOfPassword(1)}},
 		{catalog.ErrZnodeConflict, catalog.UnregisterClient{ID: importedSession}},
 		{catalog.ErrZnodeConflict, catalog.RepairZnodes{}},
-		{catalog.ErrZnodeConflict, importOf(importedZnode("/b"))},
 	} {
 		h.mustReject(tt.code, tt.cmd)
 	}
@@ -389,30 +354,5 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 			h.mustReject(catalog.ErrSessionExpired, attach(outdated, 0))
 		}
 		h.must(attach(3, 0))
-	}
-}
-
-func TestImportZnodes_RepeatedZnodeMustBeIdentical(t *testing.T) {
-	h := newHistory(t)
-	h.must(importOf(importedZnode("/a")))
-	for _, change := range []func(*catalog.ImportedZnode){
-		func(z *catalog.ImportedZnode) { z.Czxid-- },
-		func(z *catalog.ImportedZnode) { z.Mzxid++ },
-		func(z *catalog.ImportedZnode) { z.Pzxid++ },
-		func(z *catalog.ImportedZnode) { z.CreateTime++ },
-		func(z *catalog.ImportedZnode) { z.UpdateTime++ },
-		func(z *catalog.ImportedZnode) { z.Version++ },
-		func(z *catalog.ImportedZnode) { z.ACLVersion++ },
-		func(z *catalog.ImportedZnode) { z.Sequence++ },
-	} {
-		h.mustReject(catalog.ErrZnodeConflict, importOf(importedZnode("/a", change)), "differs")
-	}
-
-	for _, change := range []func(*catalog.ImportedZnode){
-		func(z *catalog.ImportedZnode) { z.Container = true },
-		func(z *catalog.ImportedZnode) { z.TTL = 10 },
-		func(z *catalog.ImportedZnode) { z.Owner = 9 },
-	} {
-		h.mustReject(catalog.ErrInvalidArgument, importOf(importedZnode("/b", change)), "not persistent")
 	}
 }
