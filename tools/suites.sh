@@ -35,10 +35,8 @@ bench  peers      35m   java,mvn,nft                           etcd and ZooKeepe
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    10m   -                                      growing clusters; updates docs/guides/scaling.md
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
-bench  leases     1m    -                                      10,000 tablet server leases
 bench  failover   10m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
-bench  watchers   5m    -                                      the cost and latency of watches
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
 bench  zookeeper  4m    javac,mvn                              the ZooKeeper listener, compared with ZooKeeper
 bench  migrate    10m   javac,mvn                              the pause of a live migration from ZooKeeper
@@ -175,10 +173,8 @@ smoke_test_benchmarks() {
 	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
 	bin/bench ladder -callers 8 -reps 1 -duration 200ms
 	bin/bench scaling -smoke -stave bin/stave
-	bin/bench watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
 	bin/bench failover -partitions 5000 -ttl 2s
 	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
-	bin/bench leases -servers 100 -connections 1 -ttl 1s -duration 1s
 }
 
 suite_chaos() {
@@ -286,23 +282,11 @@ bench_ladder() {
 	bin/bench ladder $FLAGS
 }
 
-bench_leases() {
-	use_disk
-	build_benchmarks
-	bin/bench leases $FLAGS
-}
-
 bench_failover() {
 	use_disk
 	build_benchmarks
 	bin/bench failover -servers 6 $FLAGS
 	bin/bench failover -servers 100 $FLAGS
-}
-
-bench_watchers() {
-	use_disk
-	build_benchmarks
-	bin/bench watchers $FLAGS
 }
 
 bench_overload() {

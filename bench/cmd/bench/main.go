@@ -13,10 +13,8 @@ import (
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/failover"
 	"github.com/stavedb/stave/bench/ladder"
-	"github.com/stavedb/stave/bench/leases"
 	"github.com/stavedb/stave/bench/peers"
 	"github.com/stavedb/stave/bench/scaling"
-	"github.com/stavedb/stave/bench/watchers"
 )
 
 const usage = `Usage: bench SUBCOMMAND [flags]
@@ -24,8 +22,6 @@ const usage = `Usage: bench SUBCOMMAND [flags]
   peers      compare Stave with etcd and ZooKeeper
   ladder     measure what each layer adds to the cost of a write
   scaling    measure clusters and states of increasing size
-  watchers   measure the cost and latency of watches
-  leases     measure the cost of many tablet server leases
   failover   measure the effects of a tablet server's failure
   buckets    measure what many buckets cost a tablet server
   slowsync   run any command with delayed syncs
@@ -37,8 +33,6 @@ var subcommands = map[string]func(ctx context.Context, args []string) error{
 	"peers":    peers.Run,
 	"ladder":   ladder.Run,
 	"scaling":  scaling.Run,
-	"watchers": watchers.Run,
-	"leases":   leases.Run,
 	"failover": failover.Run,
 	"buckets":  buckets.Run,
 	"slowsync": runSlowSync,
