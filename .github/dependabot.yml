@@ -1,7 +1,7 @@
 version: 2
 updates:
   - package-ecosystem: gomod
-    directories: [/, /bench, /examples/kvstore, /examples/tiering, /examples/vitess, /test/e2e, /test/interop, /tools]
+    directories: [/, /bench, /examples/kvstore, /examples/tiering, /test/e2e, /test/interop, /test/vitess, /tools]
     schedule:
       interval: monthly
     groups:

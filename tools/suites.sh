@@ -90,7 +90,7 @@ use_disk() {
 	export TMPDIR=/var/tmp
 }
 
-nested_modules=(bench examples/kvstore examples/tiering examples/vitess test/e2e test/interop tools)
+nested_modules=(bench examples/kvstore examples/tiering test/e2e test/interop test/vitess tools)
 
 # In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
 # fire timers at once can crash the detector (see go.dev/issue/78156). With -cpu 1, only one thread
@@ -154,7 +154,7 @@ suite_modules() {
 	step cross_compile windows amd64 . ./api/... ./catalog/... ./certs ./client ./routing/... ./s3backup ./stavetest ./tablet
 	step go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
-	for module in bench examples/kvstore examples/tiering examples/vitess; do
+	for module in bench examples/kvstore examples/tiering test/vitess; do
 		step go_test_in "$module" ./...
 	done
 	step go_test_in test/e2e ./alerts ./host

@@ -1,4 +1,4 @@
-module github.com/stavedb/stave/examples/vitess
+module github.com/stavedb/stave/test/vitess
 
 go 1.26.8
 

@@ -4,7 +4,7 @@
 // A file is a key, and its version is the revision of its last change. Directories exist only as
 // prefixes of keys. Locks and elections are Stave's own, so they never appear in a directory.
 //
-// This package is unstable, because it is an example.
+// This package is unstable: it exists to run Vitess's conformance suite against Stave.
 package stavetopo
 
 import (
