@@ -107,7 +107,7 @@ chaos() {
 suite_check() {
 	step tools/fulltests.sh $FLAGS
 	step make --no-print-directory lint
-	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet \
+	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet ./test/node \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server ./internal/server/rpc
 	step chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts"
 	SEEDS=30 suite_simulate

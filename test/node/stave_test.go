@@ -1,4 +1,4 @@
-package stave_test
+package node
 
 import (
 	"context"
@@ -445,7 +445,7 @@ func TestServer_CloseLetsHostedCallsUseTheClient(t *testing.T) {
 }
 
 func TestImport_LinksOnlyWhatANodeNeeds(t *testing.T) {
-	deps := string(testkit.Must(exec.Command("go", "list", "-deps", ".").Output())(t))
+	deps := string(testkit.Must(exec.Command("go", "list", "-deps", "github.com/stavedb/stave").Output())(t))
 	for _, pkg := range []string{
 		"net/http/pprof", "github.com/minio/", "github.com/spf13/", "github.com/BurntSushi/", "github.com/KimMachineGun/",
 	} {

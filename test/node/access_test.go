@@ -1,4 +1,4 @@
-package stave_test
+package node
 
 import (
 	"os"
