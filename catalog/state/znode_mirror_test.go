@@ -160,7 +160,8 @@ func TestMirrorZnodes_Rejections(t *testing.T) {
 		h.mustReject(c.code, cmd, c.text)
 	}
 
-	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: maxImportedID + 1}), "zxid")
+	tooHigh := h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: maxImportedID + 1})
+	h.mustReject(catalog.ErrInvalidArgument, tooHigh, "zxid")
 	h.mustReject(catalog.ErrTooLarge, h.importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(catalog.ErrNoSpace,

@@ -165,8 +165,8 @@ func (s *subtrees) readAncestors() error {
 	return nil
 }
 
-// checkUnchanged reads the Stats again. Versions and zxids only increase, so it also detects a change that was undone. A
-// new znode changes the Stat of its parent.
+// checkUnchanged reads the Stats again. Versions and zxids only increase, so it also detects a change that was undone.
+// A new znode changes the Stat of its parent.
 func (s *subtrees) checkUnchanged(ctx context.Context, step string) error {
 	now, err := s.from.read(ctx, s.Roots, false, s.newProgress(step))
 	if err != nil {
@@ -186,6 +186,6 @@ func (s *subtrees) newProgress(step string) *progress {
 }
 
 func sourceChangedError(path string) error {
-	return rejectf(catalog.ErrZnodeConflict, "the source is changing: znode %s or its list of children was modified; stop "+
-		"the clients, and run the command again", path)
+	return rejectf(catalog.ErrZnodeConflict, "the source is changing: znode %s or its list of children was modified; "+
+		"stop the clients, and run the command again", path)
 }

@@ -70,8 +70,9 @@ func nodeFromStat(s *zk.Stat) *zkdata.Node {
 	}
 }
 
-// sequenceOf returns a znode's sequence counter, which is the number of children that were ever created. The child version
-// counts creations and deletions, so the sum is twice that number. It is treated as unsigned because it can overflow int32.
+// sequenceOf returns a znode's sequence counter, which is the number of children that were ever created. The child
+// version counts creations and deletions, so the sum is twice that number. It is treated as unsigned because it can
+// overflow int32.
 func sequenceOf(childVersion, children int32) int32 { return int32(uint32(childVersion+children) / 2) }
 
 // publishesAddrs reports whether the ensemble's configuration is readable, and has client addresses.
@@ -122,7 +123,8 @@ func (k *ZooKeeper) get(path string, content bool) (n *zkdata.Node, hasChildren 
 	return n, stat.NumChildren > 0, nil
 }
 
-// read returns the znodes of subtrees by path. It reads one level at a time, and omits znodes that are deleted meanwhile.
+// read returns the znodes of subtrees by path. It reads one level at a time, and omits znodes that are deleted
+// during the read.
 func (k *ZooKeeper) read(
 	ctx context.Context, roots []string, content bool, p *progress,
 ) (map[string]*zkdata.Node, error) {

@@ -42,7 +42,8 @@ func TestConsole_Znodes(t *testing.T) {
 	var znodes []object
 	add := func(path string, fields object) { znodes = append(znodes, importedZnode(path, fields)) }
 	add("/fluss", object{"sequence": 4})
-	add("/fluss/tables", object{"version": 7, "sequence": 205, "data": []byte(`{"version":1,"owner":"shop"}`), "acl": []object{
+	data := []byte(`{"version":1,"owner":"shop"}`)
+	add("/fluss/tables", object{"version": 7, "sequence": 205, "data": data, "acl": []object{
 		{
 			"scheme":      "digest",
 			"id":          "fluss:c2VjcmV0",
