@@ -14,8 +14,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
@@ -81,7 +79,7 @@ func (c BackupConfig) validate() error {
 }
 
 const (
-	// storePatience is how long closing a node, or a status request, waits for the backup destination.
+	// storePatience is how long closing a node waits for the backup destination.
 	storePatience = 5 * time.Second
 	// probePatience is how long starting a node waits for it. The scheduler reports a failure that takes longer.
 	probePatience = time.Second
@@ -139,45 +137,13 @@ func (c BackupConfig) destination() BackupStore {
 	return c.Store
 }
 
-// backupFinder returns a function that looks up the latest backup, or nil if backups are not configured.
-func (s *Server) backupFinder() func(context.Context) *pb.BackupStatus {
-	store := s.cfg.Backup.destination()
+// repository returns the backups in the destination, or nil if backups are not configured.
+func (c BackupConfig) repository() *backup.Repository {
+	store := c.destination()
 	if store == nil {
 		return nil
 	}
-
-	return func(ctx context.Context) *pb.BackupStatus {
-		ctx, cancel := context.WithTimeout(ctx, storePatience)
-		defer cancel()
-
-		found := make(chan *pb.BackupStatus, 1)
-		go func() { found <- latestBackup(ctx, store, s.node.Status().GroupID) }()
-		select {
-		case status := <-found:
-			return status
-		case <-ctx.Done(): // a system call on a hung mount cannot be canceled
-			return &pb.BackupStatus{Location: store.String(), Error: store.String() + " does not respond"}
-		}
-	}
-}
-
-// latestBackup compares the backups of a group by revision, because a clock may have been wrong.
-func latestBackup(ctx context.Context, store BackupStore, group string) *pb.BackupStatus {
-	latest := &pb.BackupStatus{Location: store.String()}
-	files, err := backup.New(store).List(ctx)
-	if err != nil {
-		latest.Error = err.Error()
-		return latest
-	}
-
-	for _, f := range files {
-		if f.Group == group && f.Revision > latest.GetRevision() {
-			latest.Name = f.Name
-			latest.Revision = f.Revision
-			latest.CreateTimeMs = f.At.UnixMilli()
-		}
-	}
-	return latest
+	return backup.New(store)
 }
 
 // startBackups starts periodic backups and returns a function that reports their health conditions.
@@ -249,33 +215,21 @@ func backupRank(s raftnode.Status) int {
 	return rank
 }
 
-// DirectoryBackup describes the snapshot that BackupDirectory has written. Among the directories of one cluster, the
-// most recent has the highest LogTerm, and then the highest LogIndex.
-type DirectoryBackup struct {
-	Revision          catalog.Revision
-	LogTerm, LogIndex uint64
-	// GroupID is the ID of the directory's Raft group. After a recovery into a new group, it is the value for
-	// tablet.Config.AdoptFrom and client.Recovery.LostGroup.
-	GroupID string
-}
-
-// BackupDirectory writes a snapshot of a stopped node's data directory to w, for client.Admin.Recover. It has every
+// BackupDirectory writes a snapshot of a stopped node's data directory to w, for admin.ReadSource. It has every
 // acknowledged write that reached the node, and possibly later ones. The directory is not modified, but is copied to
 // a temporary directory next to it. BackupDirectory fails if the node is running. After an error, discard what was
 // written.
-func BackupDirectory(ctx context.Context, dir string, w io.Writer) (DirectoryBackup, error) {
-	st, log, err := raftnode.ReplayDir(ctx, dir, filepath.Dir(filepath.Clean(dir)))
+func BackupDirectory(ctx context.Context, dir string, w io.Writer) error {
+	st, _, err := raftnode.ReplayDir(ctx, dir, filepath.Dir(filepath.Clean(dir)))
 	if err != nil {
-		return DirectoryBackup{}, fmt.Errorf("read data directory %s: %w", dir, err)
+		return fmt.Errorf("read data directory %s: %w", dir, err)
 	}
 	if st.Incarnation().IsZero() || st.AwaitsRestore() {
-		return DirectoryBackup{}, fmt.Errorf("data directory %s has no state: its cluster never served a client", dir)
+		return fmt.Errorf("data directory %s has no state: its cluster never served a client", dir)
 	}
 
 	if err := snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()}); err != nil {
-		return DirectoryBackup{}, fmt.Errorf("write snapshot: %w", err)
+		return fmt.Errorf("write snapshot: %w", err)
 	}
-
-	cluster := st.Cluster()
-	return DirectoryBackup{Revision: st.Revision(), LogTerm: log.Term, LogIndex: log.Last, GroupID: cluster.GroupID()}, nil
+	return nil
 }

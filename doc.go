@@ -19,7 +19,7 @@
 //   - To send rows, use client.Router.Do or client.Router.DoAll.
 //   - To run work in one process at a time, use client.Session.Lock or client.Election.
 //   - To follow changes, use client.Client.OpenCache, client.Client.WatchKeys or client.Client.Watch.
-//   - To manage members, backups and machines, use client.Client.Admin.
+//   - To manage members, backups and machines, use package admin.
 //   - To serve buckets, call tablet.Start with a tablet.Store on shared storage, or a tablet.LogStore on local disks.
 //
 // # Related packages

@@ -316,7 +316,7 @@ func (s *Server) openAPI() (err error) {
 		AuditLog:             s.cfg.AuditLog,
 		Conditions:           conditions,
 		RecentLog:            s.recent.String,
-		LatestBackup:         s.backupFinder(),
+		Backups:              s.cfg.Backup.repository(),
 		MaxRequestsPerSecond: s.cfg.MaxRequestsPerSecond,
 	}
 	s.api, err = rpc.New(rpc.Config{Config: handlers, RegisterServices: s.cfg.RegisterServices})
@@ -360,7 +360,7 @@ func explainOpenError(dir string, err error) error {
 		return configerr.Errorf("data directory %s belongs to the member at %s, but the node has no raft port: set %s",
 			dir, moved.From, field("RaftAddr"))
 	case hasMoved:
-		return configerr.Errorf("%w. If the directory is a copy, run 'stave recover drill' to give it its own identity. "+
+		return configerr.Errorf("%w. If the directory is a copy, load it into another cluster with 'stave snapshot restore'. "+
 			"If the node has moved and will never run at its old address again, set %s to %s",
 			err, field("MovedFrom"), moved.From)
 	case errors.Is(err, consensus.ErrNoInitialCluster):

@@ -57,6 +57,9 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	return c, nil
 }
 
+// Timeout returns the time limit of a call whose context has no deadline; see WithTimeout.
+func (c *Client) Timeout() time.Duration { return c.cfg.timeout }
+
 // Close unregisters the client, fails in-flight calls with ErrClosed, closes all connections and
 // waits for the client's goroutines to exit. Unregistering takes at most 500 ms. Close is
 // idempotent.

@@ -35,10 +35,9 @@ type ReadOption func(*readOptions)
 
 type readOptions struct {
 	wire.Consistency
-	from       string
-	limit      uint64
-	keysOnly   bool
-	unverified bool
+	from     string
+	limit    uint64
+	keysOnly bool
 }
 
 // Limit makes Databases, Tables, Partitions, KeyValues and Servers return at most n rows. Zero means no limit. To

@@ -27,7 +27,12 @@ func (c *cluster) backup() []byte {
 // restoreBackup restores a snapshot as soon as there is a leader.
 func (c *cluster) restoreBackup(backup []byte) {
 	c.t.Helper()
-	if _, err := c.node(c.Leader()).Restore(c.t.Context(), bytes.NewReader(backup)); err != nil {
+	leader := c.node(c.Leader())
+	var opts []raftnode.RestoreOption
+	if c.Configs[c.Leader()].AwaitRestore {
+		opts = append(opts, raftnode.AsReplacement())
+	}
+	if _, err := leader.Restore(c.t.Context(), bytes.NewReader(backup), opts...); err != nil {
 		c.t.Fatal(err)
 	}
 }

@@ -35,8 +35,9 @@ type adminRequest struct {
 	Grace  catalog.Opt[catalog.Millis]
 	Caller Caller
 	AsCopy bool `since:"1"`
-	// WithoutAccessControl is set by the RestoreOption of that name.
+	// WithoutAccessControl and AsReplacement are set by the RestoreOptions of those names.
 	WithoutAccessControl bool `since:"1"`
+	AsReplacement        bool `since:"1"`
 }
 
 type adminResponse struct {

@@ -76,7 +76,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 		}
 
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
-		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster replace "+id+"=") {
+		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "stave replace "+id+"=") {
 			t.Fatalf("Open with a wiped directory = %v, want ErrForgotten with the command to replace the node", err)
 		}
 

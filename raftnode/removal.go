@@ -63,7 +63,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		case s.Voters == 0:
 			what = fmt.Sprintf("will not be removed automatically; "+
 				"run 'stave cluster remove %s' if it is permanently lost, "+
-				"or 'stave cluster replace %[1]s' if only its data directory is, "+
+				"or 'stave replace %[1]s' if only its data directory is, "+
 				"or set the number of voters with 'stave cluster settings' to enable automatic removal", m.ID)
 		case reachable < wanted:
 			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s",

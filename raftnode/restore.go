@@ -43,7 +43,14 @@ func AsCopy() RestoreOption {
 	return func(r *adminRequest) { r.AsCopy = true }
 }
 
-// WithoutAccessControl lets nodes without TLS replace a cluster that has permissions, which then have no effect.
+// AsReplacement makes a cluster that awaits a restore replace the snapshot's cluster, and take its ID. The caller must
+// have chosen the most recent surviving state, as admin.Admin.Recover does.
+func AsReplacement() RestoreOption {
+	return func(r *adminRequest) { r.AsReplacement = true }
+}
+
+// WithoutAccessControl lets nodes without TLS restore the state of another cluster that has permissions, which then
+// have no effect.
 func WithoutAccessControl() RestoreOption {
 	return func(r *adminRequest) { r.WithoutAccessControl = true }
 }
@@ -88,8 +95,8 @@ type restorer struct {
 // state as a new incarnation. Clients and watchers of the old incarnation receive RESTORED. After
 // any error other than ErrOutcomeUnknown, the state is unchanged.
 //
-// A snapshot of another cluster is rejected with catalog.ErrInvalidArgument, unless AsCopy is given or this
-// cluster replaces the other one; see Config.AwaitRestore. It cannot replace a cluster that still has a leader.
+// A snapshot of another cluster is rejected with catalog.ErrInvalidArgument, unless AsCopy or AsReplacement is
+// given. A cluster that still has a leader cannot be replaced.
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
@@ -190,16 +197,27 @@ func (rs *restorer) checkIdentity(ctx context.Context, snapshot *state.State, re
 		return err
 	}
 
-	id := now.IDAfterRestore(snapshot, request.AsCopy)
-	if id == now.Cluster().ID {
-		return nil
+	id := snapshot.Cluster().ID
+	replaces := now.IDAfterRestore(snapshot, request.AsCopy) != now.Cluster().ID
+	switch {
+	case replaces && !request.AsReplacement:
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(
+			"this cluster would replace cluster %s, but a backup may be more recent, and the tablet servers need more than "+
+				"a restore; run 'stave recover' with this snapshot, or restore it as a copy", id)}
+	case !replaces && request.AsReplacement:
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(
+			"this cluster does not await a restore, so it cannot replace cluster %s; it may have just been recovered", id)}
 	}
 
-	opensCluster := snapshot.HasPrincipals() && rs.cfg.TLS == nil
+	isForeign := id != now.Cluster().ID
+	opensCluster := isForeign && snapshot.HasPrincipals() && rs.cfg.TLS == nil
 	if opensCluster && !request.WithoutAccessControl {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: catalog.ReasonTLSRequired, Message: fmt.Sprintf(
 			"cluster %s has permissions, but these nodes have no TLS, so it would be open to anyone; "+
 				"restart them with certificates, or restore it without access control", id)}
+	}
+	if !replaces {
+		return nil
 	}
 
 	var addrs []string

@@ -45,8 +45,8 @@ func (c Config) hasTLSMarker() bool {
 	return err == nil // an inaccessible directory fails to open
 }
 
-// RequireTLS marks a data directory, so that no node opens it without Config.TLS.
-func RequireTLS(dir string) error {
+// requireTLS marks a data directory, so that no node opens it without Config.TLS.
+func requireTLS(dir string) error {
 	file := platform.AtomicFile{Path: filepath.Join(dir, tlsMarker), SoleWriter: true}
 	if err := file.Replace([]byte("While this file exists, the node does not start without TLS.\n")); err != nil {
 		return fmt.Errorf("record that the data directory requires TLS: %w", err)
@@ -61,7 +61,7 @@ func (n *Node) recordTLS(isNewDirectory bool) error {
 		return nil
 	}
 	if isNewDirectory {
-		return RequireTLS(n.cfg.Dir)
+		return requireTLS(n.cfg.Dir)
 	}
 
 	n.replica.Go(func() {
@@ -70,7 +70,7 @@ func (n *Node) recordTLS(isNewDirectory bool) error {
 				return
 			}
 		}
-		if err := RequireTLS(n.cfg.Dir); err != nil {
+		if err := requireTLS(n.cfg.Dir); err != nil {
 			n.replica.Fail(err)
 		}
 	})

@@ -63,9 +63,11 @@ func TestStart_RejectsStagingCluster(t *testing.T) {
 		"is a copy": func(g *group) *stavetest.Cluster {
 			return restoredCluster(g.t, g.backup(), raftnode.AsCopy())
 		},
-		"took the ID on another network": func(g *group) *stavetest.Cluster { return restoredCluster(g.t, g.backup()) },
+		"took the ID on another network": func(g *group) *stavetest.Cluster {
+			return restoredCluster(g.t, g.backup(), raftnode.AsReplacement())
+		},
 		"took the ID, and has just restored its own backup": func(g *group) *stavetest.Cluster {
-			g.connect(restoredCluster(g.t, g.backup()))
+			g.connect(restoredCluster(g.t, g.backup(), raftnode.AsReplacement()))
 			g.restore(g.backup(), false)
 			return g.Cluster
 		},
@@ -159,7 +161,7 @@ func TestStart_SharedStorageAcceptsOnlyAdoptingGroup(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		server := f.setUp(1, 1, 1)[0]
 		backup := (&group{fixture: f}).backup()
-		twin := restoredCluster(t, backup)
+		twin := restoredCluster(t, backup, raftnode.AsReplacement())
 		original := f.groupID()
 		testkit.NoError(t, server.Close())
 
@@ -168,7 +170,7 @@ func TestStart_SharedStorageAcceptsOnlyAdoptingGroup(t *testing.T) {
 			t.Fatalf("Start() in a twin = %v, want INVALID_ARGUMENT", err)
 		}
 
-		f.connect(restoredCluster(t, backup, raftnode.WithGracePeriod(0)))
+		f.connect(restoredCluster(t, backup, raftnode.AsReplacement(), raftnode.WithGracePeriod(0)))
 		testkit.NoError(t, f.launch(f.newProcess(0), tablet.Config{AdoptFrom: original}))
 		f.awaitServed(time.Second)
 
@@ -183,7 +185,7 @@ func TestStart_ReturnsFromReplacement(t *testing.T) {
 		production := g.Cluster
 		g.stop(0, 1, 2)
 		g.cfg.AdoptFrom = g.groupID()
-		g.connect(restoredCluster(g.t, g.backup()))
+		g.connect(restoredCluster(g.t, g.backup(), raftnode.AsReplacement()))
 		g.boot(0, 1, 2)
 		g.wantRecovered(0, 1, 2)
 		g.stop(0, 1, 2)
@@ -206,7 +208,7 @@ func TestStart_RejectsTwinOfStoppedServers(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		production := g.Cluster
 		g.stop(0, 1, 2)
-		g.connect(restoredCluster(g.t, g.backup()))
+		g.connect(restoredCluster(g.t, g.backup(), raftnode.AsReplacement()))
 		g.do(catalog.DropTable{Table: table})
 		for id := range catalog.ServerID(3) {
 			g.wantRejected(id)

@@ -34,13 +34,15 @@ func awaitRestore(c *stave.Config) { c.AwaitRestore = true }
 // running.
 func (g *group) restore(backup []byte, newCluster bool) {
 	g.t.Helper()
+	var opts []raftnode.RestoreOption
 	if newCluster {
+		opts = append(opts, raftnode.AsReplacement())
 		g.cfg.AdoptFrom = g.groupID()
 		g.Stop("n1")
 		g.Cluster = stavetest.NewCluster(g.t, 1, awaitRestore)
 		g.admin = g.Client()
 	}
-	if _, err := g.Server("n1").Node().Restore(g.t.Context(), bytes.NewReader(backup)); err != nil {
+	if _, err := g.Server("n1").Node().Restore(g.t.Context(), bytes.NewReader(backup), opts...); err != nil {
 		g.t.Fatal(err)
 	}
 }

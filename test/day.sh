@@ -192,27 +192,21 @@ say "losing two of three machines"
 lose n2 n4
 touch "$dir/stop"
 wait "${writers[@]}"
-cli recover plan | tee "$dir/plan"
+cli recover --dry-run | tee "$dir/plan"
+grep -q 'stave recover DIR' "$dir/plan" || fail "the plan does not name the next command"
 stop n1
-save=$(sed -n 's/.* stave \(snapshot save left.stave --data-dir\) DIR$/\1/p' "$dir/plan")
-# The plan may prefer a backup from the last moment, but the checks below are about the survivor.
-restore=$(sed -n 's/.* stave \(snapshot restore\) .* --yes$/\1 left.stave --yes/p' "$dir/plan")
-cd "$dir"
-# shellcheck disable=SC2086 # they are command lines
-"$stave" $save "$dir/n1" -o json | tee "$dir/left"
 unset "hosts[n1]"
 for i in 1 2 3; do host new$i "127.$net.2.$i"; done
 for i in 1 2 3; do start new$i --await-restore --initial-cluster "$(initial new1 new2 new3)"; done
 for i in 1 2 3; do await get new$i "/readyz?exclude=restore"; done
 if cli kv put early 1 --timeout 1s; then fail "the new cluster accepted a write before the restore"; fi
-# shellcheck disable=SC2086
-cli --certs-dir "$dir/certs/new1" $restore
+cli --certs-dir "$dir/certs/new1" recover "$dir/n1" --yes -o json | tee "$dir/recovered"
 
 say "verifying the acknowledged writes"
-revision=$(sed -n 's/.*"revision":"\([0-9]*\)".*/\1/p' "$dir/left")
+revision=$(grep -o '"revision":"[0-9]*' "$dir/recovered" | cut -d '"' -f 4 | sort -n | tail -n 1)
 cli kv list day/ --keys-only | awk 'NR > 1 { print $1 }' | sort >"$dir/there"
 sort "$dir/acknowledged" | join -v 1 - "$dir/there" >"$dir/missing"
-echo "$(acknowledged) writes were acknowledged, $(wc -l <"$dir/missing") of them are missing; n1 had everything up to revision $revision"
-awk -v last="$revision" '$2 <= last { print; bad = 1 } END { exit bad }' "$dir/missing" || fail "these writes are missing although n1 had them"
+echo "$(acknowledged) writes were acknowledged, $(wc -l <"$dir/missing") of them are missing; n1 or a backup had everything up to revision $revision"
+awk -v last="$revision" '$2 <= last { print; bad = 1 } END { exit bad }' "$dir/missing" || fail "these writes are missing although they had survived"
 [ "$(wc -l <"$dir/missing")" -lt 50 ] || fail "too many writes are missing"
 say "done"

@@ -123,7 +123,7 @@ endpoints=${addrs[${victim#n} - 1]}
 await "$stave" --endpoints "$endpoints" --timeout 2s cluster status
 partitions >"$dir/returned"
 cmp -s "$dir/after" "$dir/returned" || fail "$victim has different partitions"
-cli layout "$table" | sed -n '1,6p;179,$p'
+cli partition list "$table" | sed -n '1,3p;176,$p'
 
 say "stopping the nodes"
 for i in 1 2 3; do kill -TERM "${pids[$i]}"; done

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
@@ -108,9 +109,9 @@ func (c *cluster) check(err error) {
 func (c *cluster) awaitHealthy() {
 	c.t.Helper()
 	deadline := time.Now().Add(20 * testTTL)
-	admin := c.operator().Admin()
+	a := admin.New(c.operator())
 	for {
-		health, err := admin.Health(c.t.Context())
+		health, err := a.Health(c.t.Context())
 		if err == nil && len(health.Problems) == 0 {
 			return
 		}

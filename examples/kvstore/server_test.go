@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 )
@@ -41,9 +42,9 @@ func TestPartitionsAndCrashes(t *testing.T) {
 	})
 }
 
-func machine(number int) client.Machine {
+func machine(number int) admin.Machine {
 	id := fmt.Sprint("n", number)
-	return client.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
+	return admin.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
 }
 
 // replaceDisk gives a machine an empty disk. Its node only starts again once the old one has been removed.
@@ -52,11 +53,11 @@ func (c *cluster) replaceDisk(number int) {
 	c.Wipe(m.Node)
 
 	ctx := c.context()
-	admin := c.operator().Admin()
+	a := admin.New(c.operator())
 	replaced := make(chan error, 1)
-	go func() { replaced <- admin.ReplaceMachine(ctx, m, m) }()
+	go func() { replaced <- a.ReplaceMachine(ctx, m, m) }()
 
-	for len(must(admin.Members(ctx))) == len(c.IDs()) {
+	for len(must(a.Members(ctx))) == len(c.IDs()) {
 		time.Sleep(time.Second)
 	}
 	c.Restart(m.Node)
@@ -67,14 +68,14 @@ func TestReplaceMachine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		rows := c.startRows(5 * testTTL)
-		admin := c.operator().Admin()
+		a := admin.New(c.operator())
 		time.Sleep(5 * time.Second)
 
 		c.replaceDisk(2)
 
 		c.Wipe("n3")
 		c.AddHost("n4", c.program)
-		c.check(admin.ReplaceMachine(c.context(), machine(3), machine(4)))
+		c.check(a.ReplaceMachine(c.context(), machine(3), machine(4)))
 		c.awaitHealthy()
 
 		c.Wipe("n1") // the last machine that had the first rows
@@ -95,7 +96,8 @@ func TestRecoverFromTwoLostMachines(t *testing.T) {
 
 		var snapshot bytes.Buffer
 		nodeDir := filepath.Join(c.Dir("n1"), "node")
-		saved := must(stave.BackupDirectory(c.context(), nodeDir, &snapshot))
+		c.check(stave.BackupDirectory(c.context(), nodeDir, &snapshot))
+		saved := must(admin.ReadSource("n1", bytes.NewReader(snapshot.Bytes())))
 		c.check(os.Rename(nodeDir, nodeDir+".old"))
 
 		c.lostGroup.Store(&saved.GroupID)
@@ -103,8 +105,8 @@ func TestRecoverFromTwoLostMachines(t *testing.T) {
 			c.Restart(id)
 		}
 		asNode := c.Client(client.WithCertsDir(filepath.Join(c.certsDir, "n1")))
-		result, err := asNode.Admin().Recover(c.context(), client.Recovery{
-			Snapshot: bytes.NewReader(snapshot.Bytes()), Lost: []catalog.ServerID{2, 3},
+		result, err := admin.New(asNode).Recover(c.context(), admin.Recovery{
+			Sources: []admin.Source{saved}, Lost: []catalog.ServerID{2, 3},
 		})
 		c.check(err)
 		if result.Elected == 0 || result.Emptied > 0 {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
@@ -81,15 +82,15 @@ func TestTiering_AfterDropAndRestore(t *testing.T) {
 				check(t, err)
 
 				before = writeAndTier(c, batchesBefore)
-				_, err = c.Admin().Backup(t.Context(), &backup)
+				_, err = admin.New(c).Backup(t.Context(), &backup, admin.BackupOptions{})
 				check(t, err)
 				_, err = c.Do(t.Context(), catalog.DropTable{Table: "shop.orders"})
 				check(t, err)
 				awaitRemoval(t, filepath.Join(buckets, fmt.Sprint(created.Table.V)))
 			})
 
-			noGrace := client.RestoreOptions{GracePeriod: catalog.Some[time.Duration](0)}
-			_, err = node.Client().Admin().Restore(t.Context(), bytes.NewReader(backup.Bytes()), noGrace)
+			noGrace := admin.RestoreOptions{GracePeriod: catalog.Some[time.Duration](0)}
+			_, err = admin.New(node.Client()).Restore(t.Context(), bytes.NewReader(backup.Bytes()), noGrace)
 			check(t, err)
 			withServer(t, node.APIAddr(), buckets, func(c *client.Client) { after = writeAndTier(c, batchesAfter) })
 

@@ -10,7 +10,7 @@ import (
 // steps: one for the replica alone, and quorumAdvice.
 
 const quorumAdvice = "Changing the members needs a running majority of the nodes. " +
-	"Without one, keep all data directories, and run 'stave recover plan'"
+	"Without one, keep all data directories, and run 'stave recover'"
 
 // replaceCommands returns instructions for giving this node a new data directory.
 func (r *Replica) replaceCommands() string {
@@ -18,7 +18,7 @@ func (r *Replica) replaceCommands() string {
 		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the "+
 			"cluster instead of starting one", r.cfg.ID)
 	}
-	return fmt.Sprintf("run 'stave cluster replace %s=%s', and start this node with an empty directory "+
+	return fmt.Sprintf("run 'stave replace %s=%s', and start this node with an empty directory "+
 		"while that command waits", r.cfg.ID, r.cfg.Advertise)
 }
 

@@ -94,6 +94,7 @@ func (c *runChecker) Verify(ctx context.Context, caller raftnet.Peer) *raftnet.R
 // retireCopy stops a replica whose original is running. It must not start again, because it would take the
 // original's place during that node's next restart.
 func (r *Replica) retireCopy(why *raftnet.RejectedError) {
-	r.retire(fmt.Sprintf("%s is a copy: %s (reported by %s). To try out its data, run 'stave recover drill'; "+
-		"to move the node, stop the original and copy its directory again", r.cfg.Dir, why.Reason, why.Node))
+	r.retire(fmt.Sprintf("%s is a copy: %s (reported by %s). To try out its data, load it into another "+
+		"cluster with 'stave snapshot restore'; to move the node, stop the original and copy its directory again",
+		r.cfg.Dir, why.Reason, why.Node))
 }

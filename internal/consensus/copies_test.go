@@ -93,7 +93,7 @@ func TestCopy_NeverOutranksRunningOriginal(t *testing.T) {
 
 				for _, r := range copies {
 					c.until("the copy stops", func() bool { return r.Err() != nil })
-					if !strings.Contains(r.Err().Error(), "stave recover drill") {
+					if !strings.Contains(r.Err().Error(), "stave snapshot restore") {
 						t.Errorf("the copy of %s stopped with %q, want the next step", r.cfg.ID, r.Err())
 					}
 				}

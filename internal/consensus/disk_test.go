@@ -215,7 +215,7 @@ func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 					t.Fatal(err)
 				}
 				err := New(cfg).Open(t.Context())
-				if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave cluster replace n1") {
+				if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave replace n1") {
 					t.Errorf("Open() = %v, want ErrCorrupt with the command to replace the node", err)
 				}
 			})

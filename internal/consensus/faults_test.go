@@ -177,16 +177,16 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		r := c.replicas[old]
 		c.until("the replica stops", func() bool { return r.Err() != nil })
 		if err := r.Err(); !strings.Contains(err.Error(), "older copy") ||
-			!strings.Contains(err.Error(), "stave cluster replace") {
-			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave cluster replace'", err)
+			!strings.Contains(err.Error(), "stave replace") {
+			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave replace'", err)
 		}
 
 		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
 		for range 3 {
 			err := New(c.config(old, old)).Open(t.Context())
-			if !errors.Is(err, ErrForgotten) || strings.Count(err.Error(), "stave recover plan") != 1 {
-				t.Errorf("second Open() = %v, want ErrForgotten with one mention of 'stave recover plan'", err)
+			if !errors.Is(err, ErrForgotten) || strings.Count(err.Error(), "stave recover") != 1 {
+				t.Errorf("second Open() = %v, want ErrForgotten with one mention of 'stave recover'", err)
 			}
 		}
 	})

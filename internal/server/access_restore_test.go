@@ -32,8 +32,14 @@ func TestAccess_AwaitRestore(t *testing.T) {
 			t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
 		}
 
-		_, err = restoreSnapshot(&testserver.Node{T: t, Cluster: node.Cluster}, backup, true)
+		asNode := &testserver.Node{T: t, Cluster: node.Cluster}
+		replacement := &pb.SnapshotRestoreRequest{Last: true, AsReplacement: true}
+		_, err = uploadSnapshot(asNode, backup, replacement)
 		s.OK(err)
+
+		// A second recovery would discard the writes since the first one.
+		_, err = uploadSnapshot(asNode, backup, replacement)
+		wantCode(t, err, catalog.ErrInvalidArgument)
 		wantCode(t, mallory.CreateDatabase("late"), catalog.ErrAuthorization)
 		s.OK(s.At(awaiting, "alice").CreateDatabase("late"))
 	})

@@ -184,9 +184,9 @@ func (s *Server) checkAwaitRestore(c *Caller, req any) error {
 	switch req.(type) {
 	case nil, *pb.StatusRequest:
 		return nil
-	case *pb.SnapshotRestoreRequest:
+	case *pb.SnapshotRestoreRequest, *pb.SnapshotSaveRequest:
 		return withReason(catalog.ReasonNodeCertRequired, Reject(catalog.ErrAuthorization,
-			"this cluster is new and only accepts a snapshot from a caller with a node certificate"))
+			"this cluster is new and only transfers snapshots for a caller with a node certificate"))
 	}
 	return state.ErrAwaitingRestore
 }

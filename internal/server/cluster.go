@@ -47,7 +47,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 	}
 
 	if r.GetQueryBackups() {
-		out.Backup = s.queryBackups(ctx)
+		out.Backup = s.queryBackups(ctx, v.State)
 	}
 
 	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
@@ -55,20 +55,6 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
 	}
 	return out, nil
-}
-
-// queryBackups returns the latest backup, or nil if the node has no backup destination.
-func (s *Server) queryBackups(ctx context.Context) *pb.BackupStatus {
-	if s.cfg.LatestBackup == nil {
-		return nil
-	}
-	if !CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
-		return &pb.BackupStatus{Error: "listing them requires this node's certificate, or an operator whom a leader confirms"}
-	}
-
-	ctx, cancel := beforeDeadline(ctx)
-	defer cancel()
-	return s.cfg.LatestBackup(ctx)
 }
 
 // reachesMajority reports whether the leader and a majority of the voters responded to queryMembers.

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -46,8 +45,8 @@ type Config struct {
 	// RequestTimeout is the timeout for unary calls that have no deadline, and for the initial
 	// reads of a stream. The default is 30 seconds.
 	RequestTimeout time.Duration
-	// LatestBackup lists the node's backup destination. It is nil if there is none.
-	LatestBackup func(context.Context) *pb.BackupStatus
+	// Backups is the node's backup destination. It is nil if there is none.
+	Backups *backup.Repository
 	// MaxRequestsPerSecond is the maximum number of requests per second per principal, or per client address
 	// if TLS is off. Each call counts as one request, and so does each command or read on a stream.
 	// Excess requests fail with BUSY, and clients retry them after a delay. The default is 0, which

@@ -70,6 +70,10 @@ func spoolError(err error) error {
 // SnapshotSave implements pb.ClusterServer. It writes the whole snapshot to a file before sending
 // it, so that a slow client does not block anything else.
 func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreamingServer[pb.SnapshotChunk]) error {
+	if r.GetBackup() != "" {
+		return s.sendBackup(r.GetBackup(), out)
+	}
+
 	want, err := wire.ConsistencyFromProto(r.GetConsistency())
 	if err != nil {
 		return err
@@ -160,6 +164,9 @@ func (s *service) SnapshotRestore(
 	}
 	if last.GetAsCopy() {
 		opts = append(opts, raftnode.AsCopy())
+	}
+	if last.GetAsReplacement() {
+		opts = append(opts, raftnode.AsReplacement())
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return spoolError(err)

@@ -36,10 +36,23 @@ func saveSnapshot(s *testserver.Node) []byte {
 
 func restoreSnapshot(s *testserver.Node, data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
 	s.T.Helper()
+	return uploadSnapshot(s, data, &pb.SnapshotRestoreRequest{Last: last})
+}
+
+// uploadSnapshot sends data in chunks. The last one has the fields of final.
+func uploadSnapshot(
+	s *testserver.Node, data []byte, final *pb.SnapshotRestoreRequest,
+) (*pb.SnapshotRestoreResponse, error) {
+	s.T.Helper()
 	stream := testkit.Must(s.Cluster.SnapshotRestore(s.Ctx()))(s.T)
 	for off := 0; off < len(data); off += 100 << 10 {
 		end := min(off+100<<10, len(data))
-		if err := stream.Send(&pb.SnapshotRestoreRequest{Data: data[off:end], Last: last && end == len(data)}); err != nil {
+		chunk := &pb.SnapshotRestoreRequest{}
+		if end == len(data) {
+			chunk = final
+		}
+		chunk.Data = data[off:end]
+		if err := stream.Send(chunk); err != nil {
 			break // the response contains the error
 		}
 	}

@@ -15,16 +15,18 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
 )
 
-func machine(number int) client.Machine {
+func machine(number int) admin.Machine {
 	id := fmt.Sprint("n", number)
-	return client.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
+	return admin.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
 }
 
 // interrupted runs a procedure with a time limit that grows in small steps, so that it is interrupted in every
@@ -47,7 +49,7 @@ func (c *cluster) interrupted(procedure func(context.Context) error) {
 func (c *cluster) expectMachines(numbers ...int) {
 	c.t.Helper()
 	cl := c.Client()
-	var health client.Health
+	var health admin.Health
 	defer func() {
 		if c.t.Failed() {
 			c.t.Logf("health: %+v", health)
@@ -55,15 +57,15 @@ func (c *cluster) expectMachines(numbers ...int) {
 	}()
 	c.eventually("the cluster is healthy", func() bool {
 		var err error
-		health, err = cl.Admin().Health(c.t.Context())
+		health, err = admin.New(cl).Health(c.t.Context())
 		return err == nil && len(health.Problems) == 0
 	})
 
-	members, err := cl.Admin().Members(c.t.Context())
+	members, err := admin.New(cl).Members(c.t.Context())
 	c.check(err)
 	servers, _, err := cl.Servers(c.t.Context())
 	c.check(err)
-	isVoter := func(m client.Member, n int) bool { return m.ID == machine(n).Node && m.Voter }
+	isVoter := func(m admin.Member, n int) bool { return m.ID == machine(n).Node && m.Voter }
 	isServer := func(s *catalog.Server, n int) bool { return int(s.ID) == n && s.Tag == catalog.NoTag }
 	if !slices.EqualFunc(members, numbers, isVoter) || !slices.EqualFunc(servers, numbers, isServer) {
 		c.t.Fatalf("the members are %+v and there are %d tablet servers, want the machines %v",
@@ -79,8 +81,8 @@ func TestReplaceMachine_WithOtherIDs(t *testing.T) {
 
 		c.Wipe("n2")
 		c.AddHost("n4", c.program)
-		admin := c.Client().Admin()
-		c.interrupted(func(ctx context.Context) error { return admin.ReplaceMachine(ctx, machine(2), machine(4)) })
+		a := admin.New(c.Client())
+		c.interrupted(func(ctx context.Context) error { return a.ReplaceMachine(ctx, machine(2), machine(4)) })
 		c.expectMachines(1, 3, 4)
 		rows.Check()
 	})
@@ -94,14 +96,14 @@ func TestReplaceMachine_WithSameIDs(t *testing.T) {
 		time.Sleep(time.Second)
 
 		c.Wipe("n2")
-		admin := c.Client().Admin()
-		err := admin.ReplaceMachine(c.within(5*time.Second), machine(2), machine(2))
+		a := admin.New(c.Client())
+		err := a.ReplaceMachine(c.within(5*time.Second), machine(2), machine(2))
 		expectError(t, err, "add n2=n2:7601")
 
 		c.Restart("n2")
-		c.interrupted(func(ctx context.Context) error { return admin.ReplaceMachine(ctx, machine(2), machine(2)) })
-		health, err := admin.Health(t.Context())
-		if err != nil || slices.ContainsFunc(health.Problems, func(p client.Problem) bool { return p.Node == "" }) {
+		c.interrupted(func(ctx context.Context) error { return a.ReplaceMachine(ctx, machine(2), machine(2)) })
+		health, err := a.Health(t.Context())
+		if err != nil || slices.ContainsFunc(health.Problems, func(p admin.Problem) bool { return p.Node == "" }) {
 			t.Errorf("after the replacement, the health is %+v, %v", health, err)
 		}
 		c.expectMachines(1, 2, 3)
@@ -115,13 +117,13 @@ func TestRemoveMachine_Running(t *testing.T) {
 		rows := c.startRows()
 		time.Sleep(5 * time.Second)
 
-		admin := c.Client().Admin()
-		err := admin.RemoveMachine(c.within(20*time.Second), machine(4))
+		a := admin.New(c.Client())
+		err := a.RemoveMachine(c.within(20*time.Second), machine(4))
 		expectError(t, err, "stop its machine now")
 
 		c.Stop("n4")
-		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
-		c.check(admin.RemoveMachine(c.within(time.Minute), machine(4)))
+		c.check(a.RemoveMachine(c.within(time.Minute), machine(4)))
+		c.check(a.RemoveMachine(c.within(time.Minute), machine(4)))
 		c.expectMachines(1, 2, 3)
 		rows.Check()
 	})
@@ -130,14 +132,14 @@ func TestRemoveMachine_Running(t *testing.T) {
 func TestRemoveMachine_Mistakes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		admin := c.Client().Admin()
-		for want, m := range map[string]client.Machine{
+		a := admin.New(c.Client())
+		for want, m := range map[string]admin.Machine{
 			"has a replication factor of 3":     machine(3),
-			"has no tablet server ID":           {Node: "n3"},
+			"neither a node ID nor":             {},
 			"tablet server 7 is not registered": {Node: "n3", Server: machine(7).Server},
 			"node n7 is not a member":           {Node: "n7", Server: machine(3).Server},
 		} {
-			err := admin.RemoveMachine(c.within(time.Minute), m)
+			err := a.RemoveMachine(c.within(time.Minute), m)
 			if !errors.Is(err, catalog.ErrInvalidArgument) || !strings.Contains(err.Error(), want) {
 				t.Errorf("RemoveMachine(%+v) = %v, want %q", m, err, want)
 			}
@@ -152,7 +154,7 @@ func TestRemoveMachine_TaggedServerIsNoCapacity(t *testing.T) {
 		_, err := c.Client().Do(t.Context(), catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.TemporaryOffline})
 		c.check(err)
 
-		err = c.Client().Admin().RemoveMachine(c.within(time.Minute), machine(4))
+		err = admin.New(c.Client()).RemoveMachine(c.within(time.Minute), machine(4))
 		expectError(t, err, "only 2 other tablet servers")
 	})
 }
@@ -163,15 +165,15 @@ func TestRemoveMachine_TwoOperators(t *testing.T) {
 		c := startCluster(t, 4)
 
 		// The calls share a connection, so they proceed in step.
-		admin := c.Client().Admin()
-		_, err := admin.Members(t.Context())
+		a := admin.New(c.Client())
+		_, err := a.Members(t.Context())
 		c.check(err)
 
 		var operators sync.WaitGroup
 		for _, number := range []int{3, 4} {
 			ctx := c.within(5 * time.Second)
 			operators.Go(func() {
-				if err := admin.RemoveMachine(ctx, machine(number)); err == nil {
+				if err := a.RemoveMachine(ctx, machine(number)); err == nil {
 					t.Errorf("machine %d was removed while it was running", number)
 				}
 			})
@@ -186,15 +188,45 @@ func TestRemoveMachine_TwoOperators(t *testing.T) {
 	})
 }
 
-func TestMachine_IDsOfTwoMachines(t *testing.T) {
+// Host names prove nothing, so the operator must recognize the mistake. It costs no rows.
+func TestRemoveMachine_IDsOfTwoMachines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 4)
-		admin := c.Client().Admin()
-		mixed := client.Machine{Node: "n3", Server: machine(4).Server}
-		const want = "tablet server 4 is on the host of node n4, not of node n3"
-		expectError(t, admin.RemoveMachine(c.within(10*time.Second), mixed), want)
-		expectError(t, admin.ReplaceMachine(c.within(10*time.Second), mixed, mixed), want)
-		c.expectMachines(1, 2, 3, 4)
+		rows := c.startRows()
+		time.Sleep(ttl)
+
+		var messages []string
+		a := admin.New(c.Client())
+		a.Progress = func(message string) { messages = append(messages, message) }
+		mixed := admin.Machine{Node: "n3", Server: machine(4).Server}
+		expectError(t, a.RemoveMachine(c.within(20*time.Second), mixed), "stop its machine now")
+
+		const want = "the machine has node n3 at n3:7601, and tablet server 4 at n4:80"
+		if messages[0] != want {
+			t.Errorf("the first message is %q, want %q", messages[0], want)
+		}
+		rows.Check()
+	})
+}
+
+// The tablet server comes back by itself, so naming it only makes the call wait for its rows.
+func TestReplaceMachine_NodeOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		a := admin.New(c.Client())
+		node := admin.Machine{Node: "n2"}
+		expectError(t, a.ReplaceMachine(c.within(time.Minute), node, node), "n2 is running")
+
+		c.Wipe("n2")
+		expectError(t, a.ReplaceMachine(c.within(10*time.Second), node, node), "add n2=n2:7601")
+		expectError(t, a.ReplaceMachine(c.within(10*time.Second), node, node), "Raft address is unknown")
+
+		c.Restart("n2")
+		node.RaftAddr = "n2:7601"
+		c.check(a.ReplaceMachine(c.within(time.Minute), node, node))
+		c.expectMachines(1, 2, 3)
+		rows.Check()
 	})
 }
 
@@ -214,11 +246,11 @@ func TestReplaceMachine_SameServerIDIsStillRunning(t *testing.T) {
 
 		replacement := machine(4)
 		replacement.Server = machine(2).Server
-		admin := c.Client().Admin()
-		expectError(t, admin.ReplaceMachine(c.within(time.Minute), machine(2), replacement), "node n2 is running")
+		a := admin.New(c.Client())
+		expectError(t, a.ReplaceMachine(c.within(time.Minute), machine(2), replacement), "node n2 is running")
 
 		c.Stop("n4")
-		c.check(admin.RemoveMember(c.within(time.Minute), "n4")) // it has joined by itself
+		c.check(a.RemoveMember(c.within(time.Minute), "n4")) // it has joined by itself
 		c.expectMachines(1, 2, 3)
 	})
 }
@@ -233,7 +265,7 @@ func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
 		time.Sleep(ttl)
 
 		c.Crash("n2")
-		err := c.Client().Admin().ReplaceMachine(c.within(20*time.Second), machine(2), machine(2))
+		err := admin.New(c.Client()).ReplaceMachine(c.within(20*time.Second), machine(2), machine(2))
 		expectError(t, err, "tablet server 2 has the only copy of 1 buckets")
 
 		c.Restart("n2")
@@ -248,33 +280,34 @@ func TestReplaceMachine_AfterRecover(t *testing.T) {
 		rows := c.startRows()
 		c.Wipe("n2")
 
-		admin := c.Client().Admin()
-		mistyped := client.Machine{Node: "n2", Server: machine(7).Server}
-		expectError(t, admin.RemoveMachine(c.within(time.Minute), mistyped), "tablet server 7 is not registered")
+		a := admin.New(c.Client())
+		mistyped := admin.Machine{Node: "n2", Server: machine(7).Server}
+		expectError(t, a.RemoveMachine(c.within(time.Minute), mistyped), "tablet server 7 is not registered")
 
-		_, err := admin.Recover(c.within(10*time.Second), client.Recovery{Lost: []catalog.ServerID{2}})
+		_, err := a.Recover(c.within(10*time.Second), admin.Recovery{Lost: []catalog.ServerID{2}})
 		expectError(t, err, "start the replacements")
 
 		// The abandoned replicas have nowhere to go yet.
-		err = admin.RemoveMachine(c.within(time.Minute), client.Machine{Server: machine(2).Server})
+		err = a.RemoveMachine(c.within(time.Minute), admin.Machine{Server: machine(2).Server})
 		expectError(t, err, "needs 3 tablet servers")
 
 		c.AddHost("n4", c.program)
-		c.check(admin.ReplaceMachine(c.within(time.Minute), machine(2), machine(4)))
+		c.check(a.ReplaceMachine(c.within(time.Minute), admin.Machine{Node: "n2"}, machine(4)))
 		c.expectMachines(1, 3, 4)
 		rows.Check()
 	})
 }
 
 // loseTwoMachines wipes n2 and n3, and restarts all three in a cluster that awaits a restore. It returns the recovery.
-func (c *cluster) loseTwoMachines() client.Recovery {
+func (c *cluster) loseTwoMachines() admin.Recovery {
 	c.Wipe("n2")
 	c.Wipe("n3")
 	c.Stop("n1")
 
 	var snapshot bytes.Buffer
 	nodeDir := filepath.Join(c.Dir("n1"), "node")
-	saved, err := stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot)
+	c.check(stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot))
+	saved, err := admin.ReadSource("n1", bytes.NewReader(snapshot.Bytes()))
 	c.check(err)
 	c.check(os.RemoveAll(nodeDir))
 
@@ -283,9 +316,9 @@ func (c *cluster) loseTwoMachines() client.Recovery {
 	for _, id := range c.IDs() {
 		c.Restart(id)
 	}
-	return client.Recovery{
-		Snapshot: bytes.NewReader(snapshot.Bytes()), LostGroup: saved.GroupID, Lost: []catalog.ServerID{2, 3},
-		Restore: client.RestoreOptions{GracePeriod: catalog.Some(ttl)},
+	return admin.Recovery{
+		Sources: []admin.Source{saved}, Lost: []catalog.ServerID{2, 3},
+		Restore: admin.RestoreOptions{GracePeriod: catalog.Some(ttl)},
 	}
 }
 
@@ -296,14 +329,56 @@ func TestRecover_TwoOfThreeMachines(t *testing.T) {
 		time.Sleep(10 * time.Second)
 
 		recovery := c.loseTwoMachines()
-		admin := c.Client().Admin()
+		a := admin.New(c.Client())
 		c.interrupted(func(ctx context.Context) error {
-			_, err := admin.Recover(ctx, recovery)
+			_, err := a.Recover(ctx, recovery)
 			return err
 		})
 		c.expectMachines(1, 2, 3)
 		rows.Check()
 	})
+}
+
+// Every other way to accept the loss leaves the buckets without a leader, and a later recovery still gets their rows.
+func TestRecover_AfterOtherSteps(t *testing.T) {
+	steps := map[string]func(c *cluster){
+		"the replacements have registered": func(*cluster) { time.Sleep(5 * ttl) },
+		"a lost server was abandoned": func(c *cluster) {
+			time.Sleep(5 * ttl)
+			c.Stop("n3")
+			time.Sleep(2 * ttl)
+			_, err := c.Client().Do(c.t.Context(), catalog.UnregisterServer{ID: 3, Abandon: true})
+			c.check(err)
+			c.Restart("n3")
+		},
+	}
+	for name, step := range steps {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := startCluster(t, 3)
+				rows := c.startRows()
+				time.Sleep(5 * time.Second)
+
+				recovery := c.loseTwoMachines()
+				c.WaitReady()
+				a := admin.New(c.Client())
+				_, err := a.Restore(c.within(time.Minute), recovery.Sources[0].Snapshot, recovery.Restore)
+				expectError(t, err, "run 'stave recover'")
+
+				interrupted, interrupt := context.WithCancel(c.within(time.Minute))
+				a.Progress = func(string) { interrupt() }
+				if result, _ := a.Recover(interrupted, recovery); result.Restore == nil {
+					t.Fatal("the recovery was interrupted before its restore")
+				}
+
+				step(c)
+				_, err = admin.New(c.Client()).Recover(c.within(time.Minute), admin.Recovery{})
+				c.check(err)
+				c.expectMachines(1, 2, 3)
+				rows.Check()
+			})
+		})
+	}
 }
 
 // The replacements cannot register until the lost servers are abandoned. If they exited, the nodes would have no quorum.
@@ -318,7 +393,7 @@ func TestRecover_LostServersHadOnlyCopies(t *testing.T) {
 
 		recovery := c.loseTwoMachines()
 		recovery.AllowEmpty = true
-		result, err := c.Client().Admin().Recover(c.within(time.Minute), recovery)
+		result, err := admin.New(c.Client()).Recover(c.within(time.Minute), recovery)
 		if err != nil || result.Emptied != 2 {
 			t.Fatalf("Recover = %+v, %v; want two empty buckets", result, err)
 		}
@@ -336,12 +411,12 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 		recovery := c.loseTwoMachines()
 		c.WaitReady()
 		c.Stop("n1")
-		admin := c.Client().Admin()
-		_, err := admin.Recover(c.within(20*time.Second), recovery)
+		a := admin.New(c.Client())
+		_, err := a.Recover(c.within(20*time.Second), recovery)
 		expectError(t, err, "tablet server 1 has not registered")
 
 		recovery.Lost = []catalog.ServerID{1, 2}
-		_, err = admin.Recover(c.within(time.Minute), recovery)
+		_, err = a.Recover(c.within(time.Minute), recovery)
 		expectError(t, err, "no surviving tablet server has a copy")
 
 		c.Restart("n1")
@@ -349,7 +424,7 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 			servers, _, err := c.Client().Servers(t.Context())
 			return err == nil && servers[0].Live
 		})
-		result, err := admin.Recover(c.within(time.Minute), recovery)
+		result, err := a.Recover(c.within(time.Minute), recovery)
 		if err != nil || result.Emptied > 0 {
 			t.Fatalf("Recover = %+v, %v", result, err)
 		}
@@ -364,19 +439,89 @@ func TestRecover_WaitsForReplacement(t *testing.T) {
 		rows := c.startRows()
 		c.Wipe("n2")
 
-		admin := c.Client().Admin()
-		recovery := client.Recovery{Lost: []catalog.ServerID{2}}
+		a := admin.New(c.Client())
+		recovery := admin.Recovery{Lost: []catalog.ServerID{2}}
 		ctx := c.within(10 * time.Second)
-		_, err := admin.Recover(ctx, recovery)
+		_, err := a.Recover(ctx, recovery)
 		if err == nil || ctx.Err() == nil {
 			t.Fatalf("Recover = %v, without waiting for a replacement", err)
 		}
 
 		c.AddHost("n4", c.program)
-		c.check(admin.AddMember(c.within(time.Minute), "n4", "n4:7601"))
-		_, err = admin.Recover(c.within(time.Minute), recovery)
+		c.check(a.AddMember(c.within(time.Minute), "n4", "n4:7601"))
+		_, err = a.Recover(c.within(time.Minute), recovery)
 		c.check(err)
 		rows.Check()
+	})
+}
+
+// rollBack reverts the nodes to images, while the tablet servers keep their directories. It returns a backup of the
+// forgotten history.
+func (c *cluster) rollBack() admin.Source {
+	images := c.t.TempDir()
+	restartAll := func(meanwhile func(id, nodeDir string)) {
+		for _, id := range c.IDs() {
+			c.Crash(id)
+		}
+		for _, id := range c.IDs() {
+			meanwhile(id, filepath.Join(c.Dir(id), "node"))
+		}
+		for _, id := range c.IDs() {
+			c.Restart(id)
+		}
+	}
+
+	restartAll(func(id, nodeDir string) { c.check(os.CopyFS(filepath.Join(images, id), os.DirFS(nodeDir))) })
+	time.Sleep(20 * time.Second)
+
+	var forgotten []admin.Source
+	restartAll(func(id, nodeDir string) {
+		var snapshot bytes.Buffer
+		c.check(stave.BackupDirectory(c.t.Context(), nodeDir, &snapshot))
+		forgotten = append(forgotten, testkit.Must(admin.ReadSource(id, bytes.NewReader(snapshot.Bytes())))(c.t))
+		c.check(os.RemoveAll(nodeDir))
+		c.check(os.CopyFS(nodeDir, os.DirFS(filepath.Join(images, id))))
+	})
+
+	c.eventually("the rollback is reported", c.isRolledBack)
+	return testkit.Must(admin.MostRecent(forgotten))(c.t)
+}
+
+func (c *cluster) isRolledBack() bool {
+	health, _ := admin.New(c.Client()).Health(c.t.Context())
+	return slices.ContainsFunc(health.Problems, func(p admin.Problem) bool { return p.Code == "ROLLED_BACK" })
+}
+
+func TestRecover_RolledBackWithBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(5 * time.Second)
+		recovery := admin.Recovery{Sources: []admin.Source{c.rollBack()}}
+
+		_, err := admin.New(c.Client()).Recover(c.within(2*time.Minute), recovery)
+		c.check(err)
+		c.expectMachines(1, 2, 3)
+		rows.Check()
+	})
+}
+
+// The operator takes a while to confirm, and keys are still being written.
+func TestRecover_RolledBackKeepsItsKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		c.rollBack()
+
+		writeKey := func(admin.RecoveryPlan) error {
+			_, err := c.Client().Put(t.Context(), "during the prompt", nil)
+			return err
+		}
+		_, err := admin.New(c.Client()).Recover(c.within(2*time.Minute), admin.Recovery{Approve: writeKey})
+		c.check(err)
+
+		_, _, err = c.Client().Get(t.Context(), "during the prompt")
+		c.check(err)
+		c.expectMachines(1, 2, 3)
 	})
 }
 
@@ -386,9 +531,9 @@ func TestRecover_ReportsWhyItStillWaits(t *testing.T) {
 		c.Crash("n3")
 
 		var last string
-		admin := c.Client().Admin()
-		admin.Progress = func(message string) { last = message }
-		_, err := admin.Recover(c.within(time.Minute), client.Recovery{Lost: []catalog.ServerID{7}})
+		a := admin.New(c.Client())
+		a.Progress = func(message string) { last = message }
+		_, err := a.Recover(c.within(time.Minute), admin.Recovery{Lost: []catalog.ServerID{7}})
 		const cause = "tablet server 3 has not registered"
 		expectError(t, err, cause)
 		if !strings.Contains(last, cause) {
@@ -401,11 +546,12 @@ func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 1).Client()
 		var snapshot bytes.Buffer
-		if _, err := c.Admin().Backup(t.Context(), &snapshot); err != nil {
+		if _, err := admin.New(c).Backup(t.Context(), &snapshot, admin.BackupOptions{}); err != nil {
 			t.Fatal(err)
 		}
 
-		_, err := c.Admin().Recover(t.Context(), client.Recovery{Snapshot: bytes.NewReader(snapshot.Bytes())})
+		source := testkit.Must(admin.ReadSource("backup", bytes.NewReader(snapshot.Bytes())))(t)
+		_, err := admin.New(c).Recover(t.Context(), admin.Recovery{Sources: []admin.Source{source}})
 		expectError(t, err, "does not await a restore")
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -32,7 +33,7 @@ func TestBackup_HungDestinationIsReportedAndBlocksNothing(t *testing.T) {
 		testkit.Must(s.Client().Put(t.Context(), "key", nil))(t)
 
 		time.Sleep(61 * time.Second)
-		health := testkit.Must(s.Client().Admin().Health(t.Context()))(t)
+		health := testkit.Must(admin.New(s.Client()).Health(t.Context()))(t)
 		if len(health.Problems) != 1 || health.Problems[0].Code != "BACKUP_FAILED" {
 			t.Errorf("problems = %v, want only BACKUP_FAILED", health.Problems)
 		}

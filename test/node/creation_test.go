@@ -110,7 +110,7 @@ func TestApproveCreation_AppliesOnce(t *testing.T) {
 		dirs[0] = t.TempDir()
 		testkit.NoError(t, stave.ApproveCreation(dirs[0]))
 		d.restart(dirs)
-		d.wantNotReady("stave cluster replace")
+		d.wantNotReady("stave replace")
 
 		// That approval must not take effect when the other disks are lost later.
 		d.restart(slices.Concat(dirs[:1], emptyDirs(t, 2)))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -103,7 +104,7 @@ func TestAwaitRestore_HoldsBackEveryApplication(t *testing.T) {
 		written := make(chan error, 1)
 		go func() { written <- c.Server("n2").Client().CreateDatabase(t.Context(), "shop") }()
 		synctest.Wait()
-		testkit.NoError(t, restoreInto(t, c.Server("n1"), snapshot))
+		testkit.NoError(t, restoreInto(t, c.Server("n1"), snapshot, raftnode.AsReplacement()))
 		testkit.NoError(t, <-written)
 		wantProbe(t, c.Server("n1"), "/readyz", http.StatusOK)
 
@@ -144,7 +145,8 @@ func TestRestore_CopyIsExplicit(t *testing.T) {
 		c.Configs["staging"] = stave.Config{ID: "staging", Dir: t.TempDir(), RaftAddr: "staging:0", AwaitRestore: true}
 		c.StartNodes("staging")
 		staging := c.Server("staging")
-		if err := restoreInto(t, staging, snapshot); err == nil || !strings.Contains(err.Error(), "still running") {
+		err = restoreInto(t, staging, snapshot, raftnode.AsReplacement())
+		if !strings.Contains(fmt.Sprint(err), "still running") {
 			t.Errorf("replacing a running cluster: error = %v, want a rejection", err)
 		}
 
@@ -181,7 +183,7 @@ func TestRestore_KeepsBackupsOfPredecessor(t *testing.T) {
 		lost.Stop("n1")
 
 		s := testcluster.Start(t, testcluster.Options{Size: 1}, backUp, awaitRestore).Server("n1")
-		testkit.NoError(t, restoreInto(t, s, snapshot))
+		testkit.NoError(t, restoreInto(t, s, snapshot, raftnode.AsReplacement()))
 		time.Sleep(3 * time.Minute)
 
 		status := s.Node().Status()
@@ -201,8 +203,8 @@ func TestRestore_ReplacementKeepsAccessControl(t *testing.T) {
 		testkit.Must(lost.Node().Snapshot(t.Context(), raftnode.Linearizable, &snapshot))(t)
 
 		s := testcluster.Start(t, testcluster.Options{Size: 1}, awaitRestore).Server("n1")
-		wantError(t, restoreInto(t, s, snapshot.Bytes()), "open to anyone")
-		testkit.NoError(t, restoreInto(t, s, snapshot.Bytes(), raftnode.WithoutAccessControl()))
+		wantError(t, restoreInto(t, s, snapshot.Bytes(), raftnode.AsReplacement()), "open to anyone")
+		testkit.NoError(t, restoreInto(t, s, snapshot.Bytes(), raftnode.AsReplacement(), raftnode.WithoutAccessControl()))
 	})
 }
 
@@ -235,11 +237,11 @@ func TestRestore_RejectsSecondReplacement(t *testing.T) {
 		replacement.AwaitRestore = true
 		c.Configs["n1"] = replacement
 		c.Restart("n1")
-		testkit.NoError(t, restoreInto(t, c.Server("n1"), snapshot))
+		testkit.NoError(t, restoreInto(t, c.Server("n1"), snapshot, raftnode.AsReplacement()))
 
 		c.Configs["second"] = stave.Config{ID: "second", Dir: t.TempDir(), RaftAddr: "second:0", AwaitRestore: true}
 		c.StartNodes("second")
-		wantError(t, restoreInto(t, c.Server("second"), snapshot), "is still running")
+		wantError(t, restoreInto(t, c.Server("second"), snapshot, raftnode.AsReplacement()), "is still running")
 	})
 }
 

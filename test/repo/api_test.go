@@ -31,8 +31,8 @@ var updateAPI = flag.Bool("update-api", false, "rewrite the API baseline in test
 // stable lists the packages whose API is compared with the baseline. All other importable packages
 // are unstable.
 var stable = []string{
-	".", "api", "api/stave/v1", "catalog", "catalog/datatype", "certs", "client", "routing", "routing/sink", "s3backup",
-	"stavetest", "tablet", "tablet/replog",
+	".", "admin", "api", "api/stave/v1", "catalog", "catalog/datatype", "certs", "client", "routing", "routing/sink",
+	"s3backup", "stavetest", "tablet", "tablet/replog",
 }
 
 // goPackage is a package of this module other than a command.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -14,16 +14,16 @@ func TestRestore_RetryUsesAnotherNode(t *testing.T) {
 	run(t, "slow follower", func(t *testing.T, c *cluster) {
 		sick := c.Followers()[0]
 		c.Network.CutBoth("app", c.Leader())
-		admin := c.clientAt(sick).Admin()
+		a := admin.New(c.clientAt(sick))
 		var snapshot bytes.Buffer
-		testkit.Must(admin.Backup(t.Context(), &snapshot))(t)
+		testkit.Must(a.Backup(t.Context(), &snapshot, admin.BackupOptions{}))(t)
 
 		c.slowDisk(sick, 3*time.Second)
 		c.keepWriting(c.Leader(), 1)
 		time.Sleep(guarantee)
 
 		restore := func() error {
-			_, err := admin.Restore(c.timeout(guarantee), bytes.NewReader(snapshot.Bytes()), client.RestoreOptions{})
+			_, err := a.Restore(c.timeout(guarantee), bytes.NewReader(snapshot.Bytes()), admin.RestoreOptions{})
 			return err
 		}
 		if err := restore(); err == nil {
@@ -48,15 +48,15 @@ func TestRestore_LeavesNodeWithoutLeader(t *testing.T) {
 	for name, inject := range faults {
 		run(t, name, func(t *testing.T, c *cluster) {
 			former := c.Leader()
-			admin := c.clientAt(former).Admin()
+			a := admin.New(c.clientAt(former))
 			var snapshot bytes.Buffer
-			testkit.Must(admin.Backup(t.Context(), &snapshot))(t)
+			testkit.Must(a.Backup(t.Context(), &snapshot, admin.BackupOptions{}))(t)
 
 			inject(c, former)
 			c.keepWriting(former, 1)
 			time.Sleep(guarantee)
 
-			_, err := admin.Restore(c.timeout(guarantee), bytes.NewReader(snapshot.Bytes()), client.RestoreOptions{})
+			_, err := a.Restore(c.timeout(guarantee), bytes.NewReader(snapshot.Bytes()), admin.RestoreOptions{})
 			testkit.NoError(t, err)
 		})
 	}

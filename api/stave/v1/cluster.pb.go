@@ -800,17 +800,16 @@ func (x *StatusResponse) GetUnavailable() bool {
 	return false
 }
 
-// BackupStatus describes the backup of this Raft group that has the highest revision.
+// BackupStatus describes a backup destination.
 type BackupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// location describes the backup destination.
+	// location describes the destination.
 	Location string `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
-	// name is the name of the file, or empty if there is no backup.
-	Name         string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Revision     uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	CreateTimeMs int64  `protobuf:"varint,4,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	// latest has the backup with the highest revision of each Raft group. It is limited to the groups of this cluster,
+	// unless the cluster awaits a restore.
+	Latest []*Backup `protobuf:"bytes,2,rep,name=latest,proto3" json:"latest,omitempty"`
 	// error is the reason why the destination was not listed, for example because the caller is not an operator.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -852,25 +851,11 @@ func (x *BackupStatus) GetLocation() string {
 	return ""
 }
 
-func (x *BackupStatus) GetName() string {
+func (x *BackupStatus) GetLatest() []*Backup {
 	if x != nil {
-		return x.Name
+		return x.Latest
 	}
-	return ""
-}
-
-func (x *BackupStatus) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *BackupStatus) GetCreateTimeMs() int64 {
-	if x != nil {
-		return x.CreateTimeMs
-	}
-	return 0
+	return nil
 }
 
 func (x *BackupStatus) GetError() string {
@@ -878,6 +863,83 @@ func (x *BackupStatus) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+// Backup describes a file in a backup destination.
+type Backup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	ClusterId     string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	GroupId       string                 `protobuf:"bytes,3,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
+	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTimeMs  int64                  `protobuf:"varint,5,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backup) Reset() {
+	*x = Backup{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backup) ProtoMessage() {}
+
+func (x *Backup) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backup.ProtoReflect.Descriptor instead.
+func (*Backup) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Backup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Backup) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *Backup) GetGroupId() string {
+	if x != nil {
+		return x.GroupId
+	}
+	return ""
+}
+
+func (x *Backup) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Backup) GetCreateTimeMs() int64 {
+	if x != nil {
+		return x.CreateTimeMs
+	}
+	return 0
 }
 
 // Usage is the accounted size of the cluster state or of one database. It is identical on all
@@ -895,7 +957,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +969,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +982,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -953,7 +1015,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1027,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1040,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 // MemberActivity is the activity of one member. It is reset when the member restarts.
@@ -1007,7 +1069,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1019,7 +1081,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1032,7 +1094,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -1111,7 +1173,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1123,7 +1185,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1136,7 +1198,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -1169,7 +1231,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1243,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1256,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -1210,7 +1272,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1222,7 +1284,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1235,7 +1297,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1272,7 +1334,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1346,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1359,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1335,7 +1397,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1409,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1422,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1388,7 +1450,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1462,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1475,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1440,7 +1502,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1514,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1527,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1485,7 +1547,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1559,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1572,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1533,7 +1595,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1607,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1620,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1585,7 +1647,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1659,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1672,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1631,7 +1693,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1705,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1718,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1683,7 +1745,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1695,7 +1757,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1708,7 +1770,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1728,7 +1790,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +1802,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +1815,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1772,7 +1834,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1846,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1859,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -1810,7 +1872,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1884,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1897,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1851,14 +1913,17 @@ type SnapshotSaveRequest struct {
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	// unverified requests the state even if it violates an invariant, which otherwise fails with
 	// INVARIANT_VIOLATED. Such a snapshot must be repaired before it can be restored.
-	Unverified    bool `protobuf:"varint,2,opt,name=unverified,proto3" json:"unverified,omitempty"`
+	Unverified bool `protobuf:"varint,2,opt,name=unverified,proto3" json:"unverified,omitempty"`
+	// backup requests a file that BackupStatus.latest lists, instead of the current state. The other fields are then
+	// ignored. It is only valid while the cluster awaits a restore.
+	Backup        string `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1935,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +1948,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1900,6 +1965,13 @@ func (x *SnapshotSaveRequest) GetUnverified() bool {
 	return false
 }
 
+func (x *SnapshotSaveRequest) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
+}
+
 // SnapshotChunk is one chunk of a snapshot file, at most 256 KiB.
 type SnapshotChunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1914,7 +1986,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +1998,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2011,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1982,16 +2054,19 @@ type SnapshotRestoreRequest struct {
 	GracePeriodMs *uint32 `protobuf:"varint,3,opt,name=grace_period_ms,json=gracePeriodMs,proto3,oneof" json:"grace_period_ms,omitempty"`
 	// as_copy accepts a snapshot of another cluster, and keeps this cluster's own ID. Set this field in the final chunk.
 	AsCopy bool `protobuf:"varint,4,opt,name=as_copy,json=asCopy,proto3" json:"as_copy,omitempty"`
-	// without_access_control lets nodes without TLS replace a cluster that has permissions. Set this field in the
-	// final chunk.
+	// without_access_control lets nodes without TLS restore the state of another cluster that has permissions. Set this
+	// field in the final chunk.
 	WithoutAccessControl bool `protobuf:"varint,5,opt,name=without_access_control,json=withoutAccessControl,proto3" json:"without_access_control,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// as_replacement makes a cluster that awaits a restore replace the snapshot's cluster, and take its ID. The caller
+	// must have chosen the most recent surviving state. Set this field in the final chunk.
+	AsReplacement bool `protobuf:"varint,6,opt,name=as_replacement,json=asReplacement,proto3" json:"as_replacement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2078,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2091,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -2054,6 +2129,13 @@ func (x *SnapshotRestoreRequest) GetWithoutAccessControl() bool {
 	return false
 }
 
+func (x *SnapshotRestoreRequest) GetAsReplacement() bool {
+	if x != nil {
+		return x.AsReplacement
+	}
+	return false
+}
+
 // SnapshotRestoreResponse contains the new incarnation in its header.
 type SnapshotRestoreResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2069,7 +2151,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2163,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2176,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -2208,13 +2290,18 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\vunavailable\x18\x16 \x01(\bR\vunavailableB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
-	"\t_majority\"\x96\x01\n" +
+	"\t_majority\"j\n" +
 	"\fBackupStatus\x12\x1a\n" +
-	"\blocation\x18\x01 \x01(\tR\blocation\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
-	"\x0ecreate_time_ms\x18\x04 \x01(\x03R\fcreateTimeMs\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"c\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12(\n" +
+	"\x06latest\x18\x02 \x03(\v2\x10.stave.v1.BackupR\x06latest\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x98\x01\n" +
+	"\x06Backup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x19\n" +
+	"\bgroup_id\x18\x03 \x01(\tR\agroupId\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12$\n" +
+	"\x0ecreate_time_ms\x18\x05 \x01(\x03R\fcreateTimeMs\"c\n" +
 	"\x05Usage\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1d\n" +
 	"\n" +
@@ -2272,23 +2359,25 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"\x18\n" +
 	"\x16FinalizeUpgradeRequest\"4\n" +
 	"\x19TransferLeadershipRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"n\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"\x86\x01\n" +
 	"\x13SnapshotSaveRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x02 \x01(\bR\n" +
-	"unverified\"}\n" +
+	"unverified\x12\x16\n" +
+	"\x06backup\x18\x03 \x01(\tR\x06backup\"}\n" +
 	"\rSnapshotChunk\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\bR\x04last\"\xd0\x01\n" +
+	"\x04last\x18\x04 \x01(\bR\x04last\"\xf7\x01\n" +
 	"\x16SnapshotRestoreRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\x12+\n" +
 	"\x0fgrace_period_ms\x18\x03 \x01(\rH\x00R\rgracePeriodMs\x88\x01\x01\x12\x17\n" +
 	"\aas_copy\x18\x04 \x01(\bR\x06asCopy\x124\n" +
-	"\x16without_access_control\x18\x05 \x01(\bR\x14withoutAccessControlB\x12\n" +
+	"\x16without_access_control\x18\x05 \x01(\bR\x14withoutAccessControl\x12%\n" +
+	"\x0eas_replacement\x18\x06 \x01(\bR\rasReplacementB\x12\n" +
 	"\x10_grace_period_ms\"\x9d\x01\n" +
 	"\x17SnapshotRestoreResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
@@ -2332,7 +2421,7 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
@@ -2342,110 +2431,112 @@ var file_stave_v1_cluster_proto_goTypes = []any{
 	(*StateCounts)(nil),               // 5: stave.v1.StateCounts
 	(*StatusResponse)(nil),            // 6: stave.v1.StatusResponse
 	(*BackupStatus)(nil),              // 7: stave.v1.BackupStatus
-	(*Usage)(nil),                     // 8: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 9: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 10: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 11: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 12: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 13: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 14: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 15: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 16: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 17: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 18: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 19: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 20: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 21: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 22: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 23: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 24: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 25: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 26: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 27: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 28: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 29: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 30: stave.v1.Consistency
-	(*Member)(nil),                    // 31: stave.v1.Member
-	(*ResponseHeader)(nil),            // 32: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 33: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 34: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 35: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 36: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 37: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 38: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 39: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 40: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 41: stave.v1.ReadsResponse
+	(*Backup)(nil),                    // 8: stave.v1.Backup
+	(*Usage)(nil),                     // 9: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 10: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 11: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 12: stave.v1.ActivityResponse
+	(*DiagnosticsRequest)(nil),        // 13: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 14: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 15: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 16: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 17: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 18: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 19: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 20: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 21: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 22: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 23: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 24: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 25: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 26: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 27: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 28: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 29: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 30: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 31: stave.v1.Consistency
+	(*Member)(nil),                    // 32: stave.v1.Member
+	(*ResponseHeader)(nil),            // 33: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 34: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 35: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 36: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 37: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 38: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 39: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 40: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 41: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 42: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	30, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	31, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	31, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	32, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
 	4,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
-	32, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	33, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	33, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	34, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	3,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	5,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
 	2,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
-	8,  // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	8,  // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	8,  // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	9,  // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	9,  // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	9,  // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
 	7,  // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
 	2,  // 14: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
 	2,  // 15: stave.v1.StatusResponse.lake_problems:type_name -> stave.v1.Condition
-	2,  // 16: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	32, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	10, // 18: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	32, // 19: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	13, // 20: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	32, // 21: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	32, // 22: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	32, // 23: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 24: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	32, // 25: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	32, // 26: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 27: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	9,  // 28: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	12, // 29: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	15, // 30: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	17, // 31: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	19, // 32: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	34, // 33: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	21, // 34: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	22, // 35: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	23, // 36: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	25, // 37: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	24, // 38: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	35, // 39: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	36, // 40: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	26, // 41: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	28, // 42: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	37, // 43: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	38, // 44: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	6,  // 45: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	11, // 46: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	14, // 47: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	16, // 48: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	18, // 49: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	20, // 50: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	39, // 51: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	6,  // 52: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	6,  // 53: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	6,  // 54: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	6,  // 55: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	6,  // 56: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	39, // 57: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	39, // 58: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	27, // 59: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	29, // 60: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	40, // 61: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	41, // 62: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	45, // [45:63] is the sub-list for method output_type
-	27, // [27:45] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	8,  // 16: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
+	2,  // 17: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	33, // 18: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	11, // 19: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	33, // 20: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	14, // 21: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	33, // 22: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	33, // 23: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	33, // 24: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 25: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	33, // 26: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	33, // 27: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 28: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	10, // 29: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	13, // 30: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	16, // 31: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	18, // 32: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	20, // 33: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	35, // 34: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	22, // 35: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	23, // 36: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	24, // 37: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	26, // 38: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	25, // 39: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	36, // 40: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	37, // 41: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	27, // 42: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	29, // 43: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	38, // 44: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	39, // 45: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	6,  // 46: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	12, // 47: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	15, // 48: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	17, // 49: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	19, // 50: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	21, // 51: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	40, // 52: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	6,  // 53: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	6,  // 54: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	6,  // 55: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	6,  // 56: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	6,  // 57: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	40, // 58: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	40, // 59: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	28, // 60: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	30, // 61: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	41, // 62: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	42, // 63: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	46, // [46:64] is the sub-list for method output_type
+	28, // [28:46] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2460,14 +2551,14 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

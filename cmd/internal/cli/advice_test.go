@@ -51,11 +51,8 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	}
 
 	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
-	if p := decode[struct {
-		recovery
-		Members []any `json:"members"`
-	}](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Reachable != 1 || p.Best != "n3" {
-		t.Errorf("recovery plan = %+v, want a plan that recovers from n3", p)
+	if report := decode[recoveryReport](t, last.must(t, "recover", "--dry-run", "-o", "json")); report.Situation != "no_quorum" {
+		t.Errorf("the report is %+v, want a lost quorum", report)
 	}
 
 	if err := d.Nodes[2].Close(); err != nil {

@@ -50,10 +50,10 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	r.fails(t, command.ExitUsage, []string{`member ""`}, "cluster", "resize", "--yes", "n1,")
 	r.fails(t, command.ExitUsage, []string{"--yes"}, "cluster", "resize", member(first))
 	r.fails(t, command.ExitUsage, []string{"twice"}, "cluster", "resize", member(first), member(first))
-	r.fails(t, command.ExitUsage, []string{"ID=HOST:PORT"}, "cluster", "replace", "n3=host")
-	r.fails(t, command.ExitUsage, []string{"--wait 0s"}, "cluster", "replace", "n3", "--wait", "0")
-	r.fails(t, command.ExitFailure, []string{"n3 is reachable"}, "cluster", "replace", "n3")
-	r.fails(t, command.ExitFailure, []string{"n9 is not a member"}, "cluster", "replace", "n9")
+	r.fails(t, command.ExitUsage, []string{"ID=HOST:PORT"}, "replace", "n3=host")
+	r.fails(t, command.ExitUsage, []string{"--wait 0s"}, "replace", "n3", "--wait", "0")
+	r.fails(t, command.ExitFailure, []string{"n3 is running"}, "replace", "n3")
+	r.fails(t, command.ExitFailure, []string{"n9 is not a member"}, "replace", "n9")
 	r.fails(t, command.ExitFailure, []string{"expected node xn3"}, "cluster", "resize", "--yes", member(first),
 		"x"+member(third))
 	wantVoters(r.must(t, "cluster", "status"), "n1", "n2", "n3")
@@ -69,7 +69,7 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	replace := r.background(t, "cluster", "replace", "n3", "--timeout", "2s")
+	replace := r.background(t, "replace", "n3", "--timeout", "2s")
 	testkit.AwaitState(t, "the removal", func() (bool, string) {
 		return strings.Contains(replace.errs.String(), "waiting to add "+member(third)), replace.errs.String()
 	})

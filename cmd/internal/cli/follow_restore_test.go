@@ -46,7 +46,7 @@ func TestFollowRestore(t *testing.T) {
 		}
 	}
 
-	r.must(t, "snapshot", "restore", backup, "--yes", "--grace-period", "0s")
+	r.must(t, "recover", backup, "--yes", "--grace-period", "0s")
 	testkit.AwaitState(t, "the registration in the new cluster", func() (bool, string) {
 		text := r.must(t, "tablet", "list", "-o", "json")
 		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +

@@ -101,10 +101,8 @@ func TestImport_RoundTrip(t *testing.T) {
 		t.Errorf("imported partition = %+v, want a legacy partition with 4 buckets", old)
 	}
 
-	for _, command := range [][]string{{"table", "get", "shop.orders"}, {"layout", "shop.orders"}} {
-		if out := second.must(t, command...); !strings.Contains(out, "legacy count") {
-			t.Errorf("stave %s does not show the count of the legacy partitions:\n%s", command[0], out)
-		}
+	if out := second.must(t, "table", "get", "shop.orders"); !strings.Contains(out, "legacy count") {
+		t.Errorf("the table does not show the count of the legacy partitions:\n%s", out)
 	}
 }
 

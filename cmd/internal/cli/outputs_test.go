@@ -71,11 +71,13 @@ type listedBackup struct {
 	Name string `json:"name"`
 }
 
-// recovery is the JSON output of 'stave recover plan'.
-type recovery struct {
-	Reachable int    `json:"reachable"`
-	Lost      bool   `json:"majority_lost"`
-	Best      string `json:"best,omitempty"`
+// recoveryReport is the JSON output of 'stave recover'.
+type recoveryReport struct {
+	Situation string `json:"situation"`
+	Sources   []any  `json:"sources"`
+	Source    string `json:"source"`
+	AdoptFrom string `json:"adopt_from"`
+	Restored  bool   `json:"restored"`
 }
 
 // restoreResult is the JSON output of 'stave snapshot restore'.
@@ -96,7 +98,7 @@ type savedDirectory struct {
 	CommittedIndex uint64 `json:"committed_index,string"`
 }
 
-// snapshotHeader is the JSON output of 'stave snapshot inspect' and 'stave snapshot verify'.
+// snapshotHeader is the JSON output of 'stave snapshot verify'.
 type snapshotHeader struct {
 	Incarnation command.Incarnation `json:"incarnation"`
 	Revision    uint64              `json:"revision,string"`

@@ -27,7 +27,7 @@ func wantText(t *testing.T, text string, parts ...string) {
 
 // All nodes are reverted to images of different instants, so that the two older ones are rejected. The test then
 // follows the advice of the errors.
-func TestRecoverPlan_NodesRevertedToDifferentInstants(t *testing.T) {
+func TestRecover_NodesRevertedToDifferentInstants(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var awaitRestore atomic.Bool
@@ -75,48 +75,45 @@ func TestRecoverPlan_NodesRevertedToDifferentInstants(t *testing.T) {
 			if err == nil {
 				t.Fatalf("%s stopped without an error", id)
 			}
-			wantText(t, err.Error(), "older copy", "stave cluster replace "+id, "stave recover plan")
+			wantText(t, err.Error(), "older copy", "stave replace "+id, "stave recover")
 		}
 
 		memberCommands := [][]string{
-			{"cluster", "replace", "n1", "--wait", "1m"},
+			{"replace", "n1", "--wait", "1m"},
 			{"cluster", "remove", "n1"},
-			{"machine", "replace", "--node", "n1", "--server", "1", "--wait", "1m"},
+			{"replace", "n1", "--server", "1", "--wait", "1m"},
 		}
 		wantHints := func() {
 			t.Helper()
 			for _, args := range memberCommands {
-				r.fails(t, command.ExitUnavailable, []string{"stave recover plan"}, args...)
+				r.fails(t, command.ExitUnavailable, []string{"stave recover"}, args...)
 			}
 		}
 		wantHints()
-		planWithSurvivor := r.must(t, "recover", "plan")
+		planWithSurvivor := r.must(t, "recover", "--dry-run")
 		c.Stop("n3")
 		wantHints()
-		planWithoutNodes := r.run(t.Context(), "recover", "plan").out
+		planWithoutNodes := r.run(t.Context(), "recover", "--dry-run").out
 		for _, plan := range []string{planWithSurvivor, planWithoutNodes} {
-			wantText(t, plan, "even if it no longer starts", "highest LOG TERM", "--await-restore", "AdoptFrom")
+			wantText(t, plan, "even if it no longer starts", "stave recover DIR", "--await-restore", "AdoptFrom")
 		}
 
-		var newest savedDirectory
-		var newestFile string
+		args := []string{"recover", "--lost", "1", "--allow-empty", "-o", "json"}
 		for _, id := range c.IDs() {
-			file := filepath.Join(images, id+".stave")
-			saved := decode[savedDirectory](t, r.must(t, "snapshot", "save", file, "--data-dir", nodeDir(id), "-o", "json"))
-			if saved.LogTerm > newest.LogTerm || (saved.LogTerm == newest.LogTerm && saved.LogIndex > newest.LogIndex) {
-				newest = saved
-				newestFile = file
-			}
-			testkit.NoError(t, os.RemoveAll(nodeDir(id)))
+			old := nodeDir(id) + ".old"
+			testkit.NoError(t, os.Rename(nodeDir(id), old))
+			args = append(args, old)
 		}
+		offline := decode[recoveryReport](t, r.must(t, append(args, "--dry-run")...))
 
 		awaitRestore.Store(true)
 		for _, id := range c.IDs() {
 			c.Restart(id)
 		}
-		time.Sleep(15 * time.Second)
-		restored := r.run(t.Context(), "snapshot", "restore", newestFile, "--yes")
-		wantText(t, restored.errs, "AdoptFrom set to "+newest.GroupID)
+		done := decode[recoveryReport](t, r.must(t, append(args, "--yes")...))
+		if done.Source != nodeDir("n3")+".old" || done.AdoptFrom == "" || done.AdoptFrom != offline.AdoptFrom {
+			t.Errorf("the report is %+v, want the directory of n3 and the Raft group of the dry run, %+v", done, offline)
+		}
 
 		wantText(t, r.must(t, "kv", "get", "image"), "n3")
 		r.must(t, "kv", "put", "image", "recovered")

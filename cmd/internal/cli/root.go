@@ -37,19 +37,20 @@ when the partition is created, and a table's default bucket count can be changed
 		Version: raftnode.ReadBuild().Version,
 	}
 
-	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv), kubernetes.Command(inv))
+	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv))
 	addSection(root, "Tables and routing", tables.DatabaseCommand(inv), tables.TableCommand(inv),
-		tables.PartitionCommand(inv), tables.LayoutCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
+		tables.PartitionCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
 		tables.WatchCommand(inv))
 	addSection(root, "Keys and locks", keys.KVCommand(inv), keys.LockCommand(inv), keys.SessionCommand(inv))
 	addSection(root, "Tablet servers", tablets.TabletCommand(inv), tablets.BucketCommand(inv),
 		tablets.RebalanceCommand(inv))
 	addSection(root, "Security", admin.CertCommand(inv), admin.AccessCommand(inv))
-	addSection(root, "Operations", admin.HealthCommand(inv), admin.ClusterCommand(inv), admin.MachineCommand(inv),
-		admin.SnapshotCommand(inv),
-		admin.RecoverCommand(inv), tables.ExportCommand(inv), tables.ImportCommand(inv), znodes.Command(inv),
-		admin.DebugCommand(inv), admin.BenchCommand(inv))
+	addSection(root, "Failures and backups", admin.HealthCommand(inv), admin.ReplaceCommand(inv),
+		admin.RecoverCommand(inv), admin.SnapshotCommand(inv))
+	addSection(root, "Operations", admin.ClusterCommand(inv), tables.ExportCommand(inv), tables.ImportCommand(inv),
+		znodes.Command(inv), admin.DebugCommand(inv), admin.BenchCommand(inv))
 	addSection(root, "Other", admin.VersionCommand(inv), completionCommand())
+	root.AddCommand(kubernetes.Command(inv))
 	root.SetHelpCommandGroupID("Other")
 
 	inv.InitRoot(root)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
@@ -127,41 +128,35 @@ func rowsOf(export string) string {
 	return rows
 }
 
-func TestRecoverDrill_CreatesSeparateCluster(t *testing.T) {
+func TestSnapshotRestore_DrillsOnACopy(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	file := filepath.Join(t.TempDir(), "backup.stave")
-	original, stop := serve(t, oneNode(t, "n1", dir))
+	clusterID := func(r runner) string {
+		return message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
+	}
+
+	original, stopOriginal := serve(t, oneNode(t, "n1", dir))
 	original.must(t, "kv", "put", "key", "original")
 	original.must(t, "snapshot", "save", file)
-	runner{}.fails(t, command.ExitFailure, []string{"its node is running"},
-		"recover", "drill", dir, "--data-dir", t.TempDir())
-	stop()
+	originalID := clusterID(original)
+	original.fails(t, command.ExitFailure, []string{"cannot become a copy"}, "snapshot", "restore", file, "--as-copy", "--yes")
+
+	copied, stop := serve(t, oneNode(t, "n1", t.TempDir()))
+	defer stop()
+	copied.fails(t, command.ExitFailure, []string{"its node is running"}, "snapshot", "restore", dir, "--as-copy", "--yes")
+	stopOriginal()
 
 	before := fingerprint(t, dir)
-	runner{}.fails(
-		t,
-		command.ExitFailure,
-		[]string{"specify a new directory"},
-		"recover",
-		"drill",
-		file,
-		"--data-dir",
-		dir,
-	)
 	for _, source := range []string{dir, file} {
-		target := t.TempDir()
-		ids := decode[map[string]string](t, runner{}.must(t, "recover", "drill", source, "--data-dir", target, "-o", "json"))
-		if ids["cluster_id"] == ids["source_cluster_id"] {
-			t.Errorf("the copy of %s has the original's ID: %v", source, ids)
+		copied.must(t, "kv", "put", "key", "copy")
+		copied.must(t, "snapshot", "restore", source, "--as-copy", "--yes")
+		if clusterID(copied) == originalID {
+			t.Errorf("the copy of %s has the original's ID", source)
 		}
-
-		copied, stop := serve(t, oneNode(t, "n1", target))
 		if got := copied.must(t, "kv", "get", "key"); !strings.Contains(got, "original") {
 			t.Errorf("the copy of %s returned %q, want the original's value", source, got)
 		}
-		copied.must(t, "kv", "put", "key", "copy")
-		stop()
 	}
 	if fingerprint(t, dir) != before {
 		t.Error("the original directory was modified")

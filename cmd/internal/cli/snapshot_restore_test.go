@@ -54,24 +54,17 @@ the restore reverts 1 key: "changed"
 	r.fails(t, command.ExitUsage, []string{"removes 2 partitions", "--yes"}, "snapshot", "restore", file)
 }
 
-// A restarted survivor has applied less than its log contains, so only the files show which is more recent.
-func TestSnapshotRestore_OrNewer(t *testing.T) {
+func TestSnapshotRestore_NamesSettingsThatStay(t *testing.T) {
 	t.Parallel()
 	r, stop := serve(t, oneNode(t, "n1", t.TempDir()))
 	defer stop()
 
-	older := filepath.Join(t.TempDir(), "older.stave")
-	newer := filepath.Join(t.TempDir(), "newer.stave")
-	r.must(t, "snapshot", "save", older)
-	r.must(t, "kv", "put", "late", "1")
+	file := filepath.Join(t.TempDir(), "backup.stave")
 	r.must(t, "cluster", "limits", "--quota-bytes", "50000000")
-	r.must(t, "snapshot", "save", newer)
+	r.must(t, "cluster", "settings", "--voters", "3", "--remove-after", "1m")
+	r.must(t, "snapshot", "save", file)
 
-	for _, files := range [][2]string{{older, newer}, {newer, older}} {
-		result := r.run(t.Context(), "snapshot", "restore", files[0], "--or-newer", files[1], "--yes")
-		if !strings.Contains(result.errs, "limits --quota-bytes 50000000") || !strings.Contains(result.out, "REVISION") {
-			t.Errorf("the restore failed, or did not mention the quota: %+v", result)
-		}
-		r.must(t, "kv", "get", "late")
-	}
+	result := r.run(t.Context(), "snapshot", "restore", file, "--yes")
+	wantText(t, result.errs, "limits --quota-bytes 50000000", "--voters 3 --remove-after 1m0s")
+	wantText(t, result.out, "REVISION")
 }

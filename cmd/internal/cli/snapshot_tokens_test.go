@@ -2,12 +2,15 @@ package cli
 
 import (
 	"context"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
@@ -47,26 +50,28 @@ func TestRecover_SecuredSnapshotRequiresTLS(t *testing.T) {
 	cert := filepath.Join(dir, "n1")
 	runner{}.must(t, "cert", "ca", "--dir", dir)
 	runner{}.must(t, "cert", "node", "n1", "--dir", dir)
+	backups := filepath.Join(dir, "backups")
 	args := append(oneNode(t, "n1", t.TempDir()), "--certs-dir", cert)
 	runner{}.background(t, args...)
 	original := runner{endpoints: []string{flagOf(args, "--api-addr")}}.withCerts(cert)
 	original.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")
 	original.must(t, "snapshot", "save", file)
 
-	target := t.TempDir()
-	runner{}.must(t, "recover", "drill", file, "--data-dir", target)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if o := (runner{}).run(ctx, oneNode(t, "n1", target)...); !strings.Contains(o.errs, "open to anyone") {
-		t.Errorf("start the copy without TLS: exit code %d, output %q; want a rejection", o.code, o.errs)
-	}
+	// The nodes could read the backup, but must not pass it on to anonymous callers.
+	id := message[pb.StatusResponse](t, original.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
+	testkit.NoError(t, os.Mkdir(backups, 0o700))
+	testkit.NoError(t, os.Link(file, filepath.Join(backups, id+"-20260101T000000Z-1.stave")))
 
-	args = append(oneNode(t, "n1", t.TempDir()), "--await-restore")
+	args = append(oneNode(t, "n1", t.TempDir()), "--await-restore", "--backup-to", backups)
 	runner{}.background(t, args...)
 	open := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	restore := []string{"snapshot", "restore", file, "--yes", "--timeout", "1m"}
-	if o := open.run(t.Context(), restore...); !strings.Contains(o.errs, "--without-access-control") {
-		t.Errorf("restore without TLS: exit code %d, output %q; want a rejection", o.code, o.errs)
+	recovery := []string{"recover", file, "--yes", "--timeout", "1m"}
+	open.fails(t, command.ExitFailure, []string{"anyone could read it", "--skip-backups"}, recovery...)
+
+	recovery = append(recovery, "--skip-backups")
+	drill := []string{"snapshot", "restore", file, "--as-copy", "--yes"}
+	for _, args := range [][]string{recovery, drill} {
+		open.fails(t, command.ExitFailure, []string{"open to anyone", "--without-access-control"}, args...)
 	}
-	open.must(t, append(restore, "--without-access-control")...)
+	open.must(t, append(recovery, "--without-access-control")...)
 }

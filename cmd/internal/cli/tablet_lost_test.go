@@ -24,9 +24,14 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			return strings.Contains(text, "expired"), text
 		})
 
+		startOther := func() {
+			other := r.background(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "10s", "--keep")
+			testkit.AwaitState(t, "the registration", func() (bool, string) { return other.out.String() != "", other.errs.String() })
+		}
+
 		create := []string{"table", "create", "shop.new", "--column", "a INT", "--buckets", "2"}
 		if others {
-			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
+			startOther()
 			r.must(t, "tablet", "tag", "permanent-offline", "1")
 			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
 			plan := message[pb.RebalanceResponse](t, o.out)
@@ -38,14 +43,19 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			r.fails(t, command.ExitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
 		}
 
-		r.fails(t, command.ExitFailure, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
-		r.must(t, "tablet", "unregister", "1", "--abandon")
+		r.fails(t, command.ExitFailure, []string{"2 bucket replicas", "stave recover --lost"}, "tablet", "unregister", "1")
+		recovery := r.background(t, "recover", "--lost", "1", "--allow-empty", "--yes")
+		testkit.AwaitState(t, "the removal of the server", func() (bool, string) {
+			return !strings.Contains(r.must(t, "tablet", "list"), "h:1"), recovery.errs.String()
+		})
 		r.must(t, create...)
-		if !others {
-			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
-		}
 
-		r.must(t, "rebalance", "apply")
+		if !others {
+			startOther()
+		}
+		if code := recovery.wait(t); code != command.ExitOK {
+			t.Fatalf("the recovery exited with %d: %s", code, recovery.errs.String())
+		}
 		if text := r.must(t, "tablet", "elect", "shop.old"); strings.Count(text, "done") != 2 {
 			t.Errorf("unexpected buckets after the server was lost: %s", text)
 		}

@@ -172,11 +172,16 @@ func TestSnapshot(t *testing.T) {
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
 	saved := decode[savedState](t, r.must(t, "snapshot", "save", "backup.stave", "-o", "json"))
-	for _, subcommand := range []string{"inspect", "verify"} {
-		h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", subcommand, "backup.stave", "-o", "json"))
-		if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
-			t.Errorf("%s reported %+v, which does not match the saved snapshot %+v", subcommand, h, saved)
-		}
+	h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", "verify", "backup.stave", "-o", "json"))
+	if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
+		t.Errorf("verify reported %+v, which does not match the saved snapshot %+v", h, saved)
+	}
+
+	whole := testkit.Must(os.ReadFile("backup.stave"))(t)
+	testkit.NoError(t, os.WriteFile("cut.stave", whole[:len(whole)-1], 0o600))
+	cut := runner{}.run(t.Context(), "snapshot", "verify", "cut.stave", "-o", "json")
+	if cut.code != command.ExitFailure || decode[snapshotHeader](t, cut.out) != h {
+		t.Errorf("for a truncated file, verify returned %+v, want its header and a failure", cut)
 	}
 
 	if err := os.WriteFile("piped.stave", []byte(r.must(t, "snapshot", "save", "-")), 0o600); err != nil {

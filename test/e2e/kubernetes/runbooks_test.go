@@ -93,7 +93,7 @@ func (c *cluster) lostVolume() {
 	// The first pod is special only in that the chart's Job uses its certificate.
 	c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-0")
 	c.loseVolumes("stave-0")
-	c.sh("kubectl exec stave-1 -- /stave cluster replace stave-0")
+	c.sh("kubectl exec stave-1 -- /stave replace stave-0")
 }
 
 // withoutRestart checks that f does not restart the first three pods.
@@ -127,7 +127,7 @@ func (c *cluster) resize() {
 		c.resizeTo(3)
 		c.resizeTo(5) // with the volumes of the removed members
 		c.loseVolumes("stave-3")
-		c.sh("kubectl exec stave-0 -- /stave cluster replace stave-3")
+		c.sh("kubectl exec stave-0 -- /stave replace stave-3")
 		c.checkMembers()
 		c.sh("helm rollback stave --wait --wait-for-jobs") // shrinks without the hook
 		c.replicas = 3

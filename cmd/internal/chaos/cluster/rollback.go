@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -27,7 +27,7 @@ func (c *Cluster) RemoveArchive(ctx context.Context) error {
 		return nil
 	}
 
-	err := c.Administer(func(admin *client.Admin) error { return admin.RemoveMember(ctx, ArchiveHost) })
+	err := c.Administer(func(a *admin.Admin) error { return a.RemoveMember(ctx, ArchiveHost) })
 	if err != nil {
 		return fmt.Errorf("remove the archive: %w", err)
 	}
@@ -39,13 +39,13 @@ func (c *Cluster) RemoveArchive(ctx context.Context) error {
 }
 
 // Administer calls do with a new client.
-func (c *Cluster) Administer(do func(*client.Admin) error, opts ...client.Option) error {
+func (c *Cluster) Administer(do func(*admin.Admin) error, opts ...client.Option) error {
 	cl, err := c.Client(nil, opts...)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cl.Close() }()
-	return do(cl.Admin())
+	return do(admin.New(cl))
 }
 
 // GroupID returns the ID of the cluster's Raft group.
@@ -93,10 +93,10 @@ func (c *Cluster) Failures() map[string]error {
 	return failures
 }
 
-// ReplaceNode does what 'stave cluster replace' does, while the node starts with an empty directory.
+// ReplaceNode does what 'stave replace' does, while the node starts with an empty directory.
 func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
-	return c.Administer(func(admin *client.Admin) error {
-		if err := admin.RemoveMember(ctx, id); err != nil {
+	return c.Administer(func(a *admin.Admin) error {
+		if err := a.RemoveMember(ctx, id); err != nil {
 			return err
 		}
 		if err := c.Wipe(id); err != nil {
@@ -105,10 +105,10 @@ func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
 		if err := c.Start(id); err != nil {
 			return err
 		}
-		if err := admin.AddMember(ctx, id, c.RaftAddr(id)); err != nil {
+		if err := a.AddMember(ctx, id, c.RaftAddr(id)); err != nil {
 			return err
 		}
-		return admin.PromoteMember(ctx, id)
+		return a.PromoteMember(ctx, id)
 	})
 }
 
@@ -139,44 +139,53 @@ func (c *Cluster) RecoverQuorum(ctx context.Context, lostGroup string, survivors
 	return nil
 }
 
+// restoreIntoNewGroup is the first step of admin.Admin.Recover. Without its second step, which may accept a loss of
+// rows, the buckets must elect their leaders by themselves.
 func (c *Cluster) restoreIntoNewGroup(ctx context.Context, snapshot []byte) error {
 	var asNode []client.Option
 	if c.cfg.TLS {
 		asNode = append(asNode, client.WithCertsDir(c.CertsDir(c.ids[0])))
 	}
 
-	// No lease holder is running, so the default of a minute would only cost CPU time.
-	options := client.RestoreOptions{GracePeriod: catalog.Some(tabletserver.TTL)}
-	restore := func(admin *client.Admin) error {
-		_, err := admin.Restore(ctx, bytes.NewReader(snapshot), options)
+	cl, err := c.Client(nil, asNode...)
+	if err != nil {
 		return err
 	}
+	defer func() { _ = cl.Close() }()
 
-	return Until(ctx, time.Minute, func(context.Context) string {
-		if err := c.Administer(restore, asNode...); err != nil { // the nodes may still be starting
+	// No lease holder is running, so the default of a minute would only cost CPU time.
+	graceMs := uint32(tabletserver.TTL.Milliseconds())
+	req := &pb.SnapshotRestoreRequest{Data: snapshot, Last: true, AsReplacement: true, GracePeriodMs: &graceMs}
+	return Until(ctx, time.Minute, func(ctx context.Context) string {
+		if err := sendRestore(ctx, pb.NewClusterClient(cl), req); err != nil { // the nodes may still be starting
 			return err.Error()
 		}
 		return ""
 	})
 }
 
-// saveMostRecent returns a snapshot of the stopped node that would have won an election.
-func (c *Cluster) saveMostRecent(ctx context.Context, ids []string) (snapshot []byte, _ error) {
-	var best stave.DirectoryBackup
+// saveMostRecent returns a snapshot of the stopped node that has the most acknowledged writes.
+func (c *Cluster) saveMostRecent(ctx context.Context, ids []string) ([]byte, error) {
+	saved := map[string]*bytes.Buffer{}
+	var sources []admin.Source
 	for _, id := range ids {
-		var saved bytes.Buffer
-		backup, err := stave.BackupDirectory(ctx, c.backend.dir(id), &saved)
-		if err != nil {
+		saved[id] = new(bytes.Buffer)
+		if err := stave.BackupDirectory(ctx, c.backend.dir(id), saved[id]); err != nil {
 			return nil, err
 		}
 
-		order := cmp.Or(cmp.Compare(backup.LogTerm, best.LogTerm), cmp.Compare(backup.LogIndex, best.LogIndex))
-		if order > 0 {
-			best = backup
-			snapshot = saved.Bytes()
+		source, err := admin.ReadSource(id, bytes.NewReader(saved[id].Bytes()))
+		if err != nil {
+			return nil, err
 		}
+		sources = append(sources, source)
 	}
-	return snapshot, nil
+
+	best, err := admin.MostRecent(sources)
+	if err != nil {
+		return nil, err
+	}
+	return saved[best.Name].Bytes(), nil
 }
 
 func (s *sim) replaceGroup(lost string) {

@@ -314,12 +314,7 @@ func (c *Cluster) Backup(ctx context.Context) ([]byte, error) {
 func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
 	return c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		for {
-			stream, err := cl.SnapshotRestore(ctx)
-			if err != nil {
-				return err
-			}
-			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) // reported below
-			_, err = stream.CloseAndRecv()
+			err := sendRestore(ctx, cl, &pb.SnapshotRestoreRequest{Data: snapshot, Last: true})
 			if err == nil {
 				c.Record("restore", "restore")
 				return nil
@@ -330,4 +325,14 @@ func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
 			Sleep(ctx, 100*time.Millisecond)
 		}
 	})
+}
+
+func sendRestore(ctx context.Context, cl pb.ClusterClient, req *pb.SnapshotRestoreRequest) error {
+	stream, err := cl.SnapshotRestore(ctx)
+	if err != nil {
+		return err
+	}
+	_ = stream.Send(req) // reported below
+	_, err = stream.CloseAndRecv()
+	return err
 }

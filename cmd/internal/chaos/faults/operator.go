@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
@@ -95,7 +96,7 @@ func (o *operator) awaitService(ctx context.Context, table string) error {
 var outageCodes = []string{"ROLLED_BACK", "LEADERLESS_BUCKETS", "UNDER_REPLICATED_BUCKETS"}
 
 func checkHealth(ctx context.Context, cl *client.Client) error {
-	health, err := cl.Admin().Health(ctx)
+	health, err := admin.New(cl).Health(ctx)
 	if err != nil {
 		return err
 	}
@@ -122,9 +123,9 @@ func (o *operator) followNodeErrors(ctx context.Context) error {
 	hasQuorum := 2*len(stopped) < len(c.Nodes())
 
 	switch {
-	case hasQuorum && strings.Contains(all.Error(), "stave cluster replace"):
+	case hasQuorum && strings.Contains(all.Error(), "stave replace"):
 		return o.replaceNodes(ctx, stopped)
-	case strings.Contains(all.Error(), "stave recover plan"):
+	case strings.Contains(all.Error(), "stave recover"):
 		return o.recoverQuorum(ctx, c.Nodes())
 	}
 	return fmt.Errorf("%d of %d nodes have stopped, and name no step that works without them: %w",
@@ -176,11 +177,11 @@ func (o *operator) followReports(ctx context.Context, cl *client.Client) error {
 }
 
 func (o *operator) restoreIfRolledBack(ctx context.Context, cl *client.Client) error {
-	health, err := cl.Admin().Health(ctx)
+	health, err := admin.New(cl).Health(ctx)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(health.Problems, func(p client.Problem) bool { return p.Code == "ROLLED_BACK" }) {
+	if !slices.ContainsFunc(health.Problems, func(p admin.Problem) bool { return p.Code == "ROLLED_BACK" }) {
 		return nil
 	}
 
@@ -217,7 +218,7 @@ func (o *operator) deleteCollidingOrphans(ctx context.Context, cl *client.Client
 	return nil
 }
 
-// recoverMachines runs client.Admin.Recover for tablet servers whose disks are gone, and starts their replacements
+// recoverMachines runs admin.Admin.Recover for tablet servers whose disks are gone, and starts their replacements
 // once it has abandoned them.
 func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
 	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
@@ -232,7 +233,7 @@ func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
 	ids := t.serverIDs(lost)
 	var recoverErr error
 	var recovery sync.WaitGroup
-	recovery.Go(func() { _, recoverErr = cl.Admin().Recover(ctx, client.Recovery{Lost: ids, AllowEmpty: true}) })
+	recovery.Go(func() { _, recoverErr = admin.New(cl).Recover(ctx, admin.Recovery{Lost: ids, AllowEmpty: true}) })
 
 	abandonErr := cluster.Until(ctx, adviceTimeout, func(ctx context.Context) string {
 		cluster.Sleep(ctx, advicePause)

@@ -49,9 +49,11 @@ func publicOperations(t *testing.T) (names []string) {
 		names = append(names, rpcName(method))
 	}
 
-	baseline := testkit.Must(os.ReadFile("../../../../testdata/api/client.txt"))(t)
-	for _, match := range blockingFunction.FindAllStringSubmatch(string(baseline), -1) {
-		names = append(names, match[1])
+	for _, file := range []string{"admin.txt", "client.txt"} {
+		baseline := testkit.Must(os.ReadFile("../../../../testdata/api/" + file))(t)
+		for _, match := range blockingFunction.FindAllStringSubmatch(string(baseline), -1) {
+			names = append(names, match[1])
+		}
 	}
 	return names
 }

@@ -143,7 +143,7 @@ func (s *Simulation) StartCopies(ctx context.Context) error {
 	}
 
 	for _, m := range copies {
-		s.expectExit(ctx, m, "stave recover drill")
+		s.expectExit(ctx, m, "stave snapshot restore")
 	}
 	s.stopRetired()
 	return nil

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
@@ -55,11 +56,11 @@ func useKeyMethods(u *user) {
 }
 
 func useAdminMethods(u *user) {
-	admin := u.client.Admin()
+	a := admin.New(u.client)
 	u.linger()
 	u.callInAnyOrder(attempts{
-		"Admin.Members": func(ctx context.Context) error { return errorOf(admin.Members(ctx)) },
-		"Admin.Health":  func(ctx context.Context) error { return errorOf(admin.Health(ctx)) },
+		"Admin.Members": func(ctx context.Context) error { return errorOf(a.Members(ctx)) },
+		"Admin.Health":  func(ctx context.Context) error { return errorOf(a.Health(ctx)) },
 	})
 }
 

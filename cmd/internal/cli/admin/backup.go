@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"time"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/server/backup"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // listedBackup is one element of the JSON output of 'stave snapshot list'.
@@ -59,15 +62,14 @@ server's --backup-to flag. Files that are not backups are ignored.`,
 	}
 }
 
-// withSnapshot calls the do callback with the local path of a snapshot file. If name is an object
-// store URL, the snapshot is first downloaded to a temporary file.
+// withSnapshot calls the do callback with the local path of a snapshot file. If name is an object store URL, a data
+// directory or standard input, the snapshot is first written to a temporary file.
 func withSnapshot(ctx context.Context, inv *command.Invocation, name string, do func(path string) error) (err error) {
-	repo, file, remote, err := command.OpenBackupFile(name)
+	write, err := snapshotWriter(ctx, inv, name)
 	if err != nil {
-		return command.Usagef("%s", err)
+		return err
 	}
-
-	if name != "-" && !remote {
+	if write == nil {
 		return do(name)
 	}
 
@@ -75,16 +77,53 @@ func withSnapshot(ctx context.Context, inv *command.Invocation, name string, do 
 	if err != nil {
 		return command.Localf("fetch %s: %w", name, err)
 	}
-
 	defer func() { err = errors.Join(err, os.Remove(tmp.Name())) }()
 
-	if remote {
-		err = repo.Fetch(ctx, file, tmp)
-	} else {
-		_, err = io.Copy(tmp, inv.Stdin)
-	}
-	if err := errors.Join(err, tmp.Close()); err != nil {
+	writeErr := write(tmp)
+	closeErr := tmp.Close()
+	if err := errors.Join(writeErr, closeErr); err != nil {
 		return command.Localf("%w", err)
 	}
 	return do(tmp.Name())
+}
+
+// snapshotWriter returns a function that writes the named snapshot, or nil if that is a local file already.
+func snapshotWriter(ctx context.Context, inv *command.Invocation, name string) (func(io.Writer) error, error) {
+	repo, file, isRemote, err := command.OpenBackupFile(name)
+	if err != nil {
+		return nil, command.Usagef("%s", err)
+	}
+	info, err := os.Stat(name)
+	isDirectory := err == nil && info.IsDir()
+
+	switch {
+	case isRemote:
+		return func(w io.Writer) error { return repo.Fetch(ctx, file, w) }, nil
+	case name == "-":
+		return func(w io.Writer) error {
+			_, err := io.Copy(w, inv.Stdin)
+			return err
+		}, nil
+	case isDirectory:
+		return func(w io.Writer) error { return writeDirectory(ctx, name, w) }, nil
+	}
+	return nil, nil
+}
+
+// writeDirectory writes the state in the data directory of a stopped node as a snapshot.
+func writeDirectory(ctx context.Context, dir string, w io.Writer) error {
+	files, err := backup.New(backup.Directory(dir)).List(ctx)
+	if err == nil && len(files) > 0 {
+		return fmt.Errorf("%s is a backup destination: specify one of the files that 'stave snapshot list %[1]s' shows", dir)
+	}
+
+	st, _, err := replayDirectory(ctx, dir, "", false)
+	if errors.Is(err, raftnode.ErrDirInUse) {
+		return fmt.Errorf("%w: its node is running; use the result of 'stave snapshot save' instead, "+
+			"or stop the node if the cluster has lost its quorum", err)
+	}
+	if err != nil {
+		return err
+	}
+	return snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()})
 }

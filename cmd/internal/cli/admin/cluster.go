@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,16 +14,15 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
 // ClusterCommand returns 'stave cluster'.
 func ClusterCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("cluster", "Manage cluster membership, limits and settings", clusterStatus(inv), clusterAdd(inv),
+	return command.Group("cluster", "Show the status, add and remove members, and change settings", clusterStatus(inv), clusterAdd(inv),
 		clusterPromote(inv), clusterRemove(inv), clusterTransfer(inv), clusterLimits(inv), clusterSettings(inv),
-		clusterFinalize(inv), clusterReplace(inv), clusterResize(inv), clusterCreate(inv))
+		clusterFinalize(inv), clusterResize(inv), clusterCreate(inv))
 }
 
 func clusterStatus(inv *command.Invocation) *cobra.Command {
@@ -259,7 +257,7 @@ until it is promoted. A node that is listed in its own --initial-cluster promote
 				"run 'stave cluster promote %s' once it has caught up", id, id)
 		}
 		return showChange(inv, fmt.Sprintf("node %s is already a member at %s; "+
-			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r)
+			"if its data directory was wiped, run 'stave replace %[1]s'", id, addr), r)
 	})
 }
 
@@ -273,23 +271,6 @@ func clusterPromote(inv *command.Invocation) *cobra.Command {
 			return err
 		}
 		return showChange(inv, "node "+args[0]+" is already a voter", r)
-	})
-}
-
-func clusterRemove(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
-		Use: "remove ID", Short: "Remove a member permanently (a leader transfers leadership first)",
-		Example: "  stave cluster remove n3",
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		resp, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]})
-		if call, ok := errors.AsType[*client.CallError](err); ok {
-			return command.WithQuorumHint(call)
-		}
-		if err != nil {
-			return err
-		}
-		remindOfKey(inv, conn, args[0])
-		return showStatus(inv, resp)
 	})
 }
 

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,17 +26,35 @@ const (
 	settleTime = 3 * time.Second
 )
 
+// waitFlag is the value of --wait, which limits a command with several steps.
+type waitFlag struct{ limit time.Duration }
+
+func defineWait(c *cobra.Command, defaultWait time.Duration) *waitFlag {
+	var w waitFlag
+	c.Flags().DurationVar(&w.limit, "wait", defaultWait, "maximum time to wait for all steps; --timeout applies to each")
+	return &w
+}
+
+func (w *waitFlag) start(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	if w.limit <= 0 {
+		return nil, nil, command.Usagef("invalid --wait %s: must be positive", w.limit)
+	}
+	ctx, cancel := context.WithTimeout(ctx, w.limit)
+	return ctx, cancel, nil
+}
+
 // procedureCommand completes a command that changes the cluster in several steps, and then prints the status.
 func procedureCommand(
 	inv *command.Invocation, defaultWait time.Duration, c *cobra.Command, do command.Action,
 ) *cobra.Command {
-	wait := c.Flags().Duration("wait", defaultWait, "maximum time to wait for all steps; --timeout applies to each")
+	limit := defineWait(c, defaultWait)
 	c.RunE = func(c *cobra.Command, args []string) error {
-		if *wait <= 0 {
-			return command.Usagef("invalid --wait %s: must be positive", *wait)
+		ctx, cancel, err := limit.start(c.Context())
+		if err != nil {
+			return err
 		}
-		ctx, cancel := context.WithTimeout(c.Context(), *wait)
 		defer cancel()
+
 		return inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
 			if err := do(ctx, conn, args); err != nil {
 				return err
@@ -50,62 +67,6 @@ func procedureCommand(
 		})
 	}
 	return c
-}
-
-func clusterReplace(inv *command.Invocation) *cobra.Command {
-	return procedureCommand(inv, memberWait, &cobra.Command{
-		Use: "replace ID[=HOST:PORT]", Short: "Readmit a member that has lost its data directory",
-		Long: `Remove an unreachable member, wait until it runs with an empty data directory, and add it
-again in the same role. HOST:PORT is its Raft address, which defaults to the previous one.
-Start a node whose --initial-cluster lists only itself with --join instead, because it would
-create a second cluster if this command is not running. If the node's machine also runs a
-tablet server, use 'stave machine replace'.`,
-		Example: "  stave cluster replace n2",
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		id, addr, hasAddr := strings.Cut(args[0], "=")
-		if _, err := parseMemberArgs(args, true); err != nil {
-			return err
-		}
-
-		r, err := awaitStatus(ctx, inv, conn)
-		if err != nil {
-			return err
-		}
-
-		old := memberOf(r, id)
-		switch {
-		case old == nil && !hasAddr:
-			return addressRequired(id)
-		case old.GetReachable() && old.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
-			return command.Localf("node %s is a reachable non-voter: to make it a voter, run 'stave cluster promote %[1]s'", id)
-		case old.GetReachable():
-			return command.Localf("node %s is reachable and has its data directory: stop it before you replace it", id)
-		}
-
-		addr = cmp.Or(addr, old.GetMember().GetRaftAddress())
-		if addr == "" {
-			return command.Localf("the Raft address of node %s is unknown: specify it as %[1]s=HOST:PORT", id)
-		}
-		if err := inv.Admin(conn).RemoveMember(ctx, id); err != nil {
-			return err
-		}
-		remindOfLostKeys(inv, conn)
-
-		nonVoter := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER
-		resume := "replace"
-		if nonVoter {
-			resume = "add"
-		}
-
-		inv.Notice("node %s was removed: if this command fails, continue with 'stave cluster %s %[1]s=HOST:PORT'", id, resume)
-		if err := inv.Admin(conn).AddMember(ctx, id, addr); err != nil {
-			return err
-		}
-		if nonVoter {
-			return nil
-		}
-		return inv.Admin(conn).PromoteMember(ctx, id)
-	})
 }
 
 func clusterResize(inv *command.Invocation) *cobra.Command {

@@ -2,183 +2,159 @@ package admin
 
 import (
 	"context"
-	"fmt"
-	"os"
+	"errors"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stavedb/stave/admin"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/snapshots"
 )
 
 // machineWait is longer than memberWait, because rows are copied.
 const machineWait = 24 * time.Hour
 
-// MachineCommand returns 'stave machine'.
-func MachineCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("machine", "Replace, remove and recover machines that run a node and a tablet server",
-		machineReplace(inv), machineRemove(inv), machineRecover(inv))
-}
-
-// machineFlags holds the flags that identify a machine.
-type machineFlags struct {
-	node   string
-	server *int32
-}
-
-func (m *machineFlags) define(c *cobra.Command) {
-	c.Flags().StringVar(&m.node, "node", "", "ID of the machine's node, unless it has none or was removed already")
-	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &m.server, "server", 0, "ID of the machine's tablet server")
-}
-
-func (m *machineFlags) machine() (client.Machine, error) {
-	if m.server == nil {
-		return client.Machine{}, command.Usagef("--server is required: for a node alone, see 'stave cluster'")
+// parseMachine returns the machine with a node, given as ID or ID=HOST:PORT, and a tablet server. Both are optional.
+func parseMachine(node string, server *int32) (admin.Machine, error) {
+	var m admin.Machine
+	if server != nil {
+		m.Server = catalog.Some(catalog.ServerID(*server))
 	}
-	return client.Machine{Node: m.node, Server: catalog.Some(catalog.ServerID(*m.server))}, nil
+	if node == "" {
+		return m, nil
+	}
+
+	if _, err := parseMemberArgs([]string{node}, true); err != nil {
+		return m, err
+	}
+	m.Node, m.RaftAddr, _ = strings.Cut(node, "=")
+	return m, nil
 }
 
-func machineRemove(inv *command.Invocation) *cobra.Command {
-	var flags machineFlags
+func errNoMachine() error {
+	return command.Usagef("specify a node, --server, or both; 'stave health' names those that are down")
+}
+
+// replaceFlags holds the flags of 'stave replace'.
+type replaceFlags struct {
+	server, newServer *int32
+	newNode           string
+	nonVoter          bool
+}
+
+// machines returns the old machine and its replacement.
+func (f replaceFlags) machines(node string) (old, replacement admin.Machine, err error) {
+	if node == "" && f.server == nil {
+		return old, replacement, errNoMachine()
+	}
+	old, err = parseMachine(node, f.server)
+	if err != nil {
+		return old, replacement, err
+	}
+	replacement, err = parseMachine(f.newNode, f.newServer)
+	if err != nil {
+		return old, replacement, err
+	}
+
+	if replacement.Node == "" {
+		replacement.Node = old.Node
+		replacement.RaftAddr = old.RaftAddr
+	}
+	if !replacement.Server.Set {
+		replacement.Server = old.Server
+	}
+	replacement.NonVoter = f.nonVoter
+	return old, replacement, nil
+}
+
+// ReplaceCommand returns 'stave replace'.
+func ReplaceCommand(inv *command.Invocation) *cobra.Command {
+	var flags replaceFlags
 	c := procedureCommand(inv, machineWait, &cobra.Command{
-		Use: "remove --node ID --server ID", Short: "Move a machine's replicas to the others, and remove it",
-		Long: `Move the replicas of a machine's tablet server to the other servers, remove its node, wait
-until you have stopped the machine, and unregister the server. The machine may be running or
-lost. No rows are lost, and it is safe to repeat the command.`,
-		Example: "  stave machine remove --node n4 --server 4",
-	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		m, err := flags.machine()
+		Use: "replace [NODE[=HOST:PORT]]", Short: "Replace a node, a tablet server or a machine that has lost its disk",
+		Long: `Replace a node, a tablet server (--server), or a machine that runs both, with one that has empty
+directories. The command waits for the new one, makes its node a voter, and returns when its
+tablet server has the rows. No data is lost, and an interrupted command can be repeated. It needs
+a majority of the nodes; without one, see 'stave recover'.
+
+By default, the replacement has the same IDs and Raft address. Stop the old machine, run the
+command, and start the new one with the same settings when the command asks for it. HOST:PORT
+is a new Raft address. Start a node whose --initial-cluster lists only itself with --join
+instead, because it would otherwise create a second cluster.
+
+A replacement with other IDs (--new-node, --new-server) can start first. The old machine may then
+keep running, and is removed as by 'stave cluster remove'.`,
+		Example: `  stave replace n2
+  stave replace n2 --server 2
+  stave replace n2 --server 2 --new-node n4=10.0.0.4:7601 --new-server 4`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		old, replacement, err := flags.machines(command.OptionalArg(args))
 		if err != nil {
 			return err
 		}
-		if err := inv.Admin(conn).RemoveMachine(ctx, m); err != nil {
+		if err := inv.Admin(conn).ReplaceMachine(ctx, old, replacement); err != nil {
 			return err
 		}
+		remindOfLostKeys(inv, conn)
+		return nil
+	})
+
+	f := c.Flags()
+	command.OptionalFlag(f, f.Int32Var, &flags.server, "server", 0, "ID of the tablet server to replace")
+	f.StringVar(&flags.newNode, "new-node", "", "ID and Raft address of the new node, as ID=HOST:PORT (default: unchanged)")
+	command.OptionalFlag(f, f.Int32Var, &flags.newServer, "new-server", 0,
+		"ID of the new tablet server (default: unchanged)")
+	f.BoolVar(&flags.nonVoter, "non-voter", false, "do not promote the new node")
+	return c
+}
+
+func clusterRemove(inv *command.Invocation) *cobra.Command {
+	var server *int32
+	c := procedureCommand(inv, machineWait, &cobra.Command{
+		Use: "remove [NODE]", Short: "Remove a node, a tablet server or a machine permanently",
+		Long: `Remove a node, a tablet server (--server), or a machine that runs both, whether it is running or
+lost. A node that is the leader transfers leadership first. A tablet server's replicas are moved
+to the other servers, and it is unregistered once you have stopped it. No data is lost, and an
+interrupted command can be repeated. To put another one in its place, use 'stave replace'.`,
+		Example: "  stave cluster remove n3\n  stave cluster remove n4 --server 4",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
+		m := admin.Machine{Node: command.OptionalArg(args)}
+		var err error
+		switch {
+		case server != nil:
+			m.Server = catalog.Some(catalog.ServerID(*server))
+			err = inv.Admin(conn).RemoveMachine(ctx, m)
+		case m.Node != "":
+			err = removeNode(ctx, inv, conn, m.Node)
+		default:
+			err = errNoMachine()
+		}
+		if err != nil {
+			return err
+		}
+
 		if m.Node != "" {
 			remindOfKey(inv, conn, m.Node)
 		}
 		return nil
 	})
 
-	flags.define(c)
+	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &server, "server", 0, "ID of the tablet server to remove")
 	return c
 }
 
-func machineReplace(inv *command.Invocation) *cobra.Command {
-	var old, next machineFlags
-	var nonVoter bool
-	c := procedureCommand(inv, machineWait, &cobra.Command{
-		Use: "replace --node ID --server ID", Short: "Replace a machine, and wait until the new one has its rows",
-		Long: `Wait for a machine that runs with empty directories, make its node a voter, and wait until
-its tablet server has the rows. By default, it has the IDs and the Raft address of the old
-machine: stop the old one first, and start the new one while the command waits to add it. With
-other IDs, the old machine may keep running, and is removed as by 'stave machine remove'. It is
-safe to repeat the command.`,
-		Example: "  stave machine replace --node n2 --server 2\n" +
-			"  stave machine replace --node n2 --server 2 --new-node n4=10.0.0.4:7601 --new-server 4",
-	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		m, err := old.machine()
-		if err != nil {
-			return err
-		}
+// removeNode makes one call, so that it can reject an ID that is not a member.
+func removeNode(ctx context.Context, inv *command.Invocation, conn *command.Connection, id string) error {
+	ctx, cancel := inv.WithTimeout(ctx)
+	defer cancel()
 
-		replacement := m
-		replacement.NonVoter = nonVoter
-		if next.server != nil {
-			replacement.Server = catalog.Some(catalog.ServerID(*next.server))
-		}
-		if next.node != "" {
-			if _, err := parseMemberArgs([]string{next.node}, true); err != nil {
-				return err
-			}
-			replacement.Node, replacement.RaftAddr, _ = strings.Cut(next.node, "=")
-		}
-		if err := inv.Admin(conn).ReplaceMachine(ctx, m, replacement); err != nil {
-			return err
-		}
-		remindOfLostKeys(inv, conn)
-		return nil
-	})
-
-	old.define(c)
-	f := c.Flags()
-	f.StringVar(&next.node, "new-node", "", "ID and Raft address of the new node, as ID=HOST:PORT (default: unchanged)")
-	command.OptionalFlag(f, f.Int32Var, &next.server, "new-server", 0, "ID of the new tablet server (default: unchanged)")
-	f.BoolVar(&nonVoter, "non-voter", false, "do not promote the new node")
-	return c
-}
-
-func machineRecover(inv *command.Invocation) *cobra.Command {
-	var r client.Recovery
-	var lost []int32
-	var grace *time.Duration
-	var yes bool
-	c := procedureCommand(inv, machineWait, &cobra.Command{
-		Use: "recover [SNAPSHOT] --lost ID,...", Short: "Bring the rows back after too many machines were lost",
-		Long: `Recover from the permanent loss of more machines than the cluster tolerates. If a majority of
-the nodes is among them, first stop the survivors, run 'stave snapshot save SNAPSHOT --data-dir
-DIR' on the most recent node directory, and start all machines with empty node directories and
---await-restore. The surviving tablet servers keep their directories, and need
-tablet.Config.AdoptFrom set to the ID that this command prints. With TLS, use the certificate
-of a node.
-
-The command restores SNAPSHOT, waits for every tablet server that is not listed in --lost, elects
-the most recent surviving log of each bucket without a leader, and waits until the replacements
-have copied the rows. This causes DATA LOSS for rows that only the lost servers had. It is safe
-to repeat the command.`,
-		Example: "  stave machine recover left.stave --lost 2,3",
-		PreRunE: func(c *cobra.Command, _ []string) error {
-			if len(lost) == 0 {
-				return command.Usagef("--lost is required: if no tablet server is lost, run 'stave snapshot restore'")
-			}
-			return inv.Confirm(c.Context(), yes, fmt.Sprintf("Give up the rows that only tablet servers %v had?", lost))
-		},
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		for _, id := range lost {
-			r.Lost = append(r.Lost, catalog.ServerID(id))
-		}
-		if grace != nil {
-			r.Restore.GracePeriod = catalog.Some(*grace)
-		}
-
-		remindOfLostKeys(inv, conn)
-		if len(args) == 0 {
-			_, err := inv.Admin(conn).Recover(ctx, r)
-			return err
-		}
-
-		return withSnapshot(ctx, inv, args[0], func(path string) error {
-			file, err := os.Open(path)
-			if err != nil {
-				return command.Localf("open snapshot: %w", err)
-			}
-			defer file.Close() //nolint:errcheck // the file is read-only
-
-			snapshot, err := snapshots.ReadUnverified(file, state.CurrentLevel) // the leader verifies it
-			if err != nil {
-				return command.Localf("read snapshot %s: %w", args[0], err)
-			}
-
-			lostCluster := snapshot.State.Cluster()
-			r.LostGroup = lostCluster.GroupID()
-			r.Snapshot = file
-			_, err = inv.Admin(conn).Recover(ctx, r)
-			return err
-		})
-	})
-
-	f := c.Flags()
-	f.Int32SliceVar(&lost, "lost", nil, "comma-separated IDs of the tablet servers whose disks are gone")
-	f.BoolVar(&r.AllowEmpty, "allow-empty", false, "restart buckets empty if no surviving server has a copy")
-	f.BoolVar(&r.Restore.WithoutAccessControl, "without-access-control", false,
-		"let nodes without TLS replace a cluster that has permissions")
-	command.OptionalFlag(f, f.DurationVar, &grace, "grace-period", 0,
-		"time during which no locks or leases are granted (default: computed from their TTLs)")
-	f.BoolVar(&yes, "yes", false, "do not prompt for confirmation")
-	return c
+	_, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
+	if call, ok := errors.AsType[*client.CallError](err); ok {
+		return command.WithQuorumHint(call)
+	}
+	return err
 }

@@ -1,259 +1,387 @@
 package admin
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"slices"
+	"io"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/health"
-	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/snapshots"
 )
 
-// recovery is the JSON output of 'stave recover plan'.
-type recovery struct {
-	Voters int `json:"voters"`
-	// Reachable is the number of voters that responded.
-	Reachable int `json:"reachable"`
-	// Lost reports whether the cluster has lost its quorum.
-	Lost bool `json:"majority_lost"`
-	// Best is the member with the most complete log.
-	Best string `json:"best,omitempty"`
-	// Backup is the name of the latest backup, if it has writes that Best has not applied.
-	Backup string `json:"backup,omitempty"`
-	// Missing describes the writes that Best may not have.
-	Missing string             `json:"may_be_missing,omitempty"`
-	Steps   []string           `json:"steps"`
-	Members []wire.JSONMessage `json:"members"`
+// recoveryReport is the JSON output of 'stave recover'.
+type recoveryReport struct {
+	Situation situation `json:"situation"`
+	// Plan has the lines of the table output.
+	Plan []string `json:"plan"`
+	// Sources lists the states that were compared, and Source is the name of the most recent one.
+	Sources []listedSource `json:"sources"`
+	Source  string         `json:"source,omitempty"`
+	// AdoptFrom is the value for tablet.Config.AdoptFrom, if the state is for a new Raft group.
+	AdoptFrom string `json:"adopt_from,omitempty"`
+
+	// The remaining fields describe what was done.
+	Restored       bool            `json:"restored"`
+	Tokens         []restoredToken `json:"restored_tokens,omitempty"`
+	ElectedBuckets int             `json:"elected_buckets"`
+	EmptiedBuckets int             `json:"emptied_buckets"`
 }
+
+type listedSource struct {
+	Name     string    `json:"name"`
+	GroupID  string    `json:"group_id"`
+	Term     uint64    `json:"term,string"`
+	Revision uint64    `json:"revision,string"`
+	At       time.Time `json:"at"`
+}
+
+// recovery is one run of 'stave recover'.
+type recovery struct {
+	inv     *command.Invocation
+	flags   restoreFlags
+	request admin.Recovery
+	report  recoveryReport
+}
+
+// errDryRun stops a recovery after its plan.
+var errDryRun = errors.New("dry run")
 
 // RecoverCommand returns 'stave recover'.
 func RecoverCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("recover", "Recover from the loss of cluster members", recoverPlan(inv), recoverDrill(inv))
-}
+	r := &recovery{inv: inv, report: recoveryReport{Sources: []listedSource{}}}
+	var lost []int32
+	c := &cobra.Command{
+		Use: "recover [SOURCE ...]", Short: "Recover after losing the quorum, several machines, or recent history",
+		Long: `Find out what the cluster has lost, show the plan, and carry it out after a confirmation. If you
+are not sure what to do, run the command without arguments: it prints the next steps. An
+interrupted command can be repeated.
 
-func recoverPlan(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
-		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
-		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
-be missing, whether a backup is newer, and the commands to recover the cluster. This command makes no changes.
-It contacts one node, which queries the others and lists its backup destination, so set --endpoints to a surviving node.
-If no node responds, it prints how to recover from the data directories, and fails.`,
-		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
-	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true, QueryBackups: true})
-		if err != nil && command.ExitCode(command.APIError(err)) == command.ExitUnavailable {
-			return showPlanWithoutNodes(inv, err)
-		}
+If a majority of the nodes is lost, move the surviving data directories aside, and start all nodes
+with empty ones and --await-restore. The command compares each SOURCE with the backups of those
+nodes, and restores the most recent state. A SOURCE is the data directory of a stopped node, a
+snapshot file, the URL of a backup, or - for standard input. With TLS, use a node's certificate.
+
+If health reports ROLLED_BACK, the command restores SOURCE, or else the cluster's own state.
+
+It then waits for every tablet server that is not listed in --lost, elects the most recent
+surviving log of each bucket without a leader, and waits until the replacements have copied the
+rows. This causes DATA LOSS for rows that only the lost servers had.
+
+To replace a single node or machine, use 'stave replace'. To rehearse a restore, or to undo a
+mistake, use 'stave snapshot restore'.`,
+		Example: `  stave recover
+  stave recover /var/lib/stave.old from-n3.stave --lost 1,2`,
+	}
+
+	limit := defineWait(c, machineWait)
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		r.request.Restore, err = r.flags.parse(args)
 		if err != nil {
 			return err
 		}
-		if command.HasCondition(r, "REMOVED") {
-			return command.Localf("node %s was removed from the cluster and does not know its current state: "+
-				"specify another node with --endpoints", r.GetNodeId())
+		for _, id := range lost {
+			r.request.Lost = append(r.request.Lost, catalog.ServerID(id))
 		}
 
-		p := planRecovery(r)
-		g := command.NewGrid("NODE", "ROLE", "REACHABLE", "LOG TERM", "LOG INDEX", "LAST LEADER CONTACT")
-		for _, m := range r.GetMembers() {
-			lastContact := "-"
-			if m.LastContactMs != nil {
-				lastContact = command.Millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
-			}
-			g.Add(m.GetMember().GetNodeId(), command.EnumText(m.GetRole(), "unknown"), m.GetReachable(),
-				command.OrDash(m.LogTerm), command.OrDash(m.LogIndex), lastContact)
-		}
-
-		if err := inv.Show(p, g); err != nil {
+		ctx, cancel, err := limit.start(c.Context())
+		if err != nil {
 			return err
 		}
-		if inv.WantsJSON() {
-			return nil
+		defer cancel()
+		return r.withSources(ctx, args, func() error { return r.run(ctx) })
+	}
+
+	r.flags.define(c, "only show the plan")
+	f := c.Flags()
+	f.Int32SliceVar(&lost, "lost", nil, "comma-separated IDs of the tablet servers whose disks are gone")
+	f.BoolVar(&r.request.AllowEmpty, "allow-empty", false, "restart buckets empty if no surviving server has a copy")
+	f.BoolVar(&r.request.SkipBackups, "skip-backups", false, "ignore the nodes' backups, even if one is more recent")
+	return c
+}
+
+// withSources adds the named sources to the request, and calls do while their files are open.
+func (r *recovery) withSources(ctx context.Context, names []string, do func() error) error {
+	if len(names) == 0 {
+		return do()
+	}
+
+	return withSnapshot(ctx, r.inv, names[0], func(path string) error {
+		file, err := os.Open(path)
+		if err != nil {
+			return command.Localf("open snapshot: %w", err)
 		}
-		return inv.Print("\n" + strings.Join(p.Steps, "\n") + "\n")
+		defer file.Close() //nolint:errcheck // the file is read-only
+
+		source, err := admin.ReadSource(names[0], file)
+		if err != nil {
+			return err
+		}
+		r.request.Sources = append(r.request.Sources, source)
+		return r.withSources(ctx, names[1:], do)
 	})
 }
 
-// showPlanWithoutNodes prints the steps for a cluster that did not respond, and returns the error of the query.
-func showPlanWithoutNodes(inv *command.Invocation, queryErr error) error {
-	if inv.WantsJSON() {
-		return queryErr
+func (r *recovery) run(ctx context.Context) error {
+	var best admin.Source
+	hasSources := len(r.request.Sources) > 0
+	if hasSources {
+		var err error
+		best, err = admin.MostRecent(r.request.Sources)
+		if err != nil {
+			return err
+		}
 	}
 
-	steps := []string{
-		"No node responded. Check --endpoints, and start the nodes that have their data directories.",
-		"If no majority starts, recover from the data directories, or from a backup if 'stave snapshot list' shows a " +
-			"higher revision or no directory can be read:",
+	status, unreachable := r.queryStatus(ctx)
+	if unreachable != nil && command.ExitCode(unreachable) != command.ExitUnavailable {
+		return unreachable
 	}
-	steps = append(steps, rebuildSteps("each node", "left.stave")...)
-	steps = append(steps, tabletSteps("")...)
-	if err := inv.Print(strings.Join(steps, "\n") + "\n"); err != nil {
+	d := assess(status, best.GroupID)
+
+	// A cluster that has just been started may need a moment. Any sources show that the operator is at the last step.
+	waitsForCluster := d.needsOperator() && hasSources && !r.flags.dryRun
+	if waitsForCluster {
+		r.inv.Notice("waiting for a new cluster; start its nodes with empty directories and --await-restore, and %s",
+			health.AdoptStep(best.GroupID))
+		var err error
+		status, err = r.awaitQuorum(ctx)
+		if err != nil {
+			return err
+		}
+		d = assess(status, best.GroupID)
+	}
+
+	r.report.Situation = d.situation
+	if d.needsOperator() {
+		return r.stopForOperator(d, best, unreachable)
+	}
+
+	// With every server running, only an election can help a bucket without a leader.
+	counts := status.GetCounts()
+	needsElection := counts.GetLeaderlessBuckets() > 0 && counts.GetExpiredServers() == 0
+	isRequested := hasSources || len(r.request.Lost) > 0
+	if d.situation == hasQuorum && !isRequested && !needsElection {
+		if err := r.say(d.lines...); err != nil {
+			return err
+		}
+		return r.finish()
+	}
+	return r.execute(ctx, status)
+}
+
+// queryStatus uses a new connection, because a client stays with the first cluster that it reaches.
+func (r *recovery) queryStatus(ctx context.Context) (status *pb.StatusResponse, err error) {
+	err = r.inv.Call(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
+		status, err = majorityStatus(ctx, r.inv, conn, nil)
+		if err != nil || status.GetMajority() {
+			return err
+		}
+
+		// The steps for a lost quorum name the backup destination.
+		withBackups, err := conn.Cluster.Status(ctx, &pb.StatusRequest{QueryBackups: true})
+		status.Backup = withBackups.GetBackup()
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if command.HasCondition(status, "REMOVED") {
+		return nil, command.Localf("node %s was removed from the cluster and does not know its current state: "+
+			"specify another node with --endpoints", status.GetNodeId())
+	}
+	return status, nil
+}
+
+// awaitQuorum returns the first status of a cluster that works.
+func (r *recovery) awaitQuorum(ctx context.Context) (*pb.StatusResponse, error) {
+	for {
+		if err := platform.Sleep(ctx, memberPause); err != nil {
+			return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "no cluster with a quorum has responded; " +
+				"run 'stave recover' without arguments to see why"}
+		}
+
+		status, err := r.queryStatus(ctx)
+		if err != nil && command.ExitCode(err) != command.ExitUnavailable {
+			return nil, err
+		}
+		if !assess(status, "").needsOperator() {
+			return status, nil
+		}
+	}
+}
+
+// stopForOperator prints the steps that only the operator can take. cause is the reason why no node has responded.
+func (r *recovery) stopForOperator(d diagnosis, best admin.Source, cause error) error {
+	if len(r.request.Sources) > 0 {
+		r.report.AdoptFrom = best.GroupID
+		if err := r.showSources(r.request.Sources, best); err != nil {
+			return err
+		}
+	}
+	if err := r.say(d.lines...); err != nil {
 		return err
 	}
-	return queryErr
-}
-
-// rebuildSteps returns the steps that replace a cluster. They compare all directories, because the log of a node that
-// does not respond or no longer starts can be the most recent one.
-func rebuildSteps(nodes, source string) []string {
-	return []string{
-		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
-		"  2. On the host of " + nodes + " that still has its data directory DIR, even if it no longer starts, run:",
-		"     stave snapshot save left.stave --data-dir DIR",
-		"     Keep the file with the highest LOG TERM, and among those, the highest LOG INDEX.",
-		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
-		"     With --require-existing, also run on one of its nodes: stave cluster create DIR",
-		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore " + source + " --yes",
-	}
-}
-
-// groupOf returns the Raft group ID in a status, or "" if the node has no state yet.
-func groupOf(st *pb.StatusResponse) string {
-	return cmp.Or(st.GetCluster().GetGroupId(), st.GetCluster().GetClusterId())
-}
-
-// tabletSteps returns the steps that bring the rows of a lost Raft group back. Its ID is empty if it is unknown.
-func tabletSteps(group string) []string {
-	return []string{
-		"If the cluster has tablet servers, keep their directories, and " +
-			health.AdoptStep(cmp.Or(group, "the ID that step 4 prints")) + ".",
-		"If tablet servers were lost too, start their replacements, and then run: stave machine recover --lost ID,...",
-	}
-}
-
-// planRecovery derives recovery steps from a status response. The request must have set
-// QueryMembers and QueryBackups.
-func planRecovery(st *pb.StatusResponse) recovery {
-	members := st.GetMembers()
-	var p recovery
-	p.Voters, p.Reachable = health.CountReachableVoters(st)
-	var unreachable, unwritable []string
-	for _, m := range members {
-		p.Members = append(p.Members, wire.JSONMessage{Message: m})
-		if !m.GetReachable() {
-			unreachable = append(unreachable, m.GetMember().GetNodeId())
-		}
-		if slices.ContainsFunc(m.GetConditions(), health.PreventsWrites) {
-			unwritable = append(unwritable, m.GetMember().GetNodeId())
-		}
+	if err := r.finish(); err != nil {
+		return err
 	}
 
-	hasTabletServers := st.GetCounts().GetServers() > 0
-	counted := fmt.Sprintf("%d of %d voters are reachable", p.Reachable, p.Voters)
-	p.Lost = 2*p.Reachable <= p.Voters
 	switch {
-	case p.Lost:
-		p.Steps = []string{
-			fmt.Sprintf("%s, but a quorum requires %d. The cluster cannot accept writes.", counted, p.Voters/2+1),
-			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, "+
-				"and no other steps are needed.", strings.Join(unreachable, ", ")),
-		}
-	case !health.HasWorkingQuorum(st):
-		p.Steps = []string{
-			fmt.Sprintf("%s, but %s cannot write to disk. The cluster cannot accept writes.", counted,
-				strings.Join(unwritable, ", ")),
-			"Free or repair those disks, or restart the unreachable members with their data directories. No data is lost.",
-		}
-	case st.GetHeader().GetLeader().GetNodeId() == "":
-		p.Steps = []string{
-			counted + ", which is a quorum, but there is no leader. If this lasts longer than a minute, " +
-				"run 'stave cluster status' to see what prevents an election.",
-			"If it shows no cause, restart the unreachable members with their data directories: " +
-				"a member removal may have been interrupted.",
-		}
-	case len(unreachable) == 0:
-		p.Steps = []string{counted + ". There is nothing to recover."}
-		return p
-	default:
-		p.Steps = []string{
-			counted + ", which is a quorum, so no data is lost. If a member is permanently lost, remove it and add a new node:",
-		}
-		for _, id := range unreachable {
-			p.Steps = append(p.Steps, "  stave cluster remove "+id)
-		}
-		if hasTabletServers {
-			p.Steps = append(p.Steps, "If its machine also ran a tablet server, run 'stave machine replace' instead.")
-		}
-		return p
+	case r.flags.dryRun:
+		return nil
+	case cause != nil:
+		return command.Advise(cause, "take the steps above")
 	}
+	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster has no quorum; take the steps above"}
+}
 
-	best := slices.MaxFunc(members, func(a, b *pb.MemberStatus) int {
-		return cmp.Or(cmp.Compare(a.GetLogTerm(), b.GetLogTerm()), cmp.Compare(a.GetLogIndex(), b.GetLogIndex()))
+func (r *recovery) execute(ctx context.Context, status *pb.StatusResponse) error {
+	var result admin.RecoveryResult
+	err := r.inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
+		r.request.Approve = func(plan admin.RecoveryPlan) error {
+			if err := r.approve(ctx, plan, status); err != nil {
+				return err
+			}
+			remindOfLostKeys(r.inv, conn)
+			return nil
+		}
+		result, err = r.inv.Admin(conn).Recover(ctx, r.request)
+		return err
 	})
-	if !best.GetReachable() {
-		return p
+	if errors.Is(err, errDryRun) {
+		return r.finish()
+	}
+	if err != nil {
+		return err
 	}
 
-	p.Best = best.GetMember().GetNodeId()
-	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
-	source, advice := p.chooseSource(st, best)
-	if p.Backup != "" {
-		source += " --or-newer left.stave"
+	r.report.Restored = result.Restore != nil
+	r.report.ElectedBuckets = result.Elected
+	r.report.EmptiedBuckets = result.Emptied
+
+	done := []string{"The cluster is recovered."}
+	if r.report.Restored {
+		done = append(done, "Restart its clients, unless they follow restores.")
 	}
-	p.Steps = append(p.Steps, advice...)
-	p.Steps = append(p.Steps, rebuildSteps(p.Best+", and of each other node", source)...)
-	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
-		p.Steps = append(p.Steps,
-			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
+	for _, id := range unreachableMembers(status) {
+		done = append(done, fmt.Sprintf("Node %s did not respond. If it is lost, run: stave replace %[1]s", id))
 	}
-	// A node that has started without a quorum may not have applied the entries that register the tablet servers.
-	p.Steps = append(p.Steps, tabletSteps(groupOf(st))...)
-	return p
+	if err := r.say(done...); err != nil {
+		return err
+	}
+	return r.finish()
 }
 
-// chooseSource returns the file to restore, and the reasons for that choice.
-func (p *recovery) chooseSource(st *pb.StatusResponse, best *pb.MemberStatus) (file string, advice []string) {
-	const lead = "If that does not help, or they are permanently lost, recover from"
-	backup := st.GetBackup()
-	if backup.GetRevision() <= best.GetAppliedRevision() {
-		return "left.stave", []string{
-			fmt.Sprintf("%s %s, which has the most up-to-date log of the reachable members. It may be missing %s.",
-				lead, p.Best, p.Missing),
-			explainUnusedBackup(st),
+// approve shows a plan, and asks for confirmation.
+func (r *recovery) approve(ctx context.Context, plan admin.RecoveryPlan, status *pb.StatusResponse) error {
+	lines := plan.Notes
+	hasTabletServers := status.GetCounts().GetServers() > 0
+	if plan.Restore != nil {
+		if err := r.showSources(plan.Compared, *plan.Restore); err != nil {
+			return err
 		}
+		lines = append(lines, fmt.Sprintf("Restore %s. It has no writes after %s.",
+			plan.Restore.Name, timeText(plan.Restore.Time.UnixMilli())))
 	}
 
-	// Only the replay of a log reveals its revision, so the survivor is saved in either case.
-	p.Backup = backup.GetName()
-	return backupPath(backup), []string{
-		fmt.Sprintf("%s the backup %s. It has revision %d, but %s has only applied revision %d. "+
-			"It lacks the writes after %s.", lead, p.Backup, backup.GetRevision(), p.Best, best.GetAppliedRevision(),
-			timeText(backup.GetCreateTimeMs())),
-		fmt.Sprintf("The log of %s may contain more than it has applied, so step 4 restores the more recent of the two.",
-			p.Best),
+	if status.GetCluster().GetAwaitsRestore() && plan.Restore != nil {
+		st, err := loadSource(*plan.Restore)
+		if err != nil {
+			return err
+		}
+		r.noteReplacement(st)
+		hasTabletServers = st.Counts().Servers > 0
+	}
+
+	if hasTabletServers {
+		lines = append(lines, "Wait for the tablet servers, and elect the most recent log of each bucket without a leader.")
+	}
+	if len(r.request.Lost) > 0 {
+		lines = append(lines, fmt.Sprintf("Give up the rows that only tablet servers %v had, and wait until their "+
+			"replacements have copied the others.", r.request.Lost))
+	}
+	if err := r.say(lines...); err != nil {
+		return err
+	}
+
+	if r.flags.dryRun {
+		return errDryRun
+	}
+	return r.inv.Confirm(ctx, r.flags.yes, "Carry out this plan?")
+}
+
+func loadSource(source admin.Source) (*state.State, error) {
+	if _, err := source.Snapshot.Seek(0, io.SeekStart); err != nil {
+		return nil, command.Localf("read %s: %w", source.Name, err)
+	}
+	loaded, err := snapshots.ReadUnverified(source.Snapshot, state.CurrentLevel) // admin.ReadSource has verified it
+	if err != nil {
+		return nil, command.Localf("read %s: %w", source.Name, err)
+	}
+	return loaded.State, nil
+}
+
+// noteReplacement names what the operator must do when a new cluster gets a state.
+func (r *recovery) noteReplacement(st *state.State) {
+	cluster := st.Cluster()
+	r.report.AdoptFrom = cluster.GroupID()
+	r.report.Tokens = unexpiredTokens(st)
+	if r.inv.WantsJSON() {
+		return
+	}
+
+	noteSettings(r.inv, cluster)
+	if st.HasPrincipals() {
+		warnRestoredAccess(r.inv, r.report.Tokens)
+	}
+	if st.Counts().Servers > 0 {
+		r.inv.Notice("%s", health.AdoptStep(cluster.GroupID()))
 	}
 }
 
-func explainUnusedBackup(st *pb.StatusResponse) string {
-	const compare = "If 'stave snapshot list' shows a higher revision elsewhere than step 2, restore that backup instead."
-	backup := st.GetBackup()
-	switch {
-	case backup == nil:
-		return fmt.Sprintf("Node %s has no backup destination. %s", st.GetNodeId(), compare)
-	case backup.GetError() != "":
-		return fmt.Sprintf("A backup may be newer, but the backups are unknown: %s. %s", backup.GetError(), compare)
-	case backup.GetName() == "":
-		return fmt.Sprintf("%s has no backup of this cluster. %s", backup.GetLocation(), compare)
+func (r *recovery) showSources(sources []admin.Source, best admin.Source) error {
+	r.report.Source = best.Name
+	g := command.NewGrid("SOURCE", "RAFT GROUP", "TERM", "REVISION", "TIME", "MOST RECENT")
+	for _, s := range sources {
+		r.report.Sources = append(r.report.Sources, listedSource{
+			Name: s.Name, GroupID: s.GroupID, Term: s.Term, Revision: uint64(s.Revision), At: s.Time.UTC(),
+		})
+		g.Add(s.Name, s.GroupID, s.Term, uint64(s.Revision), timeText(s.Time.UnixMilli()), s.Name == best.Name)
 	}
-	return fmt.Sprintf("The latest backup in %s has revision %d, and is not newer. %s",
-		backup.GetLocation(), backup.GetRevision(), compare)
+	if r.inv.WantsJSON() {
+		return nil
+	}
+
+	if err := g.Write(r.inv.Stdout); err != nil {
+		return err
+	}
+	return r.inv.Print("\n")
 }
 
-// backupPath returns the path or URL of a backup as a shell argument.
-func backupPath(b *pb.BackupStatus) string {
-	location, options, hasOptions := strings.Cut(b.GetLocation(), "?")
-	path := strings.TrimSuffix(location, "/") + "/" + b.GetName()
-	if hasOptions {
-		path += "?" + options
+// say adds lines to the plan. A table output has them at once, because the command may then wait for a long time.
+func (r *recovery) say(lines ...string) error {
+	r.report.Plan = append(r.report.Plan, lines...)
+	if r.inv.WantsJSON() || len(lines) == 0 {
+		return nil
 	}
-	if strings.ContainsAny(path, "?& ") {
-		return "'" + path + "'"
+	return r.inv.Print(strings.Join(lines, "\n") + "\n")
+}
+
+// finish prints the JSON output, if that was requested.
+func (r *recovery) finish() error {
+	if !r.inv.WantsJSON() {
+		return nil
 	}
-	return path
+	return r.inv.Show(r.report, nil)
 }

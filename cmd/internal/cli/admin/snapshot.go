@@ -23,17 +23,8 @@ import (
 
 // SnapshotCommand returns 'stave snapshot'.
 func SnapshotCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("snapshot", "Save, verify and restore cluster snapshots",
-		snapshotSave(inv),
-		snapshotCheck(inv, "inspect FILE",
-			"Show the header of a snapshot file without verifying its rows (offline)", snapshots.Inspect),
-		snapshotCheck(inv, "verify FILE",
-			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
-				return snapshots.Verify(r, state.CurrentLevel)
-			}),
-		snapshotRepair(inv),
-		snapshotRestore(inv),
-		snapshotList(inv))
+	return command.Group("snapshot", "Back up the state, roll it back, or rehearse a restore on a copy",
+		snapshotSave(inv), snapshotVerify(inv), snapshotRepair(inv), snapshotRestore(inv), snapshotList(inv))
 }
 
 func snapshotSave(inv *command.Invocation) *cobra.Command {
@@ -48,8 +39,8 @@ file is replaced atomically once the snapshot is complete and verified.
 
 If the cluster has permanently lost its quorum, use --data-dir to save the state from the
 data directory of a stopped node, including its entire log. The directory is not modified;
-a temporary copy is created next to FILE, or in TMPDIR. If several directories are available,
-choose the one whose log has the highest term, and then the highest index.
+a temporary copy is created next to FILE, or in TMPDIR. Save every surviving directory, and
+pass all files to 'stave recover', which chooses the most recent one.
 
 If the node cannot be stopped, set --endpoints to that node only and use --consistency
 at-least:REV to save the state that it has applied. With TLS, that requires the node's own
@@ -72,15 +63,16 @@ certificate, because no leader can confirm an operator's.`,
 				return saveDirectory(c.Context(), inv, args[0], dir, unverified, write)
 			}
 
-			opts := inv.ReadOptions()
-			if unverified {
-				opts = append(opts, client.Unverified())
+			opts, err := inv.BackupOptions()
+			if err != nil {
+				return err
 			}
+			opts.Unverified = unverified
 
 			var saved client.Meta
-			err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+			err = inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				err := write(func(w io.Writer) (err error) {
-					saved, err = conn.Admin().Backup(ctx, w, opts...)
+					saved, err = inv.Admin(conn).Backup(ctx, w, opts)
 					return err
 				})
 				if err != nil && command.ExitCode(err) == command.ExitUnavailable {
@@ -129,21 +121,12 @@ func saveDirectory(
 		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
 
-	replay := raftnode.ReplayDir
-	if unverified {
-		replay = raftnode.ReplayDirUnverified
-	}
-
-	st, log, err := replay(ctx, dir, scratch)
-	switch {
-	case errors.Is(err, snapshots.ErrInconsistent):
-		return command.Localf("read data directory: %w; add --unverified, and then run 'stave snapshot repair'", err)
-	case errors.Is(err, raftnode.ErrDirInUse):
+	st, log, err := replayDirectory(ctx, dir, scratch, unverified)
+	if errors.Is(err, raftnode.ErrDirInUse) {
 		return command.Localf("%w: stop the node, or omit --data-dir and specify the node with --endpoints", err)
-	case err != nil:
-		return command.Localf("read data directory: %w", err)
-	case st.Incarnation().IsZero():
-		return command.Localf("%s contains no state: the node was never part of a cluster with a leader", dir)
+	}
+	if err != nil {
+		return err
 	}
 
 	if err := write(func(w io.Writer) error {
@@ -158,7 +141,7 @@ func saveDirectory(
 
 	cluster := st.Cluster()
 	if st.Counts().Servers > 0 {
-		inv.Notice("after a restore into a new cluster, %s", health.AdoptStep(cluster.GroupID()))
+		inv.Notice("for a recovery into a new cluster, %s", health.AdoptStep(cluster.GroupID()))
 	}
 
 	v := savedDirectory{
@@ -177,7 +160,31 @@ func saveDirectory(
 	return inv.Show(v, g)
 }
 
-// snapshotHeader is the JSON output of 'stave snapshot inspect' and 'stave snapshot verify'.
+// replayDirectory returns the state in the data directory of a stopped node.
+func replayDirectory(
+	ctx context.Context, dir, scratch string, unverified bool,
+) (*state.State, raftnode.Replayed, error) {
+	replay := raftnode.ReplayDir
+	if unverified {
+		replay = raftnode.ReplayDirUnverified
+	}
+
+	st, log, err := replay(ctx, dir, scratch)
+	switch {
+	case errors.Is(err, snapshots.ErrInconsistent):
+		return nil, log, command.Localf("read data directory: %w; run 'stave snapshot save FILE --data-dir %s --unverified', "+
+			"and then 'stave snapshot repair'", err, dir)
+	case errors.Is(err, raftnode.ErrDirInUse):
+		return nil, log, err
+	case err != nil:
+		return nil, log, command.Localf("read data directory: %w", err)
+	case st.Incarnation().IsZero():
+		return nil, log, command.Localf("%s contains no state: the node was never part of a cluster with a leader", dir)
+	}
+	return st, log, nil
+}
+
+// snapshotHeader is the JSON output of 'stave snapshot verify'.
 type snapshotHeader struct {
 	File         string              `json:"file"`
 	Version      uint8               `json:"version"`
@@ -188,6 +195,9 @@ type snapshotHeader struct {
 	WallClockMs  int64               `json:"wall_clock_ms,string"`
 	Hash         string              `json:"hash"`
 	Rows         snapshotRows        `json:"rows"`
+	// GroupID and Term are only known if the rows are valid.
+	GroupID string `json:"group_id,omitempty"`
+	Term    uint64 `json:"term,string,omitempty"`
 }
 
 // snapshotRows holds the row counts of a snapshot file.
@@ -213,42 +223,59 @@ type snapshotRows struct {
 	Znodes        uint64 `json:"znodes,string"`
 }
 
-func snapshotCheck(
-	inv *command.Invocation, use, short string, check func(io.Reader) (snapshots.Header, error),
-) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short, Annotations: command.WorksOffline()}
-	c.Example = fmt.Sprintf("  stave snapshot %s backup.stave", c.Name())
-	c.RunE = func(c *cobra.Command, args []string) error {
-		var h snapshots.Header
-		if err := withSnapshot(c.Context(), inv, args[0], func(path string) (err error) {
-			h, err = checkSnapshot(path, check)
-			return err
-		}); err != nil {
-			return err
-		}
-
-		r := h.Rows
-		v := snapshotHeader{
-			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID,
-			Incarnation: command.Incarnation(h.Incarnation),
-			Revision:    uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash),
-			Rows: snapshotRows(r),
-		}
-
-		g := command.NewGrid()
-		g.Add("file", v.File)
-		g.Add("format version", v.Version)
-		g.Add("feature level", v.FeatureLevel)
-		g.Add("cluster", v.ClusterID)
-		g.Add("incarnation", v.Incarnation)
-		g.Add("revision", v.Revision)
-		g.Add("state hash", v.Hash)
-		g.Add("rows", fmt.Sprintf(
-			"%d databases, %d tables, %d partitions, %d keys, %d znodes, %d tablet servers, %d clients, %d events",
-			r.Databases, r.Tables, r.Partitions, r.Keys, r.Znodes, r.Servers, r.Clients, r.Events))
-		return inv.Show(v, g)
+func snapshotVerify(inv *command.Invocation) *cobra.Command {
+	return &cobra.Command{
+		Use: "verify FILE", Short: "Describe a snapshot, and verify its integrity and invariants (offline)",
+		Annotations: command.WorksOffline(),
+		Long: `Describe a snapshot, and verify its checksums and the invariants of its state. If it is damaged,
+or needs a later version, the command prints what its header says, and fails.`,
+		Example: "  stave snapshot verify backup.stave",
+		RunE: func(c *cobra.Command, args []string) error {
+			return withSnapshot(c.Context(), inv, args[0], func(path string) error {
+				return verifyFile(inv, args[0], path)
+			})
+		},
 	}
-	return c
+}
+
+func verifyFile(inv *command.Invocation, name, path string) error {
+	h, err := checkSnapshot(path, snapshots.Inspect)
+	if err != nil {
+		return err
+	}
+	v := snapshotHeader{
+		File: name, Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID,
+		Incarnation: command.Incarnation(h.Incarnation),
+		Revision:    uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash),
+		Rows: snapshotRows(h.Rows),
+	}
+
+	g := command.NewGrid()
+	g.Add("file", v.File)
+	g.Add("format version", v.Version)
+	g.Add("feature level", v.FeatureLevel)
+	g.Add("cluster", v.ClusterID)
+
+	st, _, invalid := loadSnapshotFile(path)
+	if invalid == nil {
+		cluster := st.Cluster()
+		v.GroupID = cluster.GroupID()
+		v.Term = cluster.Term
+		g.Add("raft group", v.GroupID)
+		g.Add("term", v.Term)
+	}
+
+	r := h.Rows
+	g.Add("incarnation", v.Incarnation)
+	g.Add("revision", v.Revision)
+	g.Add("state hash", v.Hash)
+	g.Add("rows", fmt.Sprintf(
+		"%d databases, %d tables, %d partitions, %d keys, %d znodes, %d tablet servers, %d clients, %d events",
+		r.Databases, r.Tables, r.Partitions, r.Keys, r.Znodes, r.Servers, r.Clients, r.Events))
+	if err := inv.Show(v, g); err != nil {
+		return err
+	}
+	return invalid
 }
 
 // checkSnapshot runs the check function on a snapshot file. It maps failures to the error codes

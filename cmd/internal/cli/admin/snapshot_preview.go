@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
@@ -57,7 +58,9 @@ func previewRestore(
 	case status.GetCluster().GetAwaitsRestore() && asCopy:
 		return restorePreview{Losses: []loss{}}, nil
 	case status.GetCluster().GetAwaitsRestore():
-		return unknown("this empty cluster replaces cluster %s, whose changes after %s are lost", source.ID, taken)
+		return restorePreview{}, command.Localf("this cluster was created with --await-restore: to replace the lost cluster "+
+			"%s, pass the snapshot to 'stave recover', which also compares the backups and recovers the buckets; "+
+			"to create a separate cluster, add --as-copy", source.ID)
 	}
 
 	current, err := loadState(ctx, conn)
@@ -74,7 +77,7 @@ func timeText(unixMilli int64) string { return time.UnixMilli(unixMilli).UTC().F
 
 func loadState(ctx context.Context, conn *command.Connection) (*state.State, error) {
 	var saved bytes.Buffer
-	if _, err := conn.Admin().Backup(ctx, &saved); err != nil {
+	if _, err := admin.New(conn.Client).Backup(ctx, &saved, admin.BackupOptions{}); err != nil {
 		return nil, command.APIError(err)
 	}
 	loaded, err := snapshots.Read(&saved, state.CurrentLevel)

@@ -6,16 +6,16 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -27,8 +27,6 @@ type restoreResult struct {
 	SourceRevision    uint64              `json:"source_revision,string"`
 	SessionGraceMs    int64               `json:"session_grace_ms,string"`
 	ServerGraceMs     int64               `json:"server_grace_ms,string"`
-	// AdoptFrom is the value for tablet.Config.AdoptFrom, if tablet servers need it.
-	AdoptFrom string `json:"adopt_from,omitempty"`
 	// Tokens lists the unexpired tokens that were restored from the snapshot.
 	Tokens []restoredToken `json:"restored_tokens,omitempty"`
 }
@@ -69,86 +67,87 @@ func hasAccessList(ctx context.Context, conn *command.Connection) bool {
 	return list.GetPrincipals()[0].GetModRevision() > 0
 }
 
-// groupToAdoptFrom returns the Raft group of a snapshot that has tablet servers, unless the cluster is known to be that
-// group.
-func groupToAdoptFrom(ctx context.Context, conn *command.Connection, snapshot *state.State) string {
-	if snapshot.Counts().Servers == 0 {
-		return ""
-	}
-
-	source := snapshot.Cluster()
-	status, err := conn.Cluster.Status(ctx, &pb.StatusRequest{})
-	if err == nil && groupOf(status) == source.GroupID() {
-		return ""
-	}
-	return source.GroupID()
-}
-
 func warnRestoredAccess(inv *command.Invocation, tokens []restoredToken) {
-	inv.Notice("permissions and tokens were restored from the snapshot, " +
+	inv.Notice("the snapshot brings back its permissions and tokens, " +
 		"including any that were revoked after it was taken: review them with 'stave access list'")
 	for _, t := range tokens {
 		inv.Notice("restored token: to revoke it, run 'stave access revoke %s --token %s'", t.Principal, t.ID)
 	}
 }
 
-// restoreOptions holds the flags of 'stave snapshot restore'.
-type restoreOptions struct {
-	client.RestoreOptions
-	yes, dryRun bool
+// restoreFlags holds the flags of the commands that restore a state.
+type restoreFlags struct {
+	grace                *time.Duration
+	withoutAccessControl bool
+	yes, dryRun          bool
+}
+
+func (r *restoreFlags) define(c *cobra.Command, dryRunUsage string) {
+	f := c.Flags()
+	f.BoolVar(&r.dryRun, "dry-run", false, dryRunUsage)
+	f.BoolVar(&r.yes, "yes", false, "do not prompt for confirmation")
+	f.BoolVar(&r.withoutAccessControl, "without-access-control", false,
+		"let nodes without TLS restore the state of another cluster that has permissions")
+	command.OptionalFlag(f, f.DurationVar, &r.grace, "grace-period", 0,
+		"time during which no locks or leases are granted (default: computed from their TTLs)")
+}
+
+// parse checks the flags of a command that reads the named snapshots.
+func (r *restoreFlags) parse(names []string) (admin.RestoreOptions, error) {
+	opts := admin.RestoreOptions{WithoutAccessControl: r.withoutAccessControl}
+	prompts := !r.yes && !r.dryRun
+	if prompts && slices.Contains(names, "-") {
+		return opts, command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
+	}
+	if r.grace == nil {
+		return opts, nil
+	}
+
+	if *r.grace < 0 || r.grace.Milliseconds() > int64(catalog.ClientTTL) {
+		return opts, command.Usagef("invalid --grace-period %s: must be between 0 and 1h", r.grace)
+	}
+	opts.GracePeriod = catalog.Some(*r.grace)
+	return opts, nil
 }
 
 func snapshotRestore(inv *command.Invocation) *cobra.Command {
-	var opts restoreOptions
-	var grace *time.Duration
-	var alternative string
+	var flags restoreFlags
+	var asCopy bool
 	c := &cobra.Command{
-		Use: "restore FILE", Short: "Replace the cluster state with a snapshot",
-		Long: `Replace the state of the entire cluster with a snapshot. The restore starts a new
-incarnation, so all watches, cached layouts and registered clients fail with RESTORED. The
-file is verified locally before it is sent, and again by the leader before anything is
-changed. FILE can also be - for standard input, or the URL of a backup, such as
-s3://BUCKET/PREFIX/NAME.
+		Use: "restore FILE", Short: "Roll the cluster back to a snapshot, or make it a copy of another cluster",
+		Long: `Replace the state of the entire cluster with a snapshot. FILE can also be the data directory
+of a stopped node, - for standard input, or the URL of a backup, such as s3://BUCKET/PREFIX/NAME.
+To bring back a cluster that has lost its quorum, use 'stave recover' instead.
 
-All sessions and tablet server leases are revoked. No lock or lease is granted during a
-grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
-that they do not repeat. See docs/guides/recover.md.
+To rehearse a restore, or to fill a staging cluster, start a separate cluster, for example with
+'stave dev', point --endpoints to it, and add --as-copy. The copy keeps its own cluster ID, so
+the original's clients and tablet servers reject it. It needs TLS if the original has permissions.
 
-A cluster that was created with --await-restore replaces the snapshot's cluster, and takes
-its ID. For any other use of another cluster's snapshot, such as staging, add --as-copy.
+The current state of the cluster is lost. The command first verifies the snapshot, and shows what
+the restore discards. It then prompts for confirmation, and requires --yes if standard input is
+not a terminal.
 
-The current state of the cluster is lost. The command first downloads that state and shows what
-the restore discards. It then prompts for confirmation, and requires --yes if standard input is not a terminal.`,
-		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
+The restore starts a new incarnation, so all watches, cached layouts and registered clients fail
+with RESTORED. All sessions and tablet server leases are revoked, and none is granted during a
+grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so that they
+do not repeat. See docs/guides/recover.md.`,
+		Example: `  stave snapshot save before.stave && stave snapshot restore backup.stave --yes
+  stave snapshot restore backup.stave --as-copy --endpoints staging:7401`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if grace != nil {
-				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
-					return command.Usagef("invalid --grace-period %s: must be between 0 and 1h", grace)
-				}
-				opts.GracePeriod = catalog.Some(*grace)
+			opts, err := flags.parse(args)
+			if err != nil {
+				return err
 			}
-			if args[0] == "-" && !opts.yes && !opts.dryRun {
-				return command.Usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
-			}
+			opts.AsCopy = asCopy
 
 			return withSnapshot(c.Context(), inv, args[0], func(path string) error {
-				if alternative != "" {
-					return restoreNewer(c.Context(), inv, args[0], path, alternative, opts)
-				}
-				return restoreFile(c.Context(), inv, args[0], path, opts)
+				return restoreFile(c.Context(), inv, args[0], path, flags, opts)
 			})
 		},
 	}
 
-	c.Flags().BoolVar(&opts.AsCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
-	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "only show what the restore would discard")
-	c.Flags().BoolVar(&opts.WithoutAccessControl, "without-access-control", false,
-		"let nodes without TLS replace a cluster that has permissions")
-	c.Flags().BoolVar(&opts.yes, "yes", false, "do not prompt for confirmation")
-	c.Flags().StringVar(&alternative, "or-newer", "",
-		"local snapshot file to restore instead if it is more recent than FILE")
-	command.OptionalFlag(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
-		"time during which no locks or leases are granted (default: computed from their TTLs)")
+	flags.define(c, "only show what the restore would discard")
+	c.Flags().BoolVar(&asCopy, "as-copy", false, "accept another cluster's snapshot, and keep this cluster's own ID")
 	return c
 }
 
@@ -162,37 +161,6 @@ func loadSnapshotFile(path string) (st *state.State, header snapshots.Header, er
 		return s.Header, nil
 	})
 	return st, header, err
-}
-
-// restoreNewer restores the more recent of two snapshots. As in an election, the term counts first, because a
-// deposed leader's log can be longer and still lack acknowledged writes.
-func restoreNewer(
-	ctx context.Context, inv *command.Invocation, name, path, alternative string, opts restoreOptions,
-) error {
-	first, _, err := loadSnapshotFile(path)
-	if err != nil {
-		return err
-	}
-	second, _, err := loadSnapshotFile(alternative)
-	if err != nil {
-		return err
-	}
-
-	a := first.Cluster()
-	b := second.Cluster()
-	if a.GroupID() != b.GroupID() {
-		return command.Usagef("%s is from Raft group %s, but --or-newer %s is from group %s: restore one of them",
-			name, a.GroupID(), alternative, b.GroupID())
-	}
-
-	if cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(first.Revision(), second.Revision())) < 0 {
-		name = alternative
-		path = alternative
-	}
-	if !inv.WantsJSON() {
-		inv.Notice("%s is the more recent snapshot", name)
-	}
-	return restoreFile(ctx, inv, name, path, opts)
 }
 
 // noteSettings names the settings of a snapshot that a restore does not apply, because they depend on the nodes.
@@ -209,7 +177,9 @@ func noteSettings(inv *command.Invocation, snapshot catalog.Cluster) {
 
 // restoreFile verifies and restores the snapshot file at path. The name argument identifies the
 // snapshot in the confirmation prompt.
-func restoreFile(ctx context.Context, inv *command.Invocation, name, path string, opts restoreOptions) error {
+func restoreFile(
+	ctx context.Context, inv *command.Invocation, name, path string, flags restoreFlags, opts admin.RestoreOptions,
+) error {
 	snapshot, source, err := loadSnapshotFile(path)
 	if err != nil {
 		return err
@@ -223,10 +193,10 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 	if err != nil {
 		return err
 	}
-	if opts.dryRun {
+	if flags.dryRun {
 		return preview.show(inv)
 	}
-	if !opts.yes || !inv.WantsJSON() {
+	if !flags.yes || !inv.WantsJSON() {
 		for _, line := range preview.lines() {
 			inv.Notice("%s", line)
 		}
@@ -238,7 +208,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
 		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
-	if err := inv.Confirm(ctx, opts.yes, question); err != nil {
+	if err := inv.Confirm(ctx, flags.yes, question); err != nil {
 		return err
 	}
 
@@ -247,12 +217,7 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 		defer cancel()
 
 		restoresAccess := hasPrincipals && !hasAccessList(queryCtx, conn)
-		lostGroup := ""
-		if !opts.AsCopy {
-			lostGroup = groupToAdoptFrom(queryCtx, conn, snapshot)
-		}
-
-		r, err := restoreSnapshot(ctx, conn, path, opts.RestoreOptions)
+		r, err := restoreSnapshot(ctx, conn, path, opts)
 		if err != nil {
 			return err
 		}
@@ -261,16 +226,12 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 			Incarnation: command.Incarnation(r.Incarnation), Revision: uint64(r.Revision),
 			SourceIncarnation: command.Incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
 			SessionGraceMs: r.SessionGrace.Milliseconds(), ServerGraceMs: r.ServerGrace.Milliseconds(),
-			AdoptFrom: lostGroup,
 		}
 		if restoresAccess {
 			v.Tokens = tokens
 			if !inv.WantsJSON() {
 				warnRestoredAccess(inv, tokens)
 			}
-		}
-		if lostGroup != "" && !inv.WantsJSON() {
-			inv.Notice("%s", health.AdoptStep(lostGroup))
 		}
 		if v.SessionGraceMs+v.ServerGraceMs > 0 && !inv.WantsJSON() {
 			inv.Notice("grace period: new locks are delayed by %s, and tablet server leases by %s",
@@ -284,12 +245,12 @@ func restoreFile(ctx context.Context, inv *command.Invocation, name, path string
 }
 
 func restoreSnapshot(
-	ctx context.Context, conn *command.Connection, path string, opts client.RestoreOptions,
-) (client.RestoreResult, error) {
+	ctx context.Context, conn *command.Connection, path string, opts admin.RestoreOptions,
+) (admin.RestoreResult, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return client.RestoreResult{}, command.Localf("open snapshot: %w", err)
+		return admin.RestoreResult{}, command.Localf("open snapshot: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
-	return conn.Admin().Restore(ctx, f, opts)
+	return admin.New(conn.Client).Restore(ctx, f, opts)
 }

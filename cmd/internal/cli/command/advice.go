@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -32,12 +33,14 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonTokenLimit:         "use 'stave access revoke PRINCIPAL --token ID'",
 	catalog.ReasonOperatorRequired:   "use 'stave access grant PRINCIPAL operator'",
 	catalog.ReasonPermissionRequired: "use 'stave access grant PRINCIPAL ROLE DATABASE'",
-	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
-	catalog.ReasonCopyRequired:       "a recovery needs nodes that were created with --await-restore, and a copy needs --as-copy",
+	catalog.ReasonAbandonRequired:    "if its disk is gone for good, run 'stave recover --lost ID'",
+	catalog.ReasonCopyRequired:       "a recovery needs --await-restore and 'stave recover', and a copy needs --as-copy",
 	catalog.ReasonTLSRequired:        "start the nodes with --certs-dir, or add --without-access-control",
 	catalog.ReasonDataLoss:           "to elect it anyway and lose those rows, add --accept-data-loss",
 	catalog.ReasonLakeNotRescaled:    "rerun this command with --prepare",
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
+	admin.ReasonBackupMayBeNewer:     "to recover without the backups, add --skip-backups",
+	admin.ReasonNoSurvivingCopy:      "to restart those buckets without their rows, add --allow-empty",
 	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }
 
@@ -91,7 +94,7 @@ func (inv *Invocation) withEndpointHint(err error) error {
 }
 
 // RecoverAdvice is the hint for errors caused by a missing leader.
-const RecoverAdvice = "run 'stave recover plan' to see which nodes are reachable and how to recover"
+const RecoverAdvice = "run 'stave recover' to see which nodes are reachable and how to recover"
 
 // WithQuorumHint adds RecoverAdvice to any error that a lost quorum can cause. It is for the commands that the error of
 // a stopped node names, because that node may not be the only one.

@@ -37,15 +37,17 @@ var argumentNames = map[string]completer{
 	"TAG": func(context.Context, *Connection, []string) ([]string, error) {
 		return []string{TagPermanent, TagTemporary}, nil
 	},
-	"database NAME": databaseNames,
-	"access NAME":   principalNames,
-	"tablet ID":     serverIDs,
-	"cluster ID":    nodeIDs,
-	"cluster [ID]":  nodeIDs,
+	"[NODE]":             nodeIDs,
+	"[NODE[=HOST:PORT]]": nodeIDs,
+	"database NAME":      databaseNames,
+	"access NAME":        principalNames,
+	"tablet ID":          serverIDs,
+	"cluster ID":         nodeIDs,
+	"cluster [ID]":       nodeIDs,
 }
 
 // filePlaceholders lists the placeholders in usage lines that stand for a file or directory.
-var filePlaceholders = []string{"FILE", "[FILE]", "LOCATION"}
+var filePlaceholders = []string{"FILE", "[FILE]", "LOCATION", "[SOURCE"}
 
 // completeArgs completes an argument with object names from the cluster. For a file argument, it
 // completes file names instead. It returns nothing if no node responds in time, or if the argument

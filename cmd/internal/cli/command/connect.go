@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -250,21 +251,23 @@ func (conn *Connection) CollectPartitions(
 }
 
 // Admin returns an Admin that prints its progress as notices.
-func (inv *Invocation) Admin(conn *Connection) *client.Admin {
-	admin := conn.Admin()
-	admin.Progress = func(message string) { inv.Notice("%s", message) }
-	return admin
+func (inv *Invocation) Admin(conn *Connection) *admin.Admin {
+	a := admin.New(conn.Client)
+	a.Progress = func(message string) { inv.Notice("%s", message) }
+	return a
 }
 
-// ReadOptions returns ReadConsistency as options for the typed client.
-func (inv *Invocation) ReadOptions() (opts []client.ReadOption) {
+// BackupOptions returns ReadConsistency as the options of a backup.
+func (inv *Invocation) BackupOptions() (admin.BackupOptions, error) {
 	want := inv.ReadConsistency()
+	opts := admin.BackupOptions{Incarnation: api.IncarnationFromProto(want.GetIncarnation())}
 	switch want.GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST:
-		opts = append(opts, client.AtLeast(catalog.Revision(want.GetMinRevision())))
+		opts.AtLeast = catalog.Some(catalog.Revision(want.GetMinRevision()))
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE:
-		opts = append(opts, client.Stale())
+		return opts, Usagef("invalid --consistency stale: must be linearizable, or at-least:REV with the oldest " +
+			"acceptable revision")
 	default:
 	}
-	return append(opts, client.In(api.IncarnationFromProto(want.GetIncarnation())))
+	return opts, nil
 }

@@ -13,5 +13,7 @@ import (
 
 // Command returns 'stave kubernetes'.
 func Command(inv *command.Invocation) *cobra.Command {
-	return command.Group("kubernetes", "Run a step of the Helm chart inside a pod", certsCommand(inv), recordCommand(inv))
+	c := command.Group("kubernetes", "Run a step of the Helm chart inside a pod", certsCommand(inv), recordCommand(inv))
+	c.Hidden = true // only the chart of the same version calls it, so it is exempt from the compatibility promise
+	return c
 }

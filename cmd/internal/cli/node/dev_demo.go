@@ -27,7 +27,7 @@ const (
 
 // demoTips are the commands that "stave dev --demo" suggests.
 var demoTips = []string{
-	"stave layout " + demoTable,
+	"stave partition list " + demoTable,
 	"stave route " + demoTable + ` --row '{"id":7,"dt":"2026-01-01"}' --explain`,
 	"stave table rescale " + demoTable + " --buckets 8",
 	"stave tablet list",

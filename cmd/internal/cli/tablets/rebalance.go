@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/rebalance"
 )
@@ -19,7 +19,7 @@ import (
 // RebalanceCommand returns 'stave rebalance'.
 func RebalanceCommand(inv *command.Invocation) *cobra.Command {
 	return command.Group("rebalance", "Move buckets to balance or decommission tablet servers",
-		rebalancePlan(inv), rebalanceApply(inv), rebalanceRun(inv), rebalanceStatus(inv), rebalanceCancel(inv))
+		rebalancePlan(inv), rebalanceApply(inv), rebalanceStatus(inv), rebalanceCancel(inv))
 }
 
 func rebalancePlan(inv *command.Invocation) *cobra.Command {
@@ -106,11 +106,18 @@ func movePhases(r *pb.RebalanceResponse) []string {
 	return out
 }
 
+// applyFlags holds the flags of 'stave rebalance apply'.
+type applyFlags struct {
+	limit    int32
+	inFlight uint32
+	id       string
+	moves    bool
+	wait     bool
+}
+
 func rebalanceApply(inv *command.Invocation) *cobra.Command {
-	var limit int32
-	var moves bool
-	var r pb.StartRebalanceRequest
-	c := inv.Subcommand(&cobra.Command{
+	var flags applyFlags
+	c := &cobra.Command{
 		Use: "apply", Short: "Compute a rebalance plan and start it",
 		Long: `Compute a plan, as 'stave rebalance plan' does, and start it. The cluster runs the plan in
 the background, across leader changes, with a limited number of concurrent moves. Each move
@@ -118,67 +125,69 @@ adds the new replicas of a bucket, and removes the old ones once the new ones ar
 Leadership of the other buckets returns to their preferred replicas as soon as the current
 leaders have resigned.
 
-Only one plan runs at a time. If the plan was truncated, a notice tells you to run the
-command again.`,
-		Example: "  stave rebalance apply --max-in-flight-moves 8",
-	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		r.Id = cmp.Or(r.Id, rebalance.NewID(time.Now()))
-		started, plan, err := rebalance.Start(ctx, conn.Placement, limit, &r)
-		if err != nil {
-			return err
-		}
-
-		codes, err := rebalance.ElectPreferred(ctx, conn.Placement, plan.GetElections())
-		if err != nil {
-			return err
-		}
-
-		none := "nothing to do"
-		succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
-		if n := len(succeeded); n > 0 {
-			none = "no replicas to move"
-			inv.Notice("returning %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
-		}
-		if plan.GetMore() {
-			inv.Notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))
-		}
-		return showRebalance(inv, started, moves, none)
-	})
-
-	definePlanFlags(c, &limit, &moves)
-	defineInFlightFlag(c, &r.InFlight)
-	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")
-	return c
-}
-
-func rebalanceRun(inv *command.Invocation) *cobra.Command {
-	var opts client.RebalanceOptions
-	c := &cobra.Command{
-		Use: "run", Short: "Rebalance, and wait until all moves are done",
-		Long: `Start plans, as 'stave rebalance apply' does, until no moves remain, and wait for each.
---timeout applies to each call. If the command is interrupted, the current plan continues.`,
-		Example: "  stave rebalance run",
+Only one plan runs at a time, and a large one is truncated. With --wait, the command waits for
+each plan and starts the next, until no moves remain; --timeout then applies to each call. If
+it is interrupted, the current plan continues.`,
+		Example: "  stave rebalance apply --wait\n  stave rebalance apply --max-in-flight-moves 8",
 		RunE: func(c *cobra.Command, _ []string) error {
-			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
-				moves, err := inv.Admin(conn).Rebalance(ctx, opts)
-				if err != nil {
-					return err
-				}
-				g := command.NewGrid()
-				g.Add("completed " + command.CountOf(uint64(moves), "move"))
-				return inv.Show(map[string]int{"moves": moves}, g)
+			describesOnePlan := flags.limit != 0 || flags.id != "" || flags.moves
+			switch {
+			case flags.wait && describesOnePlan:
+				return command.Usagef("--wait may run several plans: omit --id, --max-moves and --moves")
+			case flags.wait:
+				return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+					return runPlans(ctx, inv, conn, flags)
+				})
+			}
+			return inv.Call(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+				return startPlan(ctx, inv, conn, flags)
 			})
 		},
 	}
 
-	defineInFlightFlag(c, &opts.InFlight)
+	definePlanFlags(c, &flags.limit, &flags.moves)
+	f := c.Flags()
+	f.Uint32Var(&flags.inFlight, "max-in-flight-moves", 0,
+		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
+			catalog.DefaultInFlight))
+	f.StringVar(&flags.id, "id", "", "ID of the plan (default: generated from the current time)")
+	f.BoolVar(&flags.wait, "wait", false, "wait until all moves are done")
 	return c
 }
 
-func defineInFlightFlag(c *cobra.Command, inFlight *uint32) {
-	c.Flags().Uint32Var(inFlight, "max-in-flight-moves", 0,
-		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
-			catalog.DefaultInFlight))
+func startPlan(ctx context.Context, inv *command.Invocation, conn *command.Connection, flags applyFlags) error {
+	req := &pb.StartRebalanceRequest{Id: cmp.Or(flags.id, rebalance.NewID(time.Now())), InFlight: flags.inFlight}
+	started, plan, err := rebalance.Start(ctx, conn.Placement, flags.limit, req)
+	if err != nil {
+		return err
+	}
+
+	codes, err := rebalance.ElectPreferred(ctx, conn.Placement, plan.GetElections())
+	if err != nil {
+		return err
+	}
+
+	none := "nothing to do"
+	succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
+	if n := len(succeeded); n > 0 {
+		none = "no replicas to move"
+		inv.Notice("returning %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
+	}
+	if plan.GetMore() {
+		inv.Notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))
+	}
+	return showRebalance(inv, started, flags.moves, none)
+}
+
+func runPlans(ctx context.Context, inv *command.Invocation, conn *command.Connection, flags applyFlags) error {
+	moves, err := inv.Admin(conn).Rebalance(ctx, admin.RebalanceOptions{InFlight: flags.inFlight})
+	if err != nil {
+		return err
+	}
+
+	g := command.NewGrid()
+	g.Add("completed " + command.CountOf(uint64(moves), "move"))
+	return inv.Show(map[string]int{"moves": moves}, g)
 }
 
 // showRebalance prints a plan. If there is no plan, it prints the given message instead.

@@ -21,7 +21,7 @@ import (
 // TabletCommand returns 'stave tablet'.
 func TabletCommand(inv *command.Invocation) *cobra.Command {
 	return command.Group("tablet", "Manage tablet servers and bucket replicas",
-		tabletRegister(inv), tabletList(inv), tabletTag(inv), tabletUntag(inv), tabletDrain(inv), tabletUnregister(inv),
+		tabletRegister(inv), tabletList(inv), tabletTag(inv), tabletDrain(inv), tabletUnregister(inv),
 		tabletReassign(inv), tabletElect(inv), tabletISR(inv), tabletSnapshots(inv), tabletCommitSnapshot(inv))
 }
 
@@ -265,14 +265,9 @@ func tabletUnregister(inv *command.Invocation) *cobra.Command {
 affected. If the server is still running, its next lease renewal fails with SESSION_EXPIRED,
 and it is not assigned replicas until it registers again.
 
-With --abandon, a server that is down is removed along with its replicas. This causes DATA
-LOSS for buckets that have no other complete replica: they restart from their best
-remaining replica, or empty. 'stave rebalance apply' then assigns replacement replicas, once
-there are enough servers for the replication factor.
-
-To replace a lost disk, start the server with an empty directory. --abandon is only needed
-if that is rejected because the disk had the only copy of a bucket.`,
-		Example: "  stave tablet unregister 1\n  stave tablet unregister 1 --abandon",
+To move the replicas off a server first, use 'stave cluster remove --server ID'. If it is lost
+and had the only copy of some buckets, use 'stave recover --lost ID'.`,
+		Example: "  stave tablet unregister 1",
 	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
 		r.ServerId, err = parseServerID(args[0])
 		if err != nil {
@@ -280,7 +275,7 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		}
 
 		was, err := conn.Placement.GetServer(ctx, &pb.GetServerRequest{ServerId: r.ServerId})
-		if err != nil && !command.IsCode(err, catalog.ErrServerNotExist) { // a server without a record can have replicas
+		if err != nil {
 			return err
 		}
 
@@ -289,13 +284,6 @@ if that is rejected because the disk had the only copy of a bucket.`,
 			return err
 		}
 
-		if n := w.GetResult().GetLostBuckets(); n > 0 && !inv.WantsJSON() {
-			inv.Notice("abandoned the data of %d buckets; start tablet server %d with an empty directory, "+
-				"or register another server and run 'stave rebalance apply'", n, r.ServerId)
-		}
-		if w.GetResult().GetMore() && !inv.WantsJSON() {
-			inv.Notice("the server stays in the list until 'stave health' no longer reports FAILOVER")
-		}
 		if was.GetServer().GetLive() && !inv.WantsJSON() {
 			inv.Notice("tablet server %d was still live: "+
 				"it had no replicas, and will not be assigned any until it registers again", r.ServerId)
@@ -305,8 +293,6 @@ if that is rejected because the disk had the only copy of a bucket.`,
 
 	command.OptionalFlag(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "expect-incarnation", 0,
 		"fail unless the server's current registration has this incarnation")
-	c.Flags().BoolVar(&r.Abandon, "abandon", false,
-		"abandon the replicas of a server that is down, even if they are the last copy")
 	return c
 }
 

@@ -21,26 +21,15 @@ func parseTag(s string) (pb.ServerTag, error) {
 }
 
 func tabletTag(inv *command.Invocation) *cobra.Command {
-	return tagSubcommand(inv, &cobra.Command{
-		Use: "tag TAG ID ...", Short: "Tag tablet servers to keep new replicas off them",
+	var remove bool
+	c := inv.Subcommand(&cobra.Command{
+		Use: "tag TAG ID ...", Short: "Tag tablet servers to keep new replicas off them, or remove the tag",
 		Long: `Atomically tag tablet servers as permanent-offline or temporary-offline. A server has at most
 one tag, and a tagged server keeps its existing replicas. A permanent-offline server is not
 assigned new replicas. A temporary-offline server is assigned only those that cannot be
 placed on the live servers.`,
-		Example: "  stave tablet tag permanent-offline 1 2",
-	}, false)
-}
-
-func tabletUntag(inv *command.Invocation) *cobra.Command {
-	return tagSubcommand(inv, &cobra.Command{
-		Use: "untag TAG ID ...", Short: "Remove a tag from tablet servers",
-		Long:    "Atomically remove a tag from tablet servers. The command fails if any of them does not have\nthe tag.",
-		Example: "  stave tablet untag permanent-offline 1 2",
-	}, true)
-}
-
-func tagSubcommand(inv *command.Invocation, c *cobra.Command, remove bool) *cobra.Command {
-	return inv.Subcommand(c, func(ctx context.Context, conn *command.Connection, args []string) error {
+		Example: "  stave tablet tag permanent-offline 1 2\n  stave tablet tag permanent-offline 1 2 --remove",
+	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		tag, err := parseTag(args[0])
 		if err != nil {
 			return err
@@ -60,4 +49,7 @@ func tagSubcommand(inv *command.Invocation, c *cobra.Command, remove bool) *cobr
 		}
 		return inv.ShowResult(resp)
 	})
+
+	c.Flags().BoolVar(&remove, "remove", false, "remove the tag, which all of the servers must have")
+	return c
 }

@@ -258,9 +258,14 @@ requires the operator role.`,
 				return command.Localf("%w", err)
 			}
 
+			opts, err := inv.BackupOptions()
+			if err != nil {
+				return err
+			}
+
 			return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 				var saved bytes.Buffer
-				if _, err := conn.Admin().Backup(ctx, &saved, inv.ReadOptions()...); err != nil {
+				if _, err := inv.Admin(conn).Backup(ctx, &saved, opts); err != nil {
 					return err
 				}
 				snapshot, err := snapshots.Read(&saved, state.CurrentLevel)

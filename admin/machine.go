@@ -1,28 +1,28 @@
-package client
+package admin
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"net"
 	"slices"
 	"strings"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 )
 
-// Machine is a node and a tablet server that start and stop together, usually as one process.
+// Machine is a node, a tablet server, or one of each that start and stop together. The cluster does not record which
+// of them belong together, so the caller must name both.
 type Machine struct {
 	// Node is the ID of the node, or "" if the machine has none, or if it has been removed already.
 	Node string
-	// Server is the ID of the tablet server. It is required.
+	// Server is the ID of the tablet server. It is unset if the machine has none, or if it has been removed already.
 	Server catalog.Opt[catalog.ServerID]
 
 	// RaftAddr and NonVoter only apply to the node of a replacement. RaftAddr may be empty if that node is a member,
-	// or has the ID and the address of the old one.
+	// or has the ID and the address of the old one. The replacement of a non-voter is always a non-voter.
 	RaftAddr string
 	NonVoter bool
 }
@@ -39,13 +39,16 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 	if err != nil {
 		return err
 	}
-	if err := a.checkRemovable(m, old); err != nil {
+	if err := checkIDs(m, old); err != nil {
 		return err
 	}
 	if err := a.retire(ctx, old); err != nil {
 		return err
 	}
-	return a.moveAbandoned(ctx, m.Server.V)
+	if !m.Server.Set {
+		return nil
+	}
+	return a.moveAbandoned(ctx)
 }
 
 // ReplaceMachine replaces a machine with one that has empty directories, and returns when the new one has its vote
@@ -56,8 +59,8 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 // can be started at any time. The old one may then keep running until it has been removed, as by RemoveMachine, whose
 // errors also apply.
 func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) error {
-	if !replacement.Server.Set {
-		return invalidf("the replacement has no tablet server ID")
+	if m.Server.Set && !replacement.Server.Set {
+		return invalidf("the replacement of tablet server %d has no tablet server ID", m.Server.V)
 	}
 	if m.Node != "" && replacement.Node == "" {
 		return invalidf("the replacement of node %s has no node ID", m.Node)
@@ -67,39 +70,30 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 	if err != nil {
 		return err
 	}
-
-	keepsServerID := m.Server == replacement.Server
-	isRunning := old.node != nil && old.node.Reachable
-	keepsNodeID := m.Node == replacement.Node
-	if keepsNodeID {
-		// There is nothing to remove afterward, and an interrupted call may have removed it.
-		m.Node = ""
-		old.node = nil
-	}
-	if err := a.checkRemovable(m, old); err != nil {
+	if err := a.checkReplaceable(ctx, m, replacement, old); err != nil {
 		return err
 	}
 
-	if keepsServerID && isRunning && !keepsNodeID {
-		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
-			"stop the old machine, or specify another ID", m.Node, m.Server.V)
-	}
-	if keepsServerID && !isRunning && old.server != nil {
-		if err := a.checkCopiesWithout(ctx, old.server); err != nil {
-			return err
-		}
-	}
-
+	// What keeps its ID is not retired afterward.
+	keepsNodeID := m.Node == replacement.Node
 	if replacement.Node != "" {
+		replacement.NonVoter = replacement.NonVoter || old.hasOldNonVoter(keepsNodeID)
 		if err := a.admitNode(ctx, replacement, keepsNodeID); err != nil {
 			return err
 		}
 	}
+	if keepsNodeID {
+		old.node = nil
+	}
+	if !replacement.Server.Set {
+		return a.retire(ctx, old)
+	}
+
 	id := replacement.Server.V
 	if err := a.awaitRunning(ctx, id); err != nil {
 		return err
 	}
-
+	keepsServerID := m.Server == replacement.Server
 	if keepsServerID {
 		old.server = nil
 	}
@@ -107,10 +101,11 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return err
 	}
 	if !keepsServerID {
-		if err := a.moveAbandoned(ctx, m.Server.V); err != nil {
+		if err := a.moveAbandoned(ctx); err != nil {
 			return err
 		}
 	}
+
 	return a.retry(ctx, fmt.Sprint("copy the rows to tablet server ", id), func(ctx context.Context) error {
 		return a.checkReplicated(ctx, func(b *pb.BucketState) bool {
 			return slices.Contains(b.GetReplicas(), int32(id)) && !slices.Contains(b.GetIsr(), int32(id))
@@ -118,74 +113,98 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 	})
 }
 
+// checkReplaceable rejects a replacement that cannot succeed, before anything is changed.
+func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, old machineState) error {
+	keepsNodeID := m.Node == replacement.Node
+	keepsServerID := m.Server.Set && m.Server == replacement.Server
+	isRunning := old.node != nil && old.node.Reachable
+
+	if keepsNodeID {
+		// An interrupted call may have removed the node, and the new one is added in any case.
+		m.Node = ""
+	}
+	if err := checkIDs(m, old); err != nil {
+		return err
+	}
+
+	onlyReplacesNode := keepsNodeID && !replacement.Server.Set
+	switch {
+	case isRunning && onlyReplacesNode && !old.node.Voter:
+		return invalidf("node %s is a running non-voter, so it was not replaced; stop it first, or promote it", old.node.ID)
+	case isRunning && onlyReplacesNode:
+		return invalidf("node %s is running with its data directory, so it was not replaced; stop it first", old.node.ID)
+	case isRunning && keepsServerID && !keepsNodeID:
+		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
+			"stop the old machine, or specify another ID", m.Node, m.Server.V)
+	case !isRunning && keepsServerID && old.server != nil:
+		return a.checkCopiesWithout(ctx, old.server)
+	}
+	return nil
+}
+
 // machineState is what remains of a machine. Each part is nil if it has been removed.
 type machineState struct {
 	node   *Member
 	server *catalog.Server
-	// isAbandoned is set if the node is down, and no registered server seems to belong to it, as after Recover.
-	isAbandoned bool
 }
 
-// inspectMachine returns the state of a machine. It rejects IDs that evidently belong to two machines.
+// hasOldNonVoter reports whether the node that is being replaced is a non-voter. A running one that has the ID of the
+// replacement is that replacement, which has not been promoted yet.
+func (s machineState) hasOldNonVoter(keepsNodeID bool) bool {
+	if s.node == nil || s.node.Voter {
+		return false
+	}
+	return !keepsNodeID || !s.node.Reachable
+}
+
+// inspectMachine returns the state of a machine. It reports the addresses, by which an operator can recognize the IDs
+// of two different machines.
 func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, error) {
-	if !m.Server.Set {
-		return machineState{}, invalidf("the machine has no tablet server ID; a node alone is removed as a member")
+	if m.Node == "" && !m.Server.Set {
+		return machineState{}, invalidf("the machine has neither a node ID nor a tablet server ID")
 	}
 	members, err := retryValue(ctx, a, "read the members", a.Members)
 	if err != nil {
 		return machineState{}, err
 	}
+
+	var state machineState
+	if node, ok := findMember(members, m.Node); ok {
+		state.node = &node
+	}
+	if !m.Server.Set {
+		return state, nil
+	}
+
 	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
 	if err != nil {
 		return machineState{}, err
 	}
+	state.server = servers[m.Server.V]
 
-	state := machineState{server: servers[m.Server.V]}
-	if node, ok := findMember(members, m.Node); ok {
-		state.node = &node
-		mayBelong := func(s *catalog.Server) bool { return !s.Live || sharesHost(node, s) }
-		state.isAbandoned = !node.Reachable && !slices.ContainsFunc(slices.Collect(maps.Values(servers)), mayBelong)
-	}
-	if state.node == nil || state.server == nil || sharesHost(*state.node, state.server) {
-		return state, nil
-	}
-
-	// Host names that differ prove nothing, because a machine can have several.
-	for _, other := range members {
-		if sharesHost(other, state.server) {
-			return machineState{}, invalidf("tablet server %d is on the host of node %s, not of node %s; check the IDs",
-				m.Server.V, other.ID, m.Node)
-		}
+	switch {
+	case state.server == nil && state.node == nil:
+		a.reportf("tablet server %d is not registered", m.Server.V)
+	case state.server != nil && state.node != nil:
+		a.reportf("the machine has node %s at %s, and tablet server %d at %s",
+			m.Node, state.node.RaftAddr, m.Server.V, strings.Join(state.server.Listeners, ","))
 	}
 	return state, nil
 }
 
-// sharesHost reports whether a node and a tablet server have an address with the same host.
-func sharesHost(node Member, server *catalog.Server) bool {
-	return slices.ContainsFunc(server.Listeners, func(listener string) bool {
-		host := hostOf(listener)
-		return host == hostOf(node.RaftAddr) || host == hostOf(node.APIAddr)
-	})
-}
-
-// hostOf returns the host of "HOST:PORT" or "NAME://HOST:PORT", or "" if the address is empty.
-func hostOf(addr string) string {
-	if _, rest, hasName := strings.Cut(addr, "://"); hasName {
-		addr = rest
+// checkIDs rejects IDs that no interrupted removal can explain. A removal tags the server first, and unregisters it
+// last. m.Node is empty if the node stays.
+func checkIDs(m Machine, state machineState) error {
+	if m.Node == "" {
+		return nil
 	}
-	host, _, _ := net.SplitHostPort(addr) // the cluster has validated it
-	return host
-}
 
-// checkRemovable rejects IDs that no interrupted removal can explain.
-func (a *Admin) checkRemovable(m Machine, state machineState) error {
-	isUntouched := state.server != nil && state.server.Tag != catalog.PermanentOffline
+	lacksServer := m.Server.Set && state.server == nil
+	hasUntouchedServer := state.server != nil && state.server.Tag != catalog.PermanentOffline
 	switch {
-	case state.server == nil && state.node != nil && !state.isAbandoned:
-		return invalidf("tablet server %d is not registered; check the ID", m.Server.V)
-	case state.server == nil:
-		a.reportf("tablet server %d is not registered", m.Server.V)
-	case isUntouched && m.Node != "" && state.node == nil:
+	case state.node != nil && lacksServer:
+		return invalidf("tablet server %d is not registered; check the ID, or omit it if it was removed", m.Server.V)
+	case state.node == nil && hasUntouchedServer:
 		return invalidf("node %s is not a member; check the ID, or omit it if it was removed", m.Node)
 	}
 	return nil
@@ -227,7 +246,7 @@ func (a *Admin) checkCopiesWithout(ctx context.Context, old *catalog.Server) err
 		buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !isOnlyHolder(b.GetState(), old.ID) })
 		if len(buckets) > 0 {
 			return invalidf("tablet server %d has the only copy of %d buckets, such as %s; "+
-				"start it, or recover from its loss", old.ID, len(buckets), describeBucket(buckets[0]))
+				"start it, or run 'stave recover'", old.ID, len(buckets), describeBucket(buckets[0]))
 		}
 		return nil
 	})
@@ -247,7 +266,8 @@ func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) e
 	member, isMember := findMember(members, m.Node)
 	addr := cmp.Or(m.RaftAddr, member.RaftAddr)
 	if addr == "" {
-		return invalidf("the Raft address of node %s is unknown; specify it", m.Node)
+		return invalidf("node %s is not a member, so its Raft address is unknown; check the ID, or specify the address",
+			m.Node)
 	}
 
 	// A node with an empty directory does not respond as the old member, so one that responds is the new member.
@@ -258,7 +278,8 @@ func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) e
 		if err := a.RemoveMember(ctx, m.Node); err != nil {
 			return err
 		}
-		a.reportf("removed the old node %s; to resume after an interruption, specify its Raft address, %s", m.Node, addr)
+		a.reportf("removed the old node %s; start the new one now, with an empty directory", m.Node)
+		a.reportf("to resume after an interruption, specify %s=%s%s", m.Node, addr, roleSuffix(m))
 	}
 
 	if err := a.AddMember(ctx, m.Node, addr); err != nil {
@@ -268,6 +289,13 @@ func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) e
 		return nil
 	}
 	return a.PromoteMember(ctx, m.Node)
+}
+
+func roleSuffix(m Machine) string {
+	if m.NonVoter {
+		return " as a non-voter"
+	}
+	return ""
 }
 
 // awaitRunning waits until a tablet server registers or renews its lease. A valid lease may be that of a process
@@ -428,22 +456,27 @@ func (a *Admin) evacuate(ctx context.Context, id catalog.ServerID) error {
 			return nil
 		case moves == 0:
 			return invalidf("%d replicas cannot be moved off tablet server %d, because buckets without a leader need it; "+
-				"start it, or recover from its loss", remaining, id)
+				"start it, or run 'stave recover'", remaining, id)
 		}
 	}
 }
 
 // moveAbandoned rebalances if buckets still list a server that is not registered, as after an interrupted Recover.
-func (a *Admin) moveAbandoned(ctx context.Context, id catalog.ServerID) error {
+func (a *Admin) moveAbandoned(ctx context.Context) error {
 	buckets, err := retryValue(ctx, a, "list the buckets", func(ctx context.Context) ([]*pb.Bucket, error) {
 		return a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true, UnderReplicated: true})
 	})
 	if err != nil {
 		return err
 	}
+	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
+	if err != nil {
+		return err
+	}
 
-	listsServer := func(b *pb.Bucket) bool { return slices.Contains(b.GetState().GetReplicas(), int32(id)) }
-	if !slices.ContainsFunc(buckets, listsServer) {
+	isAbandoned := func(id int32) bool { return servers[catalog.ServerID(id)] == nil }
+	hasAbandoned := func(b *pb.Bucket) bool { return slices.ContainsFunc(b.GetState().GetReplicas(), isAbandoned) }
+	if !slices.ContainsFunc(buckets, hasAbandoned) {
 		return nil
 	}
 	_, err = a.Rebalance(ctx, RebalanceOptions{})
@@ -496,7 +529,14 @@ func (a *Admin) settledBuckets(ctx context.Context, req *pb.ListBucketsRequest) 
 		return nil, notYet("the buckets of %d tablet servers are being updated", n)
 	}
 
-	buckets, _, err := listRows(ctx, a.client, pb.Placement_ListBuckets_FullMethodName, req,
-		(*pb.ListBucketsResponse).GetBuckets, func(b *pb.Bucket) (*pb.Bucket, error) { return b, nil })
-	return buckets, err
+	chunks, err := client.Collect[pb.ListBucketsResponse](ctx, a.client, pb.Placement_ListBuckets_FullMethodName, req)
+	if err != nil {
+		return nil, err
+	}
+
+	var buckets []*pb.Bucket
+	for _, chunk := range chunks {
+		buckets = append(buckets, chunk.GetBuckets()...)
+	}
+	return buckets, nil
 }

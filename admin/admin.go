@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -10,12 +10,13 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
-// adminPause is the pause between two attempts of a step.
-const adminPause = 500 * time.Millisecond
+// stepPause is the pause between two attempts of a step.
+const stepPause = 500 * time.Millisecond
 
 // reportInterval is the minimum time between two reports of why a step waits.
 const reportInterval = 10 * time.Second
@@ -30,11 +31,11 @@ type Admin struct {
 	// Progress, if set, receives a line of text when a step is done, starts to wait, or waits for another reason.
 	Progress func(message string)
 
-	client *Client
+	client *client.Client
 }
 
-// Admin returns a new Admin that uses c.
-func (c *Client) Admin() *Admin { return &Admin{client: c} }
+// New returns an Admin that uses c. The caller still owns c.
+func New(c *client.Client) *Admin { return &Admin{client: c} }
 
 func (a *Admin) cluster() pb.ClusterClient     { return pb.NewClusterClient(a.client) }
 func (a *Admin) placement() pb.PlacementClient { return pb.NewPlacementClient(a.client) }
@@ -51,7 +52,7 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 	var reported string
 	var nextReport time.Time
 	for {
-		attempt, cancel := context.WithTimeout(ctx, a.client.cfg.timeout)
+		attempt, cancel := context.WithTimeout(ctx, a.client.Timeout())
 		err := step(attempt)
 		cancel()
 		if !isTransientStepError(err) {
@@ -68,7 +69,7 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 			nextReport = time.Now().Add(reportInterval)
 		}
 
-		if err := platform.Sleep(ctx, adminPause); err != nil {
+		if err := platform.Sleep(ctx, stepPause); err != nil {
 			return fmt.Errorf("%s: %w", what, last)
 		}
 	}
@@ -77,10 +78,10 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 // quorumHint returns the next step after a call that may have failed for lack of a quorum, or "".
 func quorumHint(err error) string {
 	wasRejected := errors.Is(err, catalog.ErrBusy) || errors.Is(err, catalog.ErrGracePeriod)
-	if wasRejected || !errors.As(err, new(*CallError)) {
+	if wasRejected || !errors.As(err, new(*client.CallError)) {
 		return ""
 	}
-	return "; if a majority of the nodes is down, run 'stave recover plan'"
+	return "; if a majority of the nodes is down, run 'stave recover'"
 }
 
 // retryValue is Admin.retry for a step with a result.
@@ -110,8 +111,11 @@ func invalidf(format string, args ...any) error {
 }
 
 func (a *Admin) latestStatus(ctx context.Context, queryMembers bool) (*pb.StatusResponse, error) {
-	linearizable := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
-	return a.cluster().Status(ctx, &pb.StatusRequest{Consistency: linearizable, QueryMembers: queryMembers})
+	return a.cluster().Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: queryMembers})
+}
+
+func linearizable() *pb.Consistency {
+	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
 }
 
 // Member is a node of the cluster.

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -10,7 +10,9 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 const (
@@ -18,46 +20,69 @@ const (
 	snapshotChunkBytes = 256 << 10
 	// restorePause is the pause before the next attempt to find a leader.
 	restorePause = 100 * time.Millisecond
+	// maxGracePeriod covers the longest possible TTL.
+	maxGracePeriod = time.Duration(catalog.ClientTTL) * time.Millisecond
 )
 
-// Unverified makes Admin.Backup accept a state that violates an invariant. Other methods ignore it.
-func Unverified() ReadOption {
-	return func(c *readOptions) { c.unverified = true }
+// BackupOptions modifies a backup. The zero value saves the latest state.
+type BackupOptions struct {
+	// AtLeast saves the state of the responding node once it has applied this revision, which needs no quorum.
+	AtLeast catalog.Opt[catalog.Revision]
+	// Incarnation, if set, makes the backup fail with a *catalog.RestoredError in any other incarnation.
+	Incarnation catalog.Incarnation
+	// Unverified accepts a state that violates an invariant. It must be repaired before it can be restored.
+	Unverified bool
 }
 
 // Backup writes a snapshot of the cluster's state to w. It contains every write that was acknowledged before the
-// call, and none of the rows on tablet servers. After an error, discard what was written.
-//
-// With AtLeast, the snapshot is the responding node's state, which needs no quorum. Stale is rejected. To save the
-// directory of a stopped node, use stave.BackupDirectory.
-func (a *Admin) Backup(ctx context.Context, w io.Writer, opts ...ReadOption) (Meta, error) {
+// call, and none of the rows on tablet servers. After an error, discard what was written. To save the directory of a
+// stopped node, use stave.BackupDirectory.
+func (a *Admin) Backup(ctx context.Context, w io.Writer, opts BackupOptions) (client.Meta, error) {
+	want := wire.Consistency{Incarnation: opts.Incarnation}
+	if opts.AtLeast.Set {
+		want.Level = wire.AtLeast
+		want.Revision = opts.AtLeast.V
+	}
+
+	req := &pb.SnapshotSaveRequest{Consistency: wire.ConsistencyToProto(want), Unverified: opts.Unverified}
+	header, err := a.download(ctx, w, req)
+	if err != nil {
+		return client.Meta{}, err
+	}
+	return client.Meta{
+		Incarnation: api.IncarnationFromProto(header.GetIncarnation()),
+		Revision:    catalog.Revision(header.GetRevision()),
+		Age:         -1,
+	}, nil
+}
+
+func (a *Admin) download(ctx context.Context, w io.Writer, req *pb.SnapshotSaveRequest) (*pb.ResponseHeader, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	req := &pb.SnapshotSaveRequest{Consistency: consistency(opts), Unverified: combineOptions(opts).unverified}
 	stream, err := a.cluster().SnapshotSave(ctx, req)
 	if err != nil {
-		return Meta{}, err
+		return nil, err
 	}
 
 	var header *pb.ResponseHeader
 	for {
 		chunk, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return Meta{}, notYet("the snapshot stream ended unexpectedly")
+			return nil, notYet("the snapshot stream ended unexpectedly")
 		}
 		if err != nil {
-			return Meta{}, err
+			return nil, err
 		}
 
 		if header == nil {
 			header = chunk.GetHeader()
 		}
 		if _, err := w.Write(chunk.GetData()); err != nil {
-			return Meta{}, err
+			return nil, err
 		}
 		if chunk.GetLast() {
-			return metaOf(header), nil
+			return header, nil
 		}
 	}
 }
@@ -66,7 +91,7 @@ func (a *Admin) Backup(ctx context.Context, w io.Writer, opts ...ReadOption) (Me
 type RestoreOptions struct {
 	// AsCopy accepts the snapshot of another cluster, and keeps this cluster's own ID.
 	AsCopy bool
-	// WithoutAccessControl lets nodes without TLS replace a cluster that has permissions.
+	// WithoutAccessControl lets nodes without TLS restore the state of another cluster that has permissions.
 	WithoutAccessControl bool
 	// GracePeriod replaces the time during which no locks or leases are granted, and is at most one hour. If it is
 	// shorter than the TTL of a holder that is still running, two clients can hold the same lock or bucket.
@@ -83,23 +108,30 @@ type RestoreResult struct {
 
 // Restore replaces the state of the whole cluster with a snapshot, which it reads from its start. All later changes
 // are lost, and all sessions and leases are revoked. The leader verifies the snapshot first, and returns
-// catalog.ErrCorruptMessage if it is damaged.
+// catalog.ErrCorruptMessage if it is damaged. The snapshot must be from this cluster, unless AsCopy is set. To
+// replace a lost cluster, use Recover.
 //
 // Restore waits for a leader for the client's timeout. If the error is catalog.ErrOutcomeUnknown, the restore may
 // have taken effect, and repeating it would discard the writes since. After any other error, nothing was changed.
 func (a *Admin) Restore(ctx context.Context, snapshot io.ReadSeeker, opts RestoreOptions) (RestoreResult, error) {
-	if grace := opts.GracePeriod.V; grace < 0 || grace > maxTTL {
-		return RestoreResult{}, invalidf("RestoreOptions.GracePeriod is %s, want 0 to %s", grace, maxTTL)
+	return a.restore(ctx, snapshot, opts, false)
+}
+
+func (a *Admin) restore(
+	ctx context.Context, snapshot io.ReadSeeker, opts RestoreOptions, asReplacement bool,
+) (RestoreResult, error) {
+	if grace := opts.GracePeriod.V; grace < 0 || grace > maxGracePeriod {
+		return RestoreResult{}, invalidf("RestoreOptions.GracePeriod is %s, want 0 to %s", grace, maxGracePeriod)
 	}
 
-	findingLeader, cancel := context.WithTimeout(ctx, a.client.cfg.timeout)
+	findingLeader, cancel := context.WithTimeout(ctx, a.client.Timeout())
 	defer cancel()
 	for {
-		r, err := a.sendSnapshot(ctx, snapshot, opts)
+		r, err := a.sendSnapshot(ctx, snapshot, opts, asReplacement)
 		if err == nil {
-			meta := metaOf(r.GetHeader())
 			return RestoreResult{
-				Incarnation: meta.Incarnation, Revision: meta.Revision,
+				Incarnation:  api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
+				Revision:     catalog.Revision(r.GetHeader().GetRevision()),
 				SessionGrace: time.Duration(r.GetSessionGraceMs()) * time.Millisecond,
 				ServerGrace:  time.Duration(r.GetServerGraceMs()) * time.Millisecond,
 			}, nil
@@ -116,7 +148,7 @@ func (a *Admin) Restore(ctx context.Context, snapshot io.ReadSeeker, opts Restor
 }
 
 func (a *Admin) sendSnapshot(
-	ctx context.Context, snapshot io.ReadSeeker, opts RestoreOptions,
+	ctx context.Context, snapshot io.ReadSeeker, opts RestoreOptions, asReplacement bool,
 ) (*pb.SnapshotRestoreResponse, error) {
 	if _, err := snapshot.Seek(0, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("read the snapshot: %w", err)
@@ -143,7 +175,7 @@ func (a *Admin) sendSnapshot(
 
 		err = stream.Send(&pb.SnapshotRestoreRequest{
 			Data: buf[:n], Last: last, GracePeriodMs: graceMs, AsCopy: opts.AsCopy,
-			WithoutAccessControl: opts.WithoutAccessControl,
+			AsReplacement: asReplacement, WithoutAccessControl: opts.WithoutAccessControl,
 		})
 		closedByServer := errors.Is(err, io.EOF)
 		sentAll := last && err == nil
@@ -162,7 +194,7 @@ func (a *Admin) sendSnapshot(
 // unknown.
 func restoreOutcome(err error, whole bool) error {
 	rpc, connectionLost := errors.AsType[*api.RPCError](err)
-	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrClosed)
+	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrClosed)
 	lacksResponse := connectionLost || gaveUp
 	mayHaveRestored := whole && lacksResponse
 	switch {

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -38,7 +38,7 @@ func (a *Admin) Rebalance(ctx context.Context, opts RebalanceOptions) (moves int
 			return err
 		})
 		isContended := errors.Is(err, catalog.ErrVersionConflict) || errors.Is(err, catalog.ErrRebalanceFailure)
-		if isContended && platform.Sleep(ctx, adminPause) == nil {
+		if isContended && platform.Sleep(ctx, stepPause) == nil {
 			continue
 		}
 		if err != nil {

@@ -1,11 +1,10 @@
-package client
+package admin
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 
@@ -19,135 +18,72 @@ import (
 // maxConcurrentElections lets the client batch the elections of a recovery, each of which is one command.
 const maxConcurrentElections = 128
 
-// Recovery describes the permanent loss of more machines than a cluster tolerates.
-type Recovery struct {
-	// Snapshot is the state of the lost cluster, from stave.BackupDirectory or a backup. It is restored with the
-	// options in Restore. It is nil if the nodes have kept their quorum.
-	Snapshot io.ReadSeeker
-	Restore  RestoreOptions
-	// LostGroup is the ID of the snapshot's Raft group, from stave.DirectoryBackup.GroupID. It is optional, and only
-	// completes the messages that say how to start the tablet servers.
-	LostGroup string
-	// Lost lists the tablet servers whose disks are gone. Listing a server accepts the loss of the rows that no
-	// other server has. Its replacement may have the same ID. If there is no snapshot and the lost server had the only
-	// copy of a bucket, tablet.Start fails with that ID until Recover has abandoned the server.
-	Lost []catalog.ServerID
-	// AllowEmpty lets buckets restart empty if no surviving server has a copy. Otherwise, Recover stops before it
-	// changes any bucket, because that is also what a wrong ID in Lost looks like.
-	AllowEmpty bool
-}
-
-// RecoveryResult counts the buckets that a call of Recover has brought back.
-type RecoveryResult struct {
-	// Elected buckets continue from their most recent surviving log. They lack any rows that were acknowledged
-	// while that replica was out of sync. Emptied buckets have lost all rows.
-	Elected, Emptied int
-}
-
-// Recover brings the rows back after machines were lost for good, and returns when every bucket has all of its
-// replicas again. If a majority of the nodes was lost, first stop the survivors, save the most recent node directory
-// with stave.BackupDirectory, and start all machines with empty node directories and Config.AwaitRestore. The
-// surviving tablet servers keep their directories, and need tablet.Config.AdoptFrom set to the ID of the lost Raft
-// group. With TLS, a new cluster only accepts the snapshot from a node's embedded client or certificate.
-//
-// Recover restores the snapshot, and waits for the grace period and for every server that is not listed as lost. It
-// then elects the most recent log of each bucket that has no leader, abandons the lost servers that have not come
-// back, and waits for their replacements to copy the rows.
-//
-// It returns catalog.ErrInvalidArgument if there is a snapshot but the cluster was not created for a restore, or as
-// described for AllowEmpty.
-func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error) {
-	if r.Snapshot != nil {
-		if err := a.restoreOnce(ctx, r.Snapshot, r.Restore); err != nil {
-			return RecoveryResult{}, err
-		}
-		a.reportf("%s", health.AdoptStep(r.LostGroup))
-	}
-
+// recoverRows gives every bucket a leader and all of its replicas. It returns the number of buckets that continue from
+// a surviving log, and of those that restart empty. lostGroup is the Raft group that this one has replaced, if any.
+func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (elected, emptied int, err error) {
 	before, err := retryValue(ctx, a, "read the tablet servers", a.servers)
 	if err != nil {
-		return RecoveryResult{}, err
+		return 0, 0, err
 	}
 	for _, id := range r.Lost {
 		if before[id] == nil {
 			a.reportf("tablet server %d is not registered", id)
 		}
 	}
-	plan, err := retryValue(ctx, a, "compare the logs", func(ctx context.Context) (recoveryPlan, error) {
-		return a.planRecovery(ctx, r, before)
+
+	plan, err := retryValue(ctx, a, "compare the logs", func(ctx context.Context) (bucketPlan, error) {
+		return a.planBuckets(ctx, r, lostGroup, before)
 	})
 	if err != nil {
-		return RecoveryResult{}, err
+		return 0, 0, err
 	}
-	if n := len(plan.withoutCopy); n > 0 && !r.AllowEmpty {
-		return RecoveryResult{}, invalidf("no surviving tablet server has a copy of %d buckets, such as %s, and no bucket "+
-			"was changed; check that exactly the servers %v are lost, and then allow empty buckets",
-			n, describeBucket(plan.withoutCopy[0]), r.Lost)
+
+	elected = plan.withCopy
+	emptied = len(plan.withoutCopy)
+	if emptied > 0 && !r.AllowEmpty {
+		message := fmt.Sprintf("no surviving tablet server has a copy of %d buckets, such as %s, and no bucket was changed; "+
+			"check that the survivors have their directories, and that exactly the servers %v are lost",
+			emptied, describeBucket(plan.withoutCopy[0]), r.Lost)
+		return 0, 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: message}
 	}
 
 	if err := a.electSurvivors(ctx, plan.elections); err != nil {
-		return RecoveryResult{}, err
+		return 0, 0, err
 	}
-	result := RecoveryResult{Elected: plan.withCopy, Emptied: len(plan.withoutCopy)}
-	a.reportf("%d buckets continue from a surviving log, and %d restart empty", result.Elected, result.Emptied)
+	if elected+emptied > 0 {
+		a.reportf("%d buckets continue from a surviving log, and %d restart empty", elected, emptied)
+	}
 
 	for _, id := range r.Lost {
 		if err := a.abandonIfDown(ctx, id); err != nil {
-			return result, err
+			return elected, emptied, err
 		}
 	}
-	return result, a.replicateAll(ctx)
+	return elected, emptied, a.replicateAll(ctx)
 }
 
-// restoreOnce restores a snapshot into a cluster that awaits one, unless an earlier call has done so.
-func (a *Admin) restoreOnce(ctx context.Context, snapshot io.ReadSeeker, opts RestoreOptions) error {
-	awaitsRestore := func(c *pb.Condition) bool { return c.GetCode() == "AWAITING_RESTORE" }
-	status, err := retryValue(ctx, a, "reach the new cluster", func(ctx context.Context) (*pb.StatusResponse, error) {
-		return a.latestStatus(ctx, false)
-	})
-	if err != nil {
-		return err
-	}
-
-	hasReplacedCluster := status.GetCluster().GetClusterId() != status.GetCluster().GetGroupId()
-	switch {
-	case slices.ContainsFunc(status.GetConditions(), awaitsRestore):
-		restored, err := a.Restore(ctx, snapshot, opts)
-		if err != nil {
-			return err
-		}
-		a.reportf("restored the snapshot; tablet servers can register in %s", restored.ServerGrace)
-		return nil
-	case hasReplacedCluster:
-		a.reportf("the cluster has been restored already, so the snapshot is ignored")
-		return nil
-	}
-	return invalidf("the cluster does not await a restore, and nothing was changed; if it is the new cluster, " +
-		"start its nodes again with empty directories and let them await a restore; otherwise, omit the snapshot")
-}
-
-// recoveryPlan has the decisions for the buckets that have no leader.
-type recoveryPlan struct {
+// bucketPlan has the decisions for the buckets that have no leader.
+type bucketPlan struct {
 	elections   []catalog.ElectLeaders
 	withCopy    int
 	withoutCopy []*pb.Bucket
 }
 
-// planRecovery returns a transient error until every log that may still exist has been reported. The records in
+// planBuckets returns a transient error until every log that may still exist has been reported. The records in
 // before are from the start of the recovery.
-func (a *Admin) planRecovery(
-	ctx context.Context, r Recovery, before map[catalog.ServerID]*catalog.Server,
-) (recoveryPlan, error) {
+func (a *Admin) planBuckets(
+	ctx context.Context, r Recovery, lostGroup string, before map[catalog.ServerID]*catalog.Server,
+) (bucketPlan, error) {
 	servers, err := a.servers(ctx)
 	if err != nil {
-		return recoveryPlan{}, err
+		return bucketPlan{}, err
 	}
-	if err := checkAccountedFor(r, before, servers); err != nil {
-		return recoveryPlan{}, err
+	if err := checkAccountedFor(r, lostGroup, before, servers); err != nil {
+		return bucketPlan{}, err
 	}
 	buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
 	if err != nil {
-		return recoveryPlan{}, err
+		return bucketPlan{}, err
 	}
 
 	// After a restore, a bucket can wait for a server that joined after the snapshot, and has no record yet.
@@ -158,7 +94,7 @@ func (a *Admin) planRecovery(
 		return slices.Contains(state.GetSuspect(), id) && !slices.Contains(r.Lost, catalog.ServerID(id))
 	}
 
-	var plan recoveryPlan
+	var plan bucketPlan
 	for _, b := range buckets {
 		state := b.GetState()
 		if !state.GetReady() {
@@ -167,7 +103,7 @@ func (a *Admin) planRecovery(
 		for _, id := range state.GetReplicas() {
 			hasReported := slices.ContainsFunc(state.GetLogs(), func(l *pb.LogEnd) bool { return l.GetServerId() == id })
 			if mustReport(state, id) && !hasReported {
-				return recoveryPlan{}, notYet("tablet server %d has not reported its log of %s", id, describeBucket(b))
+				return bucketPlan{}, notYet("tablet server %d has not reported its log of %s", id, describeBucket(b))
 			}
 		}
 		plan.add(b)
@@ -176,10 +112,10 @@ func (a *Admin) planRecovery(
 }
 
 // checkAccountedFor returns a transient error until each server is known to be running, or is both lost and expired.
-func checkAccountedFor(r Recovery, before, now map[catalog.ServerID]*catalog.Server) error {
+func checkAccountedFor(r Recovery, lostGroup string, before, now map[catalog.ServerID]*catalog.Server) error {
 	adoption := ""
-	if r.Snapshot != nil || r.LostGroup != "" {
-		adoption = "; " + health.AdoptStep(r.LostGroup)
+	if lostGroup != "" {
+		adoption = "; " + health.AdoptStep(lostGroup)
 	}
 
 	anyRunning := false
@@ -198,8 +134,8 @@ func checkAccountedFor(r Recovery, before, now map[catalog.ServerID]*catalog.Ser
 		}
 	}
 
-	if len(now) > 0 && !anyRunning {
-		return notYet("no tablet server is running%s", adoption)
+	if len(now) > 0 && !anyRunning && !r.AllowEmpty {
+		return notYet("no tablet server is running; start one, or allow empty buckets if all are lost%s", adoption)
 	}
 	return nil
 }
@@ -212,7 +148,7 @@ func mayHaveDied(before, now *catalog.Server) bool {
 }
 
 // add decides how a bucket continues, once all of its live replicas have reported.
-func (p *recoveryPlan) add(b *pb.Bucket) {
+func (p *bucketPlan) add(b *pb.Bucket) {
 	state := b.GetState()
 	isCopy := func(l *pb.LogEnd) bool {
 		return l.GetOffset() > 0 || slices.Contains(state.GetSuspect(), l.GetServerId())
@@ -260,7 +196,7 @@ func (a *Admin) electSurvivors(ctx context.Context, elections []catalog.ElectLea
 	group.SetLimit(maxConcurrentElections)
 	for _, election := range elections {
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, a.client.cfg.timeout)
+			ctx, cancel := context.WithTimeout(ctx, a.client.Timeout())
 			defer cancel()
 			if _, err := a.client.Do(ctx, election); err != nil {
 				return fmt.Errorf("elect a leader for %s: %w; repeat the recovery", election.Buckets[0], err)

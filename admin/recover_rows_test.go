@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"strings"
@@ -30,7 +30,7 @@ func TestRecover_LateRenewalIsNoSignOfLife(t *testing.T) {
 			before := map[catalog.ServerID]*catalog.Server{0: live(0), 1: live(0)}
 			now := map[catalog.ServerID]*catalog.Server{0: live(2 * ttl), 1: tt.lost}
 
-			err := checkAccountedFor(Recovery{Lost: []catalog.ServerID{1}}, before, now)
+			err := checkAccountedFor(Recovery{Lost: []catalog.ServerID{1}}, "", before, now)
 
 			waits := err != nil && strings.Contains(err.Error(), "tablet server 1 is listed as lost")
 			if waits != tt.wantWait || (err != nil && !waits) {
