@@ -1,8 +1,6 @@
 package state
 
 import (
-	"cmp"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -11,6 +9,9 @@ import (
 // have no partitions.
 const maxHistory = 1024
 
+// rescaleTable sets the bucket count of a table's future partitions and increments its layout epoch, in one write of
+// the table's row. It touches no partition. The other steps are for a table whose lake must change too; see
+// rescale_lake.go.
 func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Error) {
 	id := c.TableID
 	if c.Step == catalog.RescaleConfirm || c.Step == catalog.RescaleFail {
@@ -80,56 +81,6 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 	return nil
 }
 
-// setPending makes a rescale pending. Callers that want the same count share a token, so that they do not
-// invalidate each other's work.
-func (tx *Txn) setPending(t *catalog.Table, buckets int32) {
-	if t.PendingRescale.Buckets != buckets {
-		tx.renewPending(t, buckets)
-	}
-}
-
-// renewPending makes a rescale pending with a token that exceeds all earlier ones.
-func (tx *Txn) renewPending(t *catalog.Table, buckets int32) {
-	t.LastRescaleToken = max(t.LastRescaleToken+1, tx.rev)
-	t.PendingRescale = catalog.PendingRescale{Buckets: buckets, Token: t.LastRescaleToken}
-}
-
-// recordLakeWrite updates t after a write to its lake table. The write cannot be undone, so no quota or limit applies.
-func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
-	if c.Buckets < 1 {
-		return reject(catalog.ErrInvalidAlterTable, "bucket count %d must be at least 1", c.Buckets)
-	}
-	if c.TableID.Set && c.TableID.V != t.ID {
-		tx.recordForeignWrite(t, c.Buckets)
-		return nil
-	}
-	if err := checkMutable(t); err != nil {
-		return err
-	}
-	if !t.PropagatesRescale() || !canHaveLakeWrites(t) {
-		return reject(catalog.ErrInvalidAlterTable, "table %s has no lake table that can be rescaled", t.Path)
-	}
-
-	wanted := wantedCount(t)
-	confirmsPending := c.Step == catalog.RescaleConfirm && c.Token == t.PendingRescale.Token
-	switch {
-	case c.Buckets != wanted:
-		// This write may have overwritten the right count. The new token makes every caller write that count again.
-		tx.renewPending(t, wanted)
-	case confirmsPending:
-		t.PendingRescale = catalog.PendingRescale{}
-		tx.changeLayout(t, wanted)
-	}
-	return nil
-}
-
-// wantedCount returns the bucket count that the lake table of t should have.
-func wantedCount(t *catalog.Table) int32 { return cmp.Or(t.PendingRescale.Buckets, t.Buckets) }
-
-// canHaveLakeWrites reports whether a rescale can write to the lake table of t. An unpartitioned table is never rescaled,
-// but repairs the lake table that it has inherited.
-func canHaveLakeWrites(t *catalog.Table) bool { return t.Partitioned() || t.LastRescaleToken != 0 }
-
 // changeLayout starts a new layout epoch of t, unless t has the count already.
 func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
 	if buckets == t.Buckets {
@@ -145,99 +96,6 @@ func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
 	t.History = tx.appendHistory(t, catalog.LayoutEntry{
 		Epoch: t.Epoch, Buckets: buckets, Revision: tx.rev, UpdateTime: t.UpdateTime,
 	})
-}
-
-// checkCommitsRescale rejects a transaction whose rescale stays pending, because its keys would take effect without the
-// new layout.
-func checkCommitsRescale(cmd catalog.Command, r *catalog.Result) *catalog.Error {
-	c, isRescale := cmd.(catalog.RescaleTable)
-	if !isRescale {
-		return nil
-	}
-	if c.TableID.Set && c.TableID != r.Table {
-		return reject(catalog.ErrTableNotExist,
-			"table %s with ID %d does not exist; send this step outside of a transaction to report its write to the lake",
-			c.Table, c.TableID.V)
-	}
-	if r.PendingRescale.IsZero() {
-		return nil
-	}
-	return conflict(uint64(r.LayoutEpoch),
-		"the rescale of table %s would stay pending; send this step outside of a transaction", c.Table)
-}
-
-// alterLake keeps the pending rescale of a table valid when its tiering is enabled or disabled.
-func (tx *Txn) alterLake(old, t *catalog.Table) *catalog.Error {
-	if !t.PropagatesRescale() && !t.PendingRescale.IsZero() {
-		return reject(catalog.ErrInvalidAlterTable,
-			"table %s has a pending rescale to %d buckets; finish or cancel it before disabling '%s'",
-			t.Path, t.PendingRescale.Buckets, catalog.PropLakeEnabled)
-	}
-
-	if !old.PropagatesRescale() {
-		tx.startPropagating(t)
-	}
-	return nil
-}
-
-// restoreRescale makes a rescale pending for a restored table, because its lake table may have been rescaled since the
-// snapshot. Only a later state of the same cluster can show that it was not.
-func (tx *Txn) restoreRescale(id catalog.TableID, later *State) {
-	t, _ := tree.Get(&tx.state.tableIDs, id)
-	if t.Dropped || !t.PropagatesRescale() || !canHaveLakeWrites(t) {
-		return
-	}
-
-	now, ok := tree.Get(&later.tableIDs, id)
-	isSameTable := ok && now.CreateRevision == t.CreateRevision
-	lakeHasCount := isSameTable && now.PropagatesRescale() && now.PendingRescale.IsZero() && now.Buckets == t.Buckets
-	if lakeHasCount && t.PendingRescale.IsZero() {
-		return
-	}
-
-	next := *t
-	tx.renewPending(&next, wantedCount(t))
-	next.Revision = tx.rev
-	tx.putTable(t, &next)
-}
-
-// skipRescaleTokens skips the tokens that a restored table may have issued since the snapshot. Only an imported table
-// can have tokens that are ahead of the revision.
-func (tx *Txn) skipRescaleTokens(id catalog.TableID, b restoreBump) {
-	t, _ := tree.Get(&tx.state.tableIDs, id)
-	last := t.LastRescaleToken + catalog.Revision(b.ids)
-	if t.Dropped || last <= tx.rev {
-		return
-	}
-
-	next := *t
-	next.LastRescaleToken = last
-	next.Revision = tx.rev
-	tx.putTable(t, &next)
-}
-
-// importRescale copies the rescale state of an exported row to table t.
-func importRescale(t, exported *catalog.Table) *catalog.Error {
-	pending := exported.PendingRescale
-	last := max(exported.LastRescaleToken, pending.Token)
-	if last > maxImportedID {
-		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(last),
-			"rescale token %d of imported table %s exceeds the limit of %d", last, t.Path, uint64(maxImportedID))
-	}
-
-	t.LastRescaleToken = last
-	if pending.Buckets == 0 {
-		return nil
-	}
-
-	isValidCount := pending.Buckets == t.Buckets || t.CheckRescale(pending.Buckets, catalog.MaxLimits().Buckets) == nil
-	if !t.PropagatesRescale() || !isValidCount {
-		return reject(catalog.ErrInvalidTable,
-			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)
-	}
-
-	t.PendingRescale = catalog.PendingRescale{Buckets: pending.Buckets, Token: last}
-	return nil
 }
 
 // appendHistory returns the layout history with e appended. If the history already has maxHistory
