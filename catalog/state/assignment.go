@@ -6,6 +6,8 @@ import (
 	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -255,7 +257,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 			}
 		}
 
-		if need := minISR(t, len(list), p.tx.state.sharedStorage()); live < need {
+		if need := election.MinISR(t, len(list), p.tx.state.sharedStorage()); live < need {
 			return 0, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
 				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
 					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live,
@@ -274,7 +276,7 @@ func (p *placer) buildSupplied(
 ) *catalog.Placement {
 	isr := make([][]catalog.ServerID, len(replicas))
 	for i, list := range replicas {
-		isr[i] = filter(list, func(id catalog.ServerID) bool {
+		isr[i] = serverlist.Filter(list, func(id catalog.ServerID) bool {
 			v, _ := tree.Get(&p.tx.state.servers, id)
 			return isAssignable(v)
 		})
@@ -294,7 +296,7 @@ func (tx *Txn) newPlacement(
 		s := catalog.BucketState{
 			Ready: true, Leader: isr[i][0], ISR: isr[i], CoordinatorEpoch: cluster.Coordinator,
 			LeaderEpoch: catalog.LeaderEpoch(cluster.EpochFloor), BucketEpoch: catalog.BucketEpoch(cluster.EpochFloor),
-			MinISR: int32(minISR(t, len(replicas[i]), shared)),
+			MinISR: int32(election.MinISR(t, len(replicas[i]), shared)),
 		}
 		return catalog.Bucket{BucketState: s, Replicas: replicas[i]}
 	})

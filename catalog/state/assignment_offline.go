@@ -4,19 +4,9 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
-
-func majority(replicas int) int { return replicas/2 + 1 }
-
-// minISR returns the minimum ISR of a bucket that has the given number of replicas. It is the value
-// of PropMinISR, or else a majority. Shared storage needs only one server.
-func minISR(t *catalog.Table, replicas int, shared bool) int {
-	if shared {
-		return 1
-	}
-	return min(t.IntProperty(catalog.PropMinISR, majority(replicas)), replicas)
-}
 
 // serverPool holds the tablet servers that may get replicas of new buckets. It excludes servers
 // that are tagged PermanentOffline.
@@ -59,7 +49,7 @@ func (s *State) serverPool() serverPool {
 // covers reports whether the pool has enough servers for the buckets of a table.
 func (p *serverPool) covers(t *catalog.Table) bool {
 	n := int(t.Replication)
-	return n <= len(p.live)+len(p.offline) && len(p.live) >= minISR(t, n, p.shared)
+	return n <= len(p.live)+len(p.offline) && len(p.live) >= election.MinISR(t, n, p.shared)
 }
 
 // shortage returns the error to report when the pool has too few servers for a table.
@@ -79,7 +69,7 @@ func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 		offline[i] = c.ID
 	}
 
-	need := minISR(t, int(replication), p.shared)
+	need := election.MinISR(t, int(replication), p.shared)
 	return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
 		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
 			"start %d more (servers %s are expired, draining or tagged temporary-offline), or unregister those that are gone",

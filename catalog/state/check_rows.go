@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -43,7 +44,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 // bucketProblem describes an inconsistency in the state of a bucket, or returns "".
 func bucketProblem(b *catalog.Bucket) string {
 	holders := b.ISR
-	if countHolders(&b.BucketState) > len(b.ISR) {
+	if election.CountHolders(&b.BucketState) > len(b.ISR) {
 		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
 	}
 

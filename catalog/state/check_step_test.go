@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -132,7 +133,7 @@ func (c *stepChecker) newBuckets() {
 		}
 
 		t, _ := c.after.TableByID(ref.Table)
-		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
+		if len(s.ISR) < election.MinISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
 

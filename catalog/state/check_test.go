@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -129,7 +130,7 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I8 ISR without a leader": {"I8", func(tx *Txn) { editBucket(tx, func(b *catalog.Bucket) { b.Leader = catalog.NoServer }) }},
 		"I8 eligible despite a full ISR": {"I8", func(tx *Txn) {
 			editBucket(tx, func(b *catalog.Bucket) {
-				b.Replicas = withServer(b.Replicas, 9)
+				b.Replicas = serverlist.With(b.Replicas, 9)
 				b.Eligible = ids(9)
 			})
 		}},

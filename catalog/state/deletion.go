@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -83,7 +84,7 @@ func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
 // requestDeletions records that the given servers must delete their replicas of a bucket. It skips
 // unregistered servers, which cannot delete anything.
 func (tx *Txn) requestDeletions(ref catalog.BucketRef, ids []catalog.ServerID) {
-	ids = filter(ids, tx.state.hasServer)
+	ids = serverlist.Filter(ids, tx.state.hasServer)
 	if len(ids) == 0 {
 		return
 	}

@@ -4,9 +4,26 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/base/knob"
 )
+
+// elector applies the election rules to the buckets of one table. The rules for moves and stand-ins build on them.
+type elector struct {
+	election.Elector
+	state *State
+}
+
+func (s *State) elector(id catalog.TableID) elector {
+	t, _ := tree.Get(&s.tableIDs, id)
+	return elector{Elector: election.Elector{Servers: electionView{s}, Table: t, Shared: s.sharedStorage()}, state: s}
+}
+
+// electionView is a state as package election reads it.
+type electionView struct{ *State }
+
+func (s electionView) IsBackingOff(v *catalog.Server) bool { return s.isBackingOff(v) }
 
 func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
 	switch n := len(c.Buckets); {
@@ -62,7 +79,7 @@ func (tx *Txn) electPreferred(edits *bucketEdits, ref catalog.BucketRef, c catal
 	}
 
 	e := tx.state.elector(ref.Table)
-	e.passLeadership(&b.BucketState, preferred)
+	e.PassLeadership(&b.BucketState, preferred)
 	if b.Leader == preferred {
 		b.LeaderEpoch++
 	}
@@ -89,7 +106,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
 	}
 
-	isCandidate := isComplete(&b.BucketState, id) && tx.state.isAlive(id)
+	isCandidate := election.IsComplete(&b.BucketState, id) && tx.state.isAlive(id)
 	if b.Leader != id && !isCandidate {
 		switch {
 		case !tx.state.isAlive(id):
@@ -105,14 +122,14 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		}
 
 		// This replica's log becomes the truth, so the other replicas are no longer complete.
-		clearRecovery(&b.BucketState)
+		election.ClearRecovery(&b.BucketState)
 	}
 
 	edits := tx.editBuckets()
 	_, _ = edits.bucket(ref) // it settles the row, and cannot fail for the first bucket
 	isElected := b.Leader != id
 	if isElected {
-		promote(&b.BucketState, id)
+		election.Promote(&b.BucketState, id)
 		b.LeaderEpoch++
 	}
 	mayLoseRows := !tx.state.sharedStorage() && len(b.ISR) < len(b.Replicas)
@@ -201,7 +218,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 		for ; ok && scan > 0 && len(out) < want; scan-- {
 			ref, p, _ := s.findPlacement(at)
 			for i := 0; i < p.Len() && len(out) < want; i++ {
-				if b := p.Bucket(i); b.Replicas[0] == id && isDisplaced(&b) {
+				if b := p.Bucket(i); b.Replicas[0] == id && election.IsDisplaced(&b) {
 					ref.Bucket = catalog.BucketID(i)
 					out = append(out, ref)
 				}
@@ -218,9 +235,4 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 
 	l.next = next
 	return out
-}
-
-// isDisplaced reports whether the preferred replica could lead the bucket, but does not.
-func isDisplaced(b *catalog.Bucket) bool {
-	return len(b.Replicas) > 0 && b.Leader != b.Replicas[0] && !b.Yield && slices.Contains(b.ISR, b.Replicas[0])
 }

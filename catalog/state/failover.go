@@ -182,13 +182,13 @@ func (tx *Txn) settlePlacement(
 	edits := tx.touched[:0]
 	var space [stackServers]catalog.ServerID
 	for i := range p.Len() {
-		if b := p.Unpack(i, space[:0]); e.isSettled(&b, since) {
+		if b := p.Unpack(i, space[:0]); e.IsSettled(&b, since) {
 			continue
 		}
 
 		ref.Bucket = catalog.BucketID(i)
 		old := p.Bucket(i)
-		b, changed := e.settle(old, since)
+		b, changed := e.Settle(old, since)
 		replicasChanged := tx.settleStandIn(e, ref, &old, &b)
 		if changed || replicasChanged {
 			b.CoordinatorEpoch = tx.state.cluster.Coordinator
@@ -213,7 +213,7 @@ func (s *State) settledBucket(ref catalog.BucketRef) (catalog.Bucket, bool) {
 	if tree.Len(&s.failing) > 0 {
 		_, _, since := s.findPlacement(objectOf(ref))
 		e := s.elector(ref.Table)
-		b, _ = e.settle(b, since)
+		b, _ = e.Settle(b, since)
 	}
 	return b, true
 }

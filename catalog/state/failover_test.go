@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -121,7 +123,7 @@ func TestFailover_ServerReturnsHalfway(t *testing.T) {
 
 	h.inSync(last, 0, 1, 2)
 	h.finishFailover()
-	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }); n != 1 {
+	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return election.IsHolder(&s, 0) }); n != 1 {
 		t.Errorf("server 0 counts in %d buckets, want only the one in which it caught up", n)
 	}
 }
@@ -136,7 +138,7 @@ func TestFailover_SurvivesAlterTable(t *testing.T) {
 	h.must(catalog.AlterTable{Table: "d.plain", Comment: catalog.Some("changed")})
 	h.tx.stepWork = 0
 	h.finishFailover()
-	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }); n > 0 {
+	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return election.IsHolder(&s, 0) }); n > 0 {
 		t.Errorf("the empty server counts in %d buckets", n)
 	}
 }
@@ -161,7 +163,7 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 	}
 
 	h.finishFailover()
-	holds := func(_ catalog.BucketRef, s catalog.BucketState) bool { return isHolder(&s, 0) }
+	holds := func(_ catalog.BucketRef, s catalog.BucketState) bool { return election.IsHolder(&s, 0) }
 	if n := h.buckets(holds); n > 0 || tree.Has(&h.last.servers, 0) {
 		t.Errorf("the abandoned server counts in %d buckets, or is still registered", n)
 	}
@@ -291,7 +293,7 @@ type disks struct {
 func (w *disks) serving(ref catalog.BucketRef) (catalog.BucketState, []catalog.ServerID, bool) {
 	s, replicas := w.bucket(ref)
 	_, _, since := w.last.findPlacement(objectOf(ref))
-	return s, replicas, s.Leader != catalog.NoServer && w.last.statusSince(s.Leader, since) <= draining
+	return s, replicas, s.Leader != catalog.NoServer && statusSince(w.last, s.Leader, since) <= election.Draining
 }
 
 func (w *disks) check() {
@@ -360,12 +362,12 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 	case n < 45:
 		w.must(StepFailover{})
 	case s.Leader == catalog.NoServer:
-		for _, id := range filter(replicas, live) {
+		for _, id := range serverlist.Filter(replicas, live) {
 			w.must(w.logOf(ref, id, w.rows[replicaKey{ref, id}]))
 		}
 	case !serving:
 	case n < 70:
-		isr := filter(replicas, func(id catalog.ServerID) bool {
+		isr := serverlist.Filter(replicas, func(id catalog.ServerID) bool {
 			if id == s.Leader {
 				return true
 			}
@@ -377,7 +379,7 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 		w.must(catalog.AdjustISR{Server: s.Leader, Incarnation: w.incarnation(s.Leader), Changes: []catalog.ISRChange{
 			{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: w.leases(isr...)},
 		}})
-	case len(s.ISR) >= int(s.MinISR) && len(filter(s.ISR, live)) == len(s.ISR):
+	case len(s.ISR) >= int(s.MinISR) && len(serverlist.Filter(s.ISR, live)) == len(s.ISR):
 		w.acked[ref]++
 		for _, id := range s.ISR {
 			w.rows[replicaKey{ref, id}] = w.acked[ref]
@@ -623,7 +625,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		case n < 62:
 			h.must(StepFailover{})
 		case s.Leader == catalog.NoServer:
-			for _, id := range filter(replicas, h.last.isAlive) {
+			for _, id := range serverlist.Filter(replicas, h.last.isAlive) {
 				c := h.logOf(ref, id, catalog.LogOffset(r.IntN(3)))
 				if r.IntN(6) == 0 {
 					c.Logs[0].AssignmentEpoch = s.AssignmentEpoch + 1
@@ -632,7 +634,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				h.try(c)
 			}
 		default:
-			isr := filter(replicas, func(id catalog.ServerID) bool {
+			isr := serverlist.Filter(replicas, func(id catalog.ServerID) bool {
 				if id == s.Leader {
 					return true
 				}
@@ -654,17 +656,22 @@ func runRandomCommands(t *testing.T, seed uint64) {
 			if int(s.MinISR) > len(replicas) {
 				t.Fatalf("%s: %+v %v", ref, s, replicas)
 			}
-			if e.shared && s.Leader == catalog.NoServer && len(e.standInCandidates()) > 0 {
-				t.Fatalf("%s has no leader, although servers %v could stand in", ref, e.standInCandidates())
+			if e.Shared && s.Leader == catalog.NoServer && len(h.last.standInCandidates()) > 0 {
+				t.Fatalf("%s has no leader, although servers %v could stand in", ref, h.last.standInCandidates())
 			}
 			// A draining leader that had no successor hands over when it repeats its drain request.
-			leaderDrains := s.Leader != catalog.NoServer && e.statusSince(s.Leader, since) == draining
-			if e.shared || leaderDrains {
+			leaderDrains := s.Leader != catalog.NoServer && e.StatusSince(s.Leader, since) == election.Draining
+			if e.Shared || leaderDrains {
 				return
 			}
-			if b, changed := e.settle(catalog.Bucket{BucketState: s, Replicas: replicas}, since); changed {
+			if b, changed := e.Settle(catalog.Bucket{BucketState: s, Replicas: replicas}, since); changed {
 				t.Fatalf("%s is unsettled: %+v %v would become %+v", ref, s, replicas, b)
 			}
 		})
 	}
+}
+
+func statusSince(s *State, id catalog.ServerID, since catalog.Revision) election.Status {
+	e := election.Elector{Servers: electionView{s}}
+	return e.StatusSince(id, since)
 }

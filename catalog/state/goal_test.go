@@ -276,7 +276,7 @@ func TestGoals_RebalanceConvertsToReplicationFactor(t *testing.T) {
 		}
 
 		h.last.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-			if len(replicas) != step.want || int(b.MinISR) != majority(step.want) {
+			if len(replicas) != step.want || int(b.MinISR) != step.want/2+1 {
 				t.Errorf("factor %d: %s has the replicas %v and the minimum ISR %d", step.factor, ref, replicas, b.MinISR)
 			}
 		})

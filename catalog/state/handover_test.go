@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
 // checkHandovers returns an error for each bucket that a command has taken from a leader which may still be serving it.
@@ -27,7 +28,7 @@ func checkHandovers(before, after *State, cmd catalog.Command) error {
 	before.eachBucket(func(ref catalog.BucketRef, old catalog.BucketState, _ []catalog.ServerID) {
 		now, _, exists := after.Bucket(ref)
 		_, _, since := before.findPlacement(objectOf(ref))
-		isServed := mayServe[old.Leader] && before.statusSince(old.Leader, since) <= draining
+		isServed := mayServe[old.Leader] && statusSince(before, old.Leader, since) <= election.Draining
 		if exists && isServed && now.Leader != old.Leader && !confirmsOrForces(cmd, ref, old.Leader) {
 			errs = append(errs, fmt.Errorf("%s passed from server %d to %d without a resignation", ref, old.Leader, now.Leader))
 		}

@@ -84,7 +84,7 @@ func TestPlacement_Health(t *testing.T) {
 		"reassigned to fewer replicas": {ids(1), ids(1), 3, catalog.BucketHealthy},
 		"one of two replicas":          {ids(1, 2), ids(1), 2, catalog.BucketBelowMinISR},
 	} {
-		minISR := int32(majority(min(len(c.replicas), int(c.replication))))
+		minISR := int32(min(len(c.replicas), int(c.replication))/2 + 1)
 		p := catalog.NewPlacement(
 			[]catalog.Bucket{{BucketState: catalog.BucketState{Leader: 1, ISR: c.isr, MinISR: minISR}, Replicas: c.replicas}},
 		)

@@ -5,6 +5,7 @@ import (
 	"math/bits"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -116,10 +117,10 @@ func (c *hostedCounts) count(id catalog.ServerID, b *catalog.Bucket, sign int) {
 	}
 	if id == b.Leader {
 		c.leaders += sign
-	} else if id == b.Replicas[0] && isDisplaced(b) {
+	} else if id == b.Replicas[0] && election.IsDisplaced(b) {
 		c.displaced += sign
 	}
-	if countHolders(&b.BucketState) == 1 && isHolder(&b.BucketState, id) {
+	if election.CountHolders(&b.BucketState) == 1 && election.IsHolder(&b.BucketState, id) {
 		c.sole += sign
 	}
 }

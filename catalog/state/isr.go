@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -58,14 +60,14 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 // too small to commit anything.
 func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 	outside := func(id catalog.ServerID) bool { return !slices.Contains(c.ISR, id) }
-	b.Eligible = filter(slices.Concat(b.Eligible, b.ISR), outside)
-	b.Suspect = filter(b.Suspect, outside)
+	b.Eligible = serverlist.Filter(slices.Concat(b.Eligible, b.ISR), outside)
+	b.Suspect = serverlist.Filter(b.Suspect, outside)
 	b.ISR = c.ISR
 	if len(b.ISR) >= int(b.MinISR) {
 		b.Degraded = len(b.ISR) < len(b.Replicas)
 	}
 
-	normalize(&b.BucketState)
+	election.Normalize(&b.BucketState)
 }
 
 // checkISR runs the same checks as Fluss, in the same order, and then checks the incarnations.

@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -131,8 +132,8 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 
 // isAlive reports whether a server can be a leader or an ISR member.
 func (s *State) isAlive(id catalog.ServerID) bool {
-	v, ok := tree.Get(&s.servers, id)
-	return ok && v.Live && !v.ShuttingDown
+	v, _ := s.Server(id)
+	return election.IsAlive(v)
 }
 
 // ExpiredServers returns tablet servers that are still marked live although their leases have

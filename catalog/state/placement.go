@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -140,10 +141,10 @@ func (e *bucketEdits) reserveWrite(ref catalog.BucketRef) {
 // finishEdit completes a change to a settled bucket. A draining server is only in the ISR while it leads.
 func (s *State) finishEdit(b *catalog.Bucket) {
 	isDrainingFollower := func(id catalog.ServerID) bool { return id != b.Leader && !s.isAlive(id) }
-	demote(&b.BucketState, b.ISR, statusIf(draining, isDrainingFollower))
-	normalize(&b.BucketState)
+	election.Demote(&b.BucketState, b.ISR, election.StatusIf(election.Draining, isDrainingFollower))
+	election.Normalize(&b.BucketState)
 	if s.sharedStorage() {
-		clearRecovery(&b.BucketState)
+		election.ClearRecovery(&b.BucketState)
 	}
 	b.BucketEpoch++
 	b.CoordinatorEpoch = s.cluster.Coordinator

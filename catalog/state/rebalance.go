@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -394,7 +396,7 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 		tx.cancelDeletions(m.Bucket, now)
 		tx.requestDeletions(
 			m.Bucket,
-			filter(old.Replicas, func(id catalog.ServerID) bool { return !slices.Contains(now, id) }),
+			serverlist.Filter(old.Replicas, func(id catalog.ServerID) bool { return !slices.Contains(now, id) }),
 		)
 	}
 }
@@ -534,7 +536,7 @@ func (s *State) canFinish(m catalog.Move) bool {
 
 func (s *State) awaitsRestore(ref catalog.BucketRef) bool {
 	b, _, _ := s.Bucket(ref)
-	return awaitsRestore(&b)
+	return election.AwaitsRestore(&b)
 }
 
 // RebalanceDue reports whether StepRebalance would change anything at the given lease clock time.

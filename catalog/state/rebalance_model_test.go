@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -235,10 +237,10 @@ func (m *placementModel) compare(
 	}
 
 	complete := slices.Concat(s.ISR, s.Eligible)
-	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
+	kept := serverlist.Filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
 	abandonedNow := unregistered && !slices.ContainsFunc(synced, m.last.hasServer)
-	abandonedEarlier := len(old.Suspect) > 0 && countHolders(&old) == len(old.Suspect)
+	abandonedEarlier := len(old.Suspect) > 0 && election.CountHolders(&old) == len(old.Suspect)
 	abandoned := abandonedNow || abandonedEarlier
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:

@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -62,12 +64,12 @@ func moveInProgress(m *catalog.Move, replicas []catalog.ServerID) bool {
 // addedReplicas returns the servers that gain a replica of the bucket, in the same order as in m.To. The
 // result may alias m.To.
 func addedReplicas(m *catalog.Move) []catalog.ServerID {
-	return filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(m.From, id) })
+	return serverlist.Filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(m.From, id) })
 }
 
 // removedReplicas returns the servers that lose their replica, in the same order as in m.From.
 func removedReplicas(m *catalog.Move) []catalog.ServerID {
-	return filter(m.From, func(id catalog.ServerID) bool { return !slices.Contains(m.To, id) })
+	return serverlist.Filter(m.From, func(id catalog.ServerID) bool { return !slices.Contains(m.To, id) })
 }
 
 // unionReplicas returns the replica list that a bucket has while the move copies data. The new replicas
@@ -80,7 +82,7 @@ func unionReplicas(m *catalog.Move) []catalog.ServerID {
 // in-sync replica in the list. It returns false if the bucket would lose its leader or one that has yet to resign, or
 // would lose a holder while fewer than the minimum ISR of complete replicas remain.
 func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR int32) (catalog.Bucket, bool) {
-	if e.mustAwait(b.Leader) && !slices.Contains(to, b.Leader) {
+	if e.MustAwait(b.Leader) && !slices.Contains(to, b.Leader) {
 		return b, false
 	}
 
@@ -88,24 +90,24 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	next.Replicas = to
 	next.MinISR = minISR
 	isRemoved := func(id catalog.ServerID) bool { return !slices.Contains(to, id) }
-	demote(&next.BucketState, b.Replicas, statusIf(wiped, isRemoved))
+	election.Demote(&next.BucketState, b.Replicas, election.StatusIf(election.Wiped, isRemoved))
 
-	losesHolder := countHolders(&next.BucketState) < countHolders(&b.BucketState)
+	losesHolder := election.CountHolders(&next.BucketState) < election.CountHolders(&b.BucketState)
 	// While there are suspects, any replica may have the only copy of a record.
 	mayLoseOnlyCopy := len(b.Suspect) > 0 && !allIn(b.Replicas, to)
-	keepsEnoughCopies := e.shared || len(next.ISR)+len(next.Eligible) >= int(next.MinISR)
+	keepsEnoughCopies := e.Shared || len(next.ISR)+len(next.Eligible) >= int(next.MinISR)
 	if (losesHolder || mayLoseOnlyCopy) && !keepsEnoughCopies {
 		return b, false
 	}
 
-	if leader, ok := chooseFromISR(to, next.ISR, e.isAlive); ok {
-		e.passLeadership(&next.BucketState, leader)
+	if leader, ok := election.ChooseFromISR(to, next.ISR, e.state.isAlive); ok {
+		e.PassLeadership(&next.BucketState, leader)
 	}
 
 	if len(next.ISR) == len(to) {
 		next.Degraded = false
 	}
-	normalize(&next.BucketState)
+	election.Normalize(&next.BucketState)
 	losesLeader := b.Leader != catalog.NoServer && next.Leader == catalog.NoServer
 	return next, !losesLeader
 }
@@ -115,37 +117,37 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	if !b.Ready { // no replica has data
 		b.Replicas = m.To
-		b.MinISR = e.minISR(len(m.To))
-		b, _ = e.restartEmpty(b)
+		b.MinISR = e.MinISR(len(m.To))
+		b, _ = e.RestartEmpty(b)
 		return b
 	}
 	if b.Recovery == catalog.RecoverRestored { // a replica that is not a holder would count as a lost directory
 		b.Suspect = slices.Concat(b.Suspect,
-			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
+			serverlist.Filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
 	}
 
-	if len(addedReplicas(m)) > 0 && !e.shared {
+	if len(addedReplicas(m)) > 0 && !e.Shared {
 		b.Degraded = true
 	}
 
 	union := unionReplicas(m)
-	if e.shared && !allIn(b.ISR, union) { // settling the bucket has just appointed a stand-in
-		if !slices.ContainsFunc(union, e.isAlive) {
+	if e.Shared && !allIn(b.ISR, union) { // settling the bucket has just appointed a stand-in
+		if !slices.ContainsFunc(union, e.state.isAlive) {
 			return b
 		}
-		demoteOne(&b.BucketState, b.Leader, wiped)
+		election.DemoteOne(&b.BucketState, b.Leader, election.Wiped)
 	}
 
 	b.Replicas = union
-	if e.shared {
-		b, _ = e.settle(b, e.revision)
+	if e.Shared {
+		b, _ = e.Settle(b, e.state.revision)
 	}
 	if next, ok := e.afterFinish(m, b); ok {
 		return next
 	}
 	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
-		if leader, ok := chooseFromISR(m.To, b.ISR, e.isAlive); ok {
-			e.passLeadership(&b.BucketState, leader)
+		if leader, ok := election.ChooseFromISR(m.To, b.ISR, e.state.isAlive); ok {
+			e.PassLeadership(&b.BucketState, leader)
 		}
 	}
 	return b
@@ -155,15 +157,16 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 // returns false while it waits for that, or for a new replica to be in sync. An existing replica that is down delays
 // the move only if too few complete replicas would remain.
 func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket, bool) {
-	needed := filter(m.To, func(id catalog.ServerID) bool { return e.isAlive(id) || !slices.Contains(m.From, id) })
+	isNeeded := func(id catalog.ServerID) bool { return e.state.isAlive(id) || !slices.Contains(m.From, id) }
+	needed := serverlist.Filter(m.To, isNeeded)
 	if moveGrows(m) { // as in State.Phase
 		needed = addedReplicas(m)
 	}
-	if !allIn(needed, b.ISR) || awaitsRestore(&b.BucketState) {
+	if !allIn(needed, b.ISR) || election.AwaitsRestore(&b.BucketState) {
 		return b, false
 	}
 
-	minISR := e.minISR(len(m.To))
+	minISR := e.MinISR(len(m.To))
 	if next, ok := e.withReplicas(b, m.To, minISR); ok {
 		return next, true
 	}
@@ -179,21 +182,21 @@ func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket
 // afterRollback returns a bucket after its move was canceled. The bucket gets its old replicas back.
 // It also keeps a new replica that leads it, and the new holders if it would otherwise lose too many copies.
 func (e *elector) afterRollback(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
-	if awaitsRestore(&b.BucketState) {
+	if election.AwaitsRestore(&b.BucketState) {
 		return b
 	}
-	minISR := min(b.MinISR, e.minISR(len(m.From))) // the table may have been altered to require more
+	minISR := min(b.MinISR, e.MinISR(len(m.From))) // the table may have been altered to require more
 	if next, ok := e.withReplicas(b, m.From, minISR); ok {
 		return next
 	}
-	if e.mustAwait(b.Leader) {
-		if next, ok := e.withReplicas(b, withServer(m.From, b.Leader), minISR); ok {
+	if e.MustAwait(b.Leader) {
+		if next, ok := e.withReplicas(b, serverlist.With(m.From, b.Leader), minISR); ok {
 			return next
 		}
 	}
 
-	rest := filter(b.Replicas, func(id catalog.ServerID) bool {
-		mayBeNeeded := isHolder(&b.BucketState, id) || len(b.Suspect) > 0
+	rest := serverlist.Filter(b.Replicas, func(id catalog.ServerID) bool {
+		mayBeNeeded := election.IsHolder(&b.BucketState, id) || len(b.Suspect) > 0
 		return mayBeNeeded && !slices.Contains(m.From, id)
 	})
 	next, _ := e.withReplicas(b, slices.Concat(m.From, rest), minISR)
@@ -256,7 +259,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 	if !ok {
 		return obstacle{}
 	}
-	if awaitsRestore(&state) {
+	if election.AwaitsRestore(&state) {
 		return obstacle{why: "it has had no leader since the restore", final: s.sourceObstacle(&state, now).final}
 	}
 
@@ -287,14 +290,16 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 // leavesTooFewCopies reports whether a move removes a holder, and would leave fewer complete replicas than
 // the minimum ISR even after the added ones have caught up.
 func (s *State) leavesTooFewCopies(m *catalog.Move, b *catalog.BucketState, added []catalog.ServerID) bool {
-	removesHolder := slices.ContainsFunc(removedReplicas(m), func(id catalog.ServerID) bool { return isHolder(b, id) })
+	isHolder := func(id catalog.ServerID) bool { return election.IsHolder(b, id) }
+	removesHolder := slices.ContainsFunc(removedReplicas(m), isHolder)
 	if !removesHolder {
 		return false
 	}
 
-	kept := filter(m.To, func(id catalog.ServerID) bool { return isComplete(b, id) && !slices.Contains(added, id) })
+	isKept := func(id catalog.ServerID) bool { return election.IsComplete(b, id) && !slices.Contains(added, id) }
+	kept := serverlist.Filter(m.To, isKept)
 	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
-	return len(added)+len(kept) < minISR(t, len(m.To), s.sharedStorage())
+	return len(added)+len(kept) < election.MinISR(t, len(m.To), s.sharedStorage())
 }
 
 // sourceObstacle returns an obstacle if a bucket has no leader to copy data from.

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
 // PlanRebalance computes moves that achieve the placement goals, in their order; see [Goal]. It leaves
@@ -108,7 +109,7 @@ func (p *planner) addBuckets(ref catalog.BucketRef, placement *catalog.Placement
 
 		ref.Bucket = catalog.BucketID(i)
 		buckets[i] = planBucket{
-			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState), displaced: isDisplaced(&b),
+			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState), displaced: election.IsDisplaced(&b),
 			lost: p.state.sourceObstacle(&b.BucketState, p.state.cluster.Lease).final,
 		}
 		p.buckets = append(p.buckets, &buckets[i])
@@ -241,7 +242,7 @@ func staleness(b *catalog.BucketState, id catalog.ServerID) int {
 	switch {
 	case slices.Contains(b.ISR, id):
 		return 0
-	case isComplete(b, id):
+	case election.IsComplete(b, id):
 		return 1
 	}
 	return 2

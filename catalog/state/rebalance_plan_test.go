@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 )
 
 // spread returns a history that has one server for each element of racks. An element of 0 means
@@ -67,7 +68,7 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 			s, replicas := h.bucket(m.Bucket)
 			canBeInSync := func(id catalog.ServerID) bool { return id == s.Leader || h.last.isAlive(id) }
 			if s.Leader != catalog.NoServer {
-				h.inSync(m.Bucket, filter(replicas, canBeInSync)...)
+				h.inSync(m.Bucket, serverlist.Filter(replicas, canBeInSync)...)
 			}
 		}
 

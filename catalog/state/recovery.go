@@ -1,76 +1,13 @@
 package state
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
-// Recovery is the last choice in an election; see election.go. If no live replica is known to be complete,
-// the replicas report the ends of their logs, and the most recent log wins. That is safe once a complete log
-// is among the reports, because a log that is at least as recent as a complete one is also complete.
-
-// chooseByLog returns the leader for a bucket that has no live complete replica. It returns false if the
-// bucket must wait for more reports, for a server or for an operator.
-func (e *elector) chooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
-	// In these cases, nothing shows that any of the logs was ever complete.
-	if len(b.Suspect) == 0 || mayHaveLostISR(b) {
-		return catalog.NoServer, false
-	}
-
-	// A lone suspect has no log to be compared with. After a restore, it must report anyway, because the
-	// report may show that the bucket has moved.
-	suspect := b.Suspect[0]
-	registered := filter(b.Replicas, e.isRegistered)
-	alone := len(registered) == 1 && registered[0] == suspect
-	if alone && b.Recovery != catalog.RecoverRestored {
-		return suspect, e.isAlive(suspect)
-	}
-
-	if !e.hasEnoughReports(b) {
-		return catalog.NoServer, false
-	}
-	return mostRecentLog(b).Server, true
-}
-
-// hasEnoughReports reports whether the reported logs satisfy the bucket's Recovery condition.
-func (e *elector) hasEnoughReports(b *catalog.Bucket) bool {
-	// A replica that is not a suspect may have been behind all along.
-	hasReported := func(id catalog.ServerID) bool { return indexOfReport(&b.BucketState, id) >= 0 }
-	if !slices.ContainsFunc(b.Suspect, hasReported) {
-		return false
-	}
-
-	// A suspect that synced its writes is still complete, unless its disk lied. Other logs can make up for
-	// that. Waiting for MinISR of them costs nothing, because fewer replicas could not commit anyway.
-	//
-	// In a degraded bucket, only other holders can make up for it. Otherwise, an old copy of one directory would win
-	// against a replica that was behind.
-	witnesses := len(filter(b.Suspect, hasReported))
-	hasWitnesses := !b.Degraded || witnesses >= min(int(b.MinISR), countHolders(&b.BucketState))
-	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) && hasWitnesses {
-		return true
-	}
-
-	// Otherwise, any replica may have the only copy of a record.
-	return len(e.missingReports(b)) == 0
-}
-
-// mostRecentLog returns the reported log with the highest last epoch, and then the highest end offset.
-func mostRecentLog(b *catalog.Bucket) catalog.LogEnd {
-	return slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
-		if x.Epoch != y.Epoch {
-			return cmp.Compare(x.Epoch, y.Epoch)
-		}
-		if x.Offset != y.Offset {
-			return cmp.Compare(x.Offset, y.Offset)
-		}
-		// Among equal logs, the earlier replica wins.
-		return cmp.Compare(slices.Index(b.Replicas, y.Server), slices.Index(b.Replicas, x.Server))
-	})
-}
+// This file collects the log reports with which package election recovers a bucket that has no complete replica.
 
 // reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
@@ -102,12 +39,12 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		}
 
 		// The adopted list may no longer include the reporting server.
-		isFirstReport := indexOfReport(&b.BucketState, c.Server) < 0
+		isFirstReport := election.IndexOfReport(&b.BucketState, c.Server) < 0
 		if isFirstReport && slices.Contains(b.Replicas, c.Server) {
 			b.Logs = append(slices.Clip(b.Logs), catalog.LogEnd{Server: c.Server, Epoch: l.LastEpoch, Offset: l.End})
 		}
 
-		b, elected := e.replaceLeader(b)
+		b, elected := e.ReplaceLeader(b)
 		if elected {
 			b.LeaderEpoch++
 		}
@@ -167,7 +104,7 @@ func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
 	}
 
 	b.Replicas = report.Replicas
-	b.MinISR = e.minISR(len(report.Replicas))
+	b.MinISR = e.MinISR(len(report.Replicas))
 
 	b.Suspect = report.Replicas
 	b.Eligible = nil
@@ -206,38 +143,10 @@ func (tx *Txn) forgetMoves(refs []catalog.BucketRef) {
 	}
 }
 
-// indexOfReport returns the index of a server's entry in Logs, or -1.
-func indexOfReport(s *catalog.BucketState, id catalog.ServerID) int {
-	return slices.IndexFunc(s.Logs, func(l catalog.LogEnd) bool { return l.Server == id })
-}
-
-// mayHaveLostISR reports whether a restored bucket has lost so many directories that they could have been
-// its whole ISR.
-func mayHaveLostISR(b *catalog.Bucket) bool {
-	lost := len(b.Replicas) - countHolders(&b.BucketState)
-	return b.Recovery == catalog.RecoverRestored && lost >= int(b.MinISR)
-}
-
-// awaitsRestore reports whether the replica list may be outdated, in which case it must not change.
-func awaitsRestore(s *catalog.BucketState) bool {
-	return s.Recovery == catalog.RecoverRestored && s.Leader == catalog.NoServer
-}
-
-// missingReports returns the replicas that are expected to report their logs and have not done so. A
-// suspect may be unregistered if it joined the cluster after the snapshot that was restored.
-func (s *State) missingReports(b *catalog.Bucket) []catalog.ServerID {
-	return filter(b.Replicas, func(id catalog.ServerID) bool {
-		if indexOfReport(&b.BucketState, id) >= 0 {
-			return false
-		}
-		return s.isRegistered(id) || slices.Contains(b.Suspect, id)
-	})
-}
-
 // isRegistered reports whether a server has a record that is not about to be deleted.
 func (s *State) isRegistered(id catalog.ServerID) bool {
-	v, ok := tree.Get(&s.servers, id)
-	return ok && v.Failover.Abandoned <= v.Failover.Registered
+	v, _ := s.Server(id)
+	return election.IsRegistered(v)
 }
 
 // leaderlessCause describes what a settled bucket without a leader is waiting for.
@@ -251,8 +160,10 @@ func (s *State) leaderlessCause(b *catalog.Bucket) string {
 		return "it waits for tablet server " + itoa(int64(b.Eligible[0])) + ", which has all rows, to start"
 	case len(b.Eligible) > 0:
 		return "it waits for one of tablet servers " + idList(b.Eligible) + ", which have all rows, to start"
-	case len(b.Suspect) == 0 || mayHaveLostISR(b):
+	case len(b.Suspect) == 0 || election.MayHaveLostISR(b):
 		return "the directories that had all rows may be lost, so only an operator can elect a leader"
 	}
-	return "it waits for tablet servers " + idList(s.missingReports(b)) + " to start and report their logs"
+
+	e := election.Elector{Servers: electionView{s}}
+	return "it waits for tablet servers " + idList(e.MissingReports(b)) + " to start and report their logs"
 }

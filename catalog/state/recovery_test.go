@@ -611,21 +611,3 @@ func TestRecovery_DegradedBucketNeedsOtherHoldersAsWitnesses(t *testing.T) {
 	h.report(ref, 0, 9)
 	h.wantLeader(ref, 0)
 }
-
-func TestSameMembers_ComparesEveryList(t *testing.T) {
-	for i, other := range []catalog.BucketState{
-		{ISR: ids(1)},
-		{Eligible: ids(1)},
-		{Suspect: ids(1)},
-		{Logs: make([]catalog.LogEnd, 1)},
-		{Recovery: catalog.RecoverAll},
-		{Yield: true},
-		{MinISR: 1},
-		{LossEpoch: 1},
-		{Degraded: true},
-	} {
-		if sameMembers(&catalog.BucketState{}, &other) {
-			t.Errorf("case %d: %+v has the same members as an empty state", i, other)
-		}
-	}
-}

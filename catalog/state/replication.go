@@ -108,8 +108,8 @@ func (s *State) raiseMinISR(table catalog.TableID, b *catalog.Bucket) {
 	}
 
 	e := s.elector(table)
-	if len(b.Replicas) == int(e.table.Replication) {
-		b.MinISR = max(b.MinISR, e.minISR(len(b.Replicas)))
+	if len(b.Replicas) == int(e.Table.Replication) {
+		b.MinISR = max(b.MinISR, e.MinISR(len(b.Replicas)))
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -178,21 +179,21 @@ func (r *placementRestorer) restorePlacement(
 	q := new(catalog.Placement)
 	q.Pack(p.Len(), func(i int) catalog.Bucket {
 		b := p.Bucket(i)
-		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) serverStatus { return absent })
+		election.Demote(&b.BucketState, b.Replicas, func(catalog.ServerID) election.Status { return election.Absent })
 		b.Yield = false
 		b.CoordinatorEpoch = cl.Coordinator
 		if from != r.current {
 			b.LeaderEpoch += catalog.LeaderEpoch(r.epochBump)
 			b.BucketEpoch += catalog.BucketEpoch(r.epochBump)
-			if !e.shared {
+			if !e.Shared {
 				r.distrust(&b)
 			}
 		}
 		// A bucket of the snapshot can be below its floor too, because an import raises that.
 		b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
 		b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
-		if e.shared {
-			clearRecovery(&b.BucketState)
+		if e.Shared {
+			election.ClearRecovery(&b.BucketState)
 		}
 		return b
 	})
@@ -203,7 +204,7 @@ func (r *placementRestorer) restorePlacement(
 // as lost: servers that were abandoned or have another directory by now, and as many others as the
 // bucket had lost holders.
 func (r *placementRestorer) distrust(b *catalog.Bucket) {
-	lost := int(b.MinISR) - countHolders(&b.BucketState)
+	lost := int(b.MinISR) - election.CountHolders(&b.BucketState)
 	if b.Recovery == catalog.RecoverRestored {
 		lost = len(b.Replicas)
 	}
@@ -213,7 +214,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	for _, id := range b.Replicas {
 		if r.hasDirectory(b, id) {
 			intact = append(intact, id)
-		} else if !isHolder(&b.BucketState, id) {
+		} else if !election.IsHolder(&b.BucketState, id) {
 			lost--
 		}
 	}
@@ -221,7 +222,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	// Any other replica that is not a holder may be one of the rest.
 	suspects := make([]catalog.ServerID, 0, len(intact))
 	for _, id := range intact {
-		if lost > 0 && !isHolder(&b.BucketState, id) {
+		if lost > 0 && !election.IsHolder(&b.BucketState, id) {
 			lost--
 			continue
 		}
@@ -242,7 +243,7 @@ func (r *placementRestorer) hasDirectory(b *catalog.Bucket, id catalog.ServerID)
 	was, known := tree.Get(&r.snapshot.servers, id)
 	if !known {
 		// A suspect without a record was adopted after an earlier restore.
-		return isHolder(&b.BucketState, id)
+		return election.IsHolder(&b.BucketState, id)
 	}
 	now, registered := tree.Get(&r.tx.state.servers, id)
 	return registered && was.DirectoryID == now.DirectoryID

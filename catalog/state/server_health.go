@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -33,12 +35,6 @@ func (s *State) isBackingOff(v *catalog.Server) bool {
 	return v.Stalls > 0 && s.stalledWithin(v, firstBackoff<<(v.Stalls-1))
 }
 
-// isDependable is like isAlive, but excludes servers that are backing off.
-func (s *State) isDependable(id catalog.ServerID) bool {
-	v, ok := tree.Get(&s.servers, id)
-	return ok && v.Live && !v.ShuttingDown && !s.isBackingOff(v)
-}
-
 func (tx *Txn) recordStall(id catalog.ServerID) {
 	s := &tx.state
 	old, _ := tree.Get(&s.servers, id)
@@ -64,21 +60,22 @@ func (s *State) afterStall(old catalog.Bucket, c *catalog.ISRChange) (catalog.Bu
 
 	b := old
 	b.LeaderEpoch++
-	others := filter(old.Replicas, func(id catalog.ServerID) bool { return id != old.Leader && s.isRenewing(id) })
+	canSucceed := func(id catalog.ServerID) bool { return id != old.Leader && s.isRenewing(id) }
+	others := serverlist.Filter(old.Replicas, canSucceed)
 	if successor, ok := s.chooseSuccessor(&old, others, c.Stall); ok {
-		demoteOne(&b.BucketState, old.Leader, absent)
-		promote(&b.BucketState, successor)
+		election.DemoteOne(&b.BucketState, old.Leader, election.Absent)
+		election.Promote(&b.BucketState, successor)
 		return b, true
 	}
 
 	// A leader that was elected for its log steps down as if it had crashed, if the other logs can then decide.
 	e := s.elector(c.Bucket.Table)
-	demoteOne(&b.BucketState, old.Leader, s.statusAfterCrash(old.Leader))
+	election.DemoteOne(&b.BucketState, old.Leader, s.statusAfterCrash(old.Leader))
 	trial := b
 	for _, id := range others {
 		trial.Logs = append(trial.Logs, catalog.LogEnd{Server: id})
 	}
-	_, canElect := e.chooseByLog(&trial)
+	_, canElect := e.ChooseByLog(&trial)
 	isLastComplete := len(b.ISR) == 0 && !slices.ContainsFunc(b.Eligible, s.isAlive)
 	return b, canElect && isLastComplete && len(others) > 0
 }
@@ -97,7 +94,7 @@ func (s *State) chooseSuccessor(
 	for _, id := range others {
 		v, _ := tree.Get(&s.servers, id)
 		isBetter := best == nil || v.StallTime < best.StallTime
-		if isBetter && isComplete(&b.BucketState, id) {
+		if isBetter && election.IsComplete(&b.BucketState, id) {
 			best = v
 		}
 	}
@@ -114,15 +111,11 @@ func (s *State) chooseSuccessor(
 }
 
 // statusAfterCrash returns the status of a registered server whose unsynced records may be lost.
-func (s *State) statusAfterCrash(id catalog.ServerID) serverStatus {
+func (s *State) statusAfterCrash(id catalog.ServerID) election.Status {
 	if v, _ := tree.Get(&s.servers, id); v.Storage == catalog.StorageSynced {
-		return crashed
+		return election.Crashed
 	}
-	return damaged
-}
-
-func demoteOne(b *catalog.BucketState, id catalog.ServerID, status serverStatus) {
-	demote(b, []catalog.ServerID{id}, func(catalog.ServerID) serverStatus { return status })
+	return election.Damaged
 }
 
 // reportDamage removes a server's failed replicas from their ISRs.
@@ -164,7 +157,7 @@ func (tx *Txn) reportDamage(c catalog.ReportDamage) (catalog.Result, *catalog.Er
 
 // checkDamage returns catalog.Done if a report describes a server's current replica of a bucket.
 func (s *State) checkDamage(server catalog.ServerID, replica catalog.DamagedReplica, b *catalog.Bucket) catalog.Code {
-	tracksDamage := !s.sharedStorage() && b.Ready && !awaitsRestore(&b.BucketState)
+	tracksDamage := !s.sharedStorage() && b.Ready && !election.AwaitsRestore(&b.BucketState)
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
@@ -180,14 +173,14 @@ func (s *State) checkDamage(server catalog.ServerID, replica catalog.DamagedRepl
 func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.Bucket {
 	b := old
 	if old.CanRebuild(id) {
-		demoteOne(&b.BucketState, id, wiped)
+		election.DemoteOne(&b.BucketState, id, election.Wiped)
 		b.Degraded = true
 	} else {
-		demoteOne(&b.BucketState, id, e.statusAfterCrash(id))
+		election.DemoteOne(&b.BucketState, id, e.state.statusAfterCrash(id))
 	}
 	b.AssignmentEpoch = b.BucketEpoch + 1 // the leader must not rely on the offset that the replica has reported
 
-	b, elected := e.replaceLeader(b)
+	b, elected := e.ReplaceLeader(b)
 	if elected || b.Leader != old.Leader {
 		b.Yield = false // it was meant for the previous leader
 		b.LeaderEpoch++

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
 const testServerTTL catalog.Millis = 10_000
@@ -309,4 +310,10 @@ func TestStall_LeadershipReturnsOnlyAfterBackoff(t *testing.T) {
 	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](2)})
 	got := []bool{h.last.isDependable(0), h.last.isDependable(1), h.last.isDependable(2), h.last.isDependable(9)}
 	wantEqual(t, "dependable servers", got, []bool{true, false, false, false})
+}
+
+// isDependable reports whether elections prefer a server.
+func (s *State) isDependable(id catalog.ServerID) bool {
+	v, _ := s.Server(id)
+	return election.IsAlive(v) && !electionView{s}.IsBackingOff(v)
 }

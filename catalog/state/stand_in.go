@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -59,22 +61,22 @@ func (s *State) standInCandidates() []catalog.ServerID {
 // settleStandIn dismisses and appoints the stand-in of a bucket that settle has changed from old to b, or has left
 // unchanged. It reports whether it changed the bucket further.
 func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.Bucket) bool {
-	if !e.shared || !b.Ready {
+	if !e.Shared || !b.Ready {
 		return false
 	}
 
 	appointee := catalog.NoServer
-	if !e.isAlive(b.Leader) { // settle would have elected a live replica
+	if !e.state.isAlive(b.Leader) { // settle would have elected a live replica
 		appointee, _ = tx.nextStandIn()
 	}
-	if appointee != catalog.NoServer && e.mustAwait(b.Leader) {
+	if appointee != catalog.NoServer && e.MustAwait(b.Leader) {
 		b.Yield = true
 		b.BucketEpoch = old.BucketEpoch + 1
 		return !old.Yield
 	}
 	if appointee != catalog.NoServer {
-		demoteOne(&b.BucketState, b.Leader, draining)
-		promote(&b.BucketState, appointee)
+		election.DemoteOne(&b.BucketState, b.Leader, election.Draining)
+		election.Promote(&b.BucketState, appointee)
 		b.LeaderEpoch = old.LeaderEpoch + 1
 	}
 
@@ -83,7 +85,7 @@ func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.
 		return false
 	}
 	if appointee != catalog.NoServer {
-		b.Replicas = withServer(b.Replicas, appointee)
+		b.Replicas = serverlist.With(b.Replicas, appointee)
 		tx.cancelDeletions(ref, b.ISR) // the bucket may have been moved away from that server
 	}
 
@@ -96,12 +98,12 @@ func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.
 // factor. It reports whether it did. The caller updates the epochs.
 func (e *elector) dismissStandIn(ref catalog.BucketRef, b *catalog.Bucket, former catalog.ServerID) bool {
 	last := len(b.Replicas) - 1
-	isStandIn := e.shared && last >= int(e.table.Replication) && b.Replicas[last] == former
-	if !isStandIn || b.Leader == former || e.isMoving(ref, b.Replicas) { // a move removes its own replicas
+	isStandIn := e.Shared && last >= int(e.Table.Replication) && b.Replicas[last] == former
+	if !isStandIn || b.Leader == former || e.state.isMoving(ref, b.Replicas) { // a move removes its own replicas
 		return false
 	}
 
-	demoteOne(&b.BucketState, former, wiped)
+	election.DemoteOne(&b.BucketState, former, election.Wiped)
 	b.Replicas = slices.Clip(b.Replicas[:last])
 	return true
 }

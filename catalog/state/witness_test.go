@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
 // ack acknowledges the current revision for a server, and returns that revision.
@@ -164,7 +165,7 @@ func TestRollback_NewerBackupIsWitness(t *testing.T) {
 	h.restoreInto(later.last)
 
 	s, _ := h.bucket(ref)
-	wantEqual(t, "server 0, which left the ISR, is complete", isComplete(&s, 0), false)
+	wantEqual(t, "server 0, which left the ISR, is complete", election.IsComplete(&s, 0), false)
 	wantEqual(t, "directory", h.server(3).DirectoryID, later.server(3).DirectoryID)
 	wantEqual(t, "server 1 proves a rollback", h.last.checkSeen(1, seen) != nil, false)
 }
