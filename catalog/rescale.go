@@ -88,37 +88,6 @@ type PendingRescale struct {
 // IsZero reports whether no rescale is pending.
 func (p PendingRescale) IsZero() bool { return p == PendingRescale{} }
 
-// CheckRescale returns an error if the table cannot be rescaled to the given bucket count. The
-// limit argument is the maximum bucket count. The error is an *Error with code
-// ErrInvalidAlterTable, ErrTableImporting, ErrBucketMaxNum or ErrInvalidConfig.
-func (t *Table) CheckRescale(buckets int32, limit uint32) error {
-	if !t.Partitioned() {
-		return reject(ErrInvalidAlterTable, "table %s is not partitioned: its bucket count is fixed at creation", t.Path)
-	}
-	if err := checkMutable(t); err != nil {
-		return err
-	}
-	if buckets < 1 {
-		return reject(ErrInvalidAlterTable, "bucket count %d must be at least 1", buckets)
-	}
-	if uint32(buckets) > limit {
-		return tooManyBuckets(buckets, Limits{Buckets: limit})
-	}
-	if t.LakeFixesCount() {
-		return reject(ErrInvalidAlterTable,
-			"table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
-	}
-	return nil
-}
-
-// LakeFixesCount reports whether the table is tiered to a lake format that does not support
-// changing the bucket count.
-func (t *Table) LakeFixesCount() bool {
-	format := t.LakeFormat()
-	fixesCount := format == "iceberg" || format == "hudi" || format == "lance"
-	return t.LakeEnabled() && fixesCount
-}
-
 // PropagatesRescale reports whether the lake table must be rescaled too; see
 // [RescaleTable]. It returns false for a Paimon table that has no bucket key. Such a table
 // has the bucket option -1, and setting a count would change its bucket mode.

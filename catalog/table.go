@@ -80,14 +80,6 @@ func (t *Table) Schema() *Schema { return &t.Schemas[len(t.Schemas)-1] }
 // Importing reports whether an import is still creating the table.
 func (t *Table) Importing() bool { return t.Import != ImportID{} }
 
-func checkMutable(t *Table) *Error {
-	if t.Importing() {
-		return reject(ErrTableImporting,
-			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
-	}
-	return nil
-}
-
 // AlterTable either adds columns, or sets and resets properties.
 type AlterTable struct {
 	Table            string

@@ -2,149 +2,14 @@ package state
 
 import (
 	"slices"
-	"strings"
-	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
-
-// candidate is a tablet server that can be assigned replicas.
-type candidate struct {
-	ID   catalog.ServerID
-	Rack rack
-}
-
-// rack is the name of a rack. It is interned, because placing 128 replicas compares names 8,000 times.
-type rack = unique.Handle[string]
-
-func newCandidate(id catalog.ServerID, rack string) candidate {
-	return candidate{ID: id, Rack: unique.Make(rack)}
-}
-
-func (c candidate) hasNoRack() bool { return c.Rack.Value() == "" }
-
-// alternateRacks orders servers round-robin by rack, with the racks sorted by name.
-func alternateRacks(servers []candidate) (order []candidate, racks int) {
-	var lists [][]candidate
-	index := map[rack]int{}
-	for _, s := range servers {
-		i, ok := index[s.Rack]
-		if !ok {
-			i = len(lists)
-			index[s.Rack] = len(lists)
-			lists = append(lists, nil)
-		}
-		lists[i] = append(lists[i], s)
-	}
-
-	slices.SortFunc(lists, func(a, b []candidate) int { return strings.Compare(a[0].Rack.Value(), b[0].Rack.Value()) })
-	for _, list := range lists {
-		slices.SortFunc(list, func(a, b candidate) int { return int(a.ID) - int(b.ID) })
-	}
-
-	order = make([]candidate, 0, len(servers))
-	for i := 0; len(lists) > 0; i++ {
-		for _, list := range lists {
-			order = append(order, list[i])
-		}
-		lists = slices.DeleteFunc(lists, func(list []candidate) bool { return len(list) == i+1 })
-	}
-	return order, len(index)
-}
-
-// nextRack returns the index of the first server whose rack is not among the used ones. It starts at
-// index i and wraps around. The servers must be ordered by alternateRacks.
-//
-// Each round of that order lists a subset of the previous round's racks. Once a used rack repeats,
-// no later round has an unused one, so the search returns to the first round.
-func nextRack(order []candidate, i int, used []rack) (int, bool) {
-	for _, from := range [...]int{i, 0} {
-		for j := from; j < min(len(order), from+len(used)+1); j++ {
-			if !slices.Contains(used, order[j].Rack) {
-				return j, true
-			}
-		}
-	}
-	return 0, false
-}
-
-// follower returns the index of the server that hosts a bucket's j-th follower, given the index of
-// the server that hosts its leader.
-func follower(first, shift, j, n int) int { return (first + 1 + (shift+j)%(n-1)) % n }
-
-// assignment is the memory that assign reuses for its result.
-type assignment struct {
-	flat  []catalog.ServerID
-	lists [][]catalog.ServerID
-}
-
-// assign distributes bucket replicas across N servers, using the algorithm of Apache Fluss and
-// Kafka. Each returned list starts with the bucket's preferred leader. The lists are valid until
-// the next call.
-//
-// If racks are not used, the first replica of bucket b is at server index (b + start) mod N.
-// Follower j is 1 + (shift + j) mod (N-1) positions after the first replica. The shift increases
-// after every N buckets. If racks are used, each follower is placed on a rack that has no replica
-// of the bucket yet, if such a rack exists.
-//
-// The server list must be ordered by alternateRacks. A rack count of 0 means that racks are not
-// used.
-func (a *assignment) assign(
-	order []candidate,
-	racks int,
-	buckets, replication int32,
-	start, shift int,
-) [][]catalog.ServerID {
-	n := len(order)
-	r := int(replication)
-	a.flat = slices.Grow(a.flat, int(buckets)*r)
-	a.lists = slices.Grow(a.lists, int(buckets))
-	flat := a.flat
-	out := a.lists[:buckets]
-	for b := range int(buckets) {
-		if b > 0 && b%n == 0 {
-			shift++
-		}
-
-		first := (b + start) % n
-		from := len(flat)
-		flat = append(flat, order[first].ID)
-		if racks == 0 {
-			for j := range r - 1 {
-				flat = append(flat, order[follower(first, shift, j, n)].ID)
-			}
-		} else if r > 1 {
-			flat = appendRackFollowers(flat, from, order, racks, first, shift, r)
-		}
-		out[b] = flat[from:len(flat):len(flat)]
-	}
-	return out
-}
-
-// appendRackFollowers appends the followers of a bucket. It skips a server whose rack already has a
-// replica of the bucket, unless every rack has a replica.
-func appendRackFollowers(
-	flat []catalog.ServerID,
-	from int,
-	order []candidate,
-	racks, first, shift, r int,
-) []catalog.ServerID {
-	n := len(order)
-	used := append(make([]rack, 0, 8), order[first].Rack) // stays on the stack for typical replication factors
-	for i := follower(first, shift*racks, 0, n); len(flat)-from < r; i = (i + 1) % n {
-		if len(used) < racks {
-			i, _ = nextRack(order, i, used)
-			used = append(used, order[i].Rack)
-		}
-		if !slices.Contains(flat[from:], order[i].ID) {
-			flat = append(flat, order[i].ID)
-		}
-	}
-	return flat
-}
 
 // placer computes placements within one command.
 type placer struct {
@@ -204,7 +69,7 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 	n := uint64(len(pool.live))
 	start := int(id % n)
 	shift := int((id / n) % max(1, n-1))
-	replicas := p.tx.assigned.assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
+	replicas := p.tx.assigner.Assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
 	p.tx.repairAssignment(pool, t, replicas)
 	isr := replicas
 	if uint64(t.Replication) > n {
@@ -236,9 +101,9 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 	total := 0
 	for i, list := range replicas {
 		total += len(list)
-		if len(list) == 0 || len(list) > maxReplication {
+		if len(list) == 0 || len(list) > tablerules.MaxReplication {
 			return 0, reject(catalog.ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list),
-				maxReplication)
+				tablerules.MaxReplication)
 		}
 
 		live := 0
@@ -252,7 +117,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 					"tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
 			case slices.Contains(list[:j], id):
 				return 0, reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for bucket %d", id, i)
-			case isAssignable(v):
+			case balance.IsAssignable(v):
 				live++
 			}
 		}
@@ -278,7 +143,7 @@ func (p *placer) buildSupplied(
 	for i, list := range replicas {
 		isr[i] = serverlist.Filter(list, func(id catalog.ServerID) bool {
 			v, _ := tree.Get(&p.tx.state.servers, id)
-			return isAssignable(v)
+			return balance.IsAssignable(v)
 		})
 	}
 	return p.tx.newPlacement(into, t, replicas, isr)
@@ -301,4 +166,52 @@ func (tx *Txn) newPlacement(
 		return catalog.Bucket{BucketState: s, Replicas: replicas[i]}
 	})
 	return p
+}
+
+const (
+	// maxRepairWork limits the work that one command spends on repairing its assignments. The remaining
+	// partitions have consecutive IDs, which Fluss's algorithm spreads well.
+	maxRepairWork = maxAtomicWork / 2
+	// maxRepairServers is the largest pool whose assignments are repaired. Every repair reads the loads of all
+	// servers, which would otherwise dominate the cost of a small command.
+	maxRepairServers = 4096
+)
+
+// repairAssignment improves the replica lists of a new object of a table in place. The lists must have the same
+// length, and contain only live servers of the pool.
+func (tx *Txn) repairAssignment(pool *serverPool, t *catalog.Table, lists [][]catalog.ServerID) {
+	tooManyServers := len(pool.live) > maxRepairServers
+	if tooManyServers || tx.repairWork >= maxRepairWork {
+		return
+	}
+
+	if pool.topology == nil {
+		pool.topology = tx.state.poolTopology(pool)
+	}
+
+	set, partitioned := tree.Get(&tx.state.parts, t.ID)
+	loadOf := func(id catalog.ServerID) balance.Load {
+		var own serverLoad
+		if partitioned {
+			own, _ = tree.Get(&set.loads, id)
+		}
+		total := tx.state.hostedBy(id)
+		return balance.Load{
+			TableReplicas: int(own.replicas), TablePreferred: int(own.preferred),
+			TotalReplicas: total.replicas, TotalPreferred: total.preferred,
+		}
+	}
+
+	work := tx.repairer.Repair(pool.topology, loadOf, lists, maxRepairWork-tx.repairWork)
+	tx.addWork(work)
+	tx.repairWork += work
+}
+
+// poolTopology returns a topology of the live servers of a pool.
+func (s *State) poolTopology(pool *serverPool) *balance.Topology {
+	servers := make([]*catalog.Server, len(pool.live))
+	for i, c := range pool.live {
+		servers[i], _ = s.Server(c.ID)
+	}
+	return balance.NewTopology(servers)
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -11,37 +12,37 @@ import (
 // serverPool holds the tablet servers that may get replicas of new buckets. It excludes servers
 // that are tagged PermanentOffline.
 type serverPool struct {
-	// live lists the assignable servers, in the order that the assign function expects.
-	live []candidate
+	// live lists the assignable servers, in the order that balance.Assigner expects.
+	live []balance.Candidate
 	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
 	racks int
 	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
 	// assigned replicas only if there are not enough live servers.
-	offline []candidate
+	offline []balance.Candidate
 	shared  bool
 	// recent lists the offline servers that are expected back.
-	recent []candidate
+	recent []balance.Candidate
 	// gone lists the other offline servers.
-	gone []candidate
+	gone []balance.Candidate
 	// dividedAt is the revision of the command that computed recent and gone.
 	dividedAt catalog.Revision
 	// topology describes the live servers. It is nil until an assignment is repaired.
-	topology *topology
+	topology *balance.Topology
 }
 
 func (s *State) serverPool() serverPool {
 	p := serverPool{shared: s.sharedStorage()}
 	for _, v := range tree.All(&s.servers) {
 		switch {
-		case isAssignable(v):
-			p.live = append(p.live, newCandidate(v.ID, v.Rack))
+		case balance.IsAssignable(v):
+			p.live = append(p.live, balance.NewCandidate(v.ID, v.Rack))
 		case v.Tag != catalog.PermanentOffline:
-			p.offline = append(p.offline, newCandidate(v.ID, v.Rack))
+			p.offline = append(p.offline, balance.NewCandidate(v.ID, v.Rack))
 		}
 	}
 
-	if len(p.live) > 0 && !slices.ContainsFunc(p.live, candidate.hasNoRack) {
-		p.live, p.racks = alternateRacks(p.live)
+	if len(p.live) > 0 && !slices.ContainsFunc(p.live, balance.Candidate.HasNoRack) {
+		p.live, p.racks = balance.AlternateRacks(p.live)
 	}
 	return p
 }
@@ -83,7 +84,7 @@ func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64) (replicas, isr [][]catalog.ServerID) {
 	pool := tx.serverPool()
 	if pool.dividedAt != tx.rev {
-		var recent, gone []candidate
+		var recent, gone []balance.Candidate
 		for _, c := range pool.offline {
 			if tx.state.isGone(c.ID, tx.state.cluster.Lease) {
 				gone = append(gone, c)
@@ -91,21 +92,21 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 				recent = append(recent, c)
 			}
 		}
-		pool.recent, _ = alternateRacks(recent)
-		pool.gone, _ = alternateRacks(gone)
+		pool.recent, _ = balance.AlternateRacks(recent)
+		pool.gone, _ = balance.AlternateRacks(gone)
 		pool.dividedAt = tx.rev
 		tx.addWork(readRowWork * int64(len(pool.offline)))
 	}
 
 	live := len(pool.live)
-	chosen := append(make([]candidate, 0, replication), pool.live...)
+	chosen := append(make([]balance.Candidate, 0, replication), pool.live...)
 	flat := make([]catalog.ServerID, 0, len(lists)*replication)
 	replicas = make([][]catalog.ServerID, len(lists))
 	isr = make([][]catalog.ServerID, len(lists))
 	for b, list := range lists {
-		chosen = chooseOffline(chosen[:live], pool.recent, replication, id+uint64(b))
+		chosen = balance.ChooseOffline(chosen[:live], pool.recent, replication, id+uint64(b))
 		// A server that has been down for a long time is the last resort, regardless of its rack.
-		chosen = chooseOffline(chosen, pool.gone, replication, id+uint64(b))
+		chosen = balance.ChooseOffline(chosen, pool.gone, replication, id+uint64(b))
 		from := len(flat)
 		flat = append(flat, list...)
 		for _, c := range chosen[live:] {
@@ -115,33 +116,4 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 		isr[b] = slices.Clip(flat[from : from+live])
 	}
 	return replicas, isr
-}
-
-// chooseOffline appends servers to a list until the list has n elements or no server is left. It
-// scans the servers round-robin from the given index, in two passes. The first pass takes only
-// servers whose racks are not yet represented in the list. The second pass takes any server.
-//
-// The servers must be ordered by alternateRacks.
-func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate {
-	if len(servers) == 0 {
-		return chosen
-	}
-
-	first := int(start % uint64(len(servers)))
-	used := make([]rack, 0, stackServers)
-	for _, c := range chosen {
-		used = append(used, c.Rack)
-	}
-
-	for i, ok := nextRack(servers, first, used); ok && len(chosen) < n; i, ok = nextRack(servers, i, used) {
-		chosen = append(chosen, servers[i])
-		used = append(used, servers[i].Rack)
-	}
-
-	for i := 0; i < len(servers) && len(chosen) < n; i++ {
-		if c := servers[(first+i)%len(servers)]; !slices.Contains(chosen, c) {
-			chosen = append(chosen, c)
-		}
-	}
-	return chosen
 }

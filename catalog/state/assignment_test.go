@@ -1,73 +1,13 @@
 package state
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 )
-
-func candidates(ids ...catalog.ServerID) []candidate {
-	out := make([]candidate, len(ids))
-	for i, id := range ids {
-		out[i] = newCandidate(id, "")
-	}
-	return out
-}
-
-// assignAll wraps assign and adds the argument checks from the equivalent function in Fluss.
-func assignAll(servers []candidate, buckets, replication int32, start, shift int) ([][]catalog.ServerID, error) {
-	if buckets < 1 {
-		return nil, reject(catalog.ErrInvalidTable, "Number of buckets must be larger than 0.")
-	}
-	if replication < 1 {
-		return nil, reject(catalog.ErrInvalidReplicationFactor, "Replication factor must be larger than 0.")
-	}
-	if int(replication) > len(servers) {
-		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(servers)), uint64(replication),
-			"Replication factor: %d larger than available tablet servers: %d.", replication, len(servers))
-	}
-
-	order, racks := servers, 0
-	if !slices.ContainsFunc(servers, candidate.hasNoRack) {
-		order, racks = alternateRacks(servers)
-	}
-	return new(assignment).assign(order, racks, buckets, replication, start, shift), nil
-}
-
-// Ten buckets are spread over five servers without racks.
-func TestAssignment_WithoutRacks(t *testing.T) {
-	got, err := assignAll(candidates(0, 1, 2, 3, 4), 10, 3, 0, 0)
-	want := [][]catalog.ServerID{
-		{0, 1, 2}, {1, 2, 3}, {2, 3, 4}, {3, 4, 0}, {4, 0, 1}, {0, 2, 3}, {1, 3, 4}, {2, 4, 0}, {3, 0, 1}, {4, 1, 2},
-	}
-	if d := cmp.Diff(want, got); d != "" || err != nil {
-		t.Errorf("%v\n%s", err, d)
-	}
-}
-
-// The replicas of every bucket are on different racks. Racks are ignored if any server has no rack.
-func TestAssignment_RackAware(t *testing.T) {
-	var servers []candidate
-	for id, rack := range []string{"rack1", "rack3", "rack3", "rack2", "rack2", "rack1"} {
-		servers = append(servers, newCandidate(catalog.ServerID(id), rack))
-	}
-
-	got, err := assignAll(servers, 7, 3, 0, 0)
-	want := [][]catalog.ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
-	if d := cmp.Diff(want, got); d != "" || err != nil {
-		t.Errorf("%v\n%s", err, d)
-	}
-
-	servers[3] = newCandidate(3, "")
-	got, _ = assignAll(servers, 7, 3, 0, 0)
-	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
-	if d := cmp.Diff(plain, got); d != "" {
-		t.Error(d)
-	}
-}
 
 // The start index and the shift are derived from the object's ID, so that every node computes the
 // same placement and objects are spread over the servers.
@@ -75,9 +15,14 @@ func TestPlacement_StartAndShift(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.servers(4, 0, 2, 1, 3)
+	var servers []balance.Candidate
+	for id := range catalog.ServerID(5) {
+		servers = append(servers, balance.NewCandidate(id, ""))
+	}
+
 	for id := range uint64(12) {
 		h.must(plainTable("d.t"+utoa(id), 6, replication(3)))
-		want, _ := assignAll(candidates(0, 1, 2, 3, 4), 6, 3, int(id%5), int(id/5%4))
+		want := new(balance.Assigner).Assign(servers, 0, 6, 3, int(id%5), int(id/5%4))
 		got := h.table("d.t" + utoa(id)).Placement
 		if d := cmp.Diff(want, replicaLists(got)); d != "" {
 			t.Errorf("table %d: -want +got\n%s", id, d)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -304,7 +305,7 @@ func (c *checker) storedRow(row *storedRow) {
 		list := snapshots.at(b)
 		for j := range list {
 			outOfOrder := j > 0 && list[j].ID <= list[j-1].ID
-			if outOfOrder || j == maxSnapshots {
+			if outOfOrder || j == tablerules.MaxSnapshots {
 				c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
 					list[j].ID, b, t.Path, j, list[max(0, j-1)].ID)
 			}

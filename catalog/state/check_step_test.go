@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -139,7 +140,7 @@ func (c *stepChecker) newBuckets() {
 
 		for _, id := range replicas {
 			v, ok := c.after.Server(id)
-			if !ok || v.Tag == catalog.PermanentOffline || isAssignable(v) != slices.Contains(s.ISR, id) {
+			if !ok || v.Tag == catalog.PermanentOffline || balance.IsAssignable(v) != slices.Contains(s.ISR, id) {
 				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -22,7 +23,7 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 		return catalog.Result{}, err
 	}
 
-	props, err := sortedProperties("properties", c.Properties)
+	props, err := tablerules.SortedProperties("properties", c.Properties)
 	if err != nil {
 		return catalog.Result{}, err
 	}
@@ -49,7 +50,7 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 	}
 
 	tx.addWork(sizeOf(d)) // its properties are compared, even if nothing changes
-	props, err := alterProperties(d.Properties, c.Set, c.Reset)
+	props, err := tablerules.AlterProperties(d.Properties, c.Set, c.Reset)
 	if err != nil {
 		return catalog.Result{}, err
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/base/knob"
@@ -209,7 +210,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 		h := s.hostedBy(id)
 		age := now - v.RegisterTime
 		justRegistered := age >= 0 && age < balanceDelay
-		if h.displaced == 0 || !isAssignable(v) || justRegistered || s.isBackingOff(v) {
+		if h.displaced == 0 || !balance.IsAssignable(v) || justRegistered || s.isBackingOff(v) {
 			continue
 		}
 

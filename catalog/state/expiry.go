@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -130,7 +131,7 @@ func durationProperty(t *catalog.Table, key string, def time.Duration) time.Dura
 	if !ok {
 		return def
 	}
-	d, _ := propertyDuration(value) // values are checked before they are stored
+	d, _ := tablerules.PropertyDuration(value) // values are checked before they are stored
 	return d
 }
 
@@ -256,23 +257,6 @@ func (tx *Txn) putEnds(ends sealedEnds) {
 	}
 }
 
-// checkNewSchedule checks a change that enables automatic partitioning. The default retention must not apply to a
-// table that may have partitions already.
-func checkNewSchedule(old, t *catalog.Table) *catalog.Error {
-	if old.AutoPartitioned() || !t.AutoPartitioned() {
-		return nil
-	}
-	if err := checkAutoKeyType(t); err != nil {
-		return err
-	}
-	if t.Property(catalog.PropAutoRetention) != "" {
-		return nil
-	}
-	return reject(catalog.ErrInvalidAlterTable,
-		"enabling '%s' on table %s requires '%s': the number of past partitions to keep, or -1 to keep all",
-		catalog.PropAutoEnabled, t.Path, catalog.PropAutoRetention)
-}
-
 // SealedPartitions returns an iterator over the partitions of a table that have an Expiry, in ID order.
 func (s *State) SealedPartitions(table catalog.TableID) iter.Seq[*catalog.Partition] {
 	return func(yield func(*catalog.Partition) bool) {
@@ -324,7 +308,7 @@ func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 		}
 
 		overdue := 0
-		freshness := durationProperty(t, propLakeFreshness, defaultLakeFreshness)
+		freshness := durationProperty(t, tablerules.PropLakeFreshness, defaultLakeFreshness)
 		for p := range s.SealedPartitions(t.ID) {
 			if p.Expiry.GraceTime != 0 {
 				continue

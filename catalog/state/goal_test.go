@@ -9,11 +9,12 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 )
 
 // checkMemo returns an error if a state has inherited violations that are out of date.
 func checkMemo(s *State) error {
-	if got, want := s.Violations(), s.findViolations(); !reflect.DeepEqual(got, want) {
+	if got, want := s.Violations(), balance.Violations(balanceView{s}); !reflect.DeepEqual(got, want) {
 		return fmt.Errorf("the memoized violations are %v, but a scan found %v", got, want)
 	}
 	return nil

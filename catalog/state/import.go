@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -83,7 +84,7 @@ func (im *importer) importDatabases() *catalog.Error {
 			return err
 		}
 
-		props, err := sortedProperties("properties", d.Properties)
+		props, err := tablerules.SortedProperties("properties", d.Properties)
 		if err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -137,7 +138,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 	case r.Buckets < 1:
 		return reject(catalog.ErrStaleMetadata, "partition '%s' has no bucket count and is not marked as legacy", r.Name)
 	case uint32(r.Buckets) > limits.Buckets:
-		return tooManyBuckets(r.Buckets, limits)
+		return tablerules.TooManyBuckets(r.Buckets, limits)
 	}
 	return checkFirstCount(t, r)
 }
@@ -264,7 +265,7 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	if err != nil {
 		return nil, err
 	}
-	if err := resolveKeys(n); err != nil {
+	if err := tablerules.ResolveKeys(n); err != nil {
 		return nil, err
 	}
 
@@ -272,25 +273,25 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 		return nil, err
 	}
 
-	n.Properties, err = sortedProperties("properties", t.Properties)
+	n.Properties, err = tablerules.SortedProperties("properties", t.Properties)
 	if err != nil {
 		return nil, err
 	}
 
-	n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties)
+	n.CustomProperties, err = tablerules.SortedProperties("custom properties", t.CustomProperties)
 	if err != nil {
 		return nil, err
 	}
 
 	// Do not apply the other defaults, because they would restore properties that were reset in the
 	// source cluster. A table that states no replication factor at all has the default of Fluss.
-	if hasAutomaticReplication(n) && n.Replication == 0 {
-		n.Properties = setProperty(n.Properties, catalog.Property{Key: catalog.PropReplication, Value: "1"})
+	if tablerules.HasAutomaticReplication(n) && n.Replication == 0 {
+		n.Properties = tablerules.SetProperty(n.Properties, catalog.Property{Key: catalog.PropReplication, Value: "1"})
 	}
 	if err := checkLayout(t, limits); err != nil {
 		return nil, err
 	}
-	if err := validateTable(n, limits); err != nil {
+	if err := tablerules.Validate(n, limits); err != nil {
 		return nil, err
 	}
 	return n, nil
@@ -317,7 +318,7 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 			add[j] = catalog.NewColumn{Name: c.Name, Type: c.Type, Comment: c.Comment}
 		}
 
-		columns, err := newColumns(nil, 0, add)
+		columns, err := tablerules.NewColumns(nil, 0, add)
 		if err != nil {
 			return nil, err
 		}
@@ -333,7 +334,7 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 // checkVersions checks that each schema version starts with the columns of the previous version, so
 // that every version contains the key columns. It makes key columns NOT NULL in all versions.
 func checkVersions(t *catalog.Table) *catalog.Error {
-	primary := setOf(t.PrimaryKey)
+	primary := tablerules.SetOf(t.PrimaryKey)
 	for i := 1; i < len(t.Schemas); i++ {
 		was := t.Schemas[i-1].Columns
 		is := t.Schemas[i].Columns
@@ -371,7 +372,7 @@ func tableDifference(have, row *catalog.Table) string {
 		{"primary key", slices.Equal(have.PrimaryKey, row.PrimaryKey)},
 		{"partition keys", slices.Equal(have.PartitionKeys, row.PartitionKeys)},
 		{"bucket keys", slices.Equal(have.BucketKeys, row.BucketKeys)},
-		{"properties", slices.EqualFunc(have.Properties, row.Properties, sameProperty)},
+		{"properties", slices.EqualFunc(have.Properties, row.Properties, tablerules.SameProperty)},
 		{"custom properties", slices.Equal(have.CustomProperties, row.CustomProperties)},
 		{"comment", have.Comment == row.Comment},
 		{"creation time", have.CreateTime == row.CreateTime},
@@ -396,7 +397,7 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 			"imported table %s is not partitioned and is at layout epoch %d, want 0", t.Path, t.Epoch)
 	}
 	if t.LegacyCount.Set && t.LegacyCount.V > 0 && uint32(t.LegacyCount.V) > limits.Buckets {
-		return tooManyBuckets(t.LegacyCount.V, limits)
+		return tablerules.TooManyBuckets(t.LegacyCount.V, limits)
 	}
 	if len(t.History) == 0 {
 		return reject(catalog.ErrInvalidTable, "imported table %s has no layout history", t.Path)

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -105,7 +106,7 @@ func TestLimits_Strings(t *testing.T) {
 		"property key": {maxNameBytes, func(s string) command {
 			return catalog.CreateDatabase{Name: "n", Properties: []catalog.Property{{Key: s}}}
 		}},
-		"property value": {maxPropertyBytes, func(s string) command {
+		"property value": {tablerules.MaxPropertyBytes, func(s string) command {
 			return catalog.AlterDatabase{Name: "d", Set: []catalog.Property{{Key: "k", Value: s}}}
 		}},
 		"table comment": {maxComment, func(s string) command {
@@ -256,34 +257,34 @@ func TestLimits_Ranges(t *testing.T) {
 			return catalog.Txn{Ops: []catalog.Op{{Key: "k", Value: make([]byte, n)}}}
 		}},
 
-		"properties": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
+		"properties": {0, tablerules.MaxProperties, unchecked, tooLarge, func(n int64) command {
 			return catalog.CreateDatabase{Name: "n", Properties: numbered(int(n), propertyNamed)}
 		}},
-		"added properties": {0, maxProperties - 1, unchecked, tooLarge, func(n int64) command {
+		"added properties": {0, tablerules.MaxProperties - 1, unchecked, tooLarge, func(n int64) command {
 			return catalog.AlterDatabase{Name: "d", Set: numbered(int(n), propertyNamed)}
 		}},
-		"reset properties": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
+		"reset properties": {0, tablerules.MaxProperties, unchecked, tooLarge, func(n int64) command {
 			return catalog.AlterTable{Table: "d.t", Reset: numbered(int(n), same)}
 		}},
-		"reset properties of both kinds": {0, maxProperties, unchecked, tooLarge, func(n int64) command {
-			own := slices.Repeat([]string{propLogTTL}, int(n))
-			return catalog.AlterTable{Table: "d.t", Reset: append(own, numbered(maxProperties, same)...)}
+		"reset properties of both kinds": {0, tablerules.MaxProperties, unchecked, tooLarge, func(n int64) command {
+			own := slices.Repeat([]string{tablerules.PropLogTTL}, int(n))
+			return catalog.AlterTable{Table: "d.t", Reset: append(own, numbered(tablerules.MaxProperties, same)...)}
 		}},
-		"columns": {1, maxColumns, catalog.ErrInvalidTable, tooLarge, func(n int64) command {
+		"columns": {1, tablerules.MaxColumns, catalog.ErrInvalidTable, tooLarge, func(n int64) command {
 			return catalog.CreateTable{Table: "d.new", Columns: numbered(int(n), columnNamed)}
 		}},
-		"added columns": {0, maxColumns - 2, unchecked, tooLarge, func(n int64) command {
+		"added columns": {0, tablerules.MaxColumns - 2, unchecked, tooLarge, func(n int64) command {
 			return catalog.AlterTable{Table: "d.t", AddColumns: numbered(int(n), columnNamed)}
 		}},
-		"retained snapshots": {1, maxSnapshots, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig, func(n int64) command {
-			return property(propSnapshots, n)
+		"retained snapshots": {1, tablerules.MaxSnapshots, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig, func(n int64) command {
+			return property(tablerules.PropSnapshots, n)
 		}},
 		"milliseconds of a duration": {
 			0, math.MaxInt64 / 1_000_000, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig,
-			func(n int64) command { return property(propLogTTL, n) },
+			func(n int64) command { return property(tablerules.PropLogTTL, n) },
 		},
-		"local log TTL": {0, defaultLogTTL.Milliseconds(), unchecked, catalog.ErrInvalidConfig, func(n int64) command {
-			return property(propLogLocalTTL, n)
+		"local log TTL": {0, tablerules.DefaultLogTTL.Milliseconds(), unchecked, catalog.ErrInvalidConfig, func(n int64) command {
+			return property(tablerules.PropLogLocalTTL, n)
 		}},
 		"dropped partitions": {1, maxSpecs, invalid, invalid, func(n int64) command {
 			return catalog.DropPartitions{Table: "d.t", IDs: slices.Repeat([]catalog.PartitionID{99}, int(n)), IfExists: true}
@@ -331,7 +332,7 @@ func TestLimits_Ranges(t *testing.T) {
 			end := catalog.SealedEnd{Seal: 1, End: catalog.LogPosition{Offset: catalog.LogOffset(n)}}
 			return catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{end}}
 		}},
-		"reported replicas": {1, 2 * maxReplication, invalid, invalid, func(n int64) command {
+		"reported replicas": {1, 2 * tablerules.MaxReplication, invalid, invalid, func(n int64) command {
 			l := catalog.LogReport{AssignmentEpoch: 1}
 			for id := range catalog.ServerID(n) {
 				l.Replicas = append(l.Replicas, id)

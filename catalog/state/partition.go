@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
@@ -136,7 +137,7 @@ func checkPartitionLimits(t *catalog.Table, n int, limits catalog.Limits) *catal
 			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
 	if uint32(t.Buckets) > limits.Buckets {
-		return tooManyBuckets(t.Buckets, limits)
+		return tablerules.TooManyBuckets(t.Buckets, limits)
 	}
 	return nil
 }

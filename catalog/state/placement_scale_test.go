@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 )
 
 // million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
@@ -155,7 +156,7 @@ func TestPlacement_Even(t *testing.T) {
 func BenchmarkViolations(b *testing.B) {
 	s := million(b)
 	for b.Loop() {
-		if got := s.findViolations(); len(got) > 0 {
+		if got := balance.Violations(balanceView{s}); len(got) > 0 {
 			b.Fatalf("violations = %v, want none", got)
 		}
 	}

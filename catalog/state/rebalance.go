@@ -5,8 +5,10 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -174,9 +176,9 @@ func (tx *Txn) checkMove(m catalog.Move, lax bool) ([]catalog.ServerID, *catalog
 			"%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
 	}
 
-	if n := len(m.To); n < 1 || n > maxReplication {
-		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, maxReplication, uint64(n),
-			"%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
+	if n := len(m.To); n < 1 || n > tablerules.MaxReplication {
+		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, tablerules.MaxReplication, uint64(n),
+			"%s would have %d replicas, want 1..%d", m.Bucket, n, tablerules.MaxReplication)
 	}
 	return replicas, nil
 }
@@ -195,7 +197,7 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 				continue // an existing replica may stay even if its server is not registered
 			case !ok:
 				return reject(catalog.ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
-			case !isAssignable(v):
+			case !balance.IsAssignable(v):
 				return reject(catalog.ErrIneligibleReplica,
 					"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
 			}
@@ -208,7 +210,7 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 func idList(ids []catalog.ServerID) string {
 	s := "["
 	for i, id := range ids {
-		if i == maxReplication {
+		if i == tablerules.MaxReplication {
 			return s + " ...]"
 		}
 		if i > 0 {

@@ -1,27 +1,34 @@
 package state
 
 import (
-	"slices"
+	"iter"
+	"sync"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// PlanRebalance computes moves that achieve the placement goals, in their order; see [Goal]. It leaves
-// a goal that holds alone, but evens out a violated one exactly, so that the next small change does not
-// violate it again. Where it can, it also makes each partition even in itself.
+// Goal is a property that the placement of replicas should have; see [balance.Goal].
+type Goal = balance.Goal
+
+// Placement goals, in order.
+const (
+	GoalReplicaCount = balance.GoalReplicaCount
+	GoalRacks        = balance.GoalRacks
+	GoalEvenTable    = balance.GoalEvenTable
+	GoalEvenTotal    = balance.GoalEvenTotal
+)
+
+// Violation describes a placement goal that does not hold.
+type Violation = balance.Violation
+
+// PlanRebalance computes moves that achieve the placement goals; see [balance.Plan]. The limit argument is the maximum
+// number of moves. If it is 0 or exceeds MaxMoves, MaxMoves is used. If a bucket has no remaining copy of its data,
+// MoveProblem reports why its move fails.
 //
-// The plan then balances preferred leaders, which copies no data: no tagged server is one, and each
-// eligible server is within 5% of an even share.
-//
-// The limit argument is the maximum number of moves. If it is 0 or exceeds MaxMoves, MaxMoves is used.
-// Replicas stay on servers that are down but not tagged, unless their bucket has too many. Buckets that
-// are not movable are only moved off retired servers. Those that have no remaining copy of their data are
-// planned last, and MoveProblem reports why their moves fail.
-//
-// The plan depends only on the state. Memory is linear in the number of buckets. The error is an *Error
-// with code ErrRebalanceFailure if a rebalance is running, or ErrInvalidReplicationFactor if no server
-// can take the replicas that must move.
+// The plan depends only on the state. The error is an *Error with code ErrRebalanceFailure if a rebalance is running,
+// or ErrInvalidReplicationFactor if no server can take the replicas that must move.
 func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	if r := s.runningRebalance(); r != nil {
 		return nil, reject(catalog.ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
@@ -30,363 +37,91 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 		limit = catalog.MaxMoves
 	}
 
-	p := newPlanner(s, limit)
-	p.visit(p.tables, p.fixReplicaCount)
-	p.demoteTagged()
-	p.balanceReplicas()
-	p.evenLeaders()
-	p.visit(p.tables, p.drainLost)
-	if p.stuck != nil && p.changed == 0 {
-		return nil, p.stuck
+	// These are the limits of checkPlanSize.
+	return balance.Plan(balanceView{s}, balance.PlanLimit{Moves: limit, Work: maxMovesWork, MoveWork: moveWork})
+}
+
+// Violations returns the placement goals that do not hold, in order. [Goal] defines them. The result
+// is empty exactly if PlanRebalance would neither add nor remove a replica of a movable bucket. While a
+// bucket is being moved, it has extra replicas and therefore violates GoalReplicaCount.
+//
+// The first call scans all buckets. Later states share its result until a table, a placement, a limit or
+// the status of a server changes. The caller must not modify the result.
+func (s *State) Violations() []Violation {
+	memo := s.violations
+	if memo == nil { // the state is not published
+		return balance.Violations(balanceView{s})
 	}
-	return p.plan(), nil
+	memo.once.Do(func() { memo.list = balance.Violations(balanceView{s}) })
+	return memo.list
 }
 
-// planBucket tracks one bucket during planning.
-type planBucket struct {
-	ref       catalog.BucketRef
-	hosts     []*host // with the moves so far
-	edited    bool
-	movable   bool
-	lost      bool // true if no server can supply the bucket's data
-	displaced bool
+// violationMemo is shared by consecutive published states that have the same violations.
+type violationMemo struct {
+	once sync.Once
+	list []Violation
 }
 
-// planObject is a table without partitions, or a partition.
-type planObject struct {
-	want    replicaRange
-	buckets []planBucket
+// forgetViolations must be called whenever an input of the goals changes.
+func (tx *Txn) forgetViolations() { tx.state.violations = nil }
+
+// sameForGoals reports whether a change to a server's record, such as a renewal, is invisible to the goals.
+func sameForGoals(old, v *catalog.Server) bool {
+	return old != nil && old.Live == v.Live && old.ShuttingDown == v.ShuttingDown && old.Tag == v.Tag &&
+		old.Rack == v.Rack && old.Storage == v.Storage
 }
 
-type planTable struct {
-	table   *catalog.Table
-	objects []planObject
-}
-
-type planner struct {
-	*topology
-	state   *State
-	tables  []planTable
-	buckets []*planBucket // of all tables
-	before  []catalog.ServerLoad
-	changed int // buckets
-	steps   int // changes to replica lists
-	limit   int
-	work    int64          // of examining the changed buckets
-	full    bool           // the plan has reached its limit
-	stuck   *catalog.Error // the first replica that must move, but has no target
-}
-
-func newPlanner(s *State, limit int) *planner {
-	p := &planner{topology: s.topology(), state: s, limit: limit}
-	for _, t := range s.placedTables() {
-		table := planTable{table: t}
-		for ref, placement := range s.placements(t) {
-			table.objects = append(table.objects, planObject{
-				want: s.replicaRange(t, placement), buckets: p.addBuckets(ref, placement),
-			})
+// placedTables returns the tables to which the goals apply, in ID order.
+func (s *State) placedTables() []*catalog.Table {
+	var out []*catalog.Table
+	for t := range s.TablesByID() {
+		if !t.Dropped && !t.Importing() {
+			out = append(out, t)
 		}
-		p.tables = append(p.tables, table)
-	}
-
-	for v := range s.Servers() {
-		h := p.host(v.ID)
-		p.before = append(p.before, catalog.ServerLoad{
-			ID: v.ID, Replicas: h.replicas[clusterScope], Leaders: h.leaders[clusterScope],
-		})
-	}
-	p.clearScope(objectScope)
-	return p
-}
-
-func (p *planner) addBuckets(ref catalog.BucketRef, placement *catalog.Placement) []planBucket {
-	buckets := make([]planBucket, placement.Len())
-	var space [stackServers]catalog.ServerID
-	for i := range buckets {
-		b := placement.Unpack(i, space[:0])
-		hosts := p.appendHosts(make([]*host, 0, len(b.Replicas)), b.Replicas)
-		countBucket(hosts, 1)
-
-		ref.Bucket = catalog.BucketID(i)
-		buckets[i] = planBucket{
-			ref: ref, hosts: hosts, movable: isMovable(&b.BucketState), displaced: election.IsDisplaced(&b),
-			lost: p.state.sourceObstacle(&b.BucketState, p.state.cluster.Lease).final,
-		}
-		p.buckets = append(p.buckets, &buckets[i])
-	}
-	return buckets
-}
-
-// visit calls f for each bucket of the tables, with the loads of the bucket's table and object in place.
-// It stops when the plan is full, and reports whether f changed anything.
-func (p *planner) visit(tables []planTable, f func(*planBucket, replicaRange)) bool {
-	steps := p.steps
-	for _, t := range tables {
-		p.clearScope(tableScope)
-		for _, o := range t.objects {
-			o.addLoad(tableScope)
-		}
-		p.updateLeast()
-
-		for _, o := range t.objects {
-			if p.full {
-				return p.steps > steps
-			}
-
-			o.addLoad(objectScope)
-			for i := range o.buckets {
-				f(&o.buckets[i], o.want)
-			}
-			p.clearObjectLoad(o)
-		}
-	}
-	return p.steps > steps
-}
-
-func (o planObject) addLoad(s scope) {
-	for i := range o.buckets {
-		for _, h := range o.buckets[i].hosts {
-			h.replicas[s]++
-		}
-	}
-}
-
-// clearObjectLoad is like clearScope, but its cost does not depend on the number of servers.
-func (p *planner) clearObjectLoad(o planObject) {
-	p.least[objectScope] = 0
-	for i := range o.buckets {
-		for _, h := range o.buckets[i].hosts {
-			h.replicas[objectScope] = 0
-			if h.eligible {
-				h.rack.least[objectScope] = 0
-			}
-		}
-	}
-}
-
-// tryEdit must precede a change to a bucket's replica list, which may grow to the given length. It
-// returns false if the plan has reached its move limit.
-func (p *planner) tryEdit(b *planBucket, length int) bool {
-	if !b.edited {
-		work := moveWork(len(b.hosts) + max(len(b.hosts), length))
-		if p.changed == p.limit || p.work+work > maxMovesWork { // see checkPlanSize
-			p.full = true
-			return false
-		}
-		p.changed++
-		p.work += work
-		b.edited = true
-	}
-	p.steps++
-	return true
-}
-
-func (p *planner) tryMove(b *planBucket, m replicaMove) {
-	if p.tryEdit(b, len(b.hosts)) {
-		p.move(b.hosts, m)
-	}
-}
-
-func (p *planner) setHosts(b *planBucket, hosts []*host) {
-	countBucket(b.hosts, -1)
-	b.hosts = hosts
-	countBucket(b.hosts, 1)
-}
-
-// fixReplicaCount achieves GoalReplicaCount for one bucket.
-func (p *planner) fixReplicaCount(b *planBucket, want replicaRange) {
-	if b.lost {
-		return
-	}
-	if !b.movable {
-		p.drain(b)
-		return
-	}
-	if p.violatesReplicaCount(b.hosts, want) && !p.tryEdit(b, want.low) {
-		return
-	}
-
-	for len(b.hosts) > want.high {
-		slot := p.chooseSurplus(b)
-		p.setHosts(b, slices.Concat(b.hosts[:slot], b.hosts[slot+1:]))
-	}
-	p.drain(b)
-	for len(b.hosts) < want.low && p.hasTarget(b.hosts) {
-		p.setHosts(b, append(b.hosts, p.chooseTarget(b.hosts, nil)))
-	}
-}
-
-// chooseSurplus returns the index of the replica that a bucket needs least.
-func (p *planner) chooseSurplus(b *planBucket) int {
-	state, _, _ := p.state.Bucket(b.ref)
-	rank := func(h *host) []int {
-		retired := 0
-		if h.isRetired() {
-			retired = 1
-		}
-		return append([]int{staleness(&state, h.id), retired, countInRack(b.hosts, h.rack)}, h.replicas[:]...)
-	}
-
-	best := 0
-	for slot, h := range b.hosts {
-		if slices.Compare(rank(h), rank(b.hosts[best])) >= 0 {
-			best = slot
-		}
-	}
-	return best
-}
-
-// staleness ranks a replica by its data. Because the stalest replicas are removed first, the last replica
-// that is in sync always remains, and the move does not wait for a server to catch up.
-func staleness(b *catalog.BucketState, id catalog.ServerID) int {
-	switch {
-	case slices.Contains(b.ISR, id):
-		return 0
-	case election.IsComplete(b, id):
-		return 1
-	}
-	return 2
-}
-
-// drain moves a bucket's replicas off retired servers.
-func (p *planner) drain(b *planBucket) {
-	for slot, h := range b.hosts {
-		if !h.isRetired() {
-			continue
-		}
-		if to := p.chooseTarget(b.hosts, h); to != nil {
-			p.tryMove(b, replicaMove{slot: slot, to: to})
-		} else if p.stuck == nil {
-			p.stuck = p.noTarget(b, h)
-		}
-	}
-}
-
-func (p *planner) drainLost(b *planBucket, _ replicaRange) {
-	if b.lost {
-		p.drain(b)
-	}
-}
-
-func (p *planner) noTarget(b *planBucket, from *host) *catalog.Error {
-	err := rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(p.eligible)), uint64(len(b.hosts)),
-		"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
-			"but there are %d; register another server, or reassign the bucket to fewer replicas",
-		b.ref, from.id, len(b.hosts), len(p.eligible))
-	if b.lost {
-		err.Message += "; no copy of it is left, so unregister its servers and abandon the data"
-		err.Reason = catalog.ReasonAbandonRequired
-	}
-	return err
-}
-
-// balanceReplicas achieves the goals after GoalReplicaCount. It repeats them, because a move can make
-// a move for an earlier goal possible.
-func (p *planner) balanceReplicas() {
-	evenTotal := p.state.tolerantly(clusterScope, p.state.placedTables()...)
-	for !p.full {
-		steps := p.steps
-		p.visit(p.tables, p.spreadOverRacks)
-		for i, t := range p.tables {
-			p.even(p.tables[i:i+1], p.state.tolerantly(tableScope, t.table))
-		}
-		p.even(p.tables, evenTotal)
-		if p.steps == steps {
-			return
-		}
-	}
-}
-
-func (p *planner) spreadOverRacks(b *planBucket, _ replicaRange) {
-	for b.movable && !p.full {
-		m, ok := p.findRackMove(b.hosts)
-		if !ok {
-			return
-		}
-		p.tryMove(b, m)
-	}
-}
-
-// even evens out the tables in the scope of a goal, if they violate the goal.
-func (p *planner) even(tables []planTable, goal evenness) {
-	violated := false
-	p.visit(tables, func(b *planBucket, _ replicaRange) {
-		if b.movable && !violated {
-			_, violated = p.findEvenMove(b.hosts, &goal)
-		}
-	})
-	if !violated {
-		return
-	}
-
-	total := 0
-	for _, h := range p.eligible {
-		total += h.replicas[goal.scope]
-	}
-
-	// A server below the average would have to be refilled, so it is a source only if the racks leave no choice.
-	for _, floor := range []int{total / len(p.eligible), 0} {
-		// Even partitions keep the table even when they are dropped.
-		for _, objectGap := range []int{2, 1, anyGap} {
-			e := exactly(goal.scope, objectGap)
-			e.floor = floor
-			p.exhaust(tables, &e)
-		}
-	}
-}
-
-// exhaust makes the moves that an evenness admits, until none is left.
-func (p *planner) exhaust(tables []planTable, e *evenness) {
-	moveOnce := func(b *planBucket, _ replicaRange) {
-		if !b.movable {
-			return
-		}
-		if m, ok := p.findEvenMove(b.hosts, e); ok {
-			p.tryMove(b, m)
-		}
-	}
-	for p.visit(tables, moveOnce) {
-	}
-}
-
-func (p *planner) plan() *catalog.RebalancePlan {
-	out := &catalog.RebalancePlan{More: p.full || p.stuck != nil, Load: p.before}
-	for _, b := range p.buckets {
-		if m, ok := p.moveOf(b); ok {
-			out.Moves = append(out.Moves, m)
-			out.Copies += len(addedReplicas(&m))
-			continue
-		}
-		if !b.displaced || !b.hosts[0].eligible {
-			continue
-		}
-
-		if len(out.Elections) < catalog.MaxMoves {
-			out.Elections = append(out.Elections, b.ref)
-		} else {
-			out.More = true
-		}
-	}
-
-	slices.SortFunc(out.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
-	for i := range out.Load {
-		h := p.host(out.Load[i].ID)
-		out.Load[i].ReplicasAfter = h.replicas[clusterScope]
-		out.Load[i].LeadersAfter = h.leaders[clusterScope]
 	}
 	return out
 }
 
-// moveOf returns the move of a bucket, if the plan changes its replica list.
-func (p *planner) moveOf(b *planBucket) (catalog.Move, bool) {
-	if !b.edited {
-		return catalog.Move{}, false
+// placements returns an iterator over the placements of a table and its partitions, each with its first
+// bucket. It skips objects that have none.
+func (s *State) placements(t *catalog.Table) iter.Seq2[catalog.BucketRef, *catalog.Placement] {
+	return func(yield func(catalog.BucketRef, *catalog.Placement) bool) {
+		if t.Placement != nil && !yield(catalog.BucketRef{Table: t.ID}, t.Placement) {
+			return
+		}
+		for p := range s.Partitions(t.ID, "") {
+			ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID)}
+			if p.Placement != nil && !yield(ref, p.Placement) {
+				return
+			}
+		}
 	}
+}
 
-	m := catalog.Move{Bucket: b.ref}
-	_, m.From, _ = p.state.Bucket(b.ref)
-	for _, h := range b.hosts {
-		m.To = append(m.To, h.id)
+// balanceView is a state as package balance reads it.
+type balanceView struct{ *State }
+
+func (s balanceView) PlacedTables() []*catalog.Table { return s.placedTables() }
+
+func (s balanceView) Placements(t *catalog.Table) iter.Seq2[catalog.BucketRef, *catalog.Placement] {
+	return s.placements(t)
+}
+
+func (s balanceView) PartitionReplicas(table catalog.TableID) iter.Seq2[catalog.ServerID, int] {
+	return func(yield func(catalog.ServerID, int) bool) {
+		set, ok := tree.Get(&s.parts, table)
+		if !ok {
+			return
+		}
+		for id, n := range tree.All(&set.loads) {
+			if !yield(id, int(n.replicas)) {
+				return
+			}
+		}
 	}
-	return m, !slices.Equal(m.From, m.To)
+}
+
+func (s balanceView) IsLost(ref catalog.BucketRef) bool {
+	b, _, _ := s.Bucket(ref)
+	return s.sourceObstacle(&b, s.cluster.Lease).final
 }

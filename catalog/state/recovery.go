@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // This file collects the log reports with which package election recovers a bucket that has no complete replica.
@@ -71,7 +72,7 @@ func validateReports(reports []catalog.LogReport) *catalog.Error {
 		if l.AssignmentEpoch > 0 && !isValidReplicaList(l.Replicas) {
 			return reject(catalog.ErrInvalidArgument,
 				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
-				2*maxReplication)
+				2*tablerules.MaxReplication)
 		}
 	}
 	return nil
@@ -89,7 +90,7 @@ func checkReportCount(what string, n int) *catalog.Error {
 // isValidReplicaList reports whether a bucket can have the given replicas. During a move, it has both its
 // old and its new ones.
 func isValidReplicaList(ids []catalog.ServerID) bool {
-	if len(ids) < 1 || len(ids) > 2*maxReplication {
+	if len(ids) < 1 || len(ids) > 2*tablerules.MaxReplication {
 		return false
 	}
 	return !hasDuplicates(ids) && slices.Min(ids) >= 0

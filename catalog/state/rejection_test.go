@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // Most commands have several reasons for one code. The message shows which check has rejected a command.
@@ -110,21 +111,21 @@ func TestRejections_NameTheirReason(t *testing.T) {
 		catalog.ErrInvalidConfig: {
 			{"a key is empty", catalog.CreateDatabase{Name: "n", Properties: properties("", "v")}},
 			{"duplicate key", imported(func(t *catalog.Table) { t.Properties = append(t.Properties, t.Properties...) })},
-			{"want a duration", withProperties(propLogTTL, "1 week")},
+			{"want a duration", withProperties(tablerules.PropLogTTL, "1 week")},
 			{"want true or false", withProperties(catalog.PropStandby, "yes")},
 			{"must not start with", tableWith(func(c *catalog.CreateTable) { c.CustomProperties = properties("table.x", "") })},
-			{"version column 'x' does not exist", withProperties(propMergeEngine, "versioned", propVersionColumn, "x")},
+			{"version column 'x' does not exist", withProperties(tablerules.PropMergeEngine, "versioned", tablerules.PropVersionColumn, "x")},
 			{"bucket key with one column", threeKeys(nil, catalog.PropLakeFormat, "iceberg")},
 			{"bucket key with one column", catalog.CreateTable{
 				Table: "d.new", Columns: []catalog.NewColumn{columnNamed("a"), columnNamed("b")},
 				PrimaryKey: []string{"a", "b"}, BucketKeys: []string{"a"},
 				Properties: properties(catalog.PropLakeFormat, "iceberg", catalog.PropKVFormatVersion, "1"),
 			}},
-			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(propLogTTL, "1d", propLogTTL, "2d")}},
+			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropLogTTL, "1d", tablerules.PropLogTTL, "2d")}},
 		},
 		catalog.ErrInvalidAlterTable: {
-			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(propBucketNum, "2")}},
-			{"rescale the table", catalog.AlterTable{Table: "d.t", Reset: []string{propBucketNum}}},
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropBucketNum, "2")}},
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Reset: []string{tablerules.PropBucketNum}}},
 			{"number of past partitions", catalog.AlterTable{Table: "d.t", Set: properties(catalog.PropAutoEnabled, "true")}},
 			{"must be at least 1", catalog.RescaleTable{Table: "d.lake", Step: catalog.RescaleFail}},
 			{"has no lake table", catalog.RescaleTable{Table: "d.t", Buckets: 2, Step: catalog.RescaleConfirm}},
@@ -215,9 +216,9 @@ func TestPreviewAlter_AgreesWithCommand(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	for _, set := range [][]catalog.Property{
-		{{Key: propLogTTL, Value: "1d"}},
-		{{Key: propLogTTL, Value: "soon"}},
-		{{Key: propLogFormat, Value: "compacted"}},
+		{{Key: tablerules.PropLogTTL, Value: "1d"}},
+		{{Key: tablerules.PropLogTTL, Value: "soon"}},
+		{{Key: tablerules.PropLogFormat, Value: "compacted"}},
 		{{Key: catalog.PropAutoEnabled, Value: "true"}},
 		{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoRetention, Value: "1"}},
 	} {

@@ -6,19 +6,21 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Limits of bucket snapshots.
 const (
 	maxLocationBytes = 512
-	// maxSnapshots and defaultSnapshots are the maximum and default values of propSnapshots.
-	maxSnapshots     = 16
+	// defaultSnapshots is the default value of tablerules.PropSnapshots.
 	defaultSnapshots = 2
 )
 
 // snapshotsKept returns the number of snapshots to retain for each bucket.
-func snapshotsKept(t *catalog.Table) int { return t.IntProperty(propSnapshots, defaultSnapshots) }
+func snapshotsKept(t *catalog.Table) int {
+	return t.IntProperty(tablerules.PropSnapshots, defaultSnapshots)
+}
 
 // RemoteStorage returns the remote storage row of a table or of one of its partitions. It takes time
 // proportional to the bucket count.
@@ -246,7 +248,7 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if err := checkMutable(t); err != nil {
+	if err := tablerules.CheckMutable(t); err != nil {
 		return catalog.Result{}, err
 	}
 

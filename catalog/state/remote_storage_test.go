@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // historyWithLeaders creates two servers and the table shop.orders. Partition p1 has 2 buckets, and
@@ -64,14 +65,14 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		t.Errorf("p2 has snapshots %v, want none; snapshots of p1 (-want +got):\n%s", h.snapshots(p2), d)
 	}
 
-	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: "3"}}})
+	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: tablerules.PropSnapshots, Value: "3"}}})
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 9}))
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 11}))
 	if got := h.snapshots(p1)[1]; len(got) != 3 || got[0].ID != 3 || got[2].ID != 11 {
 		t.Errorf("snapshots with a retention of 3 = %v, want three with IDs from 3 to 11", got)
 	}
 
-	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: "1"}}})
+	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: tablerules.PropSnapshots, Value: "1"}}})
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 12}))
 	if got := h.snapshots(p1)[1]; len(got) != 1 || got[0].ID != 12 {
 		t.Errorf("snapshots with a retention of 1 = %v, want only ID 12", got)
@@ -79,7 +80,7 @@ func TestSnapshots_NewestKept(t *testing.T) {
 
 	for _, v := range []string{"0", "17", "x"} {
 		h.mustReject(catalog.ErrInvalidConfig,
-			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: v}}}, propSnapshots,
+			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: tablerules.PropSnapshots, Value: v}}}, tablerules.PropSnapshots,
 			"1..16")
 	}
 }

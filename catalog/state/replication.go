@@ -1,9 +1,8 @@
 package state
 
 import (
-	"strconv"
-
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -14,18 +13,8 @@ import (
 // before all servers have registered, so that factor rises with the servers. It never falls by itself, because a
 // missing server may return.
 
-const (
-	// defaultReplication is the highest automatic replication factor.
-	defaultReplication = 3
-	// maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
-	// take time quadratic in this number.
-	maxReplication = 128
-)
-
-func hasAutomaticReplication(t *catalog.Table) bool {
-	_, explicit := catalog.PropertyValue(t.Properties, catalog.PropReplication)
-	return !explicit
-}
+// defaultReplication is the highest automatic replication factor.
+const defaultReplication = 3
 
 // automaticReplication returns the highest automatic factor for which the pool can place buckets, or else 1.
 func (p *serverPool) automaticReplication() int32 {
@@ -41,43 +30,6 @@ func (p *serverPool) automaticReplication() int32 {
 func (tx *Txn) automaticReplication() int32 {
 	tx.addWork(readRowWork * int64(tree.Len(&tx.state.servers)))
 	return tx.serverPool().automaticReplication()
-}
-
-// setReplication stores a nonzero replication factor as the property that Fluss reads.
-func setReplication(t *catalog.Table, factor int32) *catalog.Error {
-	if factor == 0 {
-		return nil
-	}
-	if v, ok := catalog.PropertyValue(t.Properties, catalog.PropReplication); ok {
-		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
-			return reject(catalog.ErrInvalidConfig,
-				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, catalog.PropReplication,
-				v)
-		}
-	}
-	t.Properties = setProperty(t.Properties, catalog.Property{Key: catalog.PropReplication, Value: itoa(int64(factor))})
-	return nil
-}
-
-// resolveReplication validates the replication factor, and copies an explicit one from its property to t.Replication.
-// The caller must have set t.Replication if the factor is automatic. The properties must be well-formed.
-func resolveReplication(t *catalog.Table) *catalog.Error {
-	factor := t.IntProperty(catalog.PropReplication, int(t.Replication))
-	if factor < 1 {
-		return reject(catalog.ErrInvalidConfig, "'%s' must be greater than 0, but is %d", catalog.PropReplication, factor)
-	}
-	if factor > maxReplication {
-		return rejectLimit(catalog.ErrInvalidConfig, maxReplication, uint64(factor), "'%s' %d exceeds the limit of %d",
-			catalog.PropReplication, factor, maxReplication)
-	}
-	if n := t.IntProperty(catalog.PropMinISR, 0); n > factor {
-		return rejectLimit(catalog.ErrInvalidConfig, uint64(factor), uint64(n),
-			"'%s' %d exceeds the replication factor %d; lower it, or raise '%s'", catalog.PropMinISR, n, factor,
-			catalog.PropReplication)
-	}
-
-	t.Replication = int32(factor)
-	return nil
 }
 
 // checkReplicationChange rejects new replication settings that could not take effect.
@@ -119,7 +71,7 @@ type provisionalTables [defaultReplication - 1]tree.Map[catalog.TableID, struct{
 
 func isProvisional(t *catalog.Table) bool {
 	canRise := t.Replication >= 1 && t.Replication < defaultReplication
-	return canRise && hasAutomaticReplication(t) && !t.Dropped && !t.Importing()
+	return canRise && tablerules.HasAutomaticReplication(t) && !t.Dropped && !t.Importing()
 }
 
 // replace updates the index when a table row is replaced. Either row may be nil.

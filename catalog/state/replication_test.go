@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // register starts new servers with the given storage.
@@ -245,13 +246,13 @@ func TestImport_KeepsReplicationFactor(t *testing.T) {
 	exported := *source.table("d.t")
 
 	got, err := newImportedTable(&exported, catalog.DefaultLimits())
-	if err != nil || got.Replication != 2 || !hasAutomaticReplication(got) {
+	if err != nil || got.Replication != 2 || !tablerules.HasAutomaticReplication(got) {
 		t.Errorf("an automatic factor of 2 was imported as %+v, %v", got, err)
 	}
 
 	exported.Replication = 0
 	got, err = newImportedTable(&exported, catalog.DefaultLimits())
-	if err != nil || got.Replication != 1 || hasAutomaticReplication(got) {
+	if err != nil || got.Replication != 1 || tablerules.HasAutomaticReplication(got) {
 		t.Errorf("a table without a factor was imported as %+v, %v; want an explicit factor of 1", got, err)
 	}
 }

@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -57,8 +58,8 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 		tx.setPending(t, c.Buckets) // no limit may prevent a cancellation
 		return nil
 	}
-	if err := t.CheckRescale(c.Buckets, tx.state.Limits(t.Database()).Buckets); err != nil {
-		return asError(err)
+	if err := tablerules.CheckRescale(t, c.Buckets, tx.state.Limits(t.Database()).Buckets); err != nil {
+		return err
 	}
 
 	lakeMustChange := c.Buckets != t.Buckets || !t.PendingRescale.IsZero()

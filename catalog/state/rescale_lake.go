@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -34,7 +35,7 @@ func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalo
 		tx.recordForeignWrite(t, c.Buckets)
 		return nil
 	}
-	if err := checkMutable(t); err != nil {
+	if err := tablerules.CheckMutable(t); err != nil {
 		return err
 	}
 	if !t.PropagatesRescale() || !canHaveLakeWrites(t) {
@@ -144,7 +145,8 @@ func importRescale(t, exported *catalog.Table) *catalog.Error {
 		return nil
 	}
 
-	isValidCount := pending.Buckets == t.Buckets || t.CheckRescale(pending.Buckets, catalog.MaxLimits().Buckets) == nil
+	canRescale := tablerules.CheckRescale(t, pending.Buckets, catalog.MaxLimits().Buckets) == nil
+	isValidCount := pending.Buckets == t.Buckets || canRescale
 	if !t.PropagatesRescale() || !isValidCount {
 		return reject(catalog.ErrInvalidTable,
 			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)

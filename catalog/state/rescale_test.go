@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // Each partition keeps the bucket count that it was created with.
@@ -176,7 +177,7 @@ func TestRescale_Aggregation(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	c := ordersTable("d.sums", 2)
-	c.Properties = []catalog.Property{{Key: propMergeEngine, Value: "aggregation"}}
+	c.Properties = []catalog.Property{{Key: tablerules.PropMergeEngine, Value: "aggregation"}}
 	h.must(c)
 	h.must(catalog.RescaleTable{Table: "d.sums", Buckets: 3})
 }

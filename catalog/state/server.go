@@ -14,9 +14,6 @@ func (s *State) sharedStorage() bool {
 	return ok && v.Storage == catalog.StorageShared
 }
 
-// isAssignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
-func isAssignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
-
 // Limits of a tablet server registration.
 const minServerTTL catalog.Millis = 1_000
 

@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -22,19 +23,11 @@ func (tx *Txn) findTable(path string, id catalog.Opt[catalog.TableID]) (*catalog
 	return t, nil
 }
 
-func checkMutable(t *catalog.Table) *catalog.Error {
-	if t.Importing() {
-		return reject(catalog.ErrTableImporting,
-			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
-	}
-	return nil
-}
-
 // checkMutablePartitioned rejects a table that is not partitioned or is being imported.
 func (tx *Txn) checkMutablePartitioned(t *catalog.Table) *catalog.Error {
 	if !t.Partitioned() {
 		return reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	tx.addWork(int64(stringsSize(t.PartitionKeys))) // an error message may list the keys
-	return checkMutable(t)
+	return tablerules.CheckMutable(t)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // importOrders returns a batch that imports shop.orders after applying edit to it.
@@ -78,7 +79,7 @@ func TestLakeKey_Rejected(t *testing.T) {
 		{"iceberg", "FLOAT", []string{"a"}, nil, "column 'a' of type FLOAT"},
 		{"hudi", "TIMESTAMP(3)", []string{"a"}, nil, "column 'a' of type TIMESTAMP(3)"},
 		{"hudi", "INT", []string{"dt", "a"}, nil, "reorder the bucket key [dt, a]"},
-		{"paimon", "BINARY(4)", []string{"a"}, []catalog.Property{{Key: propKVFormat, Value: "INDEXED"}}, "use STRING or BYTES"},
+		{"paimon", "BINARY(4)", []string{"a"}, []catalog.Property{{Key: tablerules.PropKVFormat, Value: "INDEXED"}}, "use STRING or BYTES"},
 	} {
 		props := append(
 			[]catalog.Property{{Key: catalog.PropLakeFormat, Value: tt.format}, {Key: catalog.PropKVFormatVersion, Value: "2"}},
@@ -107,12 +108,12 @@ func TestProperties_EquivalentValues(t *testing.T) {
 	}
 	h := newHistory(t)
 	h.must(
-		with(catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"}, catalog.Property{Key: propLogTTL, Value: "1d"},
+		with(catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"}, catalog.Property{Key: tablerules.PropLogTTL, Value: "1d"},
 			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"}),
 	)
 	same := []catalog.Property{
 		{Key: catalog.PropLakeFormat, Value: "PAIMON"},
-		{Key: propLogTTL, Value: "24 h"},
+		{Key: tablerules.PropLogTTL, Value: "24 h"},
 		{Key: catalog.PropAutoZone, Value: "UTC"},
 		{Key: catalog.PropReplication, Value: "01"},
 	}
@@ -159,4 +160,75 @@ func TestNames_OtherSpellings(t *testing.T) {
 	h.mustReject(catalog.ErrPartitionSpecInvalid, create("7", "TRUE"), "'on'", "must be written as true")
 	h.must(create("0", "true"))
 	h.must(create("-7", "false"))
+}
+
+// AlterTable rejects a value that is valid on its own, but conflicts with a property that the table has.
+func TestAlterTable_PropertyConflicts(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.must(historicalTable("d.t", 2, "true"))
+	for _, key := range []string{catalog.PropAutoEnabled, catalog.PropLakeEnabled} {
+		h.mustReject(catalog.ErrInvalidConfig,
+			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}}, catalog.PropHistorical, key)
+	}
+
+	h.mustReject(catalog.ErrInvalidConfig,
+		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: tablerules.PropLogLocalTTL, Value: "8d"}}}, "must be at most")
+}
+
+// TestCreateTable_Stricter covers each case that Stave rejects but Fluss accepts.
+func TestCreateTable_Stricter(t *testing.T) {
+	base := func() catalog.CreateTable {
+		return catalog.CreateTable{
+			Table:         "db.t",
+			Columns:       []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "INT"}, {Name: "c", Type: "STRING"}},
+			PrimaryKey:    []string{"a", "b", "c"},
+			PartitionKeys: []string{"c"},
+		}
+	}
+
+	for name, c := range map[string]struct {
+		edit func(*catalog.CreateTable)
+		code catalog.Code
+		text string
+	}{
+		"bucket_count_zero_partitioned": {
+			func(c *catalog.CreateTable) { c.Buckets = catalog.Some[int32](0) }, catalog.ErrInvalidTable, "bucket count 0 must be at least 1",
+		},
+		"bucket_count_negative": {
+			func(c *catalog.CreateTable) { c.Buckets = catalog.Some[int32](-3) }, catalog.ErrInvalidTable, "bucket count -3 must be at least 1",
+		},
+		"dup_partition_key": {
+			func(c *catalog.CreateTable) { c.PartitionKeys = []string{"c", "c"} }, catalog.ErrInvalidTable, "duplicate partition key 'c'",
+		},
+		"dup_bucket_key": {func(c *catalog.CreateTable) {
+			c.BucketKeys = []string{"a", "a"}
+		}, catalog.ErrInvalidTable, "duplicate bucket key 'a'"},
+		"precreate_negative": {func(c *catalog.CreateTable) {
+			c.Properties = []catalog.Property{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoPrecreate, Value: "-1"}}
+		}, catalog.ErrInvalidConfig, "-1 must not be negative"},
+		"property_twice": {func(c *catalog.CreateTable) {
+			c.CustomProperties = []catalog.Property{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}
+		}, catalog.ErrInvalidConfig, `duplicate key "k"`},
+		"bucket_num_property": {func(c *catalog.CreateTable) {
+			c.CustomProperties = []catalog.Property{{Key: "bucket.num", Value: "4"}}
+		}, catalog.ErrInvalidConfig, "rescale"},
+		"paimon_bucket_option": {func(c *catalog.CreateTable) {
+			c.CustomProperties = []catalog.Property{{Key: "paimon.bucket", Value: "4"}}
+		}, catalog.ErrInvalidConfig, "paimon.bucket"},
+		"type_with_junk_behind": {func(c *catalog.CreateTable) {
+			c.Columns[0].Type = "INT\x00x"
+		}, catalog.ErrInvalidTable, "end of the type"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHistory(t)
+			h.must(catalog.CreateDatabase{Name: "db"})
+			cmd := base()
+			c.edit(&cmd)
+			h.mustReject(c.code, cmd, c.text)
+			if n := h.last.Cluster().NextTable; n != 0 {
+				t.Errorf("a rejected creation consumed table ID %d", n-1)
+			}
+		})
+	}
 }

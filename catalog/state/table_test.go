@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 )
 
 // Creating an existing database is rejected, or has no effect with IfNotExists.
@@ -291,13 +292,13 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}},
 		"duplicate")
-	many := make([]catalog.Property, maxProperties+1)
+	many := make([]catalog.Property, tablerules.MaxProperties+1)
 	for i := range many {
 		many[i] = catalog.Property{Key: itoa(int64(i)), Value: ""}
 	}
 
 	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Set: many}, "257", "256")
-	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)},
+	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Reset: make([]string, tablerules.MaxProperties+1)},
 		"257", "256")
 }
 

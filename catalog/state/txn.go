@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
@@ -34,8 +35,8 @@ type Txn struct {
 	parent      *Znode // the parent that the command being applied wrote last; see countChild
 	hash        hasher
 	touched     []catalog.BucketEdit // scratch space for the buckets that a command changed in one row
-	assigned    assignment           // scratch space for new placements
-	repair      assignmentRepair     // scratch space for repairAssignment
+	assigner    balance.Assigner     // scratch space for new placements
+	repairer    balance.Repairer     // scratch space for repairAssignment
 	plan        []plannedPartition   // scratch space for createPartitions
 	// grownDatabases is the set of databases whose usage the current command has increased. It is nil
 	// outside of applyMeasured.

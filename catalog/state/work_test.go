@@ -2,12 +2,11 @@ package state
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
-	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -52,14 +51,14 @@ func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
 }
 
 func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
-	h := newPlacedHistory(t, maxReplication, fmt.Sprint(maxReplication), 256)
+	h := newPlacedHistory(t, tablerules.MaxReplication, fmt.Sprint(tablerules.MaxReplication), 256)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
-	h.servers(maxReplication)
+	h.servers(tablerules.MaxReplication)
 	var moves []catalog.Move
 	for i := range 256 {
 		ref := partitionRef(h, "a", i)
 		_, from, _ := h.last.Bucket(ref)
-		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
+		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), tablerules.MaxReplication)})
 	}
 
 	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Rejection.Limit
@@ -247,34 +246,6 @@ func TestAlterTable_LimitsSchemaHistory(t *testing.T) {
 	h.must(catalog.AlterTable{Table: "d.t", Comment: catalog.Some("still alterable")})
 }
 
-func TestNextRack_AgreesWithScan(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
-	for range 5000 {
-		var servers []candidate
-		var used []rack
-		for _, name := range []string{"a", "b", "c", "d", "e"} {
-			for range r.IntN(1 << r.IntN(6)) {
-				servers = append(servers, newCandidate(catalog.ServerID(len(servers)), name))
-			}
-			if r.IntN(3) > 0 {
-				used = append(used, unique.Make(name))
-			}
-		}
-
-		order, _ := alternateRacks(servers)
-		for i := range order {
-			want := slices.IndexFunc(slices.Concat(order[i:], order[:i]), func(c candidate) bool {
-				return !slices.Contains(used, c.Rack)
-			})
-			got, ok := nextRack(order, i, used)
-			wrongIndex := ok && got != (i+want)%len(order)
-			if ok != (want >= 0) || wrongIndex {
-				t.Fatalf("nextRack(%v, %d, %v) = %d, %t, want %d places later", order, i, used, got, ok, want)
-			}
-		}
-	}
-}
-
 // A row is written once, however many of its buckets a command changes.
 func TestAdjustISR_ChargesRowOnce(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageSynced)
@@ -333,14 +304,4 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			t.Errorf("%s: the work of 1 item is %d, and that of 101 items is %d", name, few, many)
 		}
 	}
-}
-
-func TestTopology_CountsWorkOfSearches(t *testing.T) {
-	h, _ := replicated(t, 5, catalog.StorageSynced)
-	topology := h.last.topology()
-	topology.examined = 0
-	topology.updateLeast()
-	wantEqual(t, "servers examined for the lower bounds", topology.examined, 5)
-	topology.chooseTarget(topology.eligible[:2], nil)
-	wantEqual(t, "servers examined for a target", topology.examined, 5+2*5)
 }

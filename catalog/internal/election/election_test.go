@@ -1,8 +1,6 @@
 package election
 
 import (
-	"encoding/json"
-	"os"
 	"slices"
 	"testing"
 
@@ -10,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/internal/testing/testvectors"
 )
 
 func ids(list ...catalog.ServerID) []catalog.ServerID { return list }
@@ -45,34 +44,19 @@ func (e electionState) bucket() catalog.BucketState {
 // TestElection_Vectors compares election results with the results that were recorded from Fluss's
 // election code.
 func TestElection_Vectors(t *testing.T) {
-	data, err := os.ReadFile("../../../testdata/vectors/leader_election.json")
-	if err != nil {
-		t.Fatal(err)
+	type row struct {
+		Strategy     string             `json:"strategy"`
+		Assignment   []catalog.ServerID `json:"assignment"`
+		NewReplicas  []catalog.ServerID `json:"new_replicas"`
+		Live         []catalog.ServerID `json:"live"`
+		ShuttingDown []catalog.ServerID `json:"shutting_down"`
+		Current      electionState      `json:"current"`
+		Result       *struct {
+			State electionState `json:"state"`
+		} `json:"result"`
 	}
 
-	var file struct {
-		Count int `json:"count"`
-		Rows  []struct {
-			Strategy     string             `json:"strategy"`
-			Assignment   []catalog.ServerID `json:"assignment"`
-			NewReplicas  []catalog.ServerID `json:"new_replicas"`
-			Live         []catalog.ServerID `json:"live"`
-			ShuttingDown []catalog.ServerID `json:"shutting_down"`
-			Current      electionState      `json:"current"`
-			Result       *struct {
-				State electionState `json:"state"`
-			} `json:"result"`
-		} `json:"rows"`
-	}
-
-	if err := json.Unmarshal(data, &file); err != nil {
-		t.Fatal(err)
-	}
-	if len(file.Rows) != file.Count || file.Count == 0 {
-		t.Fatalf("the vector file has %d rows, but declares %d", len(file.Rows), file.Count)
-	}
-
-	for i, r := range file.Rows {
+	for i, r := range testvectors.Rows[row](t, "leader_election") {
 		alive := func(id catalog.ServerID) bool { return slices.Contains(r.Live, id) }
 		leaving := func(id catalog.ServerID) bool { return slices.Contains(r.ShuttingDown, id) }
 		got := r.Current.bucket()

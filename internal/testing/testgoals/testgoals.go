@@ -1,4 +1,4 @@
-// Package testgoals is an oracle for the placement goals. It evaluates the documentation of state.Goal by trying
+// Package testgoals is an oracle for the placement goals. It evaluates the documentation of balance.Goal by trying
 // every move, and shares no code with the goals. It ignores unreplicated storage and the limit on replicas.
 package testgoals
 
@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The indexes of the goals, in the order of state.Goal.
+// The indexes of the goals, in the order of balance.Goal.
 const (
 	replicaCount = iota
 	racks
@@ -101,7 +101,7 @@ func (o *Oracle) IsAway(id catalog.ServerID) bool {
 	return !ok || !v.Live || v.ShuttingDown
 }
 
-// Violations returns one element for each state.Goal. It is zero if the goal holds.
+// Violations returns one element for each balance.Goal. It is zero if the goal holds.
 func (o *Oracle) Violations() (out [numGoals]Violation) {
 	for _, t := range o.tables {
 		for _, b := range t.buckets() {

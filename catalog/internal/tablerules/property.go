@@ -1,4 +1,4 @@
-package state
+package tablerules
 
 import (
 	"fmt"
@@ -14,19 +14,19 @@ import (
 
 // Table properties that Stave interprets.
 const (
-	propSnapshots       = "table.snapshot.num-retained"
-	propLakeFreshness   = "table.datalake.freshness"
-	propMergeEngine     = "table.merge-engine"
-	propVersionColumn   = "table.merge-engine.versioned.ver-column"
+	PropSnapshots       = "table.snapshot.num-retained"
+	PropLakeFreshness   = "table.datalake.freshness"
+	PropMergeEngine     = "table.merge-engine"
+	PropVersionColumn   = "table.merge-engine.versioned.ver-column"
 	propDeleteBehavior  = "table.delete.behavior"
-	propLogTTL          = "table.log.ttl"
-	propLogLocalTTL     = "table.log.local-ttl"
-	propLogFormat       = "table.log.format"
-	propKVFormat        = "table.kv.format"
+	PropLogTTL          = "table.log.ttl"
+	PropLogLocalTTL     = "table.log.local-ttl"
+	PropLogFormat       = "table.log.format"
+	PropKVFormat        = "table.kv.format"
 	propChangelogImage  = "table.changelog.image"
 	propStatistics      = "table.statistics.columns"
 	tablePropertyPrefix = "table."
-	propBucketNum       = "bucket.num"
+	PropBucketNum       = "bucket.num"
 )
 
 // propertyRule holds the parser for a table property and specifies whether the property may be
@@ -40,23 +40,23 @@ type propertyRule struct {
 
 var propertyRules = map[string]propertyRule{
 	catalog.PropReplication:                  {parse: parseInt32, alterable: true},
-	catalog.PropMinISR:                       {parse: parseRange(1, maxReplication), alterable: true},
+	catalog.PropMinISR:                       {parse: parseRange(1, MaxReplication), alterable: true},
 	catalog.PropLakeEnabled:                  {parse: parseBool, alterable: true},
 	catalog.PropLakeFormat:                   {parse: oneOf("paimon", "iceberg", "hudi", "lance")},
-	propLakeFreshness:                        {parse: parseDuration, alterable: true},
+	PropLakeFreshness:                        {parse: parseDuration, alterable: true},
 	"table.datalake.auto-compaction":         {parse: parseBool, alterable: true},
 	"table.datalake.auto-expire-snapshot":    {parse: parseBool},
 	catalog.PropHistorical:                   {parse: parseBool, alterable: true},
 	catalog.PropKVFormatVersion:              {parse: oneOf("1", "2")},
 	catalog.PropStandby:                      {parse: parseBool, alterable: true},
-	propSnapshots:                            {parse: parseRange(1, maxSnapshots), alterable: true},
-	propKVFormat:                             {parse: oneOf("compacted", "indexed")},
-	propLogFormat:                            {parse: oneOf("arrow", "indexed", "compacted")},
+	PropSnapshots:                            {parse: parseRange(1, MaxSnapshots), alterable: true},
+	PropKVFormat:                             {parse: oneOf("compacted", "indexed")},
+	PropLogFormat:                            {parse: oneOf("arrow", "indexed", "compacted")},
 	"table.log.arrow.compression.type":       {parse: oneOf("none", "lz4_frame", "zstd")},
 	"table.log.arrow.compression.zstd.level": {parse: parseRange(1, 22)},
 	"table.log.tiered.local-segments":        {parse: parseRange(1, math.MaxInt32), alterable: true},
-	propLogTTL:                               {parse: parseDuration, alterable: true},
-	propLogLocalTTL:                          {parse: parseDuration, alterable: true},
+	PropLogTTL:                               {parse: parseDuration, alterable: true},
+	PropLogLocalTTL:                          {parse: parseDuration, alterable: true},
 	catalog.PropAutoEnabled:                  {parse: parseBool, alterable: true},
 	catalog.PropAutoKey:                      {schedule: true},
 	catalog.PropAutoUnit:                     {parse: oneOf("year", "quarter", "month", "day", "hour"), schedule: true},
@@ -65,8 +65,8 @@ var propertyRules = map[string]propertyRule{
 	catalog.PropAutoRetention:                {parse: parseInt32, alterable: true},
 	catalog.PropAutoZone:                     {schedule: true},
 	catalog.PropAutoGrace:                    {parse: parseDuration, alterable: true},
-	propMergeEngine:                          {parse: oneOf("first_row", "versioned", "aggregation")},
-	propVersionColumn:                        {},
+	PropMergeEngine:                          {parse: oneOf("first_row", "versioned", "aggregation")},
+	PropVersionColumn:                        {},
 	propDeleteBehavior:                       {parse: oneOf("allow", "ignore", "disable")},
 	"table.auto-increment.cache-size":        {parse: parseRange(1, math.MaxInt32)},
 	propStatistics:                           {alterable: true},
@@ -74,15 +74,15 @@ var propertyRules = map[string]propertyRule{
 	"table.merge-engine.aggregate.remove-record-on-delete": {parse: parseBool},
 }
 
-// sameProperty reports whether two table properties have the same key and equivalent values, such as
+// SameProperty reports whether two table properties have the same key and equivalent values, such as
 // "true" and "TRUE", or "24h" and "1d".
-func sameProperty(a, b catalog.Property) bool {
+func SameProperty(a, b catalog.Property) bool {
 	parse := propertyRules[a.Key].parse
 	if a.Key != b.Key || parse == nil || parse(a.Value) != nil || parse(b.Value) != nil {
 		return a == b
 	}
-	x, errX := propertyDuration(a.Value) // an integer is also a valid duration
-	y, errY := propertyDuration(b.Value)
+	x, errX := PropertyDuration(a.Value) // an integer is also a valid duration
+	y, errY := PropertyDuration(b.Value)
 	sameDuration := errX == nil && errY == nil && x == y
 	return sameDuration || strings.EqualFold(a.Value, b.Value)
 }
@@ -122,7 +122,7 @@ func oneOf(values ...string) func(string) error {
 }
 
 func parseDuration(v string) error {
-	_, err := propertyDuration(v)
+	_, err := PropertyDuration(v)
 	return err
 }
 
@@ -132,9 +132,9 @@ var durationUnits = map[string]time.Duration{
 	"d": 24 * time.Hour, "day": 24 * time.Hour,
 }
 
-// propertyDuration parses a duration property: a number followed by ns, us, ms, s, min, h or d. The
+// PropertyDuration parses a duration property: a number followed by ns, us, ms, s, min, h or d. The
 // default unit is milliseconds.
-func propertyDuration(v string) (time.Duration, error) {
+func PropertyDuration(v string) (time.Duration, error) {
 	v = strings.ToLower(strings.TrimSpace(v))
 	i := 0
 	for i < len(v) && v[i] >= '0' && v[i] <= '9' {
@@ -179,12 +179,12 @@ func checkTableProperties(props []catalog.Property) *catalog.Error {
 
 // validateFormats checks a table's log format and, for a primary key table, its row format.
 func validateFormats(t *catalog.Table) *catalog.Error {
-	log := strings.ToLower(t.Property(propLogFormat))
-	kv := strings.ToLower(t.Property(propKVFormat))
+	log := strings.ToLower(t.Property(PropLogFormat))
+	kv := strings.ToLower(t.Property(PropKVFormat))
 	if len(t.PrimaryKey) > 0 && log == "indexed" && kv != "indexed" {
 		return reject(catalog.ErrInvalidConfig,
 			"'%s' is indexed, but must be arrow or compacted for a primary key table whose '%s' is compacted (the default)",
-			propLogFormat, propKVFormat)
+			PropLogFormat, PropKVFormat)
 	}
 	return nil
 }
@@ -193,14 +193,14 @@ var versionRoots = []datatype.Root{datatype.Int, datatype.BigInt, datatype.Times
 
 func validateMerge(t *catalog.Table) *catalog.Error {
 	if len(t.PrimaryKey) == 0 {
-		for _, k := range []string{propMergeEngine, propDeleteBehavior, catalog.PropStandby} {
+		for _, k := range []string{PropMergeEngine, propDeleteBehavior, catalog.PropStandby} {
 			if t.Property(k) != "" {
 				return reject(catalog.ErrInvalidConfig, "'%s' is only supported for primary key tables", k)
 			}
 		}
 	}
 
-	engine := strings.ToLower(t.Property(propMergeEngine))
+	engine := strings.ToLower(t.Property(PropMergeEngine))
 	allow := strings.EqualFold(t.Property(propDeleteBehavior), "allow")
 	switch {
 	case allow && (engine == "first_row" || engine == "versioned"):
@@ -214,9 +214,9 @@ func validateMerge(t *catalog.Table) *catalog.Error {
 		return nil
 	}
 
-	name := t.Property(propVersionColumn)
+	name := t.Property(PropVersionColumn)
 	if name == "" {
-		return reject(catalog.ErrInvalidConfig, "'%s' must be set for the versioned merge engine", propVersionColumn)
+		return reject(catalog.ErrInvalidConfig, "'%s' must be set for the versioned merge engine", PropVersionColumn)
 	}
 
 	columns := t.Schema().Columns
@@ -231,25 +231,25 @@ func validateMerge(t *catalog.Table) *catalog.Error {
 	return nil
 }
 
-// defaultLogTTL is how long a log is kept if its table sets no TTL.
-const defaultLogTTL = 7 * 24 * time.Hour
+// DefaultLogTTL is how long a log is kept if its table sets no TTL.
+const DefaultLogTTL = 7 * 24 * time.Hour
 
 // validateTTL rejects a local log TTL that is longer than the log TTL. Zero means unlimited.
 func validateTTL(t *catalog.Table) *catalog.Error {
-	local, err := propertyDuration(t.Property(propLogLocalTTL))
+	local, err := PropertyDuration(t.Property(PropLogLocalTTL))
 	if err != nil || local == 0 {
 		return nil //nolint:nilerr // the property is not set
 	}
 
-	ttl := defaultLogTTL
+	ttl := DefaultLogTTL
 	text := "7d, the default"
-	if v := t.Property(propLogTTL); v != "" {
-		ttl, _ = propertyDuration(v) // the value has already been validated
+	if v := t.Property(PropLogTTL); v != "" {
+		ttl, _ = PropertyDuration(v) // the value has already been validated
 		text = v
 	}
 	if ttl > 0 && local > ttl {
 		return reject(catalog.ErrInvalidConfig,
-			"'%s' %s must be at most '%s', which is %s", propLogLocalTTL, t.Property(propLogLocalTTL), propLogTTL, text)
+			"'%s' %s must be at most '%s', which is %s", PropLogLocalTTL, t.Property(PropLogLocalTTL), PropLogTTL, text)
 	}
 	return nil
 }
@@ -379,8 +379,8 @@ func validateLakeKey(t *catalog.Table) *catalog.Error {
 			catalog.PropLakeFormat, strings.Join(keys, ", "), strings.Join(t.PrimaryKey, ", "))
 	}
 
-	indexedLog := strings.EqualFold(t.Property(propLogFormat), "indexed")
-	indexedKV := len(t.PrimaryKey) > 0 && strings.EqualFold(t.Property(propKVFormat), "indexed")
+	indexedLog := strings.EqualFold(t.Property(PropLogFormat), "indexed")
+	indexedKV := len(t.PrimaryKey) > 0 && strings.EqualFold(t.Property(PropKVFormat), "indexed")
 	indexed := indexedLog || indexedKV
 	columns := columnsByName(t.Schema().Columns)
 	for _, k := range keys {

@@ -1,4 +1,4 @@
-package state
+package balance
 
 import (
 	"math"
@@ -7,8 +7,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Goal is a property that the placement of replicas should have. Assignment, [State.PlanRebalance] and
-// [State.Violations] share the goals. Goals are ordered: none is pursued at the expense of an earlier one.
+// Goal is a property that the placement of replicas should have. [Repairer], [Plan] and [Violations] share the
+// goals. Goals are ordered: none is pursued at the expense of an earlier one.
 //
 // A goal is violated only if a change to one bucket would improve it, so a cluster that lacks the servers
 // or racks for a goal does not violate it. The definitions use these terms:
@@ -56,16 +56,16 @@ func (g Goal) String() string {
 // replicaRange is the number of replicas that GoalReplicaCount accepts for a bucket that has a target.
 type replicaRange struct{ low, high int }
 
-// replicaRange returns the range for the buckets of a placement. Its lower end is the replication factor,
-// unless checkPlanSize would reject the moves that reach it.
-func (s *State) replicaRange(t *catalog.Table, p *catalog.Placement) replicaRange {
+// wantedReplicas returns the range for the buckets of a placement. Its lower end is the replication factor,
+// unless the cluster would reject the moves that reach it.
+func wantedReplicas(c Cluster, t *catalog.Table, p *catalog.Placement) replicaRange {
 	factor := int(t.Replication)
-	affordable := int(s.Limits(t.Database()).Replicas) / max(1, p.Len())
+	affordable := int(c.Limits(t.Database()).Replicas) / max(1, p.Len())
 	return replicaRange{low: min(factor, affordable), high: factor}
 }
 
 // violatesReplicaCount reports whether a movable bucket violates GoalReplicaCount.
-func (t *topology) violatesReplicaCount(bucket []*host, want replicaRange) bool {
+func (t *Topology) violatesReplicaCount(bucket []*host, want replicaRange) bool {
 	if len(bucket) > want.high {
 		return true
 	}
@@ -83,7 +83,7 @@ func rackGain(bucket []*host, from *host, to *rackGroup) int {
 }
 
 // findRackMove returns a move that improves GoalRacks.
-func (t *topology) findRackMove(bucket []*host) (replicaMove, bool) {
+func (t *Topology) findRackMove(bucket []*host) (replicaMove, bool) {
 	return bestMove(bucket, objectScope, func(from *host) *host {
 		if len(t.racks) < 2 || countInRack(bucket, from.rack) < 2 {
 			return nil
@@ -130,10 +130,10 @@ func exactly(s scope, objectGap int) evenness {
 //
 // Dropping an even partition can widen a difference by one replica, until the next partition is created.
 // Without a tolerance for that, retention would violate the goals every day.
-func (s *State) tolerantly(in scope, tables ...*catalog.Table) evenness {
+func tolerantly(c Cluster, in scope, tables ...*catalog.Table) evenness {
 	dropSlack := 0
 	for _, t := range tables {
-		if s.PartitionCount(t.ID) > 1 {
+		if c.PartitionCount(t.ID) > 1 {
 			dropSlack++
 		}
 	}
@@ -156,7 +156,7 @@ func (e *evenness) admits(from, to *load) bool {
 }
 
 // findEvenMove returns a move that preserves racks and that the evenness admits.
-func (t *topology) findEvenMove(bucket []*host, e *evenness) (replicaMove, bool) {
+func (t *Topology) findEvenMove(bucket []*host, e *evenness) (replicaMove, bool) {
 	return bestMove(bucket, e.scope, func(from *host) *host {
 		if !e.admits(&from.replicas, &t.least) {
 			return nil

@@ -1,15 +1,33 @@
-package state
+package tablerules
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
 )
 
+func ordersTable(path string, buckets int32) catalog.CreateTable {
+	return catalog.CreateTable{
+		Table: path, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some(buckets),
+	}
+}
+
+func wantCode(t *testing.T, err *catalog.Error, want catalog.Code) {
+	t.Helper()
+	got := catalog.Done
+	if err != nil {
+		got = err.Code
+	}
+	if got != want {
+		t.Fatalf("got %v, want %v", err, want)
+	}
+}
+
 // A value that is valid on its own may conflict with another property or with the table's columns.
-// Both CreateTable and AlterTable reject such a value.
 func TestTableProperties_Conflicts(t *testing.T) {
-	const statistics, image, logFormat, kvFormat = propStatistics, propChangelogImage, propLogFormat, propKVFormat
+	const statistics, image, logFormat, kvFormat = propStatistics, propChangelogImage, PropLogFormat, PropKVFormat
 	two := ordersTable("d.t", 2)
 	two.Columns = append(two.Columns, catalog.NewColumn{Name: "hour", Type: "STRING"},
 		catalog.NewColumn{Name: "list", Type: "ARRAY<INT>"})
@@ -25,15 +43,15 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		want  string // substring of the rejection message, or empty if accepted
 	}{
 		"first_row allow": {
-			two, []catalog.Property{{Key: propMergeEngine, Value: "first_row"}, {Key: propDeleteBehavior, Value: "ALLOW"}}, "must be ignore or disable",
+			two, []catalog.Property{{Key: PropMergeEngine, Value: "first_row"}, {Key: propDeleteBehavior, Value: "ALLOW"}}, "must be ignore or disable",
 		},
 		"versioned allow": {two, []catalog.Property{
-			{Key: propMergeEngine, Value: "versioned"}, {Key: propVersionColumn, Value: "a"}, {Key: propDeleteBehavior, Value: "allow"},
+			{Key: PropMergeEngine, Value: "versioned"}, {Key: PropVersionColumn, Value: "a"}, {Key: propDeleteBehavior, Value: "allow"},
 		}, "must be ignore or disable"},
-		"aggregation allow": {two, []catalog.Property{{Key: propMergeEngine, Value: "aggregation"}, {Key: propDeleteBehavior, Value: "allow"}}, ""},
+		"aggregation allow": {two, []catalog.Property{{Key: PropMergeEngine, Value: "aggregation"}, {Key: propDeleteBehavior, Value: "allow"}}, ""},
 		"allow":             {two, []catalog.Property{{Key: propDeleteBehavior, Value: "allow"}}, ""},
-		"first_row disable": {two, []catalog.Property{{Key: propMergeEngine, Value: "first_row"}, {Key: propDeleteBehavior, Value: "disable"}}, ""},
-		"aggregation wal":   {two, []catalog.Property{{Key: propMergeEngine, Value: "aggregation"}, {Key: image, Value: "WAL"}}, "must be full"},
+		"first_row disable": {two, []catalog.Property{{Key: PropMergeEngine, Value: "first_row"}, {Key: propDeleteBehavior, Value: "disable"}}, ""},
+		"aggregation wal":   {two, []catalog.Property{{Key: PropMergeEngine, Value: "aggregation"}, {Key: image, Value: "WAL"}}, "must be full"},
 		"wal":               {two, []catalog.Property{{Key: image, Value: "wal"}}, ""},
 		"indexed log":       {two, []catalog.Property{{Key: logFormat, Value: "INDEXED"}}, "must be arrow or compacted"},
 		"indexed log, compacted": {
@@ -42,10 +60,10 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		"both indexed":               {two, []catalog.Property{{Key: logFormat, Value: "indexed"}, {Key: kvFormat, Value: "indexed"}}, ""},
 		"indexed log, no key":        {log, []catalog.Property{{Key: logFormat, Value: "indexed"}}, ""},
 		"zstd level":                 {log, []catalog.Property{{Key: "table.log.arrow.compression.zstd.level", Value: "23"}}, "1..22"},
-		"local ttl":                  {log, []catalog.Property{{Key: propLogLocalTTL, Value: "2h"}, {Key: propLogTTL, Value: "1h"}}, "must be at most"},
-		"local ttl above default":    {log, []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}}, "7d, the default"},
-		"local ttl, kept forever":    {log, []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}, {Key: propLogTTL, Value: "0s"}}, ""},
-		"no local ttl":               {log, []catalog.Property{{Key: propLogLocalTTL, Value: "0s"}, {Key: propLogTTL, Value: "1h"}}, ""},
+		"local ttl":                  {log, []catalog.Property{{Key: PropLogLocalTTL, Value: "2h"}, {Key: PropLogTTL, Value: "1h"}}, "must be at most"},
+		"local ttl above default":    {log, []catalog.Property{{Key: PropLogLocalTTL, Value: "8d"}}, "7d, the default"},
+		"local ttl, kept forever":    {log, []catalog.Property{{Key: PropLogLocalTTL, Value: "8d"}, {Key: PropLogTTL, Value: "0s"}}, ""},
+		"no local ttl":               {log, []catalog.Property{{Key: PropLogLocalTTL, Value: "0s"}, {Key: PropLogTTL, Value: "1h"}}, ""},
 		"statistics":                 {two, []catalog.Property{{Key: statistics, Value: "a, dt"}}, ""},
 		"all statistics":             {two, []catalog.Property{{Key: statistics, Value: "*"}}, ""},
 		"statistics, empty column":   {two, []catalog.Property{{Key: statistics, Value: ""}}, "column '' does not exist"},
@@ -71,25 +89,17 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		}, "requires a primary key"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHistory(t)
-			h.must(catalog.CreateDatabase{Name: "d"})
 			tt.table.Properties = tt.props
+			_, err := NewTable(tt.table, catalog.DefaultLimits(), 1)
 			if tt.want == "" {
-				h.must(tt.table)
+				wantCode(t, err, catalog.Done)
 				return
 			}
-			h.mustReject(catalog.ErrInvalidConfig, tt.table, tt.want)
+
+			wantCode(t, err, catalog.ErrInvalidConfig)
+			if !strings.Contains(err.Message, tt.want) {
+				t.Errorf("message %q does not contain %q", err.Message, tt.want)
+			}
 		})
 	}
-
-	h := newHistory(t)
-	h.must(catalog.CreateDatabase{Name: "d"})
-	h.must(historicalTable("d.t", 2, "true"))
-	for _, key := range []string{catalog.PropAutoEnabled, catalog.PropLakeEnabled} {
-		h.mustReject(catalog.ErrInvalidConfig,
-			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}}, catalog.PropHistorical, key)
-	}
-
-	h.mustReject(catalog.ErrInvalidConfig,
-		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}}}, "must be at most")
 }

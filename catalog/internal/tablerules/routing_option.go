@@ -1,4 +1,4 @@
-package state
+package tablerules
 
 import (
 	"strings"
@@ -26,7 +26,7 @@ type routingOption struct {
 // Stave does not interpret custom properties, but other systems forward them to the lake. If one of
 // these options were accepted, rows would not be in the buckets that the user or the lake expects.
 var routingOptions = map[string]routingOption{
-	propBucketNum:     {remedy: useBucketCount},
+	PropBucketNum:     {remedy: useBucketCount},
 	"bucket.key":      {remedy: useBucketKey},
 	"datalake.format": {remedy: useLakeFormat},
 

@@ -1,4 +1,4 @@
-package state
+package balance
 
 import (
 	"cmp"
@@ -63,7 +63,7 @@ func isMovable(b *catalog.BucketState) bool { return b.Leader != catalog.NoServe
 // rackGroup holds the eligible servers of a rack.
 type rackGroup struct {
 	hosts []*host
-	least load // see topology.least
+	least load // see Topology.least
 }
 
 func countInRack(bucket []*host, rack *rackGroup) (n int) {
@@ -75,8 +75,8 @@ func countInRack(bucket []*host, rack *rackGroup) (n int) {
 	return n
 }
 
-// topology holds the servers, racks and loads on which the goals are evaluated.
-type topology struct {
+// Topology holds the servers, racks and loads on which the goals are evaluated.
+type Topology struct {
 	hosts    map[catalog.ServerID]*host
 	eligible []*host
 	racks    []*rackGroup // that have an eligible server
@@ -87,10 +87,10 @@ type topology struct {
 	examined int
 }
 
-// newTopology returns a topology without any load. The order of the servers breaks ties.
-func newTopology(servers []*catalog.Server, isEligible func(*catalog.Server) bool) *topology {
-	usesRacks := !slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack == "" && isEligible(v) })
-	t := &topology{hosts: make(map[catalog.ServerID]*host, len(servers)), eligible: make([]*host, 0, len(servers))}
+// NewTopology returns a topology without any load. The order of the servers breaks ties.
+func NewTopology(servers []*catalog.Server) *Topology {
+	usesRacks := !slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack == "" && IsAssignable(v) })
+	t := &Topology{hosts: make(map[catalog.ServerID]*host, len(servers)), eligible: make([]*host, 0, len(servers))}
 	hosts := make([]host, len(servers))
 	racks := make(map[string]*rackGroup, len(servers))
 	for i, v := range servers {
@@ -105,7 +105,7 @@ func newTopology(servers []*catalog.Server, isEligible func(*catalog.Server) boo
 		}
 
 		h := &hosts[i]
-		*h = host{id: v.ID, server: v, rack: rack, eligible: isEligible(v)}
+		*h = host{id: v.ID, server: v, rack: rack, eligible: IsAssignable(v)}
 		t.hosts[v.ID] = h
 		if !h.eligible {
 			continue
@@ -119,13 +119,11 @@ func newTopology(servers []*catalog.Server, isEligible func(*catalog.Server) boo
 	return t
 }
 
-// topology returns a topology of all registered servers.
-func (s *State) topology() *topology {
-	return newTopology(slices.Collect(s.Servers()), isAssignable)
-}
+// clusterTopology returns a topology of all registered servers.
+func clusterTopology(c Cluster) *Topology { return NewTopology(slices.Collect(c.Servers())) }
 
 // host returns the host of a server, which need not be registered.
-func (t *topology) host(id catalog.ServerID) *host {
+func (t *Topology) host(id catalog.ServerID) *host {
 	h, ok := t.hosts[id]
 	if !ok {
 		h = &host{id: id}
@@ -134,7 +132,7 @@ func (t *topology) host(id catalog.ServerID) *host {
 	return h
 }
 
-func (t *topology) appendHosts(bucket []*host, ids []catalog.ServerID) []*host {
+func (t *Topology) appendHosts(bucket []*host, ids []catalog.ServerID) []*host {
 	for _, id := range ids {
 		bucket = append(bucket, t.host(id))
 	}
@@ -142,7 +140,7 @@ func (t *topology) appendHosts(bucket []*host, ids []catalog.ServerID) []*host {
 }
 
 // updateLeast recomputes the lower bounds. It must be called after the loads have changed.
-func (t *topology) updateLeast() {
+func (t *Topology) updateLeast() {
 	t.examined += len(t.eligible)
 	t.least = load{math.MaxInt32, math.MaxInt32, math.MaxInt32}
 	for _, rack := range t.racks {
@@ -155,20 +153,20 @@ func (t *topology) updateLeast() {
 }
 
 // clearScope sets the replicas of all servers in one scope to 0.
-func (t *topology) clearScope(s scope) {
+func (t *Topology) clearScope(s scope) {
 	for _, h := range t.hosts {
 		h.replicas[s] = 0
 	}
 }
 
-func (t *topology) hasTarget(bucket []*host) bool {
+func (t *Topology) hasTarget(bucket []*host) bool {
 	return slices.ContainsFunc(t.eligible, func(h *host) bool { return !slices.Contains(bucket, h) })
 }
 
 // chooseTarget returns the best target for a new replica, or nil. It prefers the racks that have the
 // fewest replicas of the bucket, and then the least loaded server. The new replica replaces the one on
 // the leaving server, which may be nil.
-func (t *topology) chooseTarget(bucket []*host, leaving *host) *host {
+func (t *Topology) chooseTarget(bucket []*host, leaving *host) *host {
 	t.examined += len(t.eligible) * len(bucket)
 	var best *host
 	fewest := math.MaxInt
@@ -201,7 +199,7 @@ func countBucket(bucket []*host, sign int) {
 }
 
 // move changes a bucket's replica list and the loads.
-func (t *topology) move(bucket []*host, m replicaMove) {
+func (t *Topology) move(bucket []*host, m replicaMove) {
 	countBucket(bucket, -1)
 	bucket[m.slot] = m.to
 	countBucket(bucket, 1)

@@ -1,4 +1,4 @@
-package state
+package tablerules
 
 import (
 	"slices"
@@ -11,12 +11,12 @@ func findProperty(list []catalog.Property, key string) (int, bool) {
 	return slices.BinarySearchFunc(list, key, func(p catalog.Property, k string) int { return strings.Compare(p.Key, k) })
 }
 
-// setProperty returns a sorted copy of list with p added or replaced.
-func setProperty(list []catalog.Property, p catalog.Property) []catalog.Property {
+// SetProperty returns a sorted copy of list with p added or replaced.
+func SetProperty(list []catalog.Property, p catalog.Property) []catalog.Property {
 	return putProperty(slices.Clone(list), p)
 }
 
-// putProperty is like setProperty, but modifies the list.
+// putProperty is like SetProperty, but modifies the list.
 func putProperty(list []catalog.Property, p catalog.Property) []catalog.Property {
 	i, found := findProperty(list, p.Key)
 	if found {
@@ -26,16 +26,16 @@ func putProperty(list []catalog.Property, p catalog.Property) []catalog.Property
 	return slices.Insert(list, i, p)
 }
 
-// alterProperties sets the properties in the set argument, removes the keys in the reset argument,
+// AlterProperties sets the properties in the set argument, removes the keys in the reset argument,
 // and then checks the limits. It checks the number of changes first, because the running time is
 // quadratic in that number.
-func alterProperties(list, set []catalog.Property, reset []string) ([]catalog.Property, *catalog.Error) {
-	if n := len(reset); n > maxProperties {
-		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(n),
-			"%d properties to reset exceed the limit of %d", n, maxProperties)
+func AlterProperties(list, set []catalog.Property, reset []string) ([]catalog.Property, *catalog.Error) {
+	if n := len(reset); n > MaxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, MaxProperties, uint64(n),
+			"%d properties to reset exceed the limit of %d", n, MaxProperties)
 	}
 
-	set, err := sortedProperties("properties to set", set)
+	set, err := SortedProperties("properties to set", set)
 	if err != nil {
 		return nil, err
 	}
@@ -51,18 +51,18 @@ func alterProperties(list, set []catalog.Property, reset []string) ([]catalog.Pr
 		}
 	}
 
-	if len(list) > maxProperties {
-		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
-			len(list), maxProperties)
+	if len(list) > MaxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, MaxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
+			len(list), MaxProperties)
 	}
 	return append([]catalog.Property(nil), list...), nil // without spare capacity, and nil if it is empty
 }
 
-// sortedProperties validates a property list and returns a copy sorted by key.
-func sortedProperties(field string, in []catalog.Property) ([]catalog.Property, *catalog.Error) {
-	if len(in) > maxProperties {
-		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in),
-			field, maxProperties)
+// SortedProperties validates a property list and returns a copy sorted by key.
+func SortedProperties(field string, in []catalog.Property) ([]catalog.Property, *catalog.Error) {
+	if len(in) > MaxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, MaxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in),
+			field, MaxProperties)
 	}
 
 	var out []catalog.Property
@@ -83,8 +83,8 @@ func checkProperty(field string, p catalog.Property) *catalog.Error {
 	if p.Key == "" {
 		return reject(catalog.ErrInvalidConfig, "%s: a key is empty", field)
 	}
-	if err := checkString(field+": key", p.Key, maxNameBytes); err != nil {
+	if err := CheckString(field+": key", p.Key, MaxNameBytes); err != nil {
 		return err
 	}
-	return checkString(field+": value of "+p.Key, p.Value, maxPropertyBytes)
+	return CheckString(field+": value of "+p.Key, p.Value, MaxPropertyBytes)
 }

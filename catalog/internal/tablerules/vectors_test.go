@@ -1,4 +1,4 @@
-package state
+package tablerules
 
 import (
 	"slices"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/testing/testvectors"
 )
 
 type tableRow struct {
@@ -85,16 +86,18 @@ var exceptionCodes = map[string]catalog.Code{
 // vectors in the "stricter" and "defaulted" maps.
 func TestVectors_TableValidation(t *testing.T) {
 	seen := map[string]bool{}
-	for _, r := range vectors[tableRow](t, "table_validation") {
+	for _, r := range testvectors.Rows[tableRow](t, "table_validation") {
 		seen[r.ID] = true
 		if _, skip := notApplicable[r.ID]; skip {
 			continue
 		}
 
 		t.Run(r.ID, func(t *testing.T) {
-			h := newHistory(t)
-			h.must(catalog.CreateDatabase{Name: "db"})
-			h.must(catalog.SetLimits{Limits: catalog.Limits{Buckets: r.MaxBucketNum}})
+			limits := catalog.DefaultLimits()
+			if r.MaxBucketNum != 0 {
+				limits.Buckets = r.MaxBucketNum
+			}
+
 			want := catalog.Done
 			if r.Result != "ok" && defaulted[r.ID] == "" {
 				class, _, _ := strings.Cut(r.Result, ":")
@@ -111,14 +114,14 @@ func TestVectors_TableValidation(t *testing.T) {
 				}
 				want = code
 			}
-			if want != catalog.Done {
-				res := h.mustReject(want, r.command())
-				t.Log(res.Rejection.Message)
+
+			got, err := NewTable(r.command(), limits, 1)
+			wantCode(t, err, want)
+			if err != nil {
+				t.Log(err.Message)
 				return
 			}
 
-			h.must(r.command())
-			got := h.table("db.t")
 			if d := cmp.Diff(r.Resolved, got.BucketKeys); d != "" && len(r.Resolved)+len(got.BucketKeys) > 0 {
 				t.Errorf("bucket keys: -want +got\n%s", d)
 			}
@@ -145,62 +148,5 @@ func TestVectors_TableValidation(t *testing.T) {
 		if !seen[id] {
 			t.Logf("row %s is not in the file; TestCreateTable_Stricter covers it", id)
 		}
-	}
-}
-
-// TestCreateTable_Stricter covers each case that Stave rejects but Fluss accepts.
-func TestCreateTable_Stricter(t *testing.T) {
-	base := func() catalog.CreateTable {
-		return catalog.CreateTable{
-			Table:         "db.t",
-			Columns:       []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "INT"}, {Name: "c", Type: "STRING"}},
-			PrimaryKey:    []string{"a", "b", "c"},
-			PartitionKeys: []string{"c"},
-		}
-	}
-
-	for name, c := range map[string]struct {
-		edit func(*catalog.CreateTable)
-		code catalog.Code
-		text string
-	}{
-		"bucket_count_zero_partitioned": {
-			func(c *catalog.CreateTable) { c.Buckets = catalog.Some[int32](0) }, catalog.ErrInvalidTable, "bucket count 0 must be at least 1",
-		},
-		"bucket_count_negative": {
-			func(c *catalog.CreateTable) { c.Buckets = catalog.Some[int32](-3) }, catalog.ErrInvalidTable, "bucket count -3 must be at least 1",
-		},
-		"dup_partition_key": {
-			func(c *catalog.CreateTable) { c.PartitionKeys = []string{"c", "c"} }, catalog.ErrInvalidTable, "duplicate partition key 'c'",
-		},
-		"dup_bucket_key": {func(c *catalog.CreateTable) {
-			c.BucketKeys = []string{"a", "a"}
-		}, catalog.ErrInvalidTable, "duplicate bucket key 'a'"},
-		"precreate_negative": {func(c *catalog.CreateTable) {
-			c.Properties = []catalog.Property{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoPrecreate, Value: "-1"}}
-		}, catalog.ErrInvalidConfig, "-1 must not be negative"},
-		"property_twice": {func(c *catalog.CreateTable) {
-			c.CustomProperties = []catalog.Property{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}
-		}, catalog.ErrInvalidConfig, `duplicate key "k"`},
-		"bucket_num_property": {func(c *catalog.CreateTable) {
-			c.CustomProperties = []catalog.Property{{Key: "bucket.num", Value: "4"}}
-		}, catalog.ErrInvalidConfig, "rescale"},
-		"paimon_bucket_option": {func(c *catalog.CreateTable) {
-			c.CustomProperties = []catalog.Property{{Key: "paimon.bucket", Value: "4"}}
-		}, catalog.ErrInvalidConfig, "paimon.bucket"},
-		"type_with_junk_behind": {func(c *catalog.CreateTable) {
-			c.Columns[0].Type = "INT\x00x"
-		}, catalog.ErrInvalidTable, "end of the type"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			h := newHistory(t)
-			h.must(catalog.CreateDatabase{Name: "db"})
-			cmd := base()
-			c.edit(&cmd)
-			h.mustReject(c.code, cmd, c.text)
-			if n := h.last.Cluster().NextTable; n != 0 {
-				t.Errorf("a rejected creation consumed table ID %d", n-1)
-			}
-		})
 	}
 }
