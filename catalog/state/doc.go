@@ -1,6 +1,30 @@
-// Package state is Stave's state machine: an immutable state, and the rules by which the commands
-// of package catalog change it. It is deterministic. It does no I/O, reads no clock and uses no
-// randomness. Each file has the rules of one feature.
+// Package state is Stave's state machine: an immutable state, and the rules by which commands change it. It is
+// deterministic. It does no I/O, reads no clock and uses no randomness.
+//
+// # Map
+//
+// Start with the two atomic commands on which routing rests:
+//
+//	rescale.go    rescaleTable sets the bucket count of future partitions, and increments the layout epoch.
+//	partition.go  createPartitions gives each new partition the table's count and epoch, for good.
+//
+// The other files have the rules of one feature each. A name also stands for the files that start with it.
+//
+//	Applying        command.go (the table of all commands), txn.go, rows.go, state.go, work.go, result.go
+//	Tables          database.go, table.go, drop.go, import.go, rescale_lake.go, rescale_path.go
+//	Partitions      expiry.go, historical.go, remote_storage.go
+//	Tablet servers  server.go, lease.go, witness.go, orphan.go, deletion.go
+//	Replicas        placement.go, assignment.go, replication.go, rebalance.go, hosted.go, health.go
+//	Bucket leaders  election_request.go, failover.go, isr.go, recovery.go, handover.go, stand_in.go
+//	Clients, keys   client.go, kv.go, counter.go, access.go, znode.go
+//	Cluster         cluster.go, member.go, level.go, clock.go, restore.go, grace.go
+//	Limits          limits.go, quota.go, share.go, size.go
+//	Integrity       check.go, hash.go, row_kind.go, loader.go, repair.go
+//
+// Rules that need no transaction are packages in catalog/internal: election chooses a bucket's leader, balance
+// chooses its replicas, and tablerules validates a table's definition.
+//
+// # Use
 //
 // One goroutine applies commands through a [Txn]. Any number of goroutines can read the published
 // states without locks:

@@ -28,6 +28,8 @@ func qualifiedName(keys []string, name string) string {
 	return strings.Join(parts, "/")
 }
 
+// createPartitions creates all partitions of the command, or none. Each gets the bucket count and the layout epoch that
+// its table has at this revision, so a concurrent rescale is entirely before or entirely after it.
 func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *catalog.Error) {
 	t, err := tx.findTable(c.Table, c.TableID)
 	if err != nil {
