@@ -41,7 +41,7 @@ lint: ## run the linters, and check that go.mod is tidy and the generated code i
 	go mod tidy -diff
 	tools/generate.sh --check
 
-generate: ## regenerate the Go code and the OpenAPI description from the .proto files
+generate: ## regenerate the code that is derived from the .proto files and the opcodes
 	tools/generate.sh
 
 golden: ## update the golden files, or with API=1 the baseline of the stable API; review the diff

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Generates the Go code and the OpenAPI description from the .proto files. With --check, it changes
-# nothing, and fails if a generated file in the tree is outdated, missing or left over.
+# Generates the Go code and the OpenAPI description from the .proto files, and the Kind methods from
+# the opcodes. With --check, it changes nothing, and fails if a generated file in the tree is outdated,
+# missing or left over.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,7 +14,8 @@ buf() { go tool -modfile=tools/go.mod buf "$@"; }
 
 # generated_files DIR lists the generated files below a directory.
 generated_files() {
-	(cd "$1" && find api examples $gateway -name '*.pb.go' -o -name '*.pb.gw.go' -o -name openapi.json)
+	(cd "$1" && find api catalog examples $gateway \
+		-name '*.pb.go' -o -name '*.pb.gw.go' -o -name openapi.json -o -name kind_gen.go)
 }
 
 buf lint --config tools/buf.yaml
@@ -30,6 +32,7 @@ rm -r "$fresh/gateway"
 
 buf build --config tools/buf.yaml --as-file-descriptor-set --output "$work/api.binpb"
 go -C tools run ./openapi "$work/api.binpb" "$fresh/$gateway/openapi.json"
+go -C tools run ./kinds .. "$fresh"
 
 if [ "${1:-}" != --check ]; then
 	generated_files . | xargs rm -f
@@ -40,7 +43,7 @@ fi
 status=0
 for file in $(sort -u <(generated_files .) <(generated_files "$fresh")); do
 	if ! cmp -s "$file" "$fresh/$file"; then
-		echo "$file does not match the .proto files; run 'make generate'" >&2
+		echo "$file is outdated; run 'make generate'" >&2
 		status=1
 	fi
 done

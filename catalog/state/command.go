@@ -1,4 +1,3 @@
-//nolint:revive // the Kind methods are documented on the interface
 package state
 
 import (
@@ -7,7 +6,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
-	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // Envelope is the metadata that the proposer adds to a command. It is replicated with the command.
@@ -179,28 +177,6 @@ func init() {
 	define((*Txn).mirrorZnodes, public)
 	define((*Txn).repairZnodes, public|quotaPrechecked)
 }
-
-func (NewTerm) Kind() catalog.Kind             { return opcode.NewTerm }
-func (ActivateIncarnation) Kind() catalog.Kind { return opcode.ActivateIncarnation }
-func (SetFeatureLevel) Kind() catalog.Kind     { return opcode.SetFeatureLevel }
-func (Checksum) Kind() catalog.Kind            { return opcode.Checksum }
-func (AnnounceMember) Kind() catalog.Kind      { return opcode.AnnounceMember }
-func (ForgetMember) Kind() catalog.Kind        { return opcode.ForgetMember }
-func (BeginRestore) Kind() catalog.Kind        { return opcode.BeginRestore }
-func (RestorePart) Kind() catalog.Kind         { return opcode.RestorePart }
-func (CommitRestore) Kind() catalog.Kind       { return opcode.CommitRestore }
-func (AbortRestore) Kind() catalog.Kind        { return opcode.AbortRestore }
-func (ExpirePartitions) Kind() catalog.Kind    { return opcode.ExpirePartitions }
-func (RenewLeases) Kind() catalog.Kind         { return opcode.RenewLeases }
-func (ExpireServers) Kind() catalog.Kind       { return opcode.ExpireServers }
-func (StepRebalance) Kind() catalog.Kind       { return opcode.StepRebalance }
-func (PurgeDropped) Kind() catalog.Kind        { return opcode.PurgeDropped }
-func (StepFailover) Kind() catalog.Kind        { return opcode.StepFailover }
-func (ExpireClients) Kind() catalog.Kind       { return opcode.ExpireClients }
-func (AttachSession) Kind() catalog.Kind       { return opcode.AttachSession }
-func (WriteZnodes) Kind() catalog.Kind         { return opcode.WriteZnodes }
-func (WriteZnodesPart) Kind() catalog.Kind     { return opcode.WriteZnodesPart }
-func (ExpireZnodes) Kind() catalog.Kind        { return opcode.ExpireZnodes }
 
 // hasFlag reports whether commands of a kind have a flag.
 func hasFlag(k catalog.Kind, flag commandFlags) bool { return commands[k].flags&flag != 0 }

@@ -2,11 +2,19 @@ package server_test
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"reflect"
+	"slices"
 	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -29,4 +37,78 @@ func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A command is described in several layers. This test names the step of CONTRIBUTING.md that a new command lacks.
+func TestCommands_HaveEveryStep(t *testing.T) {
+	// Clients cannot send these on a Commands stream, because each has a handler of its own.
+	handledSeparately := []catalog.Kind{
+		opcode.RegisterClient, opcode.UnregisterClient, opcode.AttachSession, opcode.WriteZnodes, opcode.WriteZnodesPart,
+	}
+
+	for number := range math.MaxUint8 + 1 {
+		kind := catalog.Kind(number)
+		hasOpcode := kind.String() != fmt.Sprint("Kind", number)
+		if !hasOpcode || slices.Contains(handledSeparately, kind) {
+			continue
+		}
+		if step := missingStep(kind); step != "" {
+			t.Errorf("%s: %s", kind, step)
+		}
+	}
+}
+
+// missingStep returns the first thing that remains to be done for a command, or "".
+func missingStep(kind catalog.Kind) string {
+	cmd, err := state.NewCommand(kind, func(any) error { return nil })
+	if err != nil {
+		return "add a row to the command table in catalog/state/command.go"
+	}
+
+	commands := (&pb.Command{}).ProtoReflect()
+	member := commands.Descriptor().Fields().ByNumber(protoreflect.FieldNumber(kind))
+	switch {
+	case !state.IsPublic(cmd) && member == nil:
+		return ""
+	case !state.IsPublic(cmd):
+		return "it is in api/stave/v1/commands.proto, so mark it as public in catalog/state/command.go"
+	case member == nil:
+		return fmt.Sprintf("add its request to api/stave/v1/commands.proto, as field %d", kind)
+	}
+
+	req, ok := commands.NewField(member).Message().Interface().(wire.Request)
+	if !ok {
+		return "add the field \"ClientRef client\" to its request"
+	}
+	if !hasMethod(member.Message()) {
+		return "add an RPC for its request to a service in api/stave/v1"
+	}
+	if _, err := wire.CommandOf(req); errors.Is(err, catalog.ErrUnknownCommand) {
+		return "add a case to commandFromProto in internal/protocol/wire/command_convert.go"
+	}
+	if _, err := wire.RequestFromCommand(cmd); err != nil {
+		return "add a case to commandToProto in internal/protocol/wire/command_convert.go"
+	}
+	if _, ok := server.Requirements[reflect.TypeOf(req)]; !ok {
+		return "add its permission to internal/server/requirements.go"
+	}
+	return ""
+}
+
+// hasMethod reports whether an RPC of the API takes the given request.
+func hasMethod(request protoreflect.MessageDescriptor) bool {
+	for _, service := range server.Services {
+		found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service.ServiceName))
+		if err != nil {
+			continue
+		}
+
+		methods := found.(protoreflect.ServiceDescriptor).Methods()
+		for i := range methods.Len() {
+			if methods.Get(i).Input() == request {
+				return true
+			}
+		}
+	}
+	return false
 }

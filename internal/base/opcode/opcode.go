@@ -1,5 +1,7 @@
 // Package opcode lists the values of catalog.Kind. They are part of the log format: only append new values, and never
 // reuse one. A value says nothing about its command; see the flags in package state.
+//
+// Each constant has the name of its command's struct. "make generate" derives the Kind methods and the names from them.
 package opcode
 
 // Command kinds.
